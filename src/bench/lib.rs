@@ -370,7 +370,7 @@ impl Drop for Bar {
     }
 }
 
-/// Parsers for tests/fuzz.
+/// Parsers for tests/faults/fuzz.
 #[doc(hidden)]
 pub mod fuzzing {
     pub use crate::wire::{WatchReply, lease_reply, locked_key, range_found, txn_succeeded};

@@ -95,7 +95,7 @@ fn response(status: StatusCode, content_type: &'static str, body: impl Into<Byte
     response
 }
 
-/// Parsers for tests/fuzz.
+/// Parsers for tests/faults/fuzz.
 #[doc(hidden)]
 pub mod fuzzing {
     /// Reads a page of metrics as the console does, and answers what the browser would get.

@@ -249,7 +249,7 @@ fn block_on(
     done.map(|()| ExitCode::SUCCESS)
 }
 
-/// Parsers for tests/fuzz.
+/// Parsers for tests/faults/fuzz.
 #[doc(hidden)]
 pub mod fuzzing {
     pub use crate::kv::{compare::parse as comparison, words::split as words};

@@ -10,7 +10,7 @@
 //! - [`engines`]: the storage engines that are built in.
 //!
 //! The crates `engine-api` and `engine-conformance`, for an engine of your own, and `quorate-proto`, etcd's messages,
-//! keep their public items too. `tests/released` uses all of them as another program would.
+//! keep their public items too. `tests/compatibility/released` uses all of them as another program would.
 //!
 //! # Inside
 //!

@@ -233,7 +233,7 @@ fn print_converted(converted: &Converted, json: bool) -> Result<(), UtlError> {
     })
 }
 
-/// Parsers for tests/fuzz.
+/// Parsers for tests/faults/fuzz.
 #[doc(hidden)]
 pub mod fuzzing {
     use std::sync::LazyLock;

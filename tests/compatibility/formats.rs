@@ -1,7 +1,7 @@
 //! etcd's files, checked against a real etcd: it reads Quorate's files, and Quorate reads its files.
 
-use crate::etcd::command;
-use crate::ports;
+use crate::kit::etcd::command;
+use crate::kit::ports;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};

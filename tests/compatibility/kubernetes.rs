@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 
-use crate::apiserver::{ApiServer, Watch, version};
-use crate::deck::Deck;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::process::Program;
-use crate::scenario::with_own_cluster;
+use crate::kit::apiserver::{ApiServer, Watch, version};
+use crate::kit::deck::Deck;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::program::Program;
+use crate::kit::scenario::with_own_cluster;
 
 const MAPS: &str = "/api/v1/namespaces/test/configmaps";
 const FIRST: &str = "/api/v1/namespaces/test/configmaps/m000";

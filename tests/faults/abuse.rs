@@ -1,7 +1,7 @@
 //! Attacks on a running member. Whatever a client does, its memory cost stays within a bound, and other clients are
 //! served meanwhile.
 
-use crate::raw;
+use crate::kit::raw;
 use std::io::Write;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};

@@ -1,8 +1,8 @@
 //! Clients that break a member's limits: pings without end, floods, silence, messages that are too deep or too large.
 //! The tests use raw sockets where a well-behaved client would not send such bytes, and h2 where its answer matters.
 
-use crate::process::wait_for;
-use crate::raw;
+use crate::kit::process::wait_for;
+use crate::kit::raw;
 use std::collections::HashMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;

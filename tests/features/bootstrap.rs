@@ -1,7 +1,7 @@
 //! The start of members, as processes: founding a cluster, joining, restarting, `--force-new-cluster`, and
 //! `local-cluster`. A real etcd takes part where it can.
 
-use crate::ports;
+use crate::kit::ports;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -193,7 +193,7 @@ fn change(entry: &raftpb::Entry) -> (u64, u64, i32, u64, String) {
 }
 
 fn etcdctl(endpoint: SocketAddr, args: &[&str]) -> Result<String, String> {
-    let output = Command::new(crate::tools::etcdctl())
+    let output = Command::new(crate::kit::tools::etcdctl())
         .env_clear()
         .env("ETCDCTL_API", "3")
         .arg(format!("--endpoints={endpoint}"))

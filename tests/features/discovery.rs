@@ -6,9 +6,9 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
-use crate::manual::command;
-use crate::peers;
-use crate::process::{BINARY, Client, Daemon, Setup, http, runtime, wait_for};
+use crate::kit::manual::command;
+use crate::kit::peers;
+use crate::kit::process::{BINARY, Client, Daemon, Setup, http, runtime, wait_for};
 
 /// An etcd of Debian or of `scripts/peers`, with `args`.
 pub fn etcd(program: &str, dir: &Setup, name: &str, args: &[String]) -> Daemon {
@@ -40,7 +40,7 @@ fn member(name: &str, discovery: &[String]) -> Setup {
 
 pub fn wait_healthy(server: SocketAddr) {
     wait_for("a healthy member", || {
-        let answer = crate::process::try_http(server, "GET", "/health", &[]);
+        let answer = crate::kit::process::try_http(server, "GET", "/health", &[]);
         let answer = answer.map_err(|error| error.to_string())?;
         if answer.status == 200 { Ok(()) } else { Err(format!("{answer:?}")) }
     });
@@ -54,7 +54,7 @@ fn set_size(service: SocketAddr, example: &str, size: &str) {
     let command = command(SECTION, example, &changes);
     let output = Command::new("sh")
         .args(["-c", &command])
-        .env("PATH", crate::tools::path())
+        .env("PATH", crate::kit::tools::path())
         .env("ETCDCTL_API", "3")
         .output();
     let output = output.expect("a shell");

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::process::BINARY;
+use crate::kit::process::BINARY;
 
 /// Starts a member on 127.0.0.2, and a DNS server that knows it as `m.dc1.test`. Nothing listens on 127.0.0.9.
 const SETUP: &str = r#"

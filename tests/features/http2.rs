@@ -4,8 +4,8 @@ use std::net::TcpStream;
 
 use quorate_proto::etcdserverpb as pb;
 
-use crate::process::Setup;
-use crate::raw::*;
+use crate::kit::process::Setup;
+use crate::kit::raw::*;
 
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const HEADER_TABLE_SIZE: u8 = 1;

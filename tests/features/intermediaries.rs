@@ -3,9 +3,9 @@
 use futures_util::future::join_all;
 use quorate_proto::etcdserverpb as pb;
 
-use crate::ports::free_address;
-use crate::proxy::Front;
-use crate::server::{Api, Kind, Member, get, kv};
+use crate::features::proxy::Front;
+use crate::kit::ports::free_address;
+use crate::kit::server::{Api, Kind, Member, get, kv};
 
 async fn nghttpx(member: &Member) -> Front {
     let address = free_address();

@@ -1,7 +1,7 @@
 //! Membership and leadership as clients of real processes see them.
 
-use crate::page;
-use crate::rig;
+use crate::kit::page;
+use crate::kit::rig;
 use std::os::unix::process::ExitStatusExt;
 use std::time::{Duration, Instant};
 

@@ -380,7 +380,7 @@ async fn ask(url: &str, request: &str, body: &[u8]) -> (u16, String, String) {
         while stream.read_buf(&mut answer).await.unwrap() > 0 {
             let text = String::from_utf8_lossy(&answer);
             let Some((head, body)) = text.split_once("\r\n\r\n") else { continue };
-            match crate::page::body_length(head) {
+            match crate::kit::page::body_length(head) {
                 Some(length) if body.len() < length => {}
                 _ => break,
             }

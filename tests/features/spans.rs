@@ -18,10 +18,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tonic::Request;
 
-use crate::peers;
-use crate::ports::{free_listener, free_port};
-use crate::process::{self, Setup};
-use crate::server::{Kind, Member, PATIENCE, get, put_of};
+use crate::kit::peers;
+use crate::kit::ports::{free_listener, free_port};
+use crate::kit::process::{self, Setup};
+use crate::kit::server::{Kind, Member, PATIENCE, get, put_of};
 
 const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 

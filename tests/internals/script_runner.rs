@@ -1,4 +1,4 @@
-//! Runs the scripts below `tests/scripts`. In a script, each line `> command` is followed by its answer. A line `# ---`
+//! Runs the scripts below `tests/fixtures/scripts`. In a script, each line `> command` is followed by its answer. A line `# ---`
 //! begins anew.
 
 use std::env;

@@ -14,12 +14,12 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use crate::deck::{Deck, flag};
-use crate::pki::Leaf;
-use crate::ports::free_port;
-use crate::rig::cluster::Cluster;
-use crate::rig::process::Process;
-use crate::rig::{PATIENCE, wait_for};
+use crate::kit::Process;
+use crate::kit::deck::{Deck, flag};
+use crate::kit::pki::Leaf;
+use crate::kit::ports::free_port;
+use crate::kit::rig::cluster::Cluster;
+use crate::kit::rig::{PATIENCE, wait_for};
 
 /// The bearer token of an administrator.
 const TOKEN: &str = "test-admin";

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::server::{Kind, Member, PATIENCE};
+use crate::kit::server::{Kind, Member, PATIENCE};
 
 /// `etcdctl args` against a member whose endpoint is written as `endpoint`.
 pub fn etcdctl(member: &Member, endpoint: &str, args: &[&str]) -> Command {
-    let mut command = Command::new(crate::tools::etcdctl());
+    let mut command = Command::new(crate::kit::tools::etcdctl());
     // Settings of the surroundings would name another server.
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("ETCDCTL_") {
@@ -29,7 +29,7 @@ pub fn etcdctl(member: &Member, endpoint: &str, args: &[&str]) -> Command {
 pub async fn restore(snapshot: &Path) -> Member {
     let (kind, etcdutl) = match Kind::etcd() {
         Some(etcd) => (etcd, etcd.program().with_file_name("etcdutl")),
-        None => (Kind::Redb, crate::tools::own("etcdutl")),
+        None => (Kind::Redb, crate::kit::tools::own("etcdutl")),
     };
     let dir = tempfile::tempdir().unwrap();
     let data_dir = dir.path().join("data");

@@ -8,9 +8,9 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 use tempfile::TempDir;
 
-use crate::pki::{self, Authority, Files, Issued, Leaf};
-use crate::rig::cluster::Options;
-use crate::rig::secure::{Connector, Secure};
+use crate::kit::pki::{self, Authority, Files, Issued, Leaf};
+use crate::kit::rig::cluster::Options;
+use crate::kit::rig::secure::{Connector, Secure};
 
 /// A CA, the certificates that it has signed for a cluster, and where they are.
 pub struct Deck {

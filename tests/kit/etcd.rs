@@ -8,12 +8,12 @@ use std::process::{Child, Command, Output, Stdio};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::ports::free_address;
-use crate::process::wait_for;
+use crate::kit::ports::free_address;
+use crate::kit::process::wait_for;
 
 /// The command that runs etcd on `data`. The caller may add flags, and decides about the log on stderr.
 pub fn command(data: &Path, client: SocketAddr, peer: SocketAddr) -> Command {
-    let mut command = Command::new(crate::tools::etcd());
+    let mut command = Command::new(crate::kit::tools::etcd());
     command
         .env_clear()
         .env("PATH", std::env::var_os("PATH").unwrap_or_default())
@@ -30,7 +30,7 @@ pub fn command(data: &Path, client: SocketAddr, peer: SocketAddr) -> Command {
 
 /// Calls the installed etcdctl for the server at `client`.
 pub fn etcdctl(client: SocketAddr, args: &[&str]) -> Output {
-    Command::new(crate::tools::etcdctl())
+    Command::new(crate::kit::tools::etcdctl())
         .env("ETCDCTL_API", "3")
         .arg(format!("--endpoints={client}"))
         .args(args)

@@ -6,7 +6,7 @@ use quorate_proto::etcdserverpb as pb;
 use tonic::Request;
 use tonic::metadata::{Ascii, MetadataValue};
 
-use crate::server::{Api, Kind, Member, Said, said};
+use crate::kit::server::{Api, Kind, Member, Said, said};
 
 /// The cheapest hashes that both programs make: no test measures how dear they are. Each [`Member`] has these flags. A
 /// hash of the default cost takes long on a busy machine, because Quorate lets other work go first.
@@ -72,16 +72,17 @@ impl Session {
 
     /// The value of a key, if it is there.
     pub async fn get(&self, key: &str) -> Result<Option<String>, Said> {
-        let request = self.ask(crate::server::get(key));
+        let request = self.ask(crate::kit::server::get(key));
         let reply = self.api.kv.clone().range(request).await.map_err(said)?.into_inner();
         Ok(reply.kvs.first().map(|kv| {
-            String::from_utf8(crate::server::kv(kv).value.to_vec()).expect("the tests write text")
+            String::from_utf8(crate::kit::server::kv(kv).value.to_vec())
+                .expect("the tests write text")
         }))
     }
 
     pub async fn put(&self, key: &str, value: &str) -> Result<(), Said> {
         let value = value.to_string().into();
-        let request = self.ask(pb::PutRequest { value, ..crate::server::put_of(key) });
+        let request = self.ask(pb::PutRequest { value, ..crate::kit::server::put_of(key) });
         self.api.kv.clone().put(request).await.map(drop).map_err(said)
     }
 

@@ -65,7 +65,7 @@ fn folder(release: &str) -> Option<PathBuf> {
 /// On a machine without Go, whether or not it has Debian's etcd.
 #[test]
 fn no_other_release_stands_in_for_the_followed_one() {
-    use crate::server::{Kind, and_etcd};
+    use crate::kit::server::{Kind, and_etcd};
     const NOWHERE: &str = "/nonexistent";
     if built() == Path::new(NOWHERE) {
         assert_eq!((Kind::judge(), and_etcd(&[])), (Kind::Memory, vec![]));

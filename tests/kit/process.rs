@@ -22,7 +22,7 @@ use serde_json::Value;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::ports::free_address;
+use crate::kit::ports::free_address;
 
 /// The time after which a test gives up. Every step takes far less, even on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);

@@ -2,7 +2,7 @@
 
 #![allow(dead_code, reason = "each of the tests that share this uses a part")]
 
-use crate::ports::free_port;
+use crate::kit::ports::free_port;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command, Stdio};

@@ -16,16 +16,16 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 
-use crate::check::watch::{Log, Told};
-use crate::check::{
+use crate::kit::check::watch::{Log, Told};
+use crate::kit::check::{
     self, Answer, Call, Change, Guard, Key, Kv, Operation, Outcome, Reply, Revision, Step, Summary,
     Time, Value, Violation,
 };
-use crate::rig::client::{Client, certainly_failed, revision};
-use crate::rig::cluster::Cluster;
-use crate::rig::net::Node;
-use crate::rig::random::Random;
-use crate::rig::{PATIENCE, wait_for};
+use crate::kit::rig::client::{Client, certainly_failed, revision};
+use crate::kit::rig::cluster::Cluster;
+use crate::kit::rig::net::Node;
+use crate::kit::rig::random::Random;
+use crate::kit::rig::{PATIENCE, wait_for};
 
 /// The work of the clients.
 #[derive(Clone, Debug)]

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use tempfile::{TempDir, TempPath};
 
-use crate::ports::{free_address, free_listener, free_port};
-use crate::process::{PATIENCE, wait_for};
-use crate::rig::process::Process;
-use crate::rig::random::Random;
+use crate::kit::Process;
+use crate::kit::ports::{free_address, free_listener, free_port};
+use crate::kit::process::{PATIENCE, wait_for};
+use crate::kit::rig::random::Random;
 
 const KEY_ID: &str = "test-key-id";
 pub const SECRET: &str = "test-secret-0f3c9a71";
@@ -213,7 +213,7 @@ fn serve(mut client: TcpStream, server: SocketAddr, state: &Mutex<State>) -> io:
             return Ok(());
         }
     }
-    let mut body = vec![0; crate::page::body_length(&head).unwrap_or(0)];
+    let mut body = vec![0; crate::kit::page::body_length(&head).unwrap_or(0)];
     from.read_exact(&mut body)?;
     let ask = || {
         let (mut store, mut reply) = (TcpStream::connect(server)?, Vec::new());

@@ -4,12 +4,12 @@ use std::future::Future;
 use std::sync::{PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use crate::record::{Load, Recorder};
-use crate::rig::client::Client;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::net::Node;
-use crate::rig::process::Program;
-use crate::rig::{self, PATIENCE};
+use crate::kit::record::{Load, Recorder};
+use crate::kit::rig::client::Client;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::net::Node;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::{self, PATIENCE};
 
 /// Calls that are answered before and after what happens.
 const WARM: usize = 60;

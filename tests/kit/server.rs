@@ -11,9 +11,9 @@ use quorate_proto::health::health_client::HealthClient;
 use quorate_proto::{KeyValue, KeyValueBytes};
 use tempfile::TempDir;
 
-use crate::login::CHEAP;
-use crate::peers;
-use crate::ports::free_port;
+use crate::kit::login::CHEAP;
+use crate::kit::peers;
+use crate::kit::ports::free_port;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;

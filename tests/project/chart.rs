@@ -6,8 +6,8 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::ports::free_listener;
-use crate::process::copy_dir;
+use crate::kit::ports::free_listener;
+use crate::kit::process::copy_dir;
 
 /// A further template, by which Helm itself converts the objects to JSON.
 const AS_JSON: &str = r#"
@@ -406,5 +406,7 @@ fn the_default_volume_has_room_for_a_repair_at_the_default_quotas() {
     let gib: u64 = size.strip_suffix("Gi").unwrap().parse().unwrap();
     let (live, engine, wal) = (2 << 30, 4 << 30, 1 << 30);
     assert!(gib << 30 >= 2 * engine + wal + repair_bytes(Need::Barrier, live));
-    assert!(include_str!("../docs/operations/setup.md").contains(&format!("which is {gib} GiB")));
+    assert!(
+        include_str!("../../docs/operations/setup.md").contains(&format!("which is {gib} GiB"))
+    );
 }

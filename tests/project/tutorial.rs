@@ -18,10 +18,10 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use quorate::core::membership::member_id;
 
-use crate::ports::free_address;
-use crate::process::{BINARY, http, wait_for};
+use crate::kit::ports::free_address;
+use crate::kit::process::{BINARY, http, wait_for};
 
-const PAGE: &str = include_str!("../docs/tutorial.md");
+const PAGE: &str = include_str!("../../docs/tutorial.md");
 
 /// The page's client ports, then its peer ports.
 const PORTS: [u16; 6] = [2401, 2402, 2403, 2501, 2502, 2503];

@@ -19,7 +19,7 @@ use super::*;
 mod ended;
 mod unread;
 
-#[path = "../../../tests/kit/pki.rs"]
+#[path = "../../../tests/kit/pki/mod.rs"]
 mod pki;
 
 use pki::{Authority, Leaf, replace};

@@ -1,4 +1,4 @@
-//! Reader and writer against each other. tests/formats.rs compares them with etcd.
+//! Reader and writer against each other. tests/compatibility/formats.rs compares them with etcd.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};

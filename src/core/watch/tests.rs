@@ -1,6 +1,6 @@
-//! Scripts in tests/scripts/watch, and random calls against a simple model that has the whole history.
+//! Scripts in tests/fixtures/scripts/watch, and random calls against a simple model that has the whole history.
 
-#[path = "../../../tests/kit/scripts.rs"]
+#[path = "../../../tests/internals/script_runner.rs"]
 mod runner;
 
 use std::collections::BTreeMap;
@@ -454,7 +454,7 @@ impl Script {
 
 #[test]
 fn scripts() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/scripts/watch");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/scripts/watch");
     runner::check(&dir, Script::new, Script::command);
 }
 

@@ -15,7 +15,7 @@ use super::files::Roots;
 use super::verify::{ClientVerifier, ServerVerifier};
 use super::*;
 
-#[path = "../../../tests/kit/pki.rs"]
+#[path = "../../../tests/kit/pki/mod.rs"]
 mod pki;
 
 use pki::certificates::{Case, Cases};

@@ -401,7 +401,7 @@ impl Service for MetricsService {
     }
 }
 
-/// Parsers for tests/fuzz.
+/// Parsers for tests/faults/fuzz.
 #[doc(hidden)]
 pub mod fuzzing {
     pub use super::watch::wire::Response;

@@ -24,7 +24,7 @@ use x509_parser::prelude::FromDer;
 
 use super::*;
 
-#[path = "../../../tests/kit/pki.rs"]
+#[path = "../../../tests/kit/pki/mod.rs"]
 pub(crate) mod pki;
 
 use pki::{Authority, Issued, Leaf, replace};

@@ -385,7 +385,7 @@ async fn settings_from_the_environment() {
             let value = |value: &str| value.replace("ENDPOINT", &endpoint);
             command.envs(variables.iter().map(|(name, text)| (name, value(text))));
             std::os::unix::process::CommandExt::arg0(&mut command, "etcdctl").args(args);
-            let output = crate::ctl::run(command, "");
+            let output = crate::kit::ctl::run(command, "");
             told(side, &output)
         });
         assert_eq!(ours, theirs, "{args:?} {variables:?}");

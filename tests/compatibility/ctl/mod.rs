@@ -15,10 +15,10 @@ use std::process::{Command, Output};
 
 use quorate_proto::etcdserverpb as pb;
 
-use crate::ctl;
-use crate::peers;
-use crate::ports::free_port;
-use crate::server::{Kind, Member};
+use crate::kit::ctl;
+use crate::kit::peers;
+use crate::kit::ports::free_port;
+use crate::kit::server::{Kind, Member};
 
 /// Every format, and the formats that `--hex` changes.
 const FORMATS: [&[&str]; 8] = [

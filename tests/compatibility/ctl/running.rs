@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use super::{Side, error, sides, told};
-use crate::ctl::Running;
-use crate::server::PATIENCE;
+use crate::kit::ctl::Running;
+use crate::kit::server::PATIENCE;
 
 fn put(side: &Side, key: &str, value: &str) {
     let output = side.run(&["put", key, value], "");

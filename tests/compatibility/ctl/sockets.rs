@@ -6,10 +6,10 @@ use std::path::Path;
 use std::process::Command;
 
 use super::error;
-use crate::ctl;
-use crate::deck::{Deck, shows};
-use crate::peers;
-use crate::process::Setup;
+use crate::kit::ctl;
+use crate::kit::deck::{Deck, shows};
+use crate::kit::peers;
+use crate::kit::process::Setup;
 
 /// What ours and etcdctl print, how they end, and their error. They run in the folder `dir`.
 fn both(dir: &Path, args: &[String]) -> [(String, Option<i32>, Option<String>); 2] {

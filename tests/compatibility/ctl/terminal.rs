@@ -5,8 +5,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::Stdio;
 
 use super::{Side, error};
-use crate::ports::free_port;
-use crate::server::{Kind, Member};
+use crate::kit::ports::free_port;
+use crate::kit::server::{Kind, Member};
 
 async fn side() -> Side {
     let program = env!("CARGO_BIN_EXE_quorate").into();
@@ -22,7 +22,7 @@ async fn a_snapshot_comes_from_the_first_server_that_answers() {
     let mut command = std::process::Command::new(&side.program);
     command.args(["ctl", "--endpoints", &absent, "--endpoints", &side.member.endpoint()]);
     command.args(["snapshot", "save", "a.db"]).current_dir(folder);
-    let output = crate::ctl::run(command, "");
+    let output = crate::kit::ctl::run(command, "");
     assert!(output.status.success(), "{output:?}");
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(errors.contains(&format!("no snapshot from {absent}: ")), "{errors}");
@@ -37,7 +37,7 @@ async fn a_server_that_is_not_there_is_named() {
     let absent = format!("127.0.0.1:{}", free_port());
     let mut command = std::process::Command::new(&side.program);
     command.args(["ctl", "--endpoints", &absent, "--command-timeout=300ms", "get", "a"]);
-    let output = crate::ctl::run(command, "");
+    let output = crate::kit::ctl::run(command, "");
     assert_eq!((output.status.code(), output.stdout.len()), (Some(1), 0));
     assert_eq!(error(&output).as_deref(), Some("context deadline exceeded"));
     let errors = String::from_utf8_lossy(&output.stderr);

@@ -10,7 +10,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use crate::server::{Api, Said, said};
+use crate::kit::server::{Api, Said, said};
 
 pub type Token = MetadataValue<Ascii>;
 

@@ -13,10 +13,10 @@ use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::{v3electionpb as election, v3lockpb as lock};
 
-use crate::differential::call::Call;
-use crate::differential::side::{STREAMS, password};
-use crate::differential::step::{Act, ROOT, Step, Who};
-use crate::differential::world::{LEARNER, SELF, World};
+use crate::compatibility::differential::call::Call;
+use crate::compatibility::differential::side::{STREAMS, password};
+use crate::compatibility::differential::step::{Act, ROOT, Step, Who};
+use crate::compatibility::differential::world::{LEARNER, SELF, World};
 
 /// With a lock and an election, at most as many as etcd sorts without changing the order of equals: 12.
 const KEYS: [&[u8]; 10] =

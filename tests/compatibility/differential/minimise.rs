@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinHandle;
 
-use crate::differential::pair::{Difference, Pair, Setting};
-use crate::differential::step::Step;
+use crate::compatibility::differential::pair::{Difference, Pair, Setting};
+use crate::compatibility::differential::step::Step;
 
 /// A step as it was taken.
 #[derive(Clone, Debug)]

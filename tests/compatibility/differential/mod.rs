@@ -8,7 +8,7 @@
 //! the seeds begin at `DIFF_SEED`. `DIFF_STEPS` is the number of steps of a seed. `DIFF_ALL=1` does not stop at the
 //! first difference: it lists a difference of each kind, without shortening the steps.
 
-use crate::server;
+use crate::kit::server;
 
 mod call;
 mod generator;
@@ -26,13 +26,13 @@ use std::time::{Duration, Instant};
 
 use quorate_proto::etcdserverpb as pb;
 
-use crate::differential::call::{Answer, Call, Reply};
-use crate::differential::generator::Generator;
-use crate::differential::minimise::{Taken, minimise};
-use crate::differential::pair::{Difference, Pair, Setting};
-use crate::differential::side::Patience;
-use crate::differential::step::{Act, Step};
-use crate::server::Kind;
+use crate::compatibility::differential::call::{Answer, Call, Reply};
+use crate::compatibility::differential::generator::Generator;
+use crate::compatibility::differential::minimise::{Taken, minimise};
+use crate::compatibility::differential::pair::{Difference, Pair, Setting};
+use crate::compatibility::differential::side::Patience;
+use crate::compatibility::differential::step::{Act, Step};
+use crate::kit::server::Kind;
 
 /// The time to look for the shortest steps that show a difference.
 const MINIMISING: Duration = Duration::from_secs(300);

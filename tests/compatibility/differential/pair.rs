@@ -5,12 +5,12 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use tonic::Code;
 
-use crate::differential::call::{Answer, Call, Reply};
-use crate::differential::rules::{self, Treatment};
-use crate::differential::side::{Patience, STREAMS, Side, password};
-use crate::differential::step::{Act, ROOT, Step, Who};
-use crate::differential::world::{Watcher, World};
-use crate::server::Kind;
+use crate::compatibility::differential::call::{Answer, Call, Reply};
+use crate::compatibility::differential::rules::{self, Treatment};
+use crate::compatibility::differential::side::{Patience, STREAMS, Side, password};
+use crate::compatibility::differential::step::{Act, ROOT, Step, Who};
+use crate::compatibility::differential::world::{Watcher, World};
+use crate::kit::server::Kind;
 
 /// A difference between the members.
 #[derive(Debug)]

@@ -9,11 +9,11 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use tonic::Code;
 
-use crate::differential::call::{Answer, Call, Reply};
-use crate::differential::step::{Act, ROOT, Step, Who};
-use crate::differential::world::World;
-use crate::login::REVOKE_FIRST;
-use crate::server::{Kind, error};
+use crate::compatibility::differential::call::{Answer, Call, Reply};
+use crate::compatibility::differential::step::{Act, ROOT, Step, Who};
+use crate::compatibility::differential::world::World;
+use crate::kit::login::REVOKE_FIRST;
+use crate::kit::server::{Kind, error};
 
 /// The members that get a call, and the treatment of the answer.
 #[allow(clippy::large_enum_variant, reason = "one at a time, and it is moved once")]

@@ -14,10 +14,10 @@ use tokio::task::JoinHandle;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Request};
 
-use crate::differential::call::{Answer, Call, Clients, Reply, Token};
-use crate::differential::step::Who;
-use crate::differential::world::{LEARNER, SELF};
-use crate::server::{Api, Kind, Member, Said, said};
+use crate::compatibility::differential::call::{Answer, Call, Clients, Reply, Token};
+use crate::compatibility::differential::step::Who;
+use crate::compatibility::differential::world::{LEARNER, SELF};
+use crate::kit::server::{Api, Kind, Member, Said, said};
 
 pub const STREAMS: usize = 3;
 
@@ -83,7 +83,8 @@ impl Side {
     /// Opens all streams anew; the history goes on behind `revision`.
     pub async fn reopen(&mut self, who: Who, revision: i64) {
         let api = Api::new(self.member.channel());
-        self.history = Stream::open(&api, self.token(crate::differential::step::ROOT));
+        self.history =
+            Stream::open(&api, self.token(crate::compatibility::differential::step::ROOT));
         self.history.create(everything(revision + 1)).await;
         let token = self.token(who);
         for stream in &mut self.streams {
@@ -286,7 +287,7 @@ fn everything(start_revision: i64) -> pb::WatchCreateRequest {
 }
 
 pub fn event_revision(event: &quorate_proto::mvccpb::Event) -> i64 {
-    event.kv.as_ref().map_or(0, |pair| crate::server::kv(pair).mod_revision)
+    event.kv.as_ref().map_or(0, |pair| crate::kit::server::kv(pair).mod_revision)
 }
 
 /// A watch stream, read as fast as it comes.
@@ -337,7 +338,7 @@ impl Stream {
 
     async fn create(&mut self, request: pb::WatchCreateRequest) {
         self.ask(RequestUnion::CreateRequest(request));
-        let long = Patience(crate::server::PATIENCE);
+        let long = Patience(crate::kit::server::PATIENCE);
         let created = |stream: &Stream| stream.replies.iter().any(|reply| reply.created);
         self.until(long, created).await.expect("a watcher of everything");
         self.replies.clear();

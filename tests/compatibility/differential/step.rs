@@ -2,7 +2,7 @@
 
 use quorate_proto::etcdserverpb as pb;
 
-use crate::differential::call::Call;
+use crate::compatibility::differential::call::Call;
 
 /// The caller, while authentication is on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

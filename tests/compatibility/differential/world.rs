@@ -11,10 +11,10 @@ use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::mvccpb::Event;
 use quorate_proto::mvccpb::event::EventType;
 
-use crate::differential::call::{Call, Reply};
-use crate::differential::side::STREAMS;
-use crate::differential::step::Who;
-use crate::server::kv;
+use crate::compatibility::differential::call::{Call, Reply};
+use crate::compatibility::differential::side::STREAMS;
+use crate::compatibility::differential::step::Who;
+use crate::kit::server::kv;
 
 /// The ID that requests have for the member itself, and the next one for the learner: the real IDs differ between the
 /// clusters.

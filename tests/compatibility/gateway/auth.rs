@@ -4,9 +4,9 @@ use http::Method;
 use http_body_util::Full;
 use serde_json::{Value, json};
 
-use crate::gateway::http::{Answer, post, refusal, request, send};
-use crate::gateway::socket::watches_with;
-use crate::server::{Kind, Member, subjects};
+use crate::compatibility::gateway::http::{Answer, post, refusal, request, send};
+use crate::compatibility::gateway::socket::watches_with;
+use crate::kit::server::{Kind, Member, subjects};
 
 async fn ask(member: &Member, path: &str, token: Option<&str>, body: Value) -> Answer {
     let mut request = request(member, Method::POST, path);

@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
-use crate::server::{Member, PATIENCE};
+use crate::kit::server::{Member, PATIENCE};
 
 /// The whole answer of a server.
 #[derive(Debug)]

@@ -9,8 +9,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Code;
 
-use crate::gateway::http::{post, refusal, request, send};
-use crate::server::{Kind, Member, PATIENCE, and_etcd, op, said};
+use crate::compatibility::gateway::http::{post, refusal, request, send};
+use crate::kit::server::{Kind, Member, PATIENCE, and_etcd, op, said};
 
 fn put_of(bytes: usize) -> String {
     use base64::Engine;

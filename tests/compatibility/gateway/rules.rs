@@ -3,8 +3,8 @@
 use http::Method;
 use http_body_util::Full;
 
-use crate::gateway::http::{post, request, send};
-use crate::server::{Kind, Member, and_etcd, subjects};
+use crate::compatibility::gateway::http::{post, request, send};
+use crate::kit::server::{Kind, Member, and_etcd, subjects};
 
 #[tokio::test]
 async fn browsers_are_told_whether_their_page_may_ask() {

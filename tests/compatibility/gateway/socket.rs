@@ -10,8 +10,8 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::handshake::client::Response;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
-use crate::gateway::http::{post, request, send};
-use crate::server::{Kind, Member, PATIENCE, and_etcd};
+use crate::compatibility::gateway::http::{post, request, send};
+use crate::kit::server::{Kind, Member, PATIENCE, and_etcd};
 
 type Socket = WebSocketStream<TcpStream>;
 

@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 
-use crate::gateway::http::{Open, post, refusal, request, send};
-use crate::server::{Kind, Member, PATIENCE, and_etcd};
+use crate::compatibility::gateway::http::{Open, post, refusal, request, send};
+use crate::kit::server::{Kind, Member, PATIENCE, and_etcd};
 
 /// A body of parts that the test sends when it wants to.
 struct Parts(mpsc::UnboundedReceiver<Bytes>);

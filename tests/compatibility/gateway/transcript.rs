@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use crate::gateway::http::{Answer, post};
-use crate::server::{Kind, Member, subjects};
+use crate::compatibility::gateway::http::{Answer, post};
+use crate::kit::server::{Kind, Member, subjects};
 
 /// Every path below `/v3/` with a single answer, so without the streams.
 const PATHS: &[&str] = &[
@@ -427,10 +427,16 @@ async fn what_is_no_call_is_refused_in_the_words_of_the_newer_gateway() {
             assert_eq!(answer.header("content-type"), Some("application/json"));
         }
         for method in ["GET", "PUT", "DELETE", "HEAD"] {
-            let request =
-                crate::gateway::http::request(&ours, method.parse().unwrap(), "/v3/kv/range");
-            let answer =
-                crate::gateway::http::send(&ours, request.body(Default::default()).unwrap()).await;
+            let request = crate::compatibility::gateway::http::request(
+                &ours,
+                method.parse().unwrap(),
+                "/v3/kv/range",
+            );
+            let answer = crate::compatibility::gateway::http::send(
+                &ours,
+                request.body(Default::default()).unwrap(),
+            )
+            .await;
             assert_eq!(answer.status, 501, "{method}");
             if method != "HEAD" {
                 assert_eq!(answer.json(), refused(12, "Method Not Allowed"));

@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
-use crate::ports::free_port;
-use crate::rig::PATIENCE;
-use crate::rig::process::{Process, Program};
+use crate::kit::Process;
+use crate::kit::ports::free_port;
+use crate::kit::rig::PATIENCE;
+use crate::kit::rig::program::Program;
 
 /// A running cluster; it ends with this value.
 pub struct Cluster {

@@ -1,6 +1,6 @@
 //! JUnit's XML, as far as pytest writes it: `testcase` elements and the results in them.
 
-use crate::clients::verdict::{Outcome, Results, add};
+use crate::compatibility::libraries::verdict::{Outcome, Results, add};
 
 /// The tests in a report, each named `classname::name`.
 ///

@@ -9,7 +9,7 @@
 //! The libraries are installed from their registries once, below the target directory. Where that is impossible, the
 //! tests are skipped. `QUORATE_SKIP_CLIENTS=1` leaves them out.
 
-use crate::rig;
+use crate::kit::rig;
 
 mod cluster;
 pub mod environment;

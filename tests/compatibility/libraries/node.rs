@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::clients::cluster::{Cluster, tail};
-use crate::clients::environment::{Running, installed, output};
-use crate::clients::verdict::{Outcome, Results, add};
+use crate::compatibility::libraries::cluster::{Cluster, tail};
+use crate::compatibility::libraries::environment::{Running, installed, output};
+use crate::compatibility::libraries::verdict::{Outcome, Results, add};
 
 /// All cases take some ten seconds. Each gives up by itself after thirty.
 const CASES: Duration = Duration::from_secs(300);
@@ -52,8 +52,11 @@ impl Suite {
         node.arg("-")
             .arg(cluster.endpoints().join(","))
             .stdin(
-                File::open(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/node/cases.js"))
-                    .unwrap(),
+                File::open(concat!(
+                    env!("CARGO_MANIFEST_DIR"),
+                    "/tests/compatibility/libraries/node/cases.js"
+                ))
+                .unwrap(),
             )
             // A program from standard input looks for its modules here.
             .current_dir(&self.dir)

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::clients::cluster::{Cluster, tail};
-use crate::clients::environment::{Running, installed, output};
-use crate::clients::junit;
-use crate::clients::verdict::Results;
+use crate::compatibility::libraries::cluster::{Cluster, tail};
+use crate::compatibility::libraries::environment::{Running, installed, output};
+use crate::compatibility::libraries::junit;
+use crate::compatibility::libraries::verdict::Results;
 
 /// The suites sleep for a minute or so; some of their tests wait for ever if an event does not come.
 const SUITE: Duration = Duration::from_secs(600);
@@ -38,7 +38,7 @@ pub struct Ready {
 
 /// The directory of this suite's own files.
 fn here() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compatibility/libraries")
 }
 
 /// The program that `name` means in this process.

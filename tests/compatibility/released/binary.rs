@@ -8,9 +8,9 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use crate::page::FAMILIES;
-use crate::ports::free_address;
-use crate::process::{BINARY, Daemon, PATIENCE, Setup, http, wait_for};
+use crate::kit::page::FAMILIES;
+use crate::kit::ports::free_address;
+use crate::kit::process::{BINARY, Daemon, PATIENCE, Setup, http, wait_for};
 
 fn rows(list: &str) -> impl Iterator<Item = &str> {
     list.lines().filter(|line| !line.starts_with('#'))
@@ -139,7 +139,7 @@ fn routes_and_the_metrics_of_proxies_stay() {
     }
 }
 
-/// `tests/metrics` compares `FAMILIES` with the page. That table follows the product, and this list does not.
+/// `tests/features/metrics` compares `FAMILIES` with the page. That table follows the product, and this list does not.
 #[test]
 fn the_metrics_of_a_member_stay() {
     let now = FAMILIES
@@ -227,7 +227,7 @@ fn json_output_and_audit_lines_keep_their_fields() {
 /// The reader refuses unknown fields, so this also keeps the fields that `bench engines --json` writes.
 #[test]
 fn a_released_benchmark_report_is_read() {
-    let report = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/report.json");
+    let report = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compatibility/released/report.json");
     let output = Command::new(BINARY).args(["bench", "report", report]).output().unwrap();
     assert!(String::from_utf8_lossy(&output.stdout).contains("memory"), "{output:?}");
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::process::{copy_dir, env_number, files};
+use crate::kit::process::{copy_dir, env_number, files};
 
 use super::{done, persistent, saved, str, text, utl};
 

@@ -8,8 +8,8 @@ use std::process::Command;
 
 use quorate::core::bbolt::Reader;
 
-use crate::peers;
-use crate::process::copy_dir;
+use crate::kit::peers;
+use crate::kit::process::copy_dir;
 
 use super::{saved, str, text, utl};
 

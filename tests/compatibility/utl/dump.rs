@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::process::runtime;
+use crate::kit::process::runtime;
 
 use super::{done, str, with_engine};
 

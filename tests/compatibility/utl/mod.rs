@@ -14,7 +14,7 @@ use std::process::{Command, Output, Stdio};
 use quorate::engines::{ALL, BuiltIn};
 use quorate_proto::etcdserverpb as pb;
 
-use crate::process::{BINARY, Client, Setup, runtime};
+use crate::kit::process::{BINARY, Client, Setup, runtime};
 
 /// The binary, with nothing of this process's environment.
 fn utl(args: &[&str]) -> Command {

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::peers;
-use crate::process::files;
+use crate::kit::peers;
+use crate::kit::process::files;
 
 use super::{done, saved, str, text, utl};
 

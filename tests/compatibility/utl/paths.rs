@@ -8,8 +8,8 @@ use quorate::engines::DEFAULT;
 
 use super::restore::restore;
 use super::{KEYS, done, persistent, saved, str, utl};
-use crate::process::{Setup, limit_file_bytes, runtime};
-use crate::tmpfs::Tmpfs;
+use crate::kit::process::{Setup, limit_file_bytes, runtime};
+use crate::kit::tmpfs::Tmpfs;
 
 const OWNER: (u32, u32) = (4321, 8765);
 

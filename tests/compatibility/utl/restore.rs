@@ -7,8 +7,8 @@ use std::process::Command;
 use quorate::engines::{DEFAULT, names};
 use quorate::storage::offline::directory::target::RESTORING;
 
-use crate::process::{BINARY, Setup, files, limit_file_bytes, runtime};
-use crate::tmpfs::Tmpfs;
+use crate::kit::process::{BINARY, Setup, files, limit_file_bytes, runtime};
+use crate::kit::tmpfs::Tmpfs;
 
 use super::{KEYS, done, persistent, saved, str, text, utl, with_engine, written};
 

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use super::member::{Member, Program};
-use crate::clients::environment::{installed, output};
+use crate::compatibility::libraries::environment::{installed, output};
 
 /// Runs the same commands against etcd and Quorate, and compares what they print.
 fn compare(commands: impl Fn(&Member) -> Vec<String>) {
@@ -56,7 +56,7 @@ fn etcdctl_prints_what_it_prints_with_etcd() {
     ];
     compare(|member| {
         let run = |args: &&[&str]| {
-            let mut command = Command::new(crate::tools::etcdctl());
+            let mut command = Command::new(crate::kit::tools::etcdctl());
             command.env_clear().env("ETCDCTL_API", "2");
             let text =
                 run(command.arg(format!("--endpoints=http://{}", member.client)).args(*args));
@@ -95,7 +95,7 @@ fn curl_gets_what_it_gets_of_etcd() {
 #[test]
 fn python_etcd_gets_what_it_gets_of_etcd() {
     needs::require!(ClientLibraries, Etcd34, Python);
-    let requirements = include_str!("../clients/requirements-python-etcd.txt");
+    let requirements = include_str!("../libraries/requirements-python-etcd.txt");
     let dir = installed("python-etcd", requirements, |dir| {
         let file = dir.join("requirements.txt");
         std::fs::write(&file, requirements).map_err(|error| error.to_string())?;

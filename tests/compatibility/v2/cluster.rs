@@ -4,8 +4,8 @@ use serde_json::Value as Json;
 
 use super::member::{Call, Member, Program};
 use super::mixed::cluster;
-use crate::ports::free_address;
-use crate::process::wait_for;
+use crate::kit::ports::free_address;
+use crate::kit::process::wait_for;
 
 /// The fields of statistics and their types, without the values.
 fn shape(value: &Json) -> Json {

@@ -4,7 +4,7 @@ use std::io::{BufReader, Read, Write};
 use std::net::TcpStream;
 
 use super::member::{Member, Program, Reply, whole};
-use crate::process::PATIENCE;
+use crate::kit::process::PATIENCE;
 
 const CONNECTIONS: usize = 80;
 const ROUNDS: usize = 20;
@@ -166,6 +166,6 @@ fn a_long_directory_comes_in_pieces_from_a_reader_thread() {
     let listed = member.get("/v2/keys/long").json();
     let nodes = listed["node"]["nodes"].as_array().unwrap();
     assert_eq!(nodes.iter().filter(|node| node["value"] == value).count(), 40);
-    let page = crate::process::http(member.client, "GET", "/metrics", &[]).body;
+    let page = crate::kit::process::http(member.client, "GET", "/metrics", &[]).body;
     assert!(page.contains("quorate_admission_wait_seconds_count{queue=\"bulk_reads\"} 7\n"));
 }

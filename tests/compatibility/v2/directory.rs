@@ -8,8 +8,8 @@ use quorate_core::v2::Store;
 use quorate_proto::raftpb;
 
 use super::member::{Call, Member, Program};
-use crate::peers::release;
-use crate::process::BINARY;
+use crate::kit::peers::release;
+use crate::kit::process::BINARY;
 
 /// The whole tree, without the seconds that are left of a TTL.
 fn tree(member: &Member) -> String {
@@ -23,7 +23,7 @@ fn tree(member: &Member) -> String {
 }
 
 fn etcdctl(member: &Member, args: &[&str]) -> String {
-    let mut command = Command::new(crate::tools::etcdctl());
+    let mut command = Command::new(crate::kit::tools::etcdctl());
     command.env_clear().env("ETCDCTL_API", "3").arg(format!("--endpoints={}", member.client));
     let output = command.args(args).output().expect("etcdctl is installed");
     assert!(output.status.success(), "{args:?}: {output:?}");
@@ -149,7 +149,7 @@ fn keys_are_kept_while_the_api_is_switched_off() {
     let flags = member.flags.clone();
     member.flags.retain(|flag| !flag.starts_with("--enable-v2"));
     member.run();
-    crate::process::wait_for("the member", || {
+    crate::kit::process::wait_for("the member", || {
         let reply =
             std::net::TcpStream::connect(member.client).map(|_| member.get("/v2/keys/late"));
         let reply = reply.map_err(|error| error.to_string())?;

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use super::member::{Call, Member, Program};
-use crate::process::BINARY;
+use crate::kit::process::BINARY;
 
 /// Runs `quorate ctl downgrade`. Answers whether it succeeded, and all its output.
 fn downgrade(member: &Member, args: &[&str]) -> (bool, String) {

@@ -6,8 +6,8 @@ use std::fmt::Write as _;
 use serde_json::{Value as Json, json};
 
 use super::member::{Call, Member, Program, Reply};
-use crate::process::env_number;
-use crate::rig::random::Random;
+use crate::kit::process::env_number;
+use crate::kit::rig::random::Random;
 
 /// Headers that say something to clients of the v2 API.
 const HEADERS: [&str; 7] = [

@@ -10,8 +10,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value as Json;
 
-use crate::ports::free_address;
-use crate::process::{BINARY, PATIENCE, wait_for};
+use crate::kit::ports::free_address;
+use crate::kit::process::{BINARY, PATIENCE, wait_for};
 
 /// A request.
 #[derive(Clone, PartialEq, Debug)]
@@ -151,9 +151,9 @@ pub enum Program {
 }
 
 impl Program {
-    /// The installed etcd, or else Quorate: see [`crate::tools`].
+    /// The installed etcd, or else Quorate: see [`crate::kit::tools`].
     pub fn etcd() -> Self {
-        Program::Etcd(crate::tools::etcd())
+        Program::Etcd(crate::kit::tools::etcd())
     }
 }
 

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::member::{Call, Member, Program};
-use crate::peers::release;
-use crate::process::wait_for;
+use crate::kit::peers::release;
+use crate::kit::process::wait_for;
 
 pub fn cluster(programs: [Program; 3], dir: &std::path::Path) -> Vec<Member> {
     // A busy machine holds no leader up for so long that the others elect another one, which would lose a request.

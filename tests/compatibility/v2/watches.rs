@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Read};
 use std::net::TcpStream;
 
 use super::member::{Call, Member, Program, head};
-use crate::process::wait_for;
+use crate::kit::process::wait_for;
 
 /// An event without the time at which its node expired.
 fn timeless(line: &str) -> String {

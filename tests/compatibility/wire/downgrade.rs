@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use quorate_proto::etcdserverpb as pb;
 use serde_json::Value;
 
-use crate::ctl::{self, Printed, printed};
-use crate::peers;
-use crate::server::{Kind, Member, PATIENCE};
+use crate::kit::ctl::{self, Printed, printed};
+use crate::kit::peers;
+use crate::kit::server::{Kind, Member, PATIENCE};
 
 /// The lines of a downgrade, which tools wait for.
 const LINES: [&str; 6] = [

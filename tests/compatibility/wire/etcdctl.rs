@@ -4,8 +4,8 @@ use std::process::Output;
 
 use serde_json::Value;
 
-use crate::ctl::{self, Printed, Running, etcdctl, printed};
-use crate::server::{Kind, Member};
+use crate::kit::ctl::{self, Printed, Running, etcdctl, printed};
+use crate::kit::server::{Kind, Member};
 
 /// `etcdctl args` against `member`, which waits for it to end.
 fn run(member: &Member, args: &[&str], input: &str) -> Output {

@@ -21,7 +21,7 @@ use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
-use crate::server::{
+use crate::kit::server::{
     Kind, Member, PATIENCE, and_etcd, error, get, keys, kv, op, put_of, revision, said, span,
     subjects,
 };

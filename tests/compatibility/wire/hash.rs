@@ -5,7 +5,7 @@ use std::time::Instant;
 use quorate_proto::etcdserverpb as pb;
 use tonic::Code;
 
-use crate::server::{Api, Kind, Member, PATIENCE, and_etcd, error, op, subjects};
+use crate::kit::server::{Api, Kind, Member, PATIENCE, and_etcd, error, op, subjects};
 
 /// A history with all kinds of changes, the same for every server. Answers the last revision.
 async fn fill(api: &mut Api) -> i64 {

@@ -16,8 +16,8 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Streaming};
 
-use crate::ctl::{Running, etcdctl};
-use crate::server::{
+use crate::kit::ctl::{Running, etcdctl};
+use crate::kit::server::{
     Api, Kind, Member, PATIENCE, Said, error, get, keys, kv, revision, said, span, subjects,
 };
 

@@ -15,7 +15,7 @@ use quorate_proto::mvccpb::event::EventType;
 use sha2::{Digest, Sha256};
 use tonic::Code;
 
-use crate::server::{
+use crate::kit::server::{
     Api, Kind, Member, PATIENCE, and_etcd, error, get, keys, kv, op, put_of, revision, said, span,
     subjects,
 };

@@ -6,11 +6,11 @@ use std::process::{Command, Output};
 use quorate_proto::etcdserverpb as pb;
 use serde_json::Value;
 
-use crate::ctl;
-use crate::server::{Api, Kind, Member, and_etcd, get, kv, span};
+use crate::kit::ctl;
+use crate::kit::server::{Api, Kind, Member, and_etcd, get, kv, span};
 
 fn etcdctl(args: &[&str]) -> Output {
-    let mut command = Command::new(crate::tools::etcdctl());
+    let mut command = Command::new(crate::kit::tools::etcdctl());
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("ETCDCTL_") {
             command.env_remove(name);
@@ -124,7 +124,7 @@ async fn large() {
     }
     let mut small = Vec::new();
     for i in 0..2_000 {
-        small.push(crate::server::op::put(&format!("small{i:04}"), &"v".repeat(i % 300)));
+        small.push(crate::kit::server::op::put(&format!("small{i:04}"), &"v".repeat(i % 300)));
         if small.len() == 125 {
             api.txn(vec![], std::mem::take(&mut small), vec![]).await.unwrap();
         }
@@ -229,7 +229,7 @@ async fn users_and_roles_outlive_a_restart_and_go_with_a_snapshot() {
     let got = etcdctl(&["--endpoints", &endpoint, "--user", "u1:pw", "get", "k1"]);
     assert_eq!(got.stdout, b"k1\nv\n");
     etcdctl(&["--endpoints", &endpoint, "--user", "root:secret", "get", "x"]);
-    let mut denied = Command::new(crate::tools::etcdctl());
+    let mut denied = Command::new(crate::kit::tools::etcdctl());
     denied.env("ETCDCTL_API", "3");
     denied.args(["--endpoints", &endpoint, "--user", "u1:pw", "get", "x"]);
     let denied = denied.output().unwrap();

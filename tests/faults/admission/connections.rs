@@ -10,7 +10,7 @@ use h2::client::{ResponseFuture, SendRequest};
 use prost::Message;
 use quorate_proto::etcdserverpb as pb;
 
-use crate::raw::*;
+use crate::kit::raw::*;
 
 /// The least budget. Connections have 12 MiB of it.
 const BUDGET: &str = "--memory-budget-bytes=67108864";

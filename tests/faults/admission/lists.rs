@@ -10,7 +10,7 @@ use prost::Message;
 use quorate_proto::etcdserverpb as pb;
 use tokio::runtime::Runtime;
 
-use crate::raw::{PATIENCE, PUT, QUORATE, RANGE, Server, TXN, framed, put};
+use crate::kit::raw::{PATIENCE, PUT, QUORATE, RANGE, Server, TXN, framed, put};
 
 const BUDGET: usize = 64 << 20;
 const KEYS: usize = 200;

@@ -7,14 +7,14 @@ use base64::engine::general_purpose::STANDARD;
 use quorate_proto::etcdserverpb as pb;
 use serde_json::{Value, json};
 
-use crate::deck::{Deck, shows};
-use crate::pki::Leaf;
-use crate::ports::free_address;
-use crate::process::BINARY;
-use crate::proxy::Front;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::process::Program;
-use crate::scenario::with_own_cluster;
+use crate::features::proxy::Front;
+use crate::kit::deck::{Deck, shows};
+use crate::kit::pki::Leaf;
+use crate::kit::ports::free_address;
+use crate::kit::process::BINARY;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::program::Program;
+use crate::kit::scenario::with_own_cluster;
 
 /// `quorate ctl` with its global flags.
 struct Ctl(Vec<String>);

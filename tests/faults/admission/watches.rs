@@ -2,7 +2,7 @@
 
 use quorate_proto::etcdserverpb as pb;
 
-use crate::server::{Kind, Member, kv, op, revision};
+use crate::kit::server::{Kind, Member, kv, op, revision};
 
 #[tokio::test]
 async fn a_revision_above_the_share_for_watches_arrives_whole_or_in_fragments() {

@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 
-use crate::process::{Setup, runtime};
+use crate::kit::process::{Setup, runtime};
 
 #[test]
 fn a_burst_above_etcds_limit_on_unapplied_entries_is_served_whole() {

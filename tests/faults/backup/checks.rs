@@ -7,9 +7,9 @@ use quorate::backup::time;
 
 use super::outage::wait_until;
 use super::{OFTEN, Store, assert_has, destroy, id, keys, names, start, write};
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::wait_for;
-use crate::scenario::{metric, with_own_cluster};
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::wait_for;
+use crate::kit::scenario::{metric, with_own_cluster};
 
 const KEY: &str = "--private-key=key";
 
@@ -21,7 +21,7 @@ fn flip(path: &Path) {
     let mut bytes = fs::read(path).unwrap();
     let at = bytes.len() * 2 / 3;
     bytes[at] ^= 4;
-    crate::pki::replace(path, &bytes);
+    crate::kit::pki::replace(path, &bytes);
 }
 
 /// The objects in a folder of a history, the newest first.

@@ -8,7 +8,7 @@ use quorate::backup::payload::Entries;
 use quorate::core::backup::layout::{Name, SnapshotName};
 
 use super::{OFTEN, Store, assert_has, id, moment, number, text, write};
-use crate::scenario::with_own_cluster;
+use crate::kit::scenario::with_own_cluster;
 
 /// Rewrites the only history as if the clock had been ahead by `hours` at these revisions.
 fn shift(store: &Store, revisions: RangeInclusive<i64>, hours: i64) {

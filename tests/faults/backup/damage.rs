@@ -4,9 +4,9 @@ use std::fs;
 
 use super::shipping::write_until_merged;
 use super::{OFTEN, Store, after, assert_has, keys, names, start, succeeded, text, write};
-use crate::rig::client::Client;
-use crate::rig::cluster::{Cluster, Options};
-use crate::scenario::with_own_cluster;
+use crate::kit::rig::client::Client;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::scenario::with_own_cluster;
 
 const KEY: &str = "--private-key=key";
 
@@ -103,7 +103,7 @@ fn a_bad_object_of_the_log_is_named_with_the_last_moment_before_it() {
         let (cluster, client) = store.member(&[OFTEN]).await;
         write_until_merged(&store, &client).await;
         let log = store.root().join(super::id(&store.histories()[0])).join("log");
-        crate::process::wait_for("merged segments to go", || {
+        crate::kit::process::wait_for("merged segments to go", || {
             (names(&log).len() < 64).then_some(()).ok_or(format!("{:?}", names(&log)))
         });
         let fixture = Fixture::of(store, cluster).await;
@@ -206,7 +206,7 @@ fn a_member_begins_again_if_its_history_is_deleted_or_its_end_is_damaged() {
         let store = Store::directory();
         let (mut cluster, client) = store.member(&[OFTEN]).await;
         fs::rename(store.root(), store.path("deleted")).unwrap();
-        let revision = crate::rig::wait_for("a new history", || async {
+        let revision = crate::kit::rig::wait_for("a new history", || async {
             let revision = write(&client, 1).await;
             let listed = text(&store.tool("list", &["-w", "json"]).stdout);
             listed.contains("\"first\":{").then_some(revision).ok_or(listed)

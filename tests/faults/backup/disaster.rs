@@ -14,13 +14,13 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::task::JoinSet;
 
 use super::{Store, destroy, keys, start, text};
-use crate::rig::client::Client;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::env_number;
-use crate::rig::random::Random;
-use crate::s3::{self, S3Server};
-use crate::scenario::with_own_cluster;
-use crate::server::op;
+use crate::kit::rig::client::Client;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::env_number;
+use crate::kit::rig::random::Random;
+use crate::kit::s3::{self, S3Server};
+use crate::kit::scenario::with_own_cluster;
+use crate::kit::server::op;
 
 const SHARED_KEYS: u64 = 5000;
 const VALUE_BYTES: usize = 256;

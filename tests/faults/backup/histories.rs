@@ -1,10 +1,10 @@
 //! Two clusters with one ID, one past and one URL never write one history.
 
 use super::{OFTEN, Store, assert_has, destroy, id, keys, number, start, write};
-use crate::process::copy_dir;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::wait_for;
-use crate::scenario::with_own_cluster;
+use crate::kit::process::copy_dir;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::wait_for;
+use crate::kit::scenario::with_own_cluster;
 
 /// A place for a member with the name, the peer URL and so the IDs of the only member of `cluster`.
 fn twin(store: &Store, cluster: &Cluster) -> Cluster {

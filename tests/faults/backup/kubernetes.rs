@@ -6,11 +6,11 @@ use std::time::Instant;
 use serde_json::{Value, json};
 
 use super::{Store, destroy, moment, start};
-use crate::apiserver::{ApiServer, Watch, version};
-use crate::deck::Deck;
-use crate::rig::PATIENCE;
-use crate::rig::cluster::Options;
-use crate::scenario::with_own_cluster;
+use crate::kit::apiserver::{ApiServer, Watch, version};
+use crate::kit::deck::Deck;
+use crate::kit::rig::PATIENCE;
+use crate::kit::rig::cluster::Options;
+use crate::kit::scenario::with_own_cluster;
 
 const MAPS: &str = "/api/v1/namespaces/test/configmaps";
 

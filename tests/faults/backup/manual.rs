@@ -11,12 +11,12 @@ use std::process::{Command, Stdio};
 use serde_json::{Value, json};
 
 use super::{OFTEN, Store, after, assert_has, moment, succeeded, text};
-use crate::chart::Release;
-use crate::ports::free_address;
-use crate::process::{BINARY, Daemon};
-use crate::rig::wait_for;
-use crate::s3::{self, CREDENTIALS, S3Server};
-use crate::scenario::with_own_cluster;
+use crate::kit::ports::free_address;
+use crate::kit::process::{BINARY, Daemon};
+use crate::kit::rig::wait_for;
+use crate::kit::s3::{self, CREDENTIALS, S3Server};
+use crate::kit::scenario::with_own_cluster;
+use crate::project::chart::Release;
 
 struct Machine {
     name: String,
@@ -55,10 +55,10 @@ fn paste(store: &Store, dir: &Path, lines: &str) -> String {
 /// The value of the only key, and the ID of the cluster.
 async fn read(member: &Daemon) -> (Vec<String>, u64) {
     let read = || async {
-        member.client().range(crate::server::get("k")).await.map_err(|it| it.to_string())
+        member.client().range(crate::kit::server::get("k")).await.map_err(|it| it.to_string())
     };
     let found = wait_for("a read", read).await;
-    let values = found.kvs.iter().map(|it| text(&crate::server::kv(it).value));
+    let values = found.kvs.iter().map(|it| text(&crate::kit::server::kv(it).value));
     (values.collect(), found.header.unwrap().cluster_id)
 }
 
@@ -116,7 +116,7 @@ async fn follow_the_manual(data_dir: &str) {
         ("10.0.0.2:2380", &peers[1]),
         ("10.0.0.3:2380", &peers[2]),
     ];
-    let first = crate::manual::command("Restoring a cluster", "utl backup restore", &changes);
+    let first = crate::kit::manual::command("Restoring a cluster", "utl backup restore", &changes);
     let printed = paste(&store, &machines[0].dir, &first);
     for Machine { name, dir, .. } in &machines[1..] {
         let own = printed.lines().find(|line| line.contains(&format!("--name {name} ")));
@@ -229,7 +229,7 @@ fn the_chart_verifies_and_restores_from_a_store_with_a_self_signed_certificate()
         assert_has(&run(&pods[0], job, "containers"), &["the backup is sound"]);
 
         let steps =
-            after(after(include_str!("../../deploy/README.md"), "**To restore it**"), "```sh");
+            after(after(include_str!("../../../deploy/README.md"), "**To restore it**"), "```sh");
         let steps = steps
             .split("```")
             .next()

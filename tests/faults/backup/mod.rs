@@ -31,13 +31,13 @@ use quorate_proto::etcdserverpb as pb;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::process::{BINARY, files};
-use crate::rig::client::Client;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::process::Program;
-use crate::rig::wait_for;
-use crate::s3::CREDENTIALS;
-use crate::server::{kv, op, span};
+use crate::kit::process::{BINARY, files};
+use crate::kit::rig::client::Client;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::program::Program;
+use crate::kit::rig::wait_for;
+use crate::kit::s3::CREDENTIALS;
+use crate::kit::server::{kv, op, span};
 
 /// Makes a segment of nearly each write.
 const OFTEN: &str = "--backup-interval=10ms";

@@ -1,10 +1,10 @@
 //! A store that fails costs the backup, and never the cluster. The metrics tell.
 
 use super::{OFTEN, Store, assert_has, id, keys, number, start, write};
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::wait_for;
-use crate::s3::{self, Fault, S3Proxy, S3Server};
-use crate::scenario::{fill, metric, page, with_own_cluster};
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::wait_for;
+use crate::kit::s3::{self, Fault, S3Proxy, S3Server};
+use crate::kit::scenario::{fill, metric, page, with_own_cluster};
 
 /// Waits until the metric `quorate_backup_NAME` is `wanted`, and answers it.
 pub async fn wait_until(cluster: &Cluster, name: &str, wanted: impl Fn(f64) -> bool) -> f64 {

@@ -5,10 +5,10 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::{OFTEN, Store, assert_has, keys, moment, succeeded, text};
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::process::Program;
-use crate::scenario::with_own_cluster;
-use crate::server::op;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::program::Program;
+use crate::kit::scenario::with_own_cluster;
+use crate::kit::server::op;
 
 #[test]
 fn keys_are_shown_and_compared_behind_a_compaction() {

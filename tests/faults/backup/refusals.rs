@@ -1,10 +1,10 @@
 //! Wrong settings and arguments are refused with their cause.
 
 use super::{Store, assert_has, names, write};
-use crate::ports::free_address;
-use crate::process::Setup;
-use crate::s3::{self, CREDENTIALS};
-use crate::scenario::with_own_cluster;
+use crate::kit::ports::free_address;
+use crate::kit::process::Setup;
+use crate::kit::s3::{self, CREDENTIALS};
+use crate::kit::scenario::with_own_cluster;
 
 #[test]
 fn members_and_tools_refuse_a_bad_url_without_repeating_its_secret() {

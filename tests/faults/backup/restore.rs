@@ -8,15 +8,15 @@ use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb as pb;
 
 use super::{OFTEN, Store, assert_has, destroy, keys, moment, number, start, succeeded, write};
-use crate::login::{CHEAP, Session, secure};
-use crate::process::files;
-use crate::rig::client::Client;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::process::Program;
-use crate::rig::wait_for;
-use crate::scenario::with_own_cluster;
-use crate::server::{Api, put_of};
-use crate::v2::member::Call;
+use crate::compatibility::v2::member::Call;
+use crate::kit::login::{CHEAP, Session, secure};
+use crate::kit::process::files;
+use crate::kit::rig::client::Client;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::program::Program;
+use crate::kit::rig::wait_for;
+use crate::kit::scenario::with_own_cluster;
+use crate::kit::server::{Api, put_of};
 
 /// Checks that a watcher that resumes behind `seen` is told to list again.
 async fn assert_must_list_again(client: &Client, seen: i64) {
@@ -97,7 +97,7 @@ fn each_engine_ships_and_is_restored_into() {
 
 #[test]
 fn etcd_starts_on_a_snapshot_file_and_on_a_directory_of_bbolt() {
-    let Some(release) = crate::peers::followed() else { return };
+    let Some(release) = crate::kit::peers::followed() else { return };
     with_own_cluster(async {
         let store = Store::directory();
         let (_cluster, client) = store.member(&[OFTEN]).await;

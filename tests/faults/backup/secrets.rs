@@ -6,11 +6,11 @@ use quorate::backup::frame::{Content, Frame};
 
 use super::restore::api;
 use super::{OFTEN, Store, assert_has, keys, names, start, write};
-use crate::login::{CHEAP, Session, login, password, secure};
-use crate::process::files;
-use crate::rig::cluster::Options;
-use crate::s3::{self, Fault, S3Proxy, S3Server};
-use crate::scenario::with_own_cluster;
+use crate::kit::login::{CHEAP, Session, login, password, secure};
+use crate::kit::process::files;
+use crate::kit::rig::cluster::Options;
+use crate::kit::s3::{self, Fault, S3Proxy, S3Server};
+use crate::kit::scenario::with_own_cluster;
 
 fn has(bytes: &[u8], part: &str) -> bool {
     bytes.windows(part.len()).any(|window| window == part.as_bytes())
@@ -119,7 +119,7 @@ fn no_log_has_the_credentials() {
     store.url += &format!("&credentials-file={}", file.display());
     let save = |more: &str| {
         let keys = format!("aws_access_key_id={key_id}\naws_secret_access_key={}", s3::SECRET);
-        crate::pki::replace(&file, format!("[default]\n{keys}\n{more}\n").as_bytes());
+        crate::kit::pki::replace(&file, format!("[default]\n{keys}\n{more}\n").as_bytes());
     };
     with_own_cluster(async {
         save(&format!("aws_session_token={TOKEN}"));

@@ -1,11 +1,11 @@
 //! Real S3 servers, behind a proxy that injects errors, throttling and cut replies.
 
 use super::{OFTEN, Store, destroy, keys, number, start, write};
-use crate::rig::cluster::Options;
-use crate::rig::random::Random;
-use crate::rig::{env_number, wait_for};
-use crate::s3::{self, Fault, S3Proxy, S3Server};
-use crate::scenario::{fill, with_own_cluster};
+use crate::kit::rig::cluster::Options;
+use crate::kit::rig::random::Random;
+use crate::kit::rig::{env_number, wait_for};
+use crate::kit::s3::{self, Fault, S3Proxy, S3Server};
+use crate::kit::scenario::{fill, with_own_cluster};
 
 const FAULTS: [Fault; 6] = [
     Fault::InternalError,

@@ -5,10 +5,10 @@ use std::time::Duration;
 use quorate_proto::etcdserverpb as pb;
 
 use super::{OFTEN, Store, assert_has, id, keys, names, number, start, write};
-use crate::rig::client::Client;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::wait_for;
-use crate::scenario::{metric, with_own_cluster};
+use crate::kit::rig::client::Client;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::wait_for;
+use crate::kit::scenario::{metric, with_own_cluster};
 
 /// Writes until the backup has merged segments. Answers the last revision.
 pub async fn write_until_merged(store: &Store, client: &Client) -> i64 {
@@ -131,7 +131,7 @@ fn changes_of_leader_keep_one_history() {
 
 #[test]
 fn a_follower_ships_under_a_leader_that_is_an_etcd() {
-    let Some(release) = crate::peers::followed() else { return };
+    let Some(release) = crate::kit::peers::followed() else { return };
     with_own_cluster(async {
         let store = Store::directory();
         let mut cluster = store.prepare(3, Options::calm());

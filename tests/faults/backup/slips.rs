@@ -2,9 +2,9 @@
 
 use super::outage::wait_until;
 use super::{OFTEN, Store, assert_has, keys, start, write};
-use crate::process::Setup;
-use crate::rig::cluster::Options;
-use crate::scenario::with_own_cluster;
+use crate::kit::process::Setup;
+use crate::kit::rig::cluster::Options;
+use crate::kit::scenario::with_own_cluster;
 
 #[test]
 fn the_members_with_the_key_ship_for_a_leader_without_it() {
@@ -54,7 +54,7 @@ fn a_start_logs_its_retention_and_a_doubtful_store() {
         let setup = Setup::on(first.data.clone(), &flags);
         let member = setup.start();
         assert_eq!(member.logged("continuous backup is on").unwrap()["retention"], logged);
-        crate::process::wait_for(warning, || {
+        crate::kit::process::wait_for(warning, || {
             member.log_text().contains(warning).then_some(()).ok_or(member.log_text())
         });
         member.stop();

@@ -8,13 +8,13 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use super::{OFTEN, Store, assert_has, destroy, id, keys, start, succeeded, text, write};
-use crate::azurite::{self, Azurite};
-use crate::ports::free_listener;
-use crate::process::{BINARY, Daemon};
-use crate::rig::client::Client;
-use crate::rig::wait_for;
-use crate::s3::{self, Fault, S3Proxy, S3Server};
-use crate::scenario::with_own_cluster;
+use crate::kit::azurite::{self, Azurite};
+use crate::kit::ports::free_listener;
+use crate::kit::process::{BINARY, Daemon};
+use crate::kit::rig::client::Client;
+use crate::kit::rig::wait_for;
+use crate::kit::s3::{self, Fault, S3Proxy, S3Server};
+use crate::kit::scenario::with_own_cluster;
 
 const BRIEFLY: &str = "--backup-retention=1s";
 
@@ -86,7 +86,7 @@ fn a_bucket_may_demand_a_kms_key_lack_bulk_delete_and_have_odd_names() {
         restore.env_clear().envs(s3::CREDENTIALS).current_dir(&store.dir).stderr(Stdio::piped());
         restore.args(["utl", "backup", "restore", "--from", &store.url]);
         let mut restore = Daemon::of(restore, proxy.address);
-        crate::process::wait_for("the restore to say that it waits", || {
+        crate::kit::process::wait_for("the restore to say that it waits", || {
             let said = restore.log_text();
             said.contains("SlowDown: injected; trying again").then_some(()).ok_or(said)
         });

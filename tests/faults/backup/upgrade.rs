@@ -3,15 +3,16 @@
 use std::path::{Path, PathBuf};
 
 use super::{OFTEN, Store, keys, start, write};
-use crate::process::{BINARY, copy_dir};
-use crate::rig::cluster::Options;
-use crate::scenario::{metric, with_own_cluster};
+use crate::kit::process::{BINARY, copy_dir};
+use crate::kit::rig::cluster::Options;
+use crate::kit::scenario::{metric, with_own_cluster};
 
 #[test]
 fn a_backup_of_release_0_3_0_restores() {
     with_own_cluster(async {
         let store = Store::directory();
-        let written = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/backup/release-0.3.0");
+        let written =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/faults/backup/release-0.3.0");
         copy_dir(&written, &store.root());
         store.ok("verify", &[]);
         assert_eq!(store.histories()[0]["flaws"], serde_json::json!([]));

@@ -4,12 +4,12 @@ use tonic::transport::Endpoint;
 
 use super::compare::peer_status;
 use super::corrupt::logged;
-use crate::login::secure;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::process::Program;
-use crate::rig::wait_for;
-use crate::scenario::{fill, metric, with_own_cluster};
-use crate::server::Api;
+use crate::kit::login::secure;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::program::Program;
+use crate::kit::rig::wait_for;
+use crate::kit::scenario::{fill, metric, with_own_cluster};
+use crate::kit::server::Api;
 
 const READY: &str = "ready to serve client requests";
 

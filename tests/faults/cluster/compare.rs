@@ -11,12 +11,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::corrupt::{
     WRONG, busy, engine_of, filled, local_value, logged, logs_again, on_redb, restart_with,
 };
-use crate::rig::client::Client;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::net::Node;
-use crate::rig::process::Program;
-use crate::rig::wait_for;
-use crate::scenario::{fill, metric};
+use crate::kit::rig::client::Client;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::net::Node;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::wait_for;
+use crate::kit::scenario::{fill, metric};
 
 const OFTEN: &str = "--compare-interval=200ms";
 const ROUND: &str = "compared this member with its peers";

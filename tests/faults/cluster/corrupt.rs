@@ -13,12 +13,12 @@ use quorate_proto::KeyValue;
 use quorate_proto::etcdserverpb as pb;
 use tonic::{Code, Status};
 
-use crate::rig::client::{Client, revision};
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::net::Node;
-use crate::rig::process::Program;
-use crate::rig::wait_for;
-use crate::scenario::{metric, others, page, with_own_cluster};
+use crate::kit::rig::client::{Client, revision};
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::net::Node;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::wait_for;
+use crate::kit::scenario::{metric, others, page, with_own_cluster};
 
 /// Whose newest value is damaged.
 const KEY: &str = "k3";

@@ -1,7 +1,7 @@
 //! Members that crash and come back.
 
-use crate::rig::cluster::Options;
-use crate::scenario::{cannot_serve, others, under_load};
+use crate::kit::rig::cluster::Options;
+use crate::kit::scenario::{cannot_serve, others, under_load};
 
 #[test]
 fn a_majority_is_killed() {

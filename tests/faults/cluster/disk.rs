@@ -3,13 +3,13 @@
 use std::process::Command;
 use std::time::Instant;
 
-use crate::manual::command;
-use crate::record::{Load, Recorder};
-use crate::rig::PATIENCE;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::process::Program;
-use crate::scenario::{fill, with_own_cluster};
-use crate::tmpfs::Tmpfs;
+use crate::kit::manual::command;
+use crate::kit::record::{Load, Recorder};
+use crate::kit::rig::PATIENCE;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::program::Program;
+use crate::kit::scenario::{fill, with_own_cluster};
+use crate::kit::tmpfs::Tmpfs;
 
 #[test]
 fn a_full_disk_takes_one_member_out_and_nothing_with_it() {

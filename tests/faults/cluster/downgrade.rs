@@ -4,13 +4,13 @@ use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction::{Cancel, En
 
 use super::members::{add, remove};
 use super::takeover::exchange;
-use crate::peers::release;
-use crate::record::Load;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::net::Node;
-use crate::rig::process::Program;
-use crate::rig::wait_for;
-use crate::scenario::under_load_of;
+use crate::kit::peers::release;
+use crate::kit::record::Load;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::net::Node;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::wait_for;
+use crate::kit::scenario::under_load_of;
 
 /// Waits until all of `nodes` have this storage version and this target of a downgrade, if there is one.
 async fn all_have(cluster: &Cluster, nodes: &[Node], storage: &str, target: &str) {

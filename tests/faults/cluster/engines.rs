@@ -5,12 +5,12 @@ use std::process::Command;
 
 use quorate::engines::{self, BuiltIn};
 
-use crate::cluster::members::{add, promote, remove};
-use crate::record::Load;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::net::Node;
-use crate::rig::process::Program;
-use crate::scenario::{fill, metric, others, under_load_of};
+use crate::faults::cluster::members::{add, promote, remove};
+use crate::kit::record::Load;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::net::Node;
+use crate::kit::rig::program::Program;
+use crate::kit::scenario::{fill, metric, others, under_load_of};
 
 #[test]
 fn members_over_different_engines_are_equal() {

@@ -13,10 +13,10 @@ use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
 use serde_json::Value;
 
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::net::Node;
-use crate::rig::process::Program;
-use crate::rig::{PATIENCE, run, wait_for};
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::net::Node;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::{PATIENCE, run, wait_for};
 
 /// The output and the exit code of a command.
 #[derive(Clone, PartialEq, Eq)]

@@ -2,10 +2,10 @@
 
 use quorate_proto::etcdserverpb as pb;
 
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::process::Program;
-use crate::rig::wait_for;
-use crate::scenario::with_own_cluster;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::program::Program;
+use crate::kit::rig::wait_for;
+use crate::kit::scenario::with_own_cluster;
 
 /// The applier stalls right after it has published the revoke.
 #[test]

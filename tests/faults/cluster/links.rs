@@ -4,10 +4,10 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 
-use crate::record::Recorder;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::net::Rule;
-use crate::scenario::{cannot_serve, others, under_load};
+use crate::kit::record::Recorder;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::net::Rule;
+use crate::kit::scenario::{cannot_serve, others, under_load};
 
 #[test]
 fn nobody_hears_the_leader() {

@@ -19,13 +19,13 @@ use tokio::task::JoinHandle;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status};
 
-use crate::rig::client::{Client, revision};
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::net::Node;
-use crate::rig::process::Program;
-use crate::rig::random::Random;
-use crate::rig::{PATIENCE, wait_for};
-use crate::scenario::with_own_cluster;
+use crate::kit::rig::client::{Client, revision};
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::net::Node;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::random::Random;
+use crate::kit::rig::{PATIENCE, wait_for};
+use crate::kit::scenario::with_own_cluster;
 
 /// A connection for calls without a deadline.
 fn channel(port: u16) -> Channel {

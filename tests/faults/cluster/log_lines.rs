@@ -1,10 +1,10 @@
 //! The five texts by which Bitnami's start script decides whether a data directory still belongs to its cluster. The
 //! script waits for one of them without a time limit, and deletes the directory after any but the first.
 
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::process::Program;
-use crate::rig::wait_for;
-use crate::scenario::with_own_cluster;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::program::Program;
+use crate::kit::rig::wait_for;
+use crate::kit::scenario::with_own_cluster;
 
 const CONNECTED: &str = "established TCP streaming connection with remote peer";
 const REMOVED: &str = "the member has been permanently removed from the cluster";

@@ -9,12 +9,12 @@ use quorate::storage::disk::OsDisk;
 use quorate::storage::initial_log::FOUNDING_TERM;
 use quorate::storage::wal::verify_tail;
 
-use crate::process::files;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::net::Node;
-use crate::rig::process::Program;
-use crate::rig::wait_for;
-use crate::scenario::with_own_cluster;
+use crate::kit::process::files;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::net::Node;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::wait_for;
+use crate::kit::scenario::with_own_cluster;
 
 const A: Node = 0;
 const B: Node = 1;

@@ -6,10 +6,10 @@
 use std::time::{Duration, Instant};
 
 use super::links::useless_until_healed;
-use crate::rig::cluster::Options;
-use crate::rig::net::Rule;
-use crate::rig::{PATIENCE, Pauses};
-use crate::scenario::{measured, others, outage_max};
+use crate::kit::rig::cluster::Options;
+use crate::kit::rig::net::Rule;
+use crate::kit::rig::{PATIENCE, Pauses};
+use crate::kit::scenario::{measured, others, outage_max};
 
 #[test]
 fn the_leader_is_killed() {

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use crate::record::{Load, Recorder};
-use crate::rig::client::Client;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::net::Node;
-use crate::rig::wait_for;
-use crate::scenario::under_load_of;
+use crate::kit::record::{Load, Recorder};
+use crate::kit::rig::client::Client;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::net::Node;
+use crate::kit::rig::wait_for;
+use crate::kit::scenario::under_load_of;
 
 /// Adds a member and starts it; it serves when it is a voter.
 pub async fn add(

@@ -12,51 +12,51 @@ use quorate::metrics::AT_ZERO;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 
-use crate::page::{FAMILIES, fetch, parse};
-use crate::rig::client::Client;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::process::Program;
-use crate::rig::{PATIENCE, failpoints, wait_for};
-use crate::scenario::{fill, others, with_own_cluster};
+use crate::kit::page::{FAMILIES, fetch, parse};
+use crate::kit::rig::client::Client;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::program::Program;
+use crate::kit::rig::{PATIENCE, failpoints, wait_for};
+use crate::kit::scenario::{fill, others, with_own_cluster};
 
 /// What takes more than this cluster, and who sees it move.
 const ELSEWHERE: &[(&str, &str)] = &[
-    ("etcd_debugging_store_reads_total", "tests/v2"),
-    ("etcd_debugging_store_writes_total", "tests/v2"),
-    ("etcd_debugging_store_expires_total", "tests/v2"),
-    ("etcd_debugging_store_watch_requests_total", "tests/v2"),
-    ("etcd_debugging_store_watchers", "tests/v2"),
-    ("etcd_http_received_total", "tests/v2"),
-    ("etcd_http_failed_total", "tests/v2"),
-    ("etcd_http_successful_duration_seconds", "tests/v2"),
-    ("quorate_repair_in_progress", "tests/metrics/alerts.rs"),
-    ("quorate_repair_last_timestamp_seconds", "tests/metrics/alerts.rs"),
-    ("quorate_repairs_total", "tests/repair/refusals.rs"),
-    ("quorate_repair_copies_sent_total", "tests/repair/refusals.rs"),
-    ("quorate_audit_lines_written_total", "tests/audit"),
-    ("quorate_audit_lines_dropped_total", "tests/audit"),
-    ("quorate_audit_requests_refused_total", "tests/audit"),
-    ("quorate_audit_pending_since_timestamp_seconds", "tests/audit"),
-    ("quorate_member_diverged", "tests/cluster/compare.rs"),
-    ("quorate_members_differ", "tests/cluster/compare.rs"),
-    ("quorate_comparisons_total", "tests/cluster/compare.rs"),
-    ("quorate_backup_enabled", "tests/backup/outage.rs"),
-    ("quorate_backup_shipping", "tests/backup/outage.rs"),
-    ("quorate_backup_unshipped_age_seconds", "tests/backup/outage.rs"),
-    ("quorate_backup_backlog_bytes", "tests/backup/outage.rs"),
-    ("quorate_backup_last_snapshot_timestamp_seconds", "tests/backup/outage.rs"),
-    ("quorate_backup_uploaded_bytes_total", "tests/backup/outage.rs"),
-    ("quorate_backup_gaps_total", "tests/backup/outage.rs"),
-    ("quorate_backup_failures_total", "tests/backup/outage.rs"),
-    ("quorate_backup_flaws_total", "tests/backup/checks.rs"),
-    ("quorate_backup_last_check_timestamp_seconds", "tests/backup/checks.rs"),
-    ("quorate_backup_checksums_timestamp_seconds", "tests/backup/checks.rs"),
-    ("quorate_scrub_last_success_timestamp_seconds", "tests/repair/scrub.rs"),
-    ("quorate_scrub_read_bytes_total", "tests/repair/scrub.rs"),
-    ("quorate_scrub_findings_total", "tests/repair/scrub.rs"),
-    ("quorate_scrub_unrepaired", "tests/repair/scrub.rs"),
-    ("etcd_network_snapshot_send_failures", "tests/peer.rs"),
-    ("quorate_connections_closed_for_room_total", "tests/abuse.rs"),
+    ("etcd_debugging_store_reads_total", "tests/compatibility/v2"),
+    ("etcd_debugging_store_writes_total", "tests/compatibility/v2"),
+    ("etcd_debugging_store_expires_total", "tests/compatibility/v2"),
+    ("etcd_debugging_store_watch_requests_total", "tests/compatibility/v2"),
+    ("etcd_debugging_store_watchers", "tests/compatibility/v2"),
+    ("etcd_http_received_total", "tests/compatibility/v2"),
+    ("etcd_http_failed_total", "tests/compatibility/v2"),
+    ("etcd_http_successful_duration_seconds", "tests/compatibility/v2"),
+    ("quorate_repair_in_progress", "tests/features/metrics/alerts.rs"),
+    ("quorate_repair_last_timestamp_seconds", "tests/features/metrics/alerts.rs"),
+    ("quorate_repairs_total", "tests/faults/repair/refusals.rs"),
+    ("quorate_repair_copies_sent_total", "tests/faults/repair/refusals.rs"),
+    ("quorate_audit_lines_written_total", "tests/features/audit"),
+    ("quorate_audit_lines_dropped_total", "tests/features/audit"),
+    ("quorate_audit_requests_refused_total", "tests/features/audit"),
+    ("quorate_audit_pending_since_timestamp_seconds", "tests/features/audit"),
+    ("quorate_member_diverged", "tests/faults/cluster/compare.rs"),
+    ("quorate_members_differ", "tests/faults/cluster/compare.rs"),
+    ("quorate_comparisons_total", "tests/faults/cluster/compare.rs"),
+    ("quorate_backup_enabled", "tests/faults/backup/outage.rs"),
+    ("quorate_backup_shipping", "tests/faults/backup/outage.rs"),
+    ("quorate_backup_unshipped_age_seconds", "tests/faults/backup/outage.rs"),
+    ("quorate_backup_backlog_bytes", "tests/faults/backup/outage.rs"),
+    ("quorate_backup_last_snapshot_timestamp_seconds", "tests/faults/backup/outage.rs"),
+    ("quorate_backup_uploaded_bytes_total", "tests/faults/backup/outage.rs"),
+    ("quorate_backup_gaps_total", "tests/faults/backup/outage.rs"),
+    ("quorate_backup_failures_total", "tests/faults/backup/outage.rs"),
+    ("quorate_backup_flaws_total", "tests/faults/backup/checks.rs"),
+    ("quorate_backup_last_check_timestamp_seconds", "tests/faults/backup/checks.rs"),
+    ("quorate_backup_checksums_timestamp_seconds", "tests/faults/backup/checks.rs"),
+    ("quorate_scrub_last_success_timestamp_seconds", "tests/faults/repair/scrub.rs"),
+    ("quorate_scrub_read_bytes_total", "tests/faults/repair/scrub.rs"),
+    ("quorate_scrub_findings_total", "tests/faults/repair/scrub.rs"),
+    ("quorate_scrub_unrepaired", "tests/faults/repair/scrub.rs"),
+    ("etcd_network_snapshot_send_failures", "tests/features/peer_network.rs"),
+    ("quorate_connections_closed_for_room_total", "tests/faults/abuse.rs"),
 ];
 
 /// The names that were not at zero on some member at some moment.

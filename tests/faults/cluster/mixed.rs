@@ -5,12 +5,12 @@ use std::process::Command;
 use quorate_proto::etcdserverpb as pb;
 use tonic::Code;
 
-use crate::record::Load;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::process::Program;
-use crate::rig::{run, wait_for};
-use crate::scenario::{others, under_load_of};
-use crate::server::{error, op, said};
+use crate::kit::record::Load;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::program::Program;
+use crate::kit::rig::{run, wait_for};
+use crate::kit::scenario::{others, under_load_of};
+use crate::kit::server::{error, op, said};
 
 fn mixed(programs: [Program; 3]) -> Options {
     Options { own_programs: programs.into(), ..Options::brisk() }
@@ -106,7 +106,7 @@ fn a_transaction_that_etcd_mishandles_is_refused_until_the_last_etcd_is_gone() {
         let options = Options { own_programs, ..Options::calm() };
         let mut cluster = Cluster::start(Program::Quorate, 2, options).await;
         let url = format!("http://127.0.0.1:{}", cluster.client_ports()[0]);
-        let client = crate::process::Client::new(&url);
+        let client = crate::kit::process::Client::new(&url);
         let replace = async || {
             let success = vec![op::delete("cfg/", "\0", false), op::put("cfg/a", "2")];
             let txn = pb::TxnRequest { success, ..Default::default() };

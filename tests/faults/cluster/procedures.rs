@@ -6,14 +6,14 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::manual::command;
-use crate::peers;
-use crate::process::copy_dir;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::net::Node;
-use crate::rig::process::Program;
-use crate::rig::wait_for;
-use crate::scenario::with_own_cluster;
+use crate::kit::manual::command;
+use crate::kit::peers;
+use crate::kit::process::copy_dir;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::net::Node;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::wait_for;
+use crate::kit::scenario::with_own_cluster;
 
 /// Runs a command beside the members, in the folder of the cluster. `Err` has what a command that failed wrote.
 fn run(cluster: &Cluster, command: &str) -> Result<String, String> {
@@ -25,11 +25,11 @@ fn run(cluster: &Cluster, command: &str) -> Result<String, String> {
     let endpoint = |node: &Node| format!("127.0.0.1:{}", cluster.members[*node].client_port);
     let endpoints: Vec<String> = members.iter().map(endpoint).collect();
     let etcdctl = peers::followed()
-        .map_or_else(|| crate::tools::own("etcdctl"), |folder| folder.join("etcdctl"));
+        .map_or_else(|| crate::kit::tools::own("etcdctl"), |folder| folder.join("etcdctl"));
     let output = Command::new("sh")
         .args(["-c", command])
         .current_dir(cluster.path())
-        .env("PATH", crate::tools::path_with(&etcdctl))
+        .env("PATH", crate::kit::tools::path_with(&etcdctl))
         .env("ETCDCTL_API", "3")
         .env("ETCDCTL_ENDPOINTS", endpoints.join(","))
         .output()
@@ -86,7 +86,7 @@ async fn three_of(options: Options) -> Cluster {
 
 /// Members of the followed release of etcd.
 async fn three_of_etcd() -> Option<Cluster> {
-    let etcd = crate::server::Kind::etcd()?.program();
+    let etcd = crate::kit::server::Kind::etcd()?.program();
     Some(three_of(Options { binary: Some(etcd), ..Options::calm() }).await)
 }
 

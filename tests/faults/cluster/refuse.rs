@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use crate::record::{Load, Recorder};
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::net::Node;
-use crate::rig::process::Program;
-use crate::rig::wait_for;
-use crate::scenario::{cannot_serve, under_load_of, with_own_cluster};
+use crate::kit::record::{Load, Recorder};
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::net::Node;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::wait_for;
+use crate::kit::scenario::{cannot_serve, under_load_of, with_own_cluster};
 
 /// Waits until a log names the clash of cluster IDs, on either side.
 async fn mismatch_is_logged(cluster: &Cluster, nodes: &[Node]) {

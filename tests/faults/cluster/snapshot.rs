@@ -2,12 +2,12 @@
 
 use std::time::Instant;
 
-use crate::record::{Load, Recorder};
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::net::Node;
-use crate::rig::process::Program;
-use crate::rig::{PATIENCE, run, wait_for};
-use crate::scenario::{fill, metric, others, under_load, under_load_of, with_own_cluster};
+use crate::kit::record::{Load, Recorder};
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::net::Node;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::{PATIENCE, run, wait_for};
+use crate::kit::scenario::{fill, metric, others, under_load, under_load_of, with_own_cluster};
 
 /// A snapshot each hundred entries, and as few entries kept behind it as can be.
 fn options() -> Options {

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use quorate_proto::etcdserverpb as pb;
 use tonic::Code;
 
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::process::Program;
-use crate::rig::{run, wait_for};
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::program::Program;
+use crate::kit::rig::{run, wait_for};
 
 const LIFTED: &str = "space is back, lifting alarm";
 

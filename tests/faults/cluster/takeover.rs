@@ -8,14 +8,14 @@ use quorate::engines::{BuiltIn, DEFAULT, etcds};
 
 use super::engines::convert;
 use super::members::{add, promote, remove};
-use crate::peers::release;
-use crate::record::{Load, Recorder};
-use crate::rig::client::Client;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::net::Node;
-use crate::rig::process::Program;
-use crate::rig::wait_for;
-use crate::scenario::with_own_cluster;
+use crate::kit::peers::release;
+use crate::kit::record::{Load, Recorder};
+use crate::kit::rig::client::Client;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::net::Node;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::wait_for;
+use crate::kit::scenario::with_own_cluster;
 
 /// A cluster of `release` as kubeadm makes one: all but the founder have joined as learners and were promoted. The
 /// founder was replaced since.

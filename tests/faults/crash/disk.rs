@@ -8,13 +8,13 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::task::JoinHandle;
 use tonic::Code;
 
-use crate::rig;
-use crate::rig::client::Client;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::net::Node;
-use crate::rig::process::Program;
-use crate::rig::{PATIENCE, Pauses, wait_for};
-use crate::scenario::{measured, metric, others, outage_max, page};
+use crate::kit::rig;
+use crate::kit::rig::client::Client;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::net::Node;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::{PATIENCE, Pauses, wait_for};
+use crate::kit::scenario::{measured, metric, others, outage_max, page};
 
 /// The time that a single sync of the log hangs. The test needs a few seconds of it, and a busy machine may pause.
 const HANGS: Duration = Duration::from_secs(10);

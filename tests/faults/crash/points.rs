@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 use quorate_proto::etcdserverpb::DefragmentRequest;
 
 use super::v2::Queue;
-use crate::record::{Load, Recorder};
-use crate::rig;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::env_number;
-use crate::rig::net::Node;
-use crate::rig::process::Program;
-use crate::rig::random::Random;
-use crate::rig::{PATIENCE, wait_for};
-use crate::scenario::{fill, others, under_load};
+use crate::kit::record::{Load, Recorder};
+use crate::kit::rig;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::env_number;
+use crate::kit::rig::net::Node;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::random::Random;
+use crate::kit::rig::{PATIENCE, wait_for};
+use crate::kit::scenario::{fill, others, under_load};
 
 /// The action that brings a member to a point.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::process::wait_for;
-use crate::v2::member::Call;
+use crate::compatibility::v2::member::Call;
+use crate::kit::process::wait_for;
 
 /// Puts numbers into a queue, each once.
 pub struct Queue {

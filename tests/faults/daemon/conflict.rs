@@ -1,6 +1,6 @@
 //! Two processes that want the same directory or port: the second process names the first.
 
-use crate::process::{Setup, runtime};
+use crate::kit::process::{Setup, runtime};
 
 #[test]
 fn a_second_process_on_the_same_directory_is_told_the_first() {

@@ -8,8 +8,8 @@ use futures_util::future::join_all;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 
-use crate::process::{Client, PATIENCE, Setup, copy_dir, env_number, files, runtime};
-use crate::rig::random::Random;
+use crate::kit::process::{Client, PATIENCE, Setup, copy_dir, env_number, files, runtime};
+use crate::kit::rig::random::Random;
 
 /// Clients that write at the same time, each to keys of its own.
 const CLIENTS: usize = 4;
@@ -80,7 +80,7 @@ impl Writer {
                     let response = client.delete(key).await?;
                     let was_there = self.state.get(key).is_some_and(|(value, _)| value.is_some());
                     assert_eq!(response.deleted, i64::from(was_there), "{key}");
-                    if was_there { crate::process::revision(&response.header) } else { 0 }
+                    if was_there { crate::kit::process::revision(&response.header) } else { 0 }
                 }
             }
         } else {
@@ -104,7 +104,7 @@ impl Writer {
             let request = pb::TxnRequest { success, ..Default::default() };
             let response = client.kv.clone().txn(request).await?.into_inner();
             assert!(response.succeeded);
-            crate::process::revision(&response.header)
+            crate::kit::process::revision(&response.header)
         };
         let write = Write { changes, revision };
         self.in_doubt = None;
@@ -406,7 +406,7 @@ fn a_restart_works_from_a_snapshot_when_the_log_before_it_is_gone() {
         client.put("last", "one").await.unwrap();
     });
     let first = setup.wal_dir().join("0000000000000000-0000000000000000.wal");
-    crate::process::wait_for("the first segment to go", || {
+    crate::kit::process::wait_for("the first segment to go", || {
         if first.exists() { Err("it is there".to_string()) } else { Ok(()) }
     });
     daemon.wait_logged("purged");

@@ -9,9 +9,9 @@ use engine_api::{Batch, Durability, Table};
 use quorate::core::auth::ENABLED;
 use quorate::core::storage_version::STORAGE_VERSION;
 
-use crate::etcd::{Etcd, etcdctl};
-use crate::process::{Setup, copy_dir, files, runtime};
-use crate::rig::random::Random;
+use crate::kit::etcd::{Etcd, etcdctl};
+use crate::kit::process::{Setup, copy_dir, files, runtime};
+use crate::kit::rig::random::Random;
 
 const SEGMENT: &str = "0000000000000000-0000000000000000.wal";
 
@@ -293,7 +293,7 @@ fn a_file_in_the_place_of_a_directory_is_told() {
 fn a_directory_that_may_not_be_written_is_told() {
     const NOBODY: u32 = 65534;
     let mut setup = filled(&[]);
-    if !crate::process::may_run_as(NOBODY) {
+    if !crate::kit::process::may_run_as(NOBODY) {
         return;
     }
     setup.user = Some(NOBODY);

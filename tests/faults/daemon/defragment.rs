@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 
-use crate::process::{Client, Daemon, PATIENCE, Setup, runtime};
+use crate::kit::process::{Client, Daemon, PATIENCE, Setup, runtime};
 
 /// The engine copies so slowly that a defragmentation lasts for [`LASTS`]: longer than a busy machine takes for the calls
 /// that come meanwhile.
@@ -38,12 +38,12 @@ async fn begin(daemon: &Daemon, client: &Client) -> tokio::task::JoinHandle<Resu
 }
 
 fn under_way(daemon: &Daemon) -> bool {
-    crate::page::parse(&daemon.http("/metrics").body)["etcd_disk_defrag_inflight"].samples[""]
+    crate::kit::page::parse(&daemon.http("/metrics").body)["etcd_disk_defrag_inflight"].samples[""]
         == 1.0
 }
 
 fn finished(daemon: &Daemon) -> f64 {
-    let page = crate::page::parse(&daemon.http("/metrics").body);
+    let page = crate::kit::page::parse(&daemon.http("/metrics").body);
     page["etcd_disk_backend_defrag_duration_seconds"].samples[""]
 }
 

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::OpenOptionsExt;
 
-use crate::process::{Daemon, Setup, runtime};
+use crate::kit::process::{Daemon, Setup, runtime};
 
 /// For each open WAL segment, whether it has `O_DIRECT`.
 fn direct_segments(daemon: &Daemon) -> Vec<bool> {

@@ -3,9 +3,9 @@
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
-use crate::ports::free_address;
-use crate::raw::{Raw, Server};
-use crate::rig::PATIENCE;
+use crate::kit::ports::free_address;
+use crate::kit::raw::{Raw, Server};
+use crate::kit::rig::PATIENCE;
 
 /// Leaves room for 44 connections of peers, and 38 of clients.
 const FILES: u32 = 200;

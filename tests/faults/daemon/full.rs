@@ -1,7 +1,7 @@
 //! A disk without space: the member acknowledges only writes that it keeps, and continues when there is space again.
 
-use crate::process::{Setup, runtime};
-use crate::tmpfs::Tmpfs;
+use crate::kit::process::{Setup, runtime};
+use crate::kit::tmpfs::Tmpfs;
 
 /// Puts until a put is not acknowledged, or `max` puts are done. Answers the number of acknowledged puts.
 fn fill(setup: &Setup, max: usize, value: &[u8]) -> (usize, String) {
@@ -56,7 +56,7 @@ fn a_full_disk_stops_the_member_and_loses_nothing() {
     assert!(error.to_lowercase().contains("no space left on device"), "{error}");
     // The disk is still full: the member says so, and damages nothing.
     let mut again = setup.spawn();
-    crate::process::wait_for("an end or readiness", || {
+    crate::kit::process::wait_for("an end or readiness", || {
         let ended = again.child.try_wait().unwrap().is_some();
         let ready = again.logged("ready to serve client requests").is_some();
         if ended || ready { Ok(()) } else { Err(again.log_text()) }

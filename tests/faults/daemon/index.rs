@@ -4,7 +4,7 @@ use quorate::core::mvcc::save_schedule::CHANGES_MIN;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 
-use crate::process::{Client, Daemon, Setup, runtime};
+use crate::kit::process::{Client, Daemon, Setup, runtime};
 
 const PUTS_A_TXN: u64 = 125;
 

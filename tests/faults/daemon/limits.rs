@@ -7,7 +7,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::event::EventType;
 use tonic::Code;
 
-use crate::process::{Client, PATIENCE, Setup, runtime};
+use crate::kit::process::{Client, PATIENCE, Setup, runtime};
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
@@ -20,7 +20,7 @@ fn a_cpu_is_left_to_the_actors_unless_the_threads_are_set() {
         let setup = Setup::new(flags);
         let daemon = setup.start();
         // A thread takes its name a moment after its start.
-        crate::process::wait_for("the transport threads", || {
+        crate::kit::process::wait_for("the transport threads", || {
             let threads = std::fs::read_dir(format!("/proc/{}/task", daemon.pid())).unwrap();
             let names = threads.map(|thread| std::fs::read(thread.unwrap().path().join("comm")));
             let count = names.flatten().filter(|name| name == b"transport\n").count();
@@ -32,7 +32,7 @@ fn a_cpu_is_left_to_the_actors_unless_the_threads_are_set() {
 
 #[test]
 fn memory_is_locked_if_that_is_asked_for_and_permitted() {
-    let locked = |daemon: &crate::process::Daemon| {
+    let locked = |daemon: &crate::kit::process::Daemon| {
         let status = std::fs::read_to_string(format!("/proc/{}/status", daemon.pid())).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("VmLck:")).unwrap();
         line.trim().trim_end_matches(" kB").parse::<u64>().unwrap()
@@ -43,7 +43,7 @@ fn memory_is_locked_if_that_is_asked_for_and_permitted() {
     daemon.stop();
     setup.args = vec!["--memory-mlock".to_string()];
     let mut daemon = setup.spawn();
-    let told = crate::process::wait_for("an end of the start", || {
+    let told = crate::kit::process::wait_for("an end of the start", || {
         let told = ["ready to serve client requests", quorate::daemon::NOT_STARTED];
         told.into_iter().find_map(|message| daemon.logged(message)).ok_or_else(|| daemon.log_text())
     });
@@ -58,7 +58,7 @@ fn memory_is_locked_if_that_is_asked_for_and_permitted() {
     // A limit is not relied on, as the process would end when it reaches it.
     if std::fs::metadata(&setup.data).unwrap().uid() == 0 {
         const NOBODY: u32 = 65534;
-        if !crate::process::may_run_as(NOBODY) {
+        if !crate::kit::process::may_run_as(NOBODY) {
             return;
         }
         setup = Setup::new(&["--memory-mlock"]);
@@ -318,10 +318,10 @@ fn a_member_without_traffic_writes_nothing() {
     // The last work of a start.
     daemon.wait_logged("completed auto compaction");
     let committed = || {
-        let page = crate::page::parse(&daemon.http("/metrics").body);
+        let page = crate::kit::page::parse(&daemon.http("/metrics").body);
         page["etcd_server_proposals_committed_total"].samples[""]
     };
-    crate::process::wait_for("the cluster version", || {
+    crate::kit::process::wait_for("the cluster version", || {
         let version = daemon.http("/version").body;
         if version.contains("\"etcdcluster\":\"3.7.0\"") { Ok(()) } else { Err(version) }
     });
@@ -344,7 +344,7 @@ fn slow_calls_are_logged_and_counted_without_their_values() {
         assert_eq!(error.code(), Code::OutOfRange);
     });
     let put = r#"key:"slow" value_size:8"#;
-    let (applied, read, calls) = crate::process::wait_for("the lines of all calls", || {
+    let (applied, read, calls) = crate::kit::process::wait_for("the lines of all calls", || {
         let log = daemon.log();
         let slow = |request: String| {
             let is_it = |line: &&serde_json::Value| line["request"] == *request;
@@ -393,7 +393,7 @@ fn slow_calls_are_logged_and_counted_without_their_values() {
         assert!(line["time spent"].as_str().unwrap().ends_with('s'), "{line}");
     }
     assert!(!daemon.log_text().contains("secret"));
-    let page = crate::page::parse(&daemon.http("/metrics").body);
+    let page = crate::kit::page::parse(&daemon.http("/metrics").body);
     assert!(page["etcd_server_slow_apply_total"].samples[""] >= 2.0);
     let durations = &page["etcd_server_request_duration_seconds"].samples;
     assert!(durations.iter().any(|(labels, _)| labels.contains("Put")), "{durations:?}");

@@ -5,10 +5,10 @@ use std::process::{Command, Stdio};
 
 use quorate_proto::etcdserverpb as pb;
 
-use crate::page::{FAMILIES, Process, Prometheus, parse};
-use crate::peers;
-use crate::ports::free_address;
-use crate::process::{Client, Daemon, Http, Setup, http, runtime, try_http, wait_for};
+use crate::kit::page::{FAMILIES, Process, Prometheus, parse};
+use crate::kit::peers;
+use crate::kit::ports::free_address;
+use crate::kit::process::{Client, Daemon, Http, Setup, http, runtime, try_http, wait_for};
 
 fn raise(daemon: &Daemon, kind: pb::AlarmType, action: pb::alarm_request::AlarmAction) {
     runtime().block_on(async {
@@ -113,7 +113,7 @@ fn version_and_health_and_probes() {
     let variables: serde_json::Value =
         serde_json::from_str(&daemon.http("/debug/vars").body).unwrap();
     assert_eq!(variables["raft.status"]["raftState"], "StateLeader");
-    assert_eq!(variables["cmdline"][0], crate::process::BINARY);
+    assert_eq!(variables["cmdline"][0], crate::kit::process::BINARY);
     let peer_version = http(setup.peer, "GET", "/version", &[]);
     assert_eq!(peer_version.status, 200);
     let members = http(setup.peer, "GET", "/members", &[]);
@@ -192,7 +192,7 @@ fn profiles_are_served_if_asked_for_and_gos_tool_reads_them() {
     let daemon = setup.start();
     assert_eq!(daemon.http("/debug/pprof/").status, 200);
     assert!(daemon.http("/debug/pprof/goroutine?debug=2").body.contains("(raft):"));
-    let Some(mut tool) = crate::peers::pprof() else { return };
+    let Some(mut tool) = crate::kit::peers::pprof() else { return };
     let url = format!("http://{}/debug/pprof/profile?seconds=2", setup.client);
     // A debug build takes its time to name functions.
     tool.args(["-top", "-symbolize=none", "-timeout=60", &url]);
@@ -260,14 +260,14 @@ fn http_and_grpc_can_have_ports_of_their_own() {
     let daemon = setup.start();
     runtime().block_on(async {
         daemon.client().put("a", "1").await.unwrap();
-        let other = crate::process::Client::new(&format!("http://{web}"));
+        let other = crate::kit::process::Client::new(&format!("http://{web}"));
         let error = other.put("a", "2").await.unwrap_err();
         assert_ne!(error.code(), tonic::Code::Ok, "{error}");
         assert_eq!(daemon.client().get("a").await.unwrap().unwrap().value, "1");
     });
     for path in ["/version", "/health", "/metrics", "/readyz", "/debug/vars"] {
         assert_eq!(http(web, "GET", path, &[]).status, 200, "{path}");
-        let on_grpc = crate::process::try_http(setup.client, "GET", path, &[]);
+        let on_grpc = crate::kit::process::try_http(setup.client, "GET", path, &[]);
         assert!(on_grpc.as_ref().map_or(true, |answer| answer.status >= 400), "{on_grpc:?}");
     }
     for (path, status) in [

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 
-use crate::process::{Setup, wait_for};
+use crate::kit::process::{Setup, wait_for};
 
 #[test]
 fn a_unix_socket_is_replaced_only_if_it_is_stale() {

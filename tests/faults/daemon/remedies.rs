@@ -7,8 +7,8 @@ use std::process::{Command, Output};
 
 use quorate::storage::wal::SYNC_MARK;
 
-use crate::process::{Daemon, Setup, copy_dir, files, runtime};
-use crate::tmpfs::Tmpfs;
+use crate::kit::process::{Daemon, Setup, copy_dir, files, runtime};
+use crate::kit::tmpfs::Tmpfs;
 
 const RESTORE: &str = "quorate utl snapshot restore BACKUP";
 

@@ -10,7 +10,9 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::process::{BINARY, Client, Daemon, PATIENCE, Setup, heed_signals, runtime, wait_for};
+use crate::kit::process::{
+    BINARY, Client, Daemon, PATIENCE, Setup, heed_signals, runtime, wait_for,
+};
 
 #[test]
 fn a_signal_drains_and_the_next_start_replays_nothing() {

@@ -6,7 +6,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::AlarmType::{self, Corrupt, Nospace};
 use tonic::{Code, Status};
 
-use crate::process::{Client, Daemon, PATIENCE, Setup, runtime, wait_for};
+use crate::kit::process::{Client, Daemon, PATIENCE, Setup, runtime, wait_for};
 
 const QUOTA: u64 = 16 << 20;
 
@@ -35,7 +35,7 @@ async fn empty(client: &Client) {
         pb::DeleteRangeRequest { key: "a".into(), range_end: "c".into(), prev_kv: false };
     let reply = client.kv.clone().delete_range(everything).await.unwrap().into_inner();
     assert!(reply.deleted > 20, "{reply:?}");
-    client.compact(crate::process::revision(&reply.header), true).await.unwrap();
+    client.compact(crate::kit::process::revision(&reply.header), true).await.unwrap();
 }
 
 async fn alarm(client: &Client, activate: bool, kind: AlarmType) {
@@ -60,7 +60,7 @@ async fn until(what: &str, client: &Client, expected: &[AlarmType]) {
 
 /// Live bytes when the member last looked, right before it looked at its alarm.
 fn live(daemon: &Daemon) -> f64 {
-    let page = crate::page::parse(&daemon.http("/metrics").body);
+    let page = crate::kit::page::parse(&daemon.http("/metrics").body);
     page["quorate_db_live_bytes"].samples[""]
 }
 
@@ -93,7 +93,7 @@ fn exactly_the_writes_that_succeed_are_stored() {
             };
             let counts = futures_util::future::join_all((0..writers).map(write)).await;
             assert_eq!(kinds(&client).await, [Nospace]);
-            let stored = crate::process::revision(&client.status().await.unwrap().header) - 1;
+            let stored = crate::kit::process::revision(&client.status().await.unwrap().header) - 1;
             assert_eq!(stored, counts.iter().sum::<i64>(), "{writers} writers");
         });
     }
@@ -224,7 +224,7 @@ fn at_the_physical_bound_only_defragmenting_helps() {
         client.maintenance.clone().defragment(pb::DefragmentRequest {}).await.unwrap();
         until("space is given back", &client, &[]).await;
         client.put("small", "again").await.unwrap();
-        let page = crate::page::parse(&daemon.http("/metrics").body);
+        let page = crate::kit::page::parse(&daemon.http("/metrics").body);
         assert_eq!(page["quorate_quota_physical_bytes"].samples[""], QUOTA as f64);
         assert_eq!(page["quorate_quota_live_bytes"].samples[""], 2_147_483_648.0);
         // The bound that the alerts compare with the size of the files.

@@ -9,8 +9,8 @@ use std::ptr::{null, null_mut};
 
 use serde_json::Value;
 
-use crate::page::Process;
-use crate::process::Setup;
+use crate::kit::page::Process;
+use crate::kit::process::Setup;
 
 /// Both ends of a new terminal: the end that shows, and the end that a program writes to.
 fn terminal() -> (File, OwnedFd) {
@@ -89,7 +89,7 @@ fn proxies_greet_people_too() {
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
         command.args([program, "start", "--listen-addr=127.0.0.1:0"]).env("NO_COLOR", "1");
         // The default endpoint may be a member that is not this test's.
-        command.arg(format!("--endpoints={}", crate::ports::free_address()));
+        command.arg(format!("--endpoints={}", crate::kit::ports::free_address()));
         let lines = shown_until(command, "Running: ");
         let greeting = format!("Point clients to 127.0.0.1:0 (Quorate {program} ");
         assert!(lines[0].starts_with(&greeting), "{lines:#?}");

@@ -4,7 +4,7 @@ use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
-use crate::process::{BINARY, Setup};
+use crate::kit::process::{BINARY, Setup};
 
 fn run(args: &[&str]) -> Output {
     let temp = tempfile::tempdir().unwrap();
@@ -77,7 +77,7 @@ fn what_is_wrong_on_the_command_line_is_told_by_text_and_exit_code() {
 
 #[test]
 fn a_start_says_what_tools_wait_for() {
-    let metrics = crate::ports::free_address();
+    let metrics = crate::kit::ports::free_address();
     let argument = format!("--listen-metrics-urls=http://{metrics}");
     let setup = Setup::new(&[
         &argument,
@@ -155,7 +155,7 @@ fn a_start_says_what_tools_wait_for() {
 fn lines_can_be_for_people_and_less() {
     let setup = Setup::new(&["--log-format=console"]);
     let daemon = setup.spawn();
-    crate::process::wait_for("readiness", || {
+    crate::kit::process::wait_for("readiness", || {
         let text = daemon.log_text();
         if text.contains("ready to serve client requests") { Ok(()) } else { Err(text) }
     });
@@ -164,8 +164,8 @@ fn lines_can_be_for_people_and_less() {
 
     let mut setup = Setup::new(&["--log-level=error"]);
     let mut daemon = setup.spawn();
-    crate::process::wait_for("health", || {
-        match crate::process::try_http(setup.client, "GET", "/health", &[]) {
+    crate::kit::process::wait_for("health", || {
+        match crate::kit::process::try_http(setup.client, "GET", "/health", &[]) {
             Ok(answer) if answer.status == 200 => Ok(()),
             other => Err(format!("{other:?}")),
         }
@@ -178,7 +178,7 @@ fn lines_can_be_for_people_and_less() {
     let file = setup.temp.path().join("log");
     setup.args = vec![format!("--log-outputs={}", file.display())];
     let daemon = setup.spawn();
-    crate::process::wait_for("readiness", || {
+    crate::kit::process::wait_for("readiness", || {
         let text = std::fs::read_to_string(&file).unwrap_or_default();
         if text.contains("ready to serve client requests") { Ok(()) } else { Err(text) }
     });

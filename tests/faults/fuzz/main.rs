@@ -87,7 +87,7 @@ fn all_are_fuzzed() {
 }
 
 fn home() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/faults/fuzz")
 }
 
 fn setting(name: &str) -> Option<String> {

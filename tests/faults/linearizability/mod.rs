@@ -4,7 +4,7 @@
 //! `LIN_SECONDS` is the duration of the faults (15), `LIN_SEED` chooses them. `QUORATE_TEST_PROGRAM=etcd` runs the same
 //! against etcd, which checks the judges.
 
-use crate::{check, record, rig};
+use crate::kit::{check, record, rig};
 
 mod leased;
 mod nemesis;

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use crate::rig::cluster::Cluster;
-use crate::rig::failpoints;
-use crate::rig::net::{Node, Rule};
-use crate::rig::random::Random;
-use crate::rig::wait_for;
+use crate::kit::rig::cluster::Cluster;
+use crate::kit::rig::failpoints;
+use crate::kit::rig::net::{Node, Rule};
+use crate::kit::rig::random::Random;
+use crate::kit::rig::wait_for;
 
 /// Faults, and the members that they hit.
 pub struct Nemesis {

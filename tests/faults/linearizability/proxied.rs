@@ -3,14 +3,14 @@
 
 use std::time::{Duration, Instant};
 
-use crate::linearizability::nemesis::Nemesis;
-use crate::peers;
-use crate::proxy::Front;
-use crate::record::{Load, Recorder};
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::process::Program;
-use crate::rig::random::Random;
-use crate::rig::{self, env_number};
+use crate::faults::linearizability::nemesis::Nemesis;
+use crate::features::proxy::Front;
+use crate::kit::peers;
+use crate::kit::record::{Load, Recorder};
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::program::Program;
+use crate::kit::rig::random::Random;
+use crate::kit::rig::{self, env_number};
 
 #[test]
 fn through_proxies_clients_see_one_store() {

@@ -66,7 +66,7 @@ fn parse(name: &str, text: &str) -> Patch {
 
 fn patches() -> Vec<Patch> {
     let mut patches = Vec::new();
-    for file in std::fs::read_dir(root().join("tests/mutants")).unwrap() {
+    for file in std::fs::read_dir(root().join("tests/faults/mutants")).unwrap() {
         let path = file.unwrap().path();
         let name = path.file_name().unwrap().to_str().unwrap();
         if name.ends_with(".patch") {
@@ -114,7 +114,7 @@ fn sources(arguments: &[&str]) -> Vec<PathBuf> {
         ["test", "-p", "quorate-server", "--lib", path] => module("src/server", path),
         ["test", "-p", "quorate-storage", "--lib", path] => module("src/storage", path),
         ["test", "-p", "quorate-sim", "--test", "seeds", _] => {
-            files(root().join("tests/sim/tests/seeds")).collect()
+            files(root().join("tests/faults/sim/tests/seeds")).collect()
         }
         ["test", "-p", package, "--lib", _] => {
             let engine = package.strip_prefix("engine-").expect("an engine's package");

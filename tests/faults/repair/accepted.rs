@@ -2,8 +2,8 @@
 
 use super::rollback::c_witnesses;
 use super::*;
-use crate::process::files;
-use crate::scenario::with_own_cluster;
+use crate::kit::process::files;
+use crate::kit::scenario::with_own_cluster;
 
 /// A stopped cluster. The copy of member N has the keys up to `before-N`, and C knows that the others had more.
 async fn put_back() -> Cluster {

@@ -8,12 +8,12 @@ use super::{
     A, B, C, REPAIRED, all_agree, binary, direct, filled, is_repaired, read_keys, repairs,
     restart_with,
 };
-use crate::deck::{Deck, shows};
-use crate::pki::Leaf;
-use crate::process::wait_for;
-use crate::rig::cluster::Cluster;
-use crate::scenario::{metric, with_own_cluster};
-use crate::v2::member::Call;
+use crate::compatibility::v2::member::Call;
+use crate::kit::deck::{Deck, shows};
+use crate::kit::pki::Leaf;
+use crate::kit::process::wait_for;
+use crate::kit::rig::cluster::Cluster;
+use crate::kit::scenario::{metric, with_own_cluster};
 
 fn local(port: u16) -> SocketAddr {
     ([127, 0, 0, 1], port).into()
@@ -32,7 +32,7 @@ fn a_copy_goes_only_to_a_listed_member_that_asks_for_it_at_its_registered_url() 
         }
 
         // The member moves, and nobody tells the cluster.
-        let port = crate::ports::free_port();
+        let port = crate::kit::ports::free_port();
         let url = format!("http://{}", local(port));
         (cluster.members[B].peer_port, cluster.members[B].peer_url) = (port, url.clone());
         restart_with(&mut cluster, B, flip_value).await;
@@ -73,7 +73,7 @@ fn authentication_stays_on_through_repairs_over_mutual_tls() {
         for (before, fault) in [turn_off, wipe].into_iter().enumerate() {
             restart_with(&mut cluster, B, fault).await;
             let without_role = cluster.client(B);
-            crate::rig::wait_for("a denial", || async {
+            crate::kit::rig::wait_for("a denial", || async {
                 let status = read_keys(&without_role).await.expect_err("authentication is off");
                 (status.code() == tonic::Code::PermissionDenied)
                     .then_some(())
@@ -184,7 +184,7 @@ fn a_repair_survives_kills() {
                     );
                     break;
                 }
-                assert!(began.elapsed() < crate::rig::PATIENCE, "waited for {step}");
+                assert!(began.elapsed() < crate::kit::rig::PATIENCE, "waited for {step}");
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
             cluster.kill(B);

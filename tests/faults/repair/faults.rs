@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-use crate::rig::cluster::Member;
+use crate::kit::rig::cluster::Member;
 
 pub const BLOCK: usize = 4096;
 
@@ -151,7 +151,8 @@ pub fn allow_read_errors(member: &mut Member) {
     static SHIM: OnceLock<Vec<u8>> = OnceLock::new();
     let path = member.dir.join("read_errors.so");
     let shim = SHIM.get_or_init(|| {
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/repair/read_errors_shim.rs");
+        let source =
+            concat!(env!("CARGO_MANIFEST_DIR"), "/tests/faults/repair/read_errors_shim.rs");
         let flags = ["--edition=2024", "--crate-type=cdylib", "-Cstrip=symbols", source, "-o"];
         assert!(Command::new("rustc").args(flags).arg(&path).status().unwrap().success());
         fs::read(&path).unwrap()

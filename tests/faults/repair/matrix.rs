@@ -12,10 +12,10 @@ use self::Target::*;
 use super::faults::{self, engine_files, find, wal_files};
 use super::table::{self, ENGINES, Row, Subject, put_key};
 use super::{A, B, DAMAGED, ctl, direct, fill, restart_with, utl_check};
-use crate::rig::cluster::{Cluster, Initial};
-use crate::rig::process::Program;
-use crate::rig::wait_for;
-use crate::server::op;
+use crate::kit::rig::cluster::{Cluster, Initial};
+use crate::kit::rig::program::Program;
+use crate::kit::rig::wait_for;
+use crate::kit::server::op;
 
 const SCRUBBED: &str = "finished scrub";
 const REPAIRED_LOCALLY: &str = "repaired damaged files locally";
@@ -264,7 +264,7 @@ impl Case {
             RolledBack => faults::roll_back(member),
             Wiped(state) => {
                 // A running member may create a file meanwhile.
-                crate::process::wait_for("the wipe", || {
+                crate::kit::process::wait_for("the wipe", || {
                     fs::remove_dir_all(&member.data).map_err(|error| error.to_string())
                 });
                 subject.cluster.members[B].initial = state;

@@ -31,11 +31,11 @@ use std::time::{Duration, Instant};
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 
-use crate::rig::client::Client;
-use crate::rig::cluster::{Cluster, Member, Options};
-use crate::rig::net::Node;
-use crate::rig::process::Program;
-use crate::rig::{PATIENCE, wait_for};
+use crate::kit::rig::client::Client;
+use crate::kit::rig::cluster::{Cluster, Member, Options};
+use crate::kit::rig::net::Node;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::{PATIENCE, wait_for};
 
 const A: Node = 0;
 const B: Node = 1;

@@ -9,9 +9,9 @@ use quorate::storage::disk::{OsDisk, mounts};
 
 use super::rollback::c_witnesses;
 use super::*;
-use crate::process::files;
-use crate::scenario::with_own_cluster;
-use crate::tmpfs::Tmpfs;
+use crate::kit::process::files;
+use crate::kit::scenario::with_own_cluster;
+use crate::kit::tmpfs::Tmpfs;
 
 const MOVED: &str = "no longer leads to the directory that this member has open";
 

@@ -9,8 +9,8 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use tonic::Code;
 
 use super::*;
-use crate::page::fetch;
-use crate::rig::run;
+use crate::kit::page::fetch;
+use crate::kit::rig::run;
 
 const READY: &str = "ready to serve client requests";
 

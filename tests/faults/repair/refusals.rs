@@ -9,12 +9,12 @@ use super::{
     A, B, C, DAMAGED, WAITING, all_agree, ctl, direct, fill, filled, gives_up, is_repaired,
     repairs, restart_with,
 };
-use crate::rig::cluster::{Cluster, Initial, Options};
-use crate::rig::net::Node;
-use crate::rig::process::Program;
-use crate::rig::wait_for;
-use crate::scenario::{metric, with_own_cluster};
-use crate::tmpfs::Tmpfs;
+use crate::kit::rig::cluster::{Cluster, Initial, Options};
+use crate::kit::rig::net::Node;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::wait_for;
+use crate::kit::scenario::{metric, with_own_cluster};
+use crate::kit::tmpfs::Tmpfs;
 
 /// Runs the command in `said` that begins with `start`, against member A. Answers its output.
 async fn follow(cluster: &Cluster, said: &str, start: &str) -> String {
@@ -23,7 +23,7 @@ async fn follow(cluster: &Cluster, said: &str, start: &str) -> String {
     // Changes of the members are refused until all have been connected for a while.
     wait_for(line, || async {
         let mut shell = Command::new("sh");
-        shell.args(["-c", line]).current_dir(cluster.path()).env("PATH", crate::tools::path());
+        shell.args(["-c", line]).current_dir(cluster.path()).env("PATH", crate::kit::tools::path());
         shell.env("ETCDCTL_ENDPOINTS", format!("127.0.0.1:{}", cluster.members[A].client_port));
         let output = shell.output().unwrap();
         if !output.status.success() {
@@ -98,7 +98,7 @@ fn two_damaged_wals_of_three_need_an_operator() {
         }
         cluster.heal();
         // The first to give up no longer answers, so the other may go on waiting.
-        let first = crate::process::wait_for("a refusal", || {
+        let first = crate::kit::process::wait_for("a refusal", || {
             let has_refused =
                 |node: &Node| cluster.members[*node].log_text().contains("cannot repair itself");
             [B, C].into_iter().find(has_refused).ok_or_else(String::new)
@@ -164,7 +164,10 @@ fn the_mark_of_an_empty_directory_spoils_no_remedy() {
             assert!(cluster.members[node].data.join("member/damaged.wal").exists());
         }
         // The files of one are found again.
-        crate::process::copy_dir(&cluster.members[C].dir.join("old"), &cluster.members[C].data);
+        crate::kit::process::copy_dir(
+            &cluster.members[C].dir.join("old"),
+            &cluster.members[C].data,
+        );
         cluster.run(C);
         all_agree(&cluster).await;
 

@@ -9,7 +9,7 @@ use quorate::storage::lineage_file::LineageFile;
 
 use super::wiped::{changeable, grow};
 use super::*;
-use crate::scenario::with_own_cluster;
+use crate::kit::scenario::with_own_cluster;
 
 const REFUSED: &str = "refused raft messages of a peer";
 
@@ -159,7 +159,7 @@ fn a_restored_member_is_refused_on_its_old_directory() {
 /// etcd names no identity, whether it is a former member or a restored one.
 #[test]
 fn etcd_is_refused_as_a_former_member_and_admitted_as_a_restored_one() {
-    let Some(etcd) = crate::peers::followed() else { return };
+    let Some(etcd) = crate::kit::peers::followed() else { return };
     with_own_cluster(async {
         let mut cluster = Cluster::prepare(
             Program::Quorate,

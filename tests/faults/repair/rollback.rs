@@ -12,7 +12,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
-use crate::scenario::with_own_cluster;
+use crate::kit::scenario::with_own_cluster;
 
 const WITNESSED: &str = "has witnessed that this member applied";
 

@@ -3,8 +3,8 @@
 use std::fs;
 
 use super::*;
-use crate::process::{self, Daemon, Setup, runtime};
-use crate::scenario::with_own_cluster;
+use crate::kit::process::{self, Daemon, Setup, runtime};
+use crate::kit::scenario::with_own_cluster;
 
 const FOUND: &str = "scrub found damage";
 const FINISHED: &str = "finished scrub";
@@ -95,7 +95,7 @@ fn a_single_member_repairs_its_wal_and_its_snapshot() {
 
 #[test]
 fn etcd_starts_on_a_locally_repaired_directory() {
-    let Some(release) = crate::peers::release(crate::peers::FOLLOWED) else { return };
+    let Some(release) = crate::kit::peers::release(crate::kit::peers::FOLLOWED) else { return };
     let setup = Setup::new(&[OFTEN, "--engine=bbolt"]);
     let keys = survive_each_fault(&setup);
     let mut etcd = Command::new(release.join("etcd"));

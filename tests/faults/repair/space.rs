@@ -7,10 +7,10 @@ use quorate::core::repair::policy::{Need, repair_bytes};
 
 use super::faults::{files_in, flip_value};
 use super::{A, B, C, all_agree, ctl, direct, fill, gives_up, is_repaired, restart_with};
-use crate::rig::cluster::Cluster;
-use crate::rig::process::Program;
-use crate::scenario::{self, metric, with_own_cluster};
-use crate::tmpfs::Tmpfs;
+use crate::kit::rig::cluster::Cluster;
+use crate::kit::rig::program::Program;
+use crate::kit::scenario::{self, metric, with_own_cluster};
+use crate::kit::tmpfs::Tmpfs;
 
 const STREAMING: &str = "streaming a snapshot, because";
 const DELETED: &str = "deleted the damaged files of an earlier repair";
@@ -58,7 +58,7 @@ fn members_without_room_for_a_copy_serve_a_follower_a_repair_and_a_client() {
         let saved = cluster.path().join("saved.db");
         for command in ["save", "status"] {
             let args = ["snapshot", command, saved.to_str().unwrap()];
-            crate::process::wait_for(command, || ctl(&cluster.members[A], &args));
+            crate::kit::process::wait_for(command, || ctl(&cluster.members[A], &args));
         }
         assert!(saved.metadata().unwrap().len() > 8_000_000);
     });

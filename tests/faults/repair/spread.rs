@@ -8,9 +8,9 @@ use self::Case::*;
 use super::faults::{self, at_each, wal_files};
 use super::table::{self, ENGINES, Row, Subject, put_key};
 use super::{A, B, C, WAITING, all_agree, ctl, direct, filled, key, restart_with, value};
-use crate::rig::cluster::{Cluster, Initial, Member};
-use crate::scenario::{cannot_serve, fill};
-use crate::server::{op, span};
+use crate::kit::rig::cluster::{Cluster, Initial, Member};
+use crate::kit::scenario::{cannot_serve, fill};
+use crate::kit::server::{op, span};
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Case {

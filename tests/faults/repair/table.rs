@@ -13,10 +13,10 @@ use tonic::Code;
 
 use super::faults::{self, LEASE, TTL};
 use super::{B, DAMAGED, KEYS, REPAIRED, all_agree, ctl, read_keys};
-use crate::rig::cluster::{Cluster, Initial, Member};
-use crate::rig::{self, PATIENCE, wait_for};
-use crate::scenario::with_own_cluster;
-use crate::server::{op, span};
+use crate::kit::rig::cluster::{Cluster, Initial, Member};
+use crate::kit::rig::{self, PATIENCE, wait_for};
+use crate::kit::scenario::with_own_cluster;
+use crate::kit::server::{op, span};
 
 pub const ENGINES: [&str; 4] = ["redb", "lmdb", "fjall", "bbolt"];
 const READY: &str = "ready to serve client requests";
@@ -174,7 +174,7 @@ impl Subject {
         let log = self.log();
         assert!(log.matches(REPAIRED).count() <= 1, "one fault took several repairs");
         assert!(!log.contains("panicked") || log.contains(REPAIRED), "a panic without a repair");
-        for sound in crate::scenario::others(B) {
+        for sound in crate::kit::scenario::others(B) {
             assert!(
                 !self.cluster.members[sound].log_text().contains(DAMAGED),
                 "member {sound} is sound"

@@ -5,10 +5,10 @@ use super::table::ENGINES;
 use super::{
     A, B, C, DAMAGED, binary, direct, filled, gives_up, is_repaired, repairs, restart_with,
 };
-use crate::record::{Load, Recorder};
-use crate::rig::cluster::Options;
-use crate::rig::wait_for;
-use crate::scenario::{metric, with_own_cluster};
+use crate::kit::record::{Load, Recorder};
+use crate::kit::rig::cluster::Options;
+use crate::kit::rig::wait_for;
+use crate::kit::scenario::{metric, with_own_cluster};
 
 #[test]
 #[ignore = "a long run, with the program of release 0.2.0 in UPGRADE_FROM"]

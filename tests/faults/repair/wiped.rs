@@ -2,10 +2,10 @@
 
 use super::faults::{flip_value, wipe};
 use super::{A, B, C, all_agree, direct, filled, is_repaired, repairs, restart_with};
-use crate::rig::cluster::{Cluster, Initial};
-use crate::rig::net::Node;
-use crate::rig::wait_for;
-use crate::scenario::with_own_cluster;
+use crate::kit::rig::cluster::{Cluster, Initial};
+use crate::kit::rig::net::Node;
+use crate::kit::rig::wait_for;
+use crate::kit::scenario::with_own_cluster;
 
 pub async fn changeable(members: usize) -> Cluster {
     filled(members, direct("redb").with(&["--strict-reconfig-check=false"])).await

@@ -15,11 +15,11 @@ use serde_json::json;
 use tonic::metadata::MetadataMap;
 
 use super::{Log, api};
-use crate::login::{Session, User, login, secure};
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::process::Program;
-use crate::rig::run;
-use crate::server::{get, op, put_of, revision, span};
+use crate::kit::login::{Session, User, login, secure};
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::program::Program;
+use crate::kit::rig::run;
+use crate::kit::server::{get, op, put_of, revision, span};
 
 const USERS: [User; 1] = [("alice", &[(Type::Readwrite, "a/", "a0")])];
 
@@ -215,7 +215,7 @@ async fn denied_reads_and_streams_get_a_line_without_the_setting() {
             "Lease.LeaseKeepAlive",
             "Election.Leader",
         ];
-        crate::page::wait_for(|| {
+        crate::kit::page::wait_for(|| {
             let lines = log.lines();
             let denied = lines.iter().filter(|line| line["result"] == "denied").skip(before);
             let seen: Vec<_> = denied.filter(|line| line["user"] == user).collect();
@@ -271,9 +271,9 @@ fn a_write_that_is_applied_after_its_caller_has_left_has_a_line() {
         let cluster = Cluster::start(Program::Quorate, 1, options).await;
         let address = format!("127.0.0.1:{}", cluster.client_ports()[0]);
         let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{address}"));
-        let mut api = crate::server::Api::new(endpoint.unwrap().connect_lazy());
+        let mut api = crate::kit::server::Api::new(endpoint.unwrap().connect_lazy());
         let is_pending = || {
-            let page = crate::page::fetch(address.parse().unwrap(), "/metrics").unwrap();
+            let page = crate::kit::page::fetch(address.parse().unwrap(), "/metrics").unwrap();
             page.contains("\netcd_server_proposals_pending 1\n")
         };
         cluster.fail(0, "beforeApplyOneEntryNormal", "sleep(1500)").await;

@@ -11,10 +11,10 @@ use tonic::Code;
 
 use super::http::send;
 use super::{Log, api, lines_of, make_fifo, metric};
-use crate::page::wait_for;
-use crate::process::{Daemon, Setup};
-use crate::server::{Api, get, op, put_of};
-use crate::tmpfs::Tmpfs;
+use crate::kit::page::wait_for;
+use crate::kit::process::{Daemon, Setup};
+use crate::kit::server::{Api, get, op, put_of};
+use crate::kit::tmpfs::Tmpfs;
 
 /// Makes so many lines of some 48 KiB.
 async fn write_long_lines(api: &mut Api, lines: usize) {

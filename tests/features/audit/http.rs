@@ -12,8 +12,8 @@ use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 
 use super::{Log, api};
-use crate::login::{login, secure};
-use crate::process::{Setup, http};
+use crate::kit::login::{login, secure};
+use crate::kit::process::{Setup, http};
 
 /// Answers the status.
 pub(super) async fn send(setup: &Setup, request: &str, authorization: &str, body: &str) -> u16 {

@@ -7,14 +7,14 @@ use serde_json::json;
 use tonic::transport::Endpoint;
 
 use super::Log;
-use crate::deck::{Deck, shows};
-use crate::login::{CHEAP, password, secure};
-use crate::pki::Leaf;
-use crate::rig::cluster::Cluster;
-use crate::rig::process::Program;
-use crate::rig::run;
-use crate::server::{Api, op};
-use crate::tls::etcdctl::etcdctl;
+use crate::features::tls::etcdctl::etcdctl;
+use crate::kit::deck::{Deck, shows};
+use crate::kit::login::{CHEAP, password, secure};
+use crate::kit::pki::Leaf;
+use crate::kit::rig::cluster::Cluster;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::run;
+use crate::kit::server::{Api, op};
 
 const KEYS: usize = 10_000;
 const PATIENT: [&str; 2] = ["--command-timeout=60s", "--dial-timeout=60s"];

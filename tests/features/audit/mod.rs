@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::deck::flag;
-use crate::page::wait_for;
-use crate::process::{Daemon, Setup};
-use crate::server::Api;
+use crate::kit::deck::flag;
+use crate::kit::page::wait_for;
+use crate::kit::process::{Daemon, Setup};
+use crate::kit::server::Api;
 
 /// The place of an audit log.
 struct Log {

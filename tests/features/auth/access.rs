@@ -12,9 +12,9 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::{v3electionpb as election, v3lockpb as lock};
 use tonic::Code;
 
-use crate::auth::call::Call;
-use crate::login::{REVOKE_FIRST, Session, User, secured};
-use crate::server::{Kind, Said, error, get, op, put_of, span, subjects};
+use crate::features::auth::call::Call;
+use crate::kit::login::{REVOKE_FIRST, Session, User, secured};
+use crate::kit::server::{Kind, Said, error, get, op, put_of, span, subjects};
 
 /// The permission that a row requires of its caller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -430,7 +430,7 @@ fn users() -> Vec<Row> {
             Nothing,
             Call::Authenticate(pb::AuthenticateRequest {
                 name: text("plain"),
-                password: crate::login::password("plain"),
+                password: crate::kit::login::password("plain"),
             }),
         ),
         row(

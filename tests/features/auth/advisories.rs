@@ -1,7 +1,7 @@
 //! Each vulnerability of etcd that was published in 2026, with the test that finds it. The installed etcd 3.4 is older
 //! than all the repairs, so it shows that these tests find something.
 //!
-//! Two more vulnerabilities concern TLS and have their tests there (`tests/tls`): client certificates that are accepted
+//! Two more vulnerabilities concern TLS and have their tests there (`tests/features/tls`): client certificates that are accepted
 //! although a revocation list names them, and handshakes that never end.
 
 use quorate_proto::authpb::permission::Type;
@@ -11,12 +11,12 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
 use tonic::Code;
 
-use crate::auth::access::{
+use crate::features::auth::access::{
     delete, denied, grant_lease, nested, put, put_leased, user_empty, watch,
 };
-use crate::auth::call::Call;
-use crate::login::{Session, User, secured};
-use crate::server::{Kind, Member, get, kv, op, revision, subjects};
+use crate::features::auth::call::Call;
+use crate::kit::login::{Session, User, secured};
+use crate::kit::server::{Kind, Member, get, kv, op, revision, subjects};
 
 const READER: User = ("reader", &[(Type::Read, "a", "")]);
 const WRITER: User = ("writer", &[(Type::Write, "a", "b")]);
@@ -222,7 +222,10 @@ async fn a_watch_of_one_key_tells_of_no_other() {
         let leaked = seen.iter().any(|key| key != "a");
         assert_eq!(leaked, kind == Kind::Etcd34, "{kind:?}: {seen:?}");
         // A delete or a read from one key on does not count as a request for this key alone either.
-        assert_eq!(reader.call(&Call::Range(crate::server::span("a", "\0"))).await, Err(denied()));
+        assert_eq!(
+            reader.call(&Call::Range(crate::kit::server::span("a", "\0"))).await,
+            Err(denied())
+        );
         let writer = Session::of(member.api(), "writer").await;
         assert_eq!(writer.call(&Call::DeleteRange(delete("a", "\0"))).await, Err(denied()));
     }

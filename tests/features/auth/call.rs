@@ -5,8 +5,8 @@ use quorate_proto::health::HealthCheckRequest;
 use quorate_proto::{v3electionpb as election, v3lockpb as lock};
 use tonic::Streaming;
 
-use crate::login::Session;
-use crate::server::{PATIENCE, Said, said};
+use crate::kit::login::Session;
+use crate::kit::server::{PATIENCE, Said, said};
 
 #[derive(Clone, Debug)]
 pub enum Call {
@@ -180,4 +180,4 @@ impl Session {
     }
 }
 
-use crate::server::Api;
+use crate::kit::server::Api;

@@ -7,16 +7,16 @@ use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb as pb;
 use tonic::transport::Endpoint;
 
-use crate::auth::access::denied;
-use crate::auth::call::Call;
-use crate::auth::tokens::{failed, invalid};
-use crate::ctl;
-use crate::login::{CHEAP, Session, User, login, password, secure};
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::net::Node;
-use crate::rig::process::Program;
-use crate::rig::{run, wait_for};
-use crate::server::{Api, Said, get, revision, said, subjects};
+use crate::features::auth::access::denied;
+use crate::features::auth::call::Call;
+use crate::features::auth::tokens::{failed, invalid};
+use crate::kit::ctl;
+use crate::kit::login::{CHEAP, Session, User, login, password, secure};
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::net::Node;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::{run, wait_for};
+use crate::kit::server::{Api, Said, get, revision, said, subjects};
 
 const ALL: [Node; 3] = [0, 1, 2];
 
@@ -131,7 +131,7 @@ fn a_token_of_one_member_is_good_on_the_others() {
         for to in ALL {
             for from in ALL.into_iter().filter(|from| *from != to) {
                 let delay = Duration::from_millis(20);
-                let rule = crate::rig::net::Rule { delay, ..Default::default() };
+                let rule = crate::kit::rig::net::Rule { delay, ..Default::default() };
                 cluster.net.set(from, to, rule);
             }
         }
@@ -265,7 +265,7 @@ fn members_that_die_come_back_with_their_users() {
             assert_eq!(user.put("k", "w").await, Ok(()));
             assert_eq!(user.put("x", "v").await, Err(denied()));
             let nobody = Session::nobody(api(&cluster, node));
-            assert_eq!(nobody.get("k").await, Err(crate::auth::access::user_empty()));
+            assert_eq!(nobody.get("k").await, Err(crate::features::auth::access::user_empty()));
         }
         agree(&cluster, 0).await;
     });
@@ -466,7 +466,7 @@ fn two_members_and_one_of_etcd() {
 async fn a_snapshot_is_restored_by_etcd() {
     needs::require!(Etcd34);
     for kind in subjects() {
-        let (member, root) = crate::login::secured(
+        let (member, root) = crate::kit::login::secured(
             kind,
             &[USER, ("plain", &[]), ("other", &[(Type::Read, "a", "\0")])],
         )
@@ -481,7 +481,11 @@ async fn a_snapshot_is_restored_by_etcd() {
         assert!(saved.status.success(), "{kind:?}: {saved:?}");
         let restored = ctl::restore(&file).await;
         let nobody = Session::nobody(restored.api());
-        assert_eq!(nobody.get("k").await, Err(crate::auth::access::user_empty()), "{kind:?}");
+        assert_eq!(
+            nobody.get("k").await,
+            Err(crate::features::auth::access::user_empty()),
+            "{kind:?}"
+        );
         let old = login(&restored.api(), "plain", &password("plain")).await;
         assert_eq!(old, Err(failed()), "{kind:?}");
         assert!(login(&restored.api(), "plain", "changed").await.is_ok(), "{kind:?}");

@@ -14,11 +14,11 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tonic::Code;
 
-use crate::auth::access::denied;
-use crate::auth::call::Call;
-use crate::auth::tokens::{USER, failed, invalid};
-use crate::login::{Session, login, password, secure};
-use crate::server::{Kind, Member, PATIENCE, Said, error, subjects};
+use crate::features::auth::access::denied;
+use crate::features::auth::call::Call;
+use crate::features::auth::tokens::{USER, failed, invalid};
+use crate::kit::login::{Session, login, password, secure};
+use crate::kit::server::{Kind, Member, PATIENCE, Said, error, subjects};
 
 /// Key files of one kind.
 struct Keys {
@@ -203,7 +203,7 @@ async fn what_others_sign() {
             let ahead = with(&[("revision", json!(1000))]);
             assert_eq!(of(&ahead).get("k").await, Err(old_revision()), "{name}");
             assert_eq!(of(&ahead).put("l", "v").await, Err(denied()), "{name}");
-            let detached = Call::DeleteRange(crate::auth::access::delete("k", ""));
+            let detached = Call::DeleteRange(crate::features::auth::access::delete("k", ""));
             assert_eq!(of(&ahead).call(&detached).await, Ok(()), "{name}");
             // A token's signature vouches for any user name in it.
             let root = of(&with(&[("username", json!("root"))]));
@@ -275,12 +275,13 @@ async fn the_revision_is_frozen() {
         for session in [&user, &root] {
             assert_eq!(session.get("k").await, Err(old_revision()), "{kind:?}");
             assert_eq!(session.put("k", "w").await, Err(old_revision()), "{kind:?}");
-            let watch = session.call(&Call::Watch(crate::auth::access::watch("k", ""))).await;
+            let watch =
+                session.call(&Call::Watch(crate::features::auth::access::watch("k", ""))).await;
             assert_eq!(watch, Err(old_revision()), "{kind:?}");
         }
         let serializable = quorate_proto::etcdserverpb::RangeRequest {
             serializable: true,
-            ..crate::server::get("k")
+            ..crate::kit::server::get("k")
         };
         assert_eq!(user.call(&Call::Range(serializable)).await, Err(old_revision()), "{kind:?}");
         // Root may still do what needs no more than root.
@@ -319,7 +320,7 @@ async fn a_signed_token_ends_with_its_password_or_user() {
     root.add_user("user", &password("user")).await.unwrap();
     root.grant_role("user", "root").await.unwrap();
     renew.send(Default::default()).await.unwrap();
-    assert_eq!(open.message().await.map_err(crate::server::said), Err(invalid()));
+    assert_eq!(open.message().await.map_err(crate::kit::server::said), Err(invalid()));
     root.change_password("root", "new").await.unwrap();
     let new = login(&member.api(), "root", "new").await.unwrap();
     for restarted in [false, true] {

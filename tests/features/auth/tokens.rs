@@ -9,10 +9,10 @@ use quorate_proto::etcdserverpb as pb;
 use tonic::Code;
 use tonic::metadata::MetadataValue;
 
-use crate::auth::access::denied;
-use crate::auth::call::Call;
-use crate::login::{Session, User, login, password, secured, secured_with};
-use crate::server::{Kind, Said, and_etcd, error, get, said, subjects};
+use crate::features::auth::access::denied;
+use crate::features::auth::call::Call;
+use crate::kit::login::{Session, User, login, password, secured, secured_with};
+use crate::kit::server::{Kind, Said, and_etcd, error, get, said, subjects};
 
 pub const USER: User = ("user", &[(Type::Readwrite, "k", "")]);
 
@@ -150,8 +150,8 @@ async fn tokens_that_are_none() {
         {
             for call in [
                 Call::Range(get("k")),
-                Call::Put(crate::auth::access::put("k")),
-                Call::Watch(crate::auth::access::watch("k", "")),
+                Call::Put(crate::features::auth::access::put("k")),
+                Call::Watch(crate::features::auth::access::watch("k", "")),
                 Call::UserList,
                 Call::MemberRemove(pb::MemberRemoveRequest { id: 99 }),
             ] {
@@ -298,7 +298,11 @@ async fn a_restart_ends_tokens() {
                 member.restart().await;
             }
             let nobody = Session::nobody(member.api());
-            assert_eq!(nobody.get("k").await, Err(crate::auth::access::user_empty()), "{kind:?}");
+            assert_eq!(
+                nobody.get("k").await,
+                Err(crate::features::auth::access::user_empty()),
+                "{kind:?}"
+            );
             // After a crash the log may tell of it again all the same.
             if !crash {
                 let old = Session::with_token(member.api(), &token);

@@ -1,7 +1,7 @@
 //! `quorate bench engines` and `quorate bench server` as a user calls them, at small sizes whose speed means nothing.
 //! Every engine has to finish, the reports have to be consistent, and no files may be left behind.
 
-use crate::etcd::Etcd;
+use crate::kit::etcd::Etcd;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;

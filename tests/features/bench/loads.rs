@@ -1,9 +1,9 @@
 //! `quorate bench` against a real etcd: the report has to agree with the content of the server.
 
-use crate::etcd::command;
-use crate::pki::{Authority, Leaf};
-use crate::ports;
-use crate::process::Setup;
+use crate::kit::etcd::command;
+use crate::kit::pki::{Authority, Leaf};
+use crate::kit::ports;
+use crate::kit::process::Setup;
 use std::ffi::OsString;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -59,7 +59,7 @@ impl Etcd {
     }
 
     fn etcdctl(&self, args: &[&str]) -> std::process::Output {
-        Command::new(crate::tools::etcdctl())
+        Command::new(crate::kit::tools::etcdctl())
             .env("ETCDCTL_API", "3")
             .arg(format!("--endpoints={}", self.endpoint()))
             .args(args)

@@ -20,10 +20,10 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
-use crate::ctl::Running;
-use crate::login::password;
-use crate::process::{BINARY, PATIENCE};
-use crate::rig::secure::Connector;
+use crate::kit::ctl::Running;
+use crate::kit::login::password;
+use crate::kit::process::{BINARY, PATIENCE};
+use crate::kit::rig::secure::Connector;
 
 pub fn b64(bytes: impl AsRef<[u8]>) -> String {
     BASE64_STANDARD.encode(bytes)

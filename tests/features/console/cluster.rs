@@ -5,11 +5,11 @@ use serde_json::{Value, json};
 
 use super::browser::column;
 use super::{Browser, all_ways};
-use crate::deck::Deck;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::process::Program;
-use crate::rig::run;
-use crate::server::Kind;
+use crate::kit::deck::Deck;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::program::Program;
+use crate::kit::rig::run;
+use crate::kit::server::Kind;
 
 fn titles(cluster: &Value) -> Vec<Value> {
     column(&cluster["problems"], "title")
@@ -93,7 +93,7 @@ fn a_member_does_not_lend_its_certificate_to_reach_the_others() {
     run(async {
         let deck = Deck::new();
         let mut cluster = Cluster::start(Program::Quorate, 3, deck.options()).await;
-        let config = crate::deck::client_config(&deck.root.pem, Some(&deck.user));
+        let config = crate::kit::deck::client_config(&deck.root.pem, Some(&deck.user));
         let page = Browser::on_member(cluster.members[0].client_port).over_tls(config);
         let has = |it: &Value, states: [&str; 3]| column(&it["members"], "state") == states;
         let seen = page.until("cluster", |it| has(it, ["up", "unknown", "unknown"])).await;

@@ -7,9 +7,9 @@ use tokio::time::timeout;
 
 use super::Browser;
 use super::browser::{b64, command};
-use crate::ctl::Running;
-use crate::ports::{free_address, free_listener};
-use crate::process::PATIENCE;
+use crate::kit::ctl::Running;
+use crate::kit::ports::{free_address, free_listener};
+use crate::kit::process::PATIENCE;
 
 #[test]
 fn wrong_flags_are_refused_with_their_reason() {

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::browser::b64;
 use super::{Browser, all_ways};
-use crate::server::{Kind, Member};
+use crate::kit::server::{Kind, Member};
 
 async fn both_hosts() -> (Member, [Browser; 2]) {
     let member = Member::start(Kind::Memory).await;

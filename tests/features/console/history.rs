@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::browser::{b64, column, texts};
 use super::{Browser, all_ways};
-use crate::server::{Kind, Member};
+use crate::kit::server::{Kind, Member};
 
 /// Writes `count` keys with a prefix. The value of each is its key.
 pub async fn fill(member: &Member, prefix: &str, count: usize) {

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::browser::{b64, column, texts};
 use super::{Browser, all_ways};
-use crate::server::{Kind, Member};
+use crate::kit::server::{Kind, Member};
 
 #[tokio::test]
 async fn keys_are_listed_found_and_measured() {

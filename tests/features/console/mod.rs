@@ -9,7 +9,7 @@ mod keys;
 mod users;
 
 use self::browser::Browser;
-use crate::server::{Kind, Member, subjects};
+use crate::kit::server::{Kind, Member, subjects};
 
 /// A new member for each way to serve the console, and a browser on it.
 async fn all_ways(flags: &[&str]) -> Vec<(Member, Browser)> {

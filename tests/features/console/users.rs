@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 
 use super::browser::{b64, column, texts};
 use super::{Browser, all_ways};
-use crate::deck::{Deck, client_config, flag, shows};
-use crate::login::{Session, User, password, secure};
-use crate::pki::Leaf;
-use crate::process::wait_for;
-use crate::server::{Kind, Member, subjects};
+use crate::kit::deck::{Deck, client_config, flag, shows};
+use crate::kit::login::{Session, User, password, secure};
+use crate::kit::pki::Leaf;
+use crate::kit::process::wait_for;
+use crate::kit::server::{Kind, Member, subjects};
 
 const USERS: &[User] = &[("alice", &[(Type::Readwrite, "/a/", "/a0"), (Type::Read, "/r", "")])];
 
@@ -238,7 +238,7 @@ async fn the_command_acts_with_the_credentials_of_its_flags() {
 
         by_password.push("--password=wrong".to_owned());
         let (lines, errors, code) =
-            crate::ctl::Running::start(super::browser::command(&by_password)).end();
+            crate::kit::ctl::Running::start(super::browser::command(&by_password)).end();
         assert!(
             lines.is_empty() && code == Some(2) && errors.contains("authentication failed"),
             "{errors}"

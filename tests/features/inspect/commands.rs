@@ -1,9 +1,9 @@
 //! What the commands print.
 
 use super::{User, both, numbered, start};
-use crate::rig::cluster::Options;
-use crate::rig::process::Program;
-use crate::scenario::{page, with_own_cluster};
+use crate::kit::rig::cluster::Options;
+use crate::kit::rig::program::Program;
+use crate::kit::scenario::{page, with_own_cluster};
 
 async fn check_texts(user: &User) {
     user.put(b"/app/config", b"a: 1\nb: 2").await;

@@ -13,16 +13,16 @@ use quorate_proto::KeyValue;
 use quorate_proto::etcdserverpb as pb;
 use serde_json::Value;
 
-use crate::deck::{Deck, shows};
-use crate::pki::Leaf;
-use crate::process::BINARY;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::process::Program;
+use crate::kit::deck::{Deck, shows};
+use crate::kit::pki::Leaf;
+use crate::kit::process::BINARY;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::program::Program;
 
 /// A cluster of one Quorate, and one of the followed release of etcd if it is installed.
 async fn both(options: Options) -> Vec<Cluster> {
     let mut clusters = vec![start(Program::Quorate, options.clone()).await];
-    if let Some(folder) = crate::peers::followed() {
+    if let Some(folder) = crate::kit::peers::followed() {
         let binary = Some(folder.join("etcd"));
         clusters.push(start(Program::Etcd, Options { binary, ..options }).await);
     }
@@ -74,7 +74,7 @@ impl User {
     /// Standard output and standard error of a command that ends with `code`.
     #[track_caller]
     fn run(&self, line: &str, input: &str, code: i32) -> (String, String) {
-        let Output { status, stdout, stderr } = crate::ctl::run(self.command(line), input);
+        let Output { status, stdout, stderr } = crate::kit::ctl::run(self.command(line), input);
         let [out, errors] = [stdout, stderr].map(|bytes| String::from_utf8(bytes).unwrap());
         assert_eq!(status.code(), Some(code), "{line}: {out}{errors}");
         (out, errors)

@@ -11,10 +11,10 @@ use quorate_proto::KeyValue;
 use quorate_proto::etcdserverpb as pb;
 
 use super::{User, both, numbered, start};
-use crate::proxy::Front;
-use crate::rig::cluster::Options;
-use crate::rig::process::Program;
-use crate::scenario::with_own_cluster;
+use crate::features::proxy::Front;
+use crate::kit::rig::cluster::Options;
+use crate::kit::rig::program::Program;
+use crate::kit::scenario::with_own_cluster;
 
 /// Few letters, so that keys share prefixes. They are the edges of ranges.
 fn word(random: &mut fastrand::Rng, lengths: std::ops::Range<usize>) -> Bytes {

@@ -7,10 +7,10 @@ use quorate_inspect::{Error, Inspector, Keys, Outcome, RevertRequest};
 use serde_json::Value;
 
 use super::{User, both, numbered, start};
-use crate::deck::Deck;
-use crate::rig::cluster::Options;
-use crate::rig::process::Program;
-use crate::scenario::with_own_cluster;
+use crate::kit::deck::Deck;
+use crate::kit::rig::cluster::Options;
+use crate::kit::rig::program::Program;
+use crate::kit::scenario::with_own_cluster;
 
 /// A revert that waits for its answer.
 struct Asking(Child);

@@ -5,9 +5,9 @@ use quorate_inspect::{Inspector, RevertRequest, Saved};
 use quorate_proto::quoratepb as pb;
 
 use super::{User, both};
-use crate::deck::Deck;
-use crate::rig::process::Program;
-use crate::scenario::with_own_cluster;
+use crate::kit::deck::Deck;
+use crate::kit::rig::program::Program;
+use crate::kit::scenario::with_own_cluster;
 
 /// The calls themselves refuse, whatever a client makes of its scope.
 async fn check_calls_refuse(user: &User, code: u32) {

@@ -14,18 +14,18 @@ use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 
 use super::deploy::{deploy, read};
-use crate::cluster::corrupt;
-use crate::page::{Prometheus, fetch};
-use crate::peers;
-use crate::pki::{self, Authority, Leaf};
-use crate::ports::free_address;
-use crate::process::Setup;
-use crate::rig::client::Client;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::net::Node;
-use crate::rig::process::Program;
-use crate::rig::wait_for;
-use crate::scenario::with_own_clusters_alone;
+use crate::faults::cluster::corrupt;
+use crate::kit::page::{Prometheus, fetch};
+use crate::kit::peers;
+use crate::kit::pki::{self, Authority, Leaf};
+use crate::kit::ports::free_address;
+use crate::kit::process::Setup;
+use crate::kit::rig::client::Client;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::net::Node;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::wait_for;
+use crate::kit::scenario::with_own_clusters_alone;
 
 /// How many times faster time runs in the rules.
 const FASTER: u64 = 60;
@@ -263,7 +263,7 @@ async fn raise_corrupt(client: &Client) {
 }
 
 /// A watcher that reads nothing while much changes, and more connections than the member has descriptors for.
-async fn misbehave(cluster: &Cluster) -> (crate::rig::client::Watching, Vec<TcpStream>) {
+async fn misbehave(cluster: &Cluster) -> (crate::kit::rig::client::Watching, Vec<TcpStream>) {
     let client = cluster.client(0);
     let watching = client.watch_all(0).await.unwrap();
     for n in 0..60 {
@@ -374,7 +374,7 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
         tls.listen = Some(format!("https://{}", tls.client));
         let _tls = tls.start();
         let unread = dir.path().join("audit.fifo");
-        crate::audit::make_fifo(&unread);
+        crate::features::audit::make_fifo(&unread);
         let audit = member(&[&format!("--audit-log={}", unread.display())]).await;
         // More than a pipe holds.
         for _ in 0..20 {

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The table of all metrics.
-const TABLE: &str = include_str!("../../src/telemetry/metrics/mod.rs");
-const RUNBOOK: &str = include_str!("../../docs/operations/alerts.md");
+const TABLE: &str = include_str!("../../../src/telemetry/metrics/mod.rs");
+const RUNBOOK: &str = include_str!("../../../docs/operations/alerts.md");
 const PREFIXES: [&str; 7] = ["etcd_", "quorate_", "grpc_", "process_", "os_", "go_", "promhttp_"];
 
 pub fn deploy() -> PathBuf {

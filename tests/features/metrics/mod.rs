@@ -4,8 +4,8 @@
 mod alerts;
 mod deploy;
 
-use crate::etcd::Etcd;
-use crate::page;
+use crate::kit::etcd::Etcd;
+use crate::kit::page;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::net::{SocketAddr, TcpListener};

@@ -10,10 +10,10 @@ use tokio::net::TcpStream;
 use tonic::Code;
 
 use super::Front;
-use crate::ports::free_address;
-use crate::process::{Http, Setup, http};
-use crate::rig::wait_for;
-use crate::server::{Kind, Member, PATIENCE, error, get, op, put_of, revision};
+use crate::kit::ports::free_address;
+use crate::kit::process::{Http, Setup, http};
+use crate::kit::rig::wait_for;
+use crate::kit::server::{Kind, Member, PATIENCE, error, get, op, put_of, revision};
 
 /// A proxy for the members with these peer URLs.
 pub async fn proxy(data_dir: &Path, initial_cluster: &str, flags: &[&str]) -> Front {
@@ -48,7 +48,7 @@ fn post(to: SocketAddr, path: &str, body: &str) -> Http {
 #[tokio::test]
 async fn http_and_grpc_pass() {
     let old = needs::Need::Etcd34.is_met().then_some(Kind::Etcd34);
-    for kind in crate::server::subjects().into_iter().chain(old) {
+    for kind in crate::kit::server::subjects().into_iter().chain(old) {
         let member = Member::start(kind).await;
         let front = before(&member, &["--proxy=on"]).await;
         let mut api = front.api();

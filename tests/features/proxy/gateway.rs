@@ -9,9 +9,9 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::{Front, behind};
-use crate::ports::free_address;
-use crate::rig::wait_for;
-use crate::server::{Member, PATIENCE, get};
+use crate::kit::ports::free_address;
+use crate::kit::rig::wait_for;
+use crate::kit::server::{Member, PATIENCE, get};
 
 /// A port that the system chooses.
 const ANY: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
@@ -131,7 +131,7 @@ async fn a_broken_connection_is_no_end() {
 #[tokio::test]
 async fn idle_connections_are_cheap() {
     needs::require!(OpenFiles(2048));
-    let connections = crate::rig::env_number("GATEWAY_CONNECTIONS", 400);
+    let connections = crate::kit::rig::env_number("GATEWAY_CONNECTIONS", 400);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let front = gateway(&[listener.local_addr().unwrap()], &[]).await;
     let memory = || {

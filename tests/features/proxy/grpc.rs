@@ -11,10 +11,10 @@ use tonic::Code;
 use tonic::metadata::MetadataMap;
 
 use super::{Front, behind};
-use crate::pki::{Authority, Files, Leaf, replace};
-use crate::process::{Setup, http};
-use crate::rig::wait_for;
-use crate::server::{
+use crate::kit::pki::{Authority, Files, Leaf, replace};
+use crate::kit::process::{Setup, http};
+use crate::kit::rig::wait_for;
+use crate::kit::server::{
     Api, Kind, Member, Watching, and_etcd, error, get, keys, kv, op, put_of, revision, span,
 };
 
@@ -402,8 +402,8 @@ async fn proxies_that_register_are_the_members_that_clients_see() {
 #[tokio::test]
 async fn pages_show_metrics_and_health() {
     let member = Member::start(Kind::Memory).await;
-    let own = crate::ports::free_address();
-    let pages = crate::ports::free_address();
+    let own = crate::kit::ports::free_address();
+    let pages = crate::kit::ports::free_address();
     let front = Front::at(
         own,
         &["grpc-proxy", "start", &format!("--endpoints={}", member.endpoint())],

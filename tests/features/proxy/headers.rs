@@ -4,9 +4,9 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
 use super::{forward, grpc};
-use crate::peers;
-use crate::ports::free_address;
-use crate::server::{Kind, Member, PATIENCE};
+use crate::kit::peers;
+use crate::kit::ports::free_address;
+use crate::kit::server::{Kind, Member, PATIENCE};
 
 /// Checks that the reply to a GET has the headers `names`, and none in lower case.
 fn has(address: &str, path: &str, headers: &str, names: &[&str]) {

@@ -12,10 +12,10 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::{Front, forward, grpc};
-use crate::ctl;
-use crate::process::wait_for;
-use crate::raw::*;
-use crate::server::{Kind, Member, get, put_of};
+use crate::kit::ctl;
+use crate::kit::process::wait_for;
+use crate::kit::raw::*;
+use crate::kit::server::{Kind, Member, get, put_of};
 
 const OK: (StatusCode, u32) = (StatusCode::OK, 0);
 const DEADLINE_EXCEEDED: (StatusCode, u32) = (StatusCode::OK, 4);

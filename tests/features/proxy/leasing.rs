@@ -1,4 +1,4 @@
-//! `grpc-proxy start --experimental-leasing-prefix`. `tests/linearizability/leased.rs` judges answers under load.
+//! `grpc-proxy start --experimental-leasing-prefix`. `tests/faults/linearizability/leased.rs` judges answers under load.
 
 use nix::sys::signal::Signal;
 use quorate_proto::etcdserverpb as pb;
@@ -6,9 +6,9 @@ use tonic::Code;
 
 use super::grpc::{front, metric};
 use super::{Front, behind};
-use crate::login::secure;
-use crate::rig::wait_for;
-use crate::server::{Api, Kind, Member, error, get, keys, kv, op, put_of, span};
+use crate::kit::login::secure;
+use crate::kit::rig::wait_for;
+use crate::kit::server::{Api, Kind, Member, error, get, keys, kv, op, put_of, span};
 
 const PREFIX: &str = "--experimental-leasing-prefix=lease/";
 

@@ -17,10 +17,10 @@ use tempfile::TempDir;
 use tokio::net::TcpStream;
 use tonic::transport::Endpoint;
 
-use crate::ports::free_address;
-use crate::rig::process::Process;
-use crate::rig::wait_for;
-use crate::server::{Api, Kind, PATIENCE, and_etcd};
+use crate::kit::Process;
+use crate::kit::ports::free_address;
+use crate::kit::rig::wait_for;
+use crate::kit::server::{Api, Kind, PATIENCE, and_etcd};
 
 /// A proxy that serves. It ends with this value.
 pub struct Front {

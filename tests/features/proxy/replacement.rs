@@ -10,11 +10,11 @@ use tokio::task::JoinHandle;
 use tonic::Status;
 
 use super::{Front, forward};
-use crate::rig::client::Client;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::net::Node;
-use crate::rig::process::Program;
-use crate::rig::{self, wait_for};
+use crate::kit::rig::client::Client;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::net::Node;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::{self, wait_for};
 
 /// Members of the cluster, at the beginning and at the end.
 const MEMBERS: usize = 3;

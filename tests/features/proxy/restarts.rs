@@ -5,8 +5,8 @@ use tonic::Code;
 use tonic::metadata::MetadataMap;
 
 use super::grpc::front;
-use crate::login::secure;
-use crate::server::{Kind, Member, error, revision};
+use crate::kit::login::secure;
+use crate::kit::server::{Kind, Member, error, revision};
 
 fn watch() -> pb::WatchCreateRequest {
     pb::WatchCreateRequest { key: "k".into(), ..Default::default() }
@@ -28,7 +28,7 @@ async fn a_watch_that_requires_a_leader_outlives_a_restart() {
 
 #[tokio::test]
 async fn a_client_whose_login_no_longer_counts_is_told_to_reconnect_once() {
-    let mut member = Member::with_flags(Kind::Redb, &crate::login::CHEAP).await;
+    let mut member = Member::with_flags(Kind::Redb, &crate::kit::login::CHEAP).await;
     let front = front(&member, &[]).await;
     let mut watching = front.api().watching();
     watching.created(watch()).await;

@@ -3,10 +3,10 @@
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
-use crate::ctl::Running;
-use crate::peers;
-use crate::ports::free_address;
-use crate::process::{BINARY, Daemon, Setup, wait_for};
+use crate::kit::ctl::Running;
+use crate::kit::peers;
+use crate::kit::ports::free_address;
+use crate::kit::process::{BINARY, Daemon, Setup, wait_for};
 
 fn quorate(setup: &Setup, line: &str) -> Command {
     let mut command = Command::new(BINARY);

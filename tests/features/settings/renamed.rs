@@ -2,7 +2,7 @@
 
 use quorate::config::{Config, Gate, Notice};
 
-use crate::config::{Answer, file, flags, load, served};
+use crate::features::settings::loader::{Answer, file, flags, load, served};
 
 /// The settings, and the warnings about names.
 fn outcome(answer: Answer) -> (Config, Vec<String>) {

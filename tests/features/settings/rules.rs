@@ -10,7 +10,7 @@ use quorate::config::flags::FLAGS;
 use quorate::config::slot::Slot;
 use quorate_flags::command::{is_switch, prepare};
 
-use crate::config::{flags, load};
+use crate::features::settings::loader::{flags, load};
 
 /// `command` without required arguments, so that each flag can be given alone.
 fn optional(command: Command) -> Command {

@@ -2,9 +2,9 @@
 
 use std::process::{Command, Stdio};
 
-use crate::config::{file, served};
-use crate::peers;
-use crate::process::{Daemon, Setup, wait_for};
+use crate::features::settings::loader::{file, served};
+use crate::kit::peers;
+use crate::kit::process::{Daemon, Setup, wait_for};
 
 /// Files, and the name that they give the member.
 const AS_ETCD: &[(&str, &str)] = &[

@@ -3,11 +3,11 @@
 use quorate_proto::etcdserverpb as pb;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::deck::Deck;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::net::Node;
-use crate::rig::process::Program;
-use crate::rig::{run, wait_for};
+use crate::kit::deck::Deck;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::net::Node;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::{run, wait_for};
 
 /// Adds a learner to the members `to` and runs it; answers its id, too.
 pub async fn run_learner(cluster: &mut Cluster, to: &[Node]) -> (Node, u64) {

@@ -13,12 +13,13 @@ use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::deck::Deck;
-use crate::pki::certificates::{Case, Cases};
-use crate::pki::{self, Issued};
-use crate::rig::process::{Process, Program};
-use crate::rig::{run, wait_for};
-use crate::{peers, ports};
+use crate::kit::Process;
+use crate::kit::deck::Deck;
+use crate::kit::pki::certificates::{Case, Cases};
+use crate::kit::pki::{self, Issued};
+use crate::kit::rig::program::Program;
+use crate::kit::rig::{run, wait_for};
+use crate::kit::{peers, ports};
 
 /// A client that shows `shown`, even if rustls would refuse it. It speaks TLS 1.2, where the handshake is complete
 /// only after the server's verdict.

@@ -5,13 +5,13 @@ use std::time::Duration;
 use quorate_client::{Client, Credentials, Dialer, Options, Security, methods};
 use quorate_proto::etcdserverpb as pb;
 
-use crate::deck::Deck;
-use crate::login::{CHEAP, password};
-use crate::rig::cluster::Cluster;
-use crate::rig::process::Program;
-use crate::rig::secure::Secure;
-use crate::rig::{self, PATIENCE, run};
-use crate::server::{get, put_of};
+use crate::kit::deck::Deck;
+use crate::kit::login::{CHEAP, password};
+use crate::kit::rig::cluster::Cluster;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::secure::Secure;
+use crate::kit::rig::{self, PATIENCE, run};
+use crate::kit::server::{get, put_of};
 
 /// Seconds after which the member forgets a token that is not used.
 const TOKEN_TTL_S: u64 = 1;

@@ -6,13 +6,13 @@ use std::time::Duration;
 use quorate::config::Url;
 use quorate::peer::client::{self, Dialer};
 
-use crate::deck::{Deck, flag};
-use crate::pki::{self, Authority, Files, Leaf};
-use crate::record::{Load, Recorder};
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::process::Program;
-use crate::rig::secure::Secure;
-use crate::rig::{run, wait_for};
+use crate::kit::deck::{Deck, flag};
+use crate::kit::pki::{self, Authority, Files, Leaf};
+use crate::kit::record::{Load, Recorder};
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::program::Program;
+use crate::kit::rig::secure::Secure;
+use crate::kit::rig::{run, wait_for};
 
 /// Calls that are answered before and after what happens.
 const WARM: usize = 60;

@@ -2,13 +2,13 @@
 
 use std::process::Command;
 
-use crate::deck::Deck;
-use crate::pki::Leaf;
-use crate::ports::free_port;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::process::Program;
-use crate::rig::secure::Secure;
-use crate::rig::{run, wait_for};
+use crate::kit::deck::Deck;
+use crate::kit::pki::Leaf;
+use crate::kit::ports::free_port;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::program::Program;
+use crate::kit::rig::secure::Secure;
+use crate::kit::rig::{run, wait_for};
 
 /// Exit code, protocol and status, and the page.
 fn curl(deck: &Deck, port: u16, path: &str, args: &[&str]) -> (i32, String, String) {

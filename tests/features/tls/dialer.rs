@@ -16,9 +16,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-use crate::deck::Deck;
-use crate::pki::{self, Authority, Files, Issued, Leaf};
-use crate::rig::run;
+use crate::kit::deck::Deck;
+use crate::kit::pki::{self, Authority, Files, Issued, Leaf};
+use crate::kit::rig::run;
 
 /// Far longer than a handshake takes.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -183,7 +183,7 @@ fn what_a_dialler_shows_and_trusts_is_read_again() {
         let renewed = deck.signer.issue(&Leaf::named("member"));
         renewed.write(deck.path(), "member");
         pki::replace(&deck.ca, format!("{}{}", deck.root.pem, other_root.pem).as_bytes());
-        crate::rig::wait_for("the files to be read again", || async {
+        crate::kit::rig::wait_for("the files to be read again", || async {
             // The answer shows that the server has finished the handshake too.
             let stream = dialer.connect(&url).await.map_err(|error| error.to_string())?;
             echo(stream).await.map_err(|error| error.to_string())

@@ -3,13 +3,13 @@
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-use crate::ctl;
-use crate::deck::{Deck, client_config, flag, shows};
-use crate::pki::{self, Authority, Issued, Leaf};
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::process::Program;
-use crate::rig::run;
-use crate::rig::secure::{Connector, Secure};
+use crate::kit::ctl;
+use crate::kit::deck::{Deck, client_config, flag, shows};
+use crate::kit::pki::{self, Authority, Issued, Leaf};
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::program::Program;
+use crate::kit::rig::run;
+use crate::kit::rig::secure::{Connector, Secure};
 
 /// The result of a call of etcdctl.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -22,7 +22,7 @@ pub struct Said {
 
 /// etcdctl without the environment of this process, which could name another server or user.
 pub fn command(endpoint: &str, credentials: &[String], words: &[&str]) -> Command {
-    let mut command = Command::new(crate::tools::etcdctl());
+    let mut command = Command::new(crate::kit::tools::etcdctl());
     command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
     command.env("ETCDCTL_API", "3");
     command.args(["--endpoints", endpoint, "--command-timeout=2s", "--dial-timeout=2s"]);

@@ -12,15 +12,15 @@ use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinHandle;
 
-use crate::deck::{Deck, client_config};
-use crate::manual::command;
-use crate::pki::{self, Authority, Issued, Leaf};
-use crate::rig::client::Client;
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::net::Node;
-use crate::rig::process::Program;
-use crate::rig::secure::{Connector, Secure};
-use crate::rig::{run, wait_for};
+use crate::kit::deck::{Deck, client_config};
+use crate::kit::manual::command;
+use crate::kit::pki::{self, Authority, Issued, Leaf};
+use crate::kit::rig::client::Client;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::net::Node;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::secure::{Connector, Secure};
+use crate::kit::rig::{run, wait_for};
 
 const MEMBERS: [Node; 3] = [0, 1, 2];
 /// Requests that each client has answered between two steps.

@@ -14,7 +14,7 @@ use quorate::core::storage_version;
 use quorate::core::types::{ClusterId, MemberId};
 use quorate::engines::find;
 
-use crate::process::{Setup, copy_dir, files, runtime};
+use crate::kit::process::{Setup, copy_dir, files, runtime};
 
 const ENGINES: [&str; 3] = ["redb", "lmdb", "fjall"];
 
@@ -165,7 +165,7 @@ fn an_idle_member_adds_checksums_durably() {
 
         let mut daemon = setup.start();
         daemon.wait_logged("added checksums to the storage engine");
-        let page = crate::page::parse(&daemon.http("/metrics").body);
+        let page = crate::kit::page::parse(&daemon.http("/metrics").body);
         assert_eq!(page["quorate_engine_has_checksums"].samples[""], 1.0);
         let found = runtime.block_on(async { daemon.client().get("k3").await }).unwrap();
         assert!(found.unwrap().value == vec![3_u8; 1 << 20]);

@@ -19,9 +19,9 @@ use serde_json::Value;
 use tonic::transport::Endpoint;
 
 use super::{persistent, quorate, text, written};
-use crate::process::{Setup, env_number, files, limit_file_bytes, runtime, wait_for};
-use crate::rig::random::Random;
-use crate::tmpfs::Tmpfs;
+use crate::kit::process::{Setup, env_number, files, limit_file_bytes, runtime, wait_for};
+use crate::kit::rig::random::Random;
+use crate::kit::tmpfs::Tmpfs;
 
 fn convert(from: &Path, to: &Path, engine: &str) -> Command {
     let (from, to) = (from.to_str().unwrap(), to.to_str().unwrap());

@@ -8,9 +8,9 @@ use quorate::engines::{BuiltIn, DEFAULT, etcds};
 use serde_json::Value;
 
 use super::{persistent, quorate, text, written};
-use crate::etcd::{Etcd, command};
-use crate::ports::free_address;
-use crate::process::{Client, Setup, copy_dir, files, runtime, wait_for};
+use crate::kit::etcd::{Etcd, command};
+use crate::kit::ports::free_address;
+use crate::kit::process::{Client, Setup, copy_dir, files, runtime, wait_for};
 
 /// The hash of everything, by etcd itself.
 fn hash(etcd: &Etcd) -> u64 {

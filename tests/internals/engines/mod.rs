@@ -2,7 +2,7 @@
 //!
 //! The engines come from the list of built-in engines, so a new engine is tested here without a change.
 
-use crate::process;
+use crate::kit::process;
 
 mod checksums;
 mod convert;

@@ -5,7 +5,7 @@ use engine_conformance::Rng;
 use quorate_proto::etcdserverpb as pb;
 
 use super::persistent;
-use crate::process::{Setup, runtime, wait_for};
+use crate::kit::process::{Setup, runtime, wait_for};
 
 /// The pages and files that an engine needs for itself.
 const SLACK: u64 = 128 << 10;
@@ -105,7 +105,7 @@ fn status_and_metrics_count_padding_and_the_quota_does_not() {
             daemon = setup.start();
         }
         wait_for("the gauges agree", || {
-            let page = crate::page::parse(&daemon.http("/metrics").body);
+            let page = crate::kit::page::parse(&daemon.http("/metrics").body);
             let size = page["etcd_mvcc_db_total_size_in_bytes"].samples[""];
             let in_use = page["etcd_mvcc_db_total_size_in_use_in_bytes"].samples[""];
             let agree = in_use > QUOTA as f64 && in_use > size * 0.97;

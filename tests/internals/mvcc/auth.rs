@@ -13,7 +13,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::membershippb::ClusterVersionSetRequest;
 
-use crate::mvcc::rig::{Rig, machine};
+use crate::internals::mvcc::rig::{Rig, machine};
 
 /// The keys that begin with m may be read by user r, written by w, and both by b; n has no password.
 struct Guarded {

@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
 
-use crate::mvcc::rig::Rig;
+use crate::internals::mvcc::rig::Rig;
 
 fn compare_and_swap(mod_revision: i64, write: Request) -> Command {
     let get = Request::RequestRange(pb::RangeRequest { key: "pod".into(), ..<_>::default() });

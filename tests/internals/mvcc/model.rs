@@ -25,8 +25,8 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 
-use crate::mvcc::rig::Rig;
-use crate::mvcc::twin::{Refusal, Twin};
+use crate::internals::mvcc::rig::Rig;
+use crate::internals::mvcc::twin::{Refusal, Twin};
 
 /// Numbers that follow from a seed.
 pub struct Rng(fastrand::Rng);
@@ -429,7 +429,8 @@ impl Run {
             match held.snapshot.range(&ValueReader::new(&*self.rig.engine), &request) {
                 Ok(ranged) => {
                     let at = if at == 0 { revision } else { at };
-                    let expected = crate::mvcc::twin::range(self.twin.state(at), &request);
+                    let expected =
+                        crate::internals::mvcc::twin::range(self.twin.state(at), &request);
                     assert_eq!((ranged.kvs, ranged.more, ranged.count), expected);
                 }
                 Err(ReadError::Superseded(_)) => {

@@ -20,9 +20,9 @@ use quorate::core::types::{ClusterId, MemberId, Revision};
 use quorate_proto::KeyValueBytes;
 use quorate_proto::etcdserverpb as pb;
 
-use crate::mvcc::model::Rng;
-use crate::mvcc::rig::{entry, machine};
-use crate::mvcc::twin::{self, Twin};
+use crate::internals::mvcc::model::Rng;
+use crate::internals::mvcc::rig::{entry, machine};
+use crate::internals::mvcc::twin::{self, Twin};
 
 const READERS: usize = 3;
 

@@ -15,7 +15,7 @@ use quorate::core::types::Revision;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
-use crate::mvcc::rig::{Rig, SERVER, TTL_MIN, entry, membership};
+use crate::internals::mvcc::rig::{Rig, SERVER, TTL_MIN, entry, membership};
 
 fn engine(rows: &[(Table, Bytes, Bytes)]) -> Memory {
     let engine = Memory::new();

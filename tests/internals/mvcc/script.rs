@@ -1,4 +1,4 @@
-//! Scripts in tests/scripts/mvcc. A line `> command` is followed by its answer. `REWRITE_SCRIPTS=1` writes the answers
+//! Scripts in tests/fixtures/scripts/mvcc. A line `> command` is followed by its answer. `REWRITE_SCRIPTS=1` writes the answers
 //! anew. A line `# --- title` begins with an empty store.
 //!
 //! A request first passes the checks that a client's request passes. It goes through the log unless it only reads.
@@ -30,7 +30,7 @@ use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::{membershippb, raftpb};
 
-use crate::mvcc::rig::{Rig, entry};
+use crate::internals::mvcc::rig::{Rig, entry};
 
 /// Operations that a transaction of a script may have.
 const OPS_MAX: usize = 8;
@@ -648,6 +648,6 @@ impl Script {
 
 #[test]
 fn scripts() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts/mvcc");
-    crate::scripts::check(&dir, Script::new, Script::command);
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/scripts/mvcc");
+    crate::internals::script_runner::check(&dir, Script::new, Script::command);
 }

@@ -16,7 +16,7 @@ use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::mvccpb::KeyValue;
 
-use crate::mvcc::rig::TTL_MIN;
+use crate::internals::mvcc::rig::TTL_MIN;
 
 pub type State = BTreeMap<Bytes, KeyValue>;
 

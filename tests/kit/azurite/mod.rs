@@ -9,9 +9,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use tempfile::TempDir;
 
-use crate::ports::free_address;
-use crate::process::{try_http, wait_for};
-use crate::rig::process::Process;
+use crate::kit::Process;
+use crate::kit::ports::free_address;
+use crate::kit::process::{try_http, wait_for};
 
 const ACCOUNT: &str = "tests";
 pub const KEY: &str = "dGVzdC1rZXktMGYzYzlhNzE=";

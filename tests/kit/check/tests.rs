@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::watch::{Log, Told};
 use super::*;
-use crate::rig::random::Random;
+use crate::kit::rig::random::Random;
 
 /// A store that does one thing at a time, and what its clients and watchers see of it.
 #[derive(Default)]

@@ -12,11 +12,12 @@ use tempfile::TempDir;
 
 use super::client::Client;
 use super::net::{Net, Node};
-use super::process::{Process, Program};
+use super::program::Program;
 use super::random::Random;
 use super::secure::Secure;
 use super::{PATIENCE, Pauses, wait_for};
-use crate::ports::free_port;
+use crate::kit::Process;
+use crate::kit::ports::free_port;
 
 /// The settings of a cluster.
 #[derive(Clone, Debug)]

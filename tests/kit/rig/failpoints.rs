@@ -7,7 +7,7 @@ use tokio::net::TcpStream;
 
 use super::cluster::Cluster;
 use super::net::Node;
-use super::process::Program;
+use super::program::Program;
 use super::wait_for;
 
 /// Whether the members have failpoints.

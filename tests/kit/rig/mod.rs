@@ -14,7 +14,7 @@ pub mod client;
 pub mod cluster;
 pub mod failpoints;
 pub mod net;
-pub mod process;
+pub mod program;
 pub mod random;
 pub mod secure;
 

@@ -12,7 +12,7 @@ use std::path::Path;
 const FOLDERS: [&str; 8] =
     ["benches", "config", "deploy", "docs", "engines", "scripts", "src", "tests"];
 /// This file: its examples are wrong on purpose.
-const OWN: &str = "tests/lints/citations.rs";
+const OWN: &str = "tests/project/lints/citations.rs";
 /// Pages that were once cited by the number of a section. The repository has no such pages.
 const NUMBERED: [&str; 7] =
     ["v3-api", "v2-api", "formats-and-peers", "proxy-discovery", "operations", "cli", "reference"];

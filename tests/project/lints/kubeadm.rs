@@ -3,8 +3,8 @@
 #[test]
 fn the_manifest_and_the_patch_are_safe_for_repairs() {
     for text in [
-        include_str!("../../deploy/kubeadm/etcd.yaml"),
-        include_str!("../../deploy/kubeadm/patches/etcd.yaml"),
+        include_str!("../../../deploy/kubeadm/etcd.yaml"),
+        include_str!("../../../deploy/kubeadm/patches/etcd.yaml"),
     ] {
         let probe = text.lines().skip_while(|line| line.trim() != "startupProbe:").nth(1);
         assert!(probe.is_some_and(|line| line.contains("path: /livez")), "{text}");

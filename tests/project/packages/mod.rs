@@ -11,7 +11,7 @@ use quorate::config::flags::FLAGS;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use crate::process::{Setup, files};
+use crate::kit::process::{Setup, files};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -259,7 +259,7 @@ fn the_debian_package_keeps_data_and_configuration() {
     fs::create_dir(&copy).unwrap();
     let said = run(Command::new("unshare")
         .args(["--mount", "--net"])
-        .arg(repository().join("tests/packages/install.sh"))
+        .arg(repository().join("tests/project/packages/install.sh"))
         .args([&package, &copy]));
     assert!(said.ends_with("all steps done\n"), "{said}");
 }
@@ -272,7 +272,7 @@ fn the_service_runs_under_systemd_and_keeps_its_data() {
     let package = packages.out.join(format!("quorate_{VERSION}_amd64.deb"));
     let said = run(Command::new("unshare")
         .arg("--mount")
-        .arg(repository().join("tests/packages/service.sh"))
+        .arg(repository().join("tests/project/packages/service.sh"))
         .args([&packages.temp.path().join("machine"), &package])
         .env("PROGRAM", env!("CARGO_BIN_EXE_quorate")));
     assert!(said.ends_with("all steps done\n"), "{said}");
@@ -327,7 +327,7 @@ fn scheduled_backups_keep_the_newest_ten() {
     assert!(!backup("false").status().unwrap().success());
     assert_eq!(files(&folder).len(), 12, "a backup that failed deletes others");
 
-    run(backup("etcdctl").env("PATH", crate::tools::path()));
+    run(backup("etcdctl").env("PATH", crate::kit::tools::path()));
     let kept = files(&folder);
     assert_eq!(kept.len(), 10);
     let (oldest, newest) = (kept.first_key_value().unwrap(), kept.last_key_value().unwrap());

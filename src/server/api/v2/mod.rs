@@ -170,7 +170,7 @@ fn cleaned(path: &[u8]) -> Option<Vec<u8>> {
     (clean != path).then_some(clean)
 }
 
-/// Parsers for tests/fuzz.
+/// Parsers for tests/faults/fuzz.
 #[doc(hidden)]
 pub mod fuzzing {
     pub use super::form::Form;

@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use quorate_proto::authpb::permission::Type;
 
-use crate::auth::access::{grant_lease, put_leased};
-use crate::ctl::{self, Printed, etcdctl};
-use crate::deck::{Deck, shows};
-use crate::login::{Session, User, password, secure};
-use crate::pki::{Files, Leaf};
-use crate::server::{Kind, Member, subjects};
+use crate::features::auth::access::{grant_lease, put_leased};
+use crate::kit::ctl::{self, Printed, etcdctl};
+use crate::kit::deck::{Deck, shows};
+use crate::kit::login::{Session, User, password, secure};
+use crate::kit::pki::{Files, Leaf};
+use crate::kit::server::{Kind, Member, subjects};
 
 /// The way in which users connect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

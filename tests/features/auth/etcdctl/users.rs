@@ -1,7 +1,7 @@
 //! Users, roles, and switching authentication on and off.
 
 use super::{Pair, ROOT, WRONG, Way, Who, user};
-use crate::ctl::Printed;
+use crate::kit::ctl::Printed;
 
 /// The users who run a command of the list while authentication is on.
 #[derive(Clone, Copy, PartialEq, Eq)]

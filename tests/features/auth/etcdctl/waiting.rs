@@ -3,10 +3,10 @@
 use quorate_proto::etcdserverpb as pb;
 
 use super::{Pair, ROOT, WRONG, Way, Who, plain, user};
-use crate::ctl::{Running, normal};
-use crate::login::Session;
-use crate::rig::wait_for;
-use crate::server::{Member, kv, span};
+use crate::kit::ctl::{Running, normal};
+use crate::kit::login::Session;
+use crate::kit::rig::wait_for;
+use crate::kit::server::{Member, kv, span};
 
 /// Starts a command that runs until it is stopped.
 fn running(pair: &Pair, member: &Member, who: Who, args: &[&str]) -> Running {

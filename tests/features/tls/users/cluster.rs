@@ -8,17 +8,17 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
 use super::{CHEAP, api, connector, enable};
-use crate::deck::{Deck, client_config};
-use crate::login::{Session, login, password};
-use crate::pki::{self, Authority, Leaf};
-use crate::rig::cluster::{Cluster, Options};
-use crate::rig::net::Node;
-use crate::rig::process::Program;
-use crate::rig::secure::{Connector, Secure};
-use crate::rig::{run, wait_for};
-use crate::server::{Api, Said, Watching, error, kv, said};
-use crate::tls::calls::run_learner;
-use crate::tls::rotation::{all_ports, der};
+use crate::features::tls::calls::run_learner;
+use crate::features::tls::rotation::{all_ports, der};
+use crate::kit::deck::{Deck, client_config};
+use crate::kit::login::{Session, login, password};
+use crate::kit::pki::{self, Authority, Leaf};
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::net::Node;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::secure::{Connector, Secure};
+use crate::kit::rig::{run, wait_for};
+use crate::kit::server::{Api, Said, Watching, error, kv, said};
 
 const ALL: [Node; 3] = [0, 1, 2];
 
@@ -88,7 +88,7 @@ fn followers_pass_leases_of_certificates_users_on_to_the_leader() {
             let alice = user(&cluster, node, &deck, &Leaf::client("alice"));
             let grant = alice.ask(pb::LeaseGrantRequest { ttl: 600, id });
             alice.api.lease.clone().lease_grant(grant).await.expect(&what);
-            let put = pb::PutRequest { lease: id, ..crate::server::put_of(&key) };
+            let put = pb::PutRequest { lease: id, ..crate::kit::server::put_of(&key) };
             alice.api.kv.clone().put(alice.ask(put)).await.expect(&what);
             // From here on, every member knows the lease's keys.
             for asked in ALL {

@@ -7,13 +7,13 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use super::{api, connector, enable};
-use crate::ctl::Running;
-use crate::deck::{Deck, flag};
-use crate::login::{CHEAP, password};
-use crate::pki::{Files, Leaf};
-use crate::rig::process::Program;
-use crate::rig::run;
-use crate::tls::etcdctl::serve;
+use crate::features::tls::etcdctl::serve;
+use crate::kit::ctl::Running;
+use crate::kit::deck::{Deck, flag};
+use crate::kit::login::{CHEAP, password};
+use crate::kit::pki::{Files, Leaf};
+use crate::kit::rig::program::Program;
+use crate::kit::rig::run;
 
 const VERSIONS: [(&str, &str); 2] = [("--http1.1", "1.1"), ("--http2", "2")];
 

@@ -15,16 +15,16 @@ use tokio::io::AsyncWriteExt;
 use tonic::Code;
 use tonic::transport::Endpoint;
 
-use crate::ctl::Running;
-use crate::deck::{Deck, client_config, flag, shows};
-use crate::login::{CHEAP, Session, User, password, secure};
-use crate::pki::{Files, Issued, Leaf};
-use crate::rig::cluster::Cluster;
-use crate::rig::process::Program;
-use crate::rig::secure::Connector;
-use crate::rig::{PATIENCE, run};
-use crate::server::{Api, error};
-use crate::tls::etcdctl::{Said, etcdctl, serve};
+use crate::features::tls::etcdctl::{Said, etcdctl, serve};
+use crate::kit::ctl::Running;
+use crate::kit::deck::{Deck, client_config, flag, shows};
+use crate::kit::login::{CHEAP, Session, User, password, secure};
+use crate::kit::pki::{Files, Issued, Leaf};
+use crate::kit::rig::cluster::Cluster;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::secure::Connector;
+use crate::kit::rig::{PATIENCE, run};
+use crate::kit::server::{Api, error};
 
 /// Users with passwords; each certificate below that has such a name is that user's.
 const USERS: [User; 2] = [("alice", &[(Type::Readwrite, "a/", "a0")]), ("plain", &[])];
@@ -224,8 +224,11 @@ fn a_certificate_watches_what_its_user_may_as_with_etcd() {
         }
         let words = ["watch", "--prefix", "a/", "--rev=2", "--prev-kv"];
         let seen = pair.ports().map(|port| {
-            let mut watch =
-                Running::start(crate::tls::etcdctl::command(&endpoint(port), &alice, &words));
+            let mut watch = Running::start(crate::features::tls::etcdctl::command(
+                &endpoint(port),
+                &alice,
+                &words,
+            ));
             let mut seen = watch.lines(8);
             // The watch goes on.
             assert_eq!(call(port, &alice, &["put", "a/k", "3"]).code, 0);

@@ -7,13 +7,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde_json::Value;
 
 use super::{CHEAP, api, call, credentials, enable};
-use crate::deck::Deck;
-use crate::pki::{Files, Leaf};
-use crate::ports::free_port;
-use crate::rig::cluster::Cluster;
-use crate::rig::process::Program;
-use crate::rig::{run, wait_for};
-use crate::tls::etcdctl::etcdctl;
+use crate::features::tls::etcdctl::etcdctl;
+use crate::kit::deck::Deck;
+use crate::kit::pki::{Files, Leaf};
+use crate::kit::ports::free_port;
+use crate::kit::rig::cluster::Cluster;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::{run, wait_for};
 
 /// The status of a page, and the page.
 fn fetch(deck: &Deck, shown: &Files, port: u16, path: &str) -> (u16, String) {

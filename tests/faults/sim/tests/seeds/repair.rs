@@ -1,4 +1,4 @@
-//! For each safety rule of docs/repair.md, a life in which all depends on it. tests/mutants removes the rules.
+//! For each safety rule of docs/repair.md, a life in which all depends on it. tests/faults/mutants removes the rules.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
