@@ -1,0 +1,196 @@
+//! The intended differences between etcd and the program under test. The comparison allows no others. A rule covers
+//! exactly the requests whose answers differ.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use quorate_proto::authpb::permission::Type;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::request_op::Request as Op;
+use tonic::Code;
+
+use crate::compatibility::differential::call::{Answer, Call, Reply};
+use crate::compatibility::differential::step::{Act, ROOT, Step, Who};
+use crate::compatibility::differential::world::World;
+use crate::kit::login::REVOKE_FIRST;
+use crate::kit::server::{Kind, error};
+
+/// The members that get a call, and the treatment of the answer.
+#[allow(clippy::large_enum_variant, reason = "one at a time, and it is moved once")]
+pub enum Treatment {
+    Both,
+    /// Only the program under test gets the call, and must answer this.
+    Alone(Answer),
+    Neither,
+}
+
+pub enum Rule {
+    /// Asked of neither: etcd ends, or changes something else from then on.
+    Neither(fn(&Step, &World) -> bool),
+    /// Only the program under test gets the call. This is the expected answer.
+    Alone(fn(&Step, &World) -> Option<Answer>),
+    /// Both members get the call. The function turns etcd's answer into that of the program under test, and answers
+    /// whether it changed anything.
+    Mend(fn(&Step, &World, &mut Answer) -> bool),
+}
+
+use Rule::{Alone, Mend, Neither};
+
+/// Rules, and the reason of each.
+pub type Rules = &'static [(&'static str, Rule)];
+
+/// Differences from the release that Quorate follows.
+const RULES: Rules = &[
+    ("the parts of an alarm's text have one or two spaces between them", Mend(alarm_text)),
+    (
+        "a put that keeps what the same transaction deleted ends the process",
+        Neither(keeps_what_is_gone),
+    ),
+    (
+        "callers without a name are refused before space, alarms, size and users are looked at, as nothing of them \
+         is written into the log",
+        Mend(nameless),
+    ),
+    (
+        "after a compaction at revision 0, the newest revision has the hash that it had then",
+        Neither(hashes_after_compacting_nothing),
+    ),
+    (
+        "the hashes of compactions are remembered until the process ends, and only the program under test is killed",
+        Neither(hashes_forgotten),
+    ),
+    (
+        "a range in chunks with a target but no order counts only what is behind the last key of that order",
+        Neither(counts_by_target),
+    ),
+    ("a new etcd goes on with storage version 3.5.0 for some seconds", Mend(storage_version)),
+    ("a grant may leave a wider permission for its range in force", Alone(leaves_wider)),
+];
+
+/// The rules for a comparison with `other`.
+fn rules(other: Kind) -> impl Iterator<Item = &'static (&'static str, Rule)> {
+    if other == Kind::Etcd { RULES } else { &[] }.iter()
+}
+
+/// The number of times that each rule was needed, by its reason.
+static NEEDED: Mutex<BTreeMap<&str, u64>> = Mutex::new(BTreeMap::new());
+
+fn is_needed(reason: &'static str) {
+    *NEEDED.lock().unwrap().entry(reason).or_default() += 1;
+}
+
+/// The number of times that each rule for `other` was needed. A rule that is never needed can go.
+pub fn needed(other: Kind) -> Vec<(&'static str, u64)> {
+    let needed = NEEDED.lock().unwrap();
+    rules(other).map(|(reason, _)| (*reason, needed.get(reason).copied().unwrap_or(0))).collect()
+}
+
+pub fn treatment(other: Kind, step: &Step, world: &World) -> Treatment {
+    for (reason, rule) in rules(other) {
+        let treatment = match rule {
+            Neither(applies) if applies(step, world) => Treatment::Neither,
+            Alone(answer) => match answer(step, world) {
+                Some(answer) => Treatment::Alone(answer),
+                None => continue,
+            },
+            Neither(_) | Mend(_) => continue,
+        };
+        is_needed(reason);
+        return treatment;
+    }
+    Treatment::Both
+}
+
+/// Turns the answer of `other` into that of the program under test.
+pub fn rewrite(other: Kind, step: &Step, world: &World, answer: &mut Answer) {
+    for (reason, rule) in rules(other) {
+        if let Mend(rewrite) = rule
+            && rewrite(step, world, answer)
+        {
+            is_needed(reason);
+        }
+    }
+}
+
+/// A stream that is asked how far it is answers only if it has watchers, and all of them have begun.
+pub fn progress_is_told(world: &World, stream: usize) -> bool {
+    let mut watchers = world.watchers.iter().filter(|watcher| watcher.stream == stream).peekable();
+    watchers.peek().is_some()
+        && watchers.all(|watcher| watcher.request.start_revision <= world.revision)
+}
+
+fn alarm_text(_: &Step, _: &World, answer: &mut Answer) -> bool {
+    let Ok(Reply::Status(reply)) = answer else { return false };
+    let mut differs = false;
+    for text in &mut reply.errors {
+        let even = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        differs |= *text != even;
+        *text = even;
+    }
+    differs
+}
+
+pub fn all_ops(txn: &pb::TxnRequest) -> impl Iterator<Item = &Op> {
+    txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref())
+}
+
+/// The check for keys that are written twice misses a deletion of everything from a key on.
+fn keeps_what_is_gone(step: &Step, _: &World) -> bool {
+    fn any(txn: &pb::TxnRequest, what: &impl Fn(&Op) -> bool) -> bool {
+        all_ops(txn).any(|op| match op {
+            Op::RequestTxn(txn) => any(txn, what),
+            op => what(op),
+        })
+    }
+    let Act::Call(Call::Txn(txn)) = &step.act else { return false };
+    any(txn, &|op| matches!(op, Op::RequestDeleteRange(delete) if delete.range_end == "\0"))
+        && any(txn, &|op| matches!(op, Op::RequestPut(put) if put.ignore_value || put.ignore_lease))
+}
+
+fn nameless(step: &Step, world: &World, answer: &mut Answer) -> bool {
+    const OTHERWISE: [&str; 4] = [
+        "etcdserver: mvcc: database space exceeded",
+        "etcdserver: corrupt cluster",
+        "etcdserver: request is too large",
+        "etcdserver: user name not found",
+    ];
+    let nameless = world.secured && world.caller(step.who) == Who::Nobody;
+    let told = matches!(answer, Err((_, text)) if OTHERWISE.contains(&text.as_str()));
+    if nameless && told {
+        *answer = Err(error(Code::InvalidArgument, "etcdserver: user name is empty"));
+    }
+    nameless && told
+}
+
+fn hashes_after_compacting_nothing(step: &Step, world: &World) -> bool {
+    matches!(&step.act, Act::Call(Call::HashKv(request)) if request.revision == 0)
+        && world.compactions.contains(&0)
+}
+
+fn hashes_forgotten(step: &Step, world: &World) -> bool {
+    matches!(&step.act, Act::Call(Call::HashKv(request))
+        if request.revision <= world.forgotten && world.compactions.contains(&request.revision))
+}
+
+fn counts_by_target(step: &Step, _: &World) -> bool {
+    matches!(&step.act, Act::Call(Call::RangeStream(request))
+        if request.sort_order == 0 && request.sort_target != 0 && request.limit > 0)
+}
+
+fn storage_version(_: &Step, _: &World, answer: &mut Answer) -> bool {
+    let Ok(Reply::Status(reply)) = answer else { return false };
+    let early = reply.storage_version == "3.5.0";
+    if early {
+        reply.storage_version = "3.7.0".into();
+    }
+    early
+}
+
+fn leaves_wider(step: &Step, world: &World) -> Option<Answer> {
+    let Act::Call(Call::RoleGrantPermission(request)) = &step.act else { return None };
+    let given = request.perm.as_ref().filter(|given| given.perm_type() != Type::Readwrite)?;
+    let held = world.permissions.get(&(request.name.clone(), given.key.clone()))?;
+    let stays = held.iter().skip(1).any(|held| held.range_end == given.range_end && held != given);
+    let may = !world.secured || world.caller(step.who) == ROOT;
+    (stays && may).then(|| Err(error(Code::FailedPrecondition, REVOKE_FIRST)))
+}

@@ -1,0 +1,78 @@
+//! Real S3 servers, behind a proxy that injects errors, throttling and cut replies.
+
+use super::{OFTEN, Store, destroy, keys, number, start, write};
+use crate::kit::rig::cluster::Options;
+use crate::kit::rig::random::Random;
+use crate::kit::rig::{env_number, wait_for};
+use crate::kit::s3::{self, Fault, S3Proxy, S3Server};
+use crate::kit::scenario::{fill, with_own_cluster};
+
+const FAULTS: [Fault; 6] = [
+    Fault::InternalError,
+    Fault::SlowDown,
+    Fault::CutRequest,
+    Fault::LostReply,
+    Fault::CutReply,
+    Fault::ErrorAfterwards,
+];
+
+async fn survives_faults(server: S3Server) {
+    let seed = env_number("BACKUP_SEED", Random::fresh_seed());
+    println!("BACKUP_SEED={seed}");
+    let proxy = S3Proxy::before(&server, seed);
+    let prefix = "prod/etcd%20main";
+    let [store, direct] = [proxy.address, server.address].map(|at| Store::at(s3::url(at, prefix)));
+    // A member begins a round anew after each failure, so it gets fewer than the tools.
+    proxy.set(&[&FAULTS[..], &[Fault::None; 54]].concat());
+    proxy.set_for_puts(&[Fault::LostReply]);
+    let mut cluster = store.prepare(1, Options::brisk().with(&[OFTEN]));
+    start(&mut cluster).await;
+    let client = cluster.client(0);
+    fill(&client, 100, 10_000).await;
+    direct.wait_for(1).await;
+    proxy.set_for_puts(FAULTS.map(|fault| [fault, Fault::None]).as_flattened());
+    let last = wait_for("each fault to meet a put", || async {
+        let (revision, left) = (write(&client, 1).await, proxy.faults_left());
+        (left == 0).then_some(revision).ok_or(format!("{left} are left"))
+    })
+    .await;
+    direct.assert_has_all(&client).await;
+    assert_eq!(direct.histories().len(), 1, "{}", direct.ok("list", &[]));
+
+    let state = keys(&client, 0).await;
+    destroy(&mut cluster);
+    proxy.set(&[&FAULTS[..], &[Fault::None; 12]].concat());
+    assert_eq!(store.restore(&cluster, &[]), last);
+    proxy.set(&[Fault::None]);
+    cluster.options = Options::brisk().with(&[OFTEN, "--backup-retention=1s"]);
+    start(&mut cluster).await;
+    assert_eq!(keys(&cluster.client(0), 0).await, state);
+    // Retention shortens the new history, and leaves the one before the restore alone.
+    let before = direct.histories().remove(0);
+    let revision = write(&cluster.client(0), 1).await;
+    let first = number(&direct.wait_for(revision).await["first"]["revision"]);
+    wait_for("the first snapshot to expire", || async {
+        let history = direct.wait_for(write(&cluster.client(0), 1).await).await;
+        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+        (number(&history["first"]["revision"]) > first).then_some(()).ok_or(history.to_string())
+    })
+    .await;
+    // Retention must not run beside the checks.
+    cluster.kill(0);
+    cluster.options = Options::brisk().with(&[OFTEN]);
+    start(&mut cluster).await;
+    assert_eq!(direct.histories()[0], before);
+    direct.assert_has_all(&cluster.client(0)).await;
+}
+
+#[test]
+fn minio_with_errors_throttling_and_cut_replies_loses_and_doubles_nothing() {
+    needs::require!(S3Servers);
+    with_own_cluster(survives_faults(S3Server::minio()));
+}
+
+#[test]
+fn seaweedfs_with_errors_throttling_and_cut_replies_loses_and_doubles_nothing() {
+    needs::require!(S3Servers);
+    with_own_cluster(survives_faults(S3Server::seaweedfs()));
+}

@@ -1,0 +1,52 @@
+//! Members that crash and come back.
+
+use crate::kit::rig::cluster::Options;
+use crate::kit::scenario::{cannot_serve, others, under_load};
+
+#[test]
+fn a_majority_is_killed() {
+    under_load(Options::brisk(), async |cluster, recorder| {
+        let survivor = cluster.leader().await;
+        let dead = others(survivor);
+        for node in &dead {
+            cluster.kill(*node);
+        }
+        cannot_serve(cluster, survivor).await;
+        // One of the dead members is enough for a majority.
+        cluster.run(dead[0]);
+        cluster.wait_serving(survivor).await;
+        recorder.progress(30).await;
+        cluster.run(dead[1]);
+        cluster.wait_serving(dead[1]).await;
+    });
+}
+
+#[test]
+fn all_are_restarted_at_once() {
+    under_load(Options::brisk(), async |cluster, recorder| {
+        for node in 0..3 {
+            cluster.kill(node);
+        }
+        cluster.heal();
+        cluster.wait_ready().await;
+        recorder.progress(30).await;
+        // In order, this time, each while the others end as well.
+        for node in 0..3 {
+            cluster.terminate(node).await;
+        }
+        cluster.heal();
+        cluster.wait_ready().await;
+    });
+}
+
+#[test]
+fn one_after_the_other_is_restarted_in_order() {
+    under_load(Options::brisk(), async |cluster, recorder| {
+        for node in 0..3 {
+            cluster.terminate(node).await;
+            cluster.run(node);
+            cluster.wait_serving(node).await;
+            recorder.progress(20).await;
+        }
+    });
+}

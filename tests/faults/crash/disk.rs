@@ -1,0 +1,241 @@
+//! Disks that hang, as the clients of a real cluster see them.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use quorate_proto::etcdserverpb as pb;
+use tokio::task::JoinHandle;
+use tonic::Code;
+
+use crate::kit::rig;
+use crate::kit::rig::client::Client;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::net::Node;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::{PATIENCE, Pauses, wait_for};
+use crate::kit::scenario::{measured, metric, others, outage_max, page};
+
+/// The time that a single sync of the log hangs. The test needs a few seconds of it, and a busy machine may pause.
+const HANGS: Duration = Duration::from_secs(10);
+
+async fn hang(cluster: &Cluster, node: Node) -> Instant {
+    cluster.fail(node, "walBeforeSync", &format!("1*sleep({})", HANGS.as_millis())).await;
+    Instant::now()
+}
+
+/// A lease of the shortest life, kept alive over one member until the end.
+struct Kept {
+    id: i64,
+    keeper: JoinHandle<()>,
+}
+
+impl Kept {
+    async fn new(client: Client, id: i64) -> Kept {
+        let request = pb::LeaseGrantRequest { ttl: 2, id };
+        client.lease.clone().lease_grant(request).await.expect("a lease");
+        let key = format!("!lease/{id}");
+        let put = pb::PutRequest { key: key.into(), lease: id, ..Default::default() };
+        client.put_request(put).await.expect("a key on it");
+        let keeper = tokio::task::spawn_local(async move {
+            loop {
+                // Opens a broken stream again, as clients do.
+                let requests = tokio_stream::iter([pb::LeaseKeepAliveRequest { id }]);
+                if let Ok(answers) = client.lease.clone().lease_keep_alive(requests).await
+                    && let Ok(Some(answer)) = answers.into_inner().message().await
+                {
+                    assert_eq!(answer.ttl, 2, "lease {id} is lost");
+                }
+                tokio::time::sleep(Duration::from_millis(300)).await;
+            }
+        });
+        Kept { id, keeper }
+    }
+
+    /// Checks that the lease has lived all the time, and its key too.
+    async fn check(self, client: &Client) {
+        assert!(!self.keeper.is_finished(), "lease {} was lost", self.id);
+        self.keeper.abort();
+        let key = client.get(&format!("!lease/{}", self.id)).await.expect("a read");
+        assert!(key.is_some_and(|key| key.version == 1), "the key of lease {}", self.id);
+    }
+}
+
+/// Reads from a member again and again, and records the longest duration of a read.
+fn read_on(client: Client) -> (Rc<Cell<Duration>>, JoinHandle<()>) {
+    let longest = Rc::new(Cell::new(Duration::ZERO));
+    let noted = longest.clone();
+    let reader = tokio::task::spawn_local(async move {
+        loop {
+            let began = Instant::now();
+            // A read that meets the change of leader is asked again by clients.
+            while let Err(status) = client.revision().await {
+                assert_eq!(status.code(), Code::Unavailable, "{status}");
+            }
+            noted.set(noted.get().max(began.elapsed()));
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    });
+    (longest, reader)
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_is_replaced_and_comes_back() {
+    measured(Options::default(), async |cluster, recorder| {
+        let old = cluster.leader().await;
+        let rest = others(old);
+        let (term, old_id) = {
+            let status = cluster.client(old).status().await.expect("a status");
+            (status.raft_term, status.leader)
+        };
+        // A disk that is only slow costs no member its leadership.
+        cluster.fail(old, "walBeforeSync", "sleep(200)").await;
+        recorder.progress(100).await;
+        cluster.fail_no_more(old, "walBeforeSync").await;
+        let status = cluster.client(old).status().await.expect("a status");
+        assert_eq!((status.leader, status.raft_term), (old_id, term));
+
+        let leases = [
+            Kept::new(cluster.client(rest[0]), 1001).await,
+            Kept::new(cluster.client(old), 1002).await,
+        ];
+        let (longest, reader) = read_on(cluster.client(rest[1]));
+        let pauses = Pauses::watch();
+        let hung = hang(cluster, old).await;
+        let other = cluster.client(rest[0]);
+        wait_for("another leader", || async {
+            let status = other.status().await.map_err(|error| error.to_string())?;
+            let found = status.leader != old_id && status.leader != 0;
+            if found { Ok(()) } else { Err("it still leads".to_string()) }
+        })
+        .await;
+        let replaced = hung.elapsed().saturating_sub(pauses.total());
+        println!("another leader {replaced:?} after the disk hung");
+        assert!(replaced <= outage_max(&cluster.options), "no other leader for {replaced:?}");
+        recorder.progress(60).await;
+
+        // The old leader refuses everything at once, except reads of possibly old data.
+        let client = cluster.client(old);
+        wait_for("the member to know", || async {
+            match client.put("!fenced", "").await {
+                Err(status) if status.message() == "etcdserver: no leader" => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+        .await;
+        let read = client.get("!fenced").await.expect_err("what it has not applied it cannot tell");
+        assert_eq!(read.code(), Code::Unavailable, "{read}");
+        client.local_revision().await.expect("an old read");
+        assert_eq!(page(cluster, old, "/health").await.0, 503);
+        assert_eq!(page(cluster, old, "/livez").await.0, 200);
+        assert_eq!(metric(cluster, old, "quorate_disk_stalled").await, 1.0);
+        assert!(hung.elapsed() < HANGS, "it was not looked at in time");
+
+        cluster.wait_serving(old).await;
+        println!("serves again {:?} after the disk hung", hung.elapsed());
+        recorder.progress(60).await;
+        assert_eq!(metric(cluster, old, "quorate_disk_stalled").await, 0.0);
+        assert_eq!(metric(cluster, old, "quorate_disk_stalls_total").await, 1.0);
+        let log = cluster.members[old].log_text();
+        assert!(log.contains("does not answer") && log.contains("answers again"));
+        reader.abort();
+        println!("the longest read over another member took {:?}", longest.get());
+        let paused = pauses.total();
+        assert!(longest.get() <= outage_max(&cluster.options) + paused, "{:?}", longest.get());
+        // Nobody can renew so short a lease while the machine pauses.
+        if paused < Duration::from_secs(1) {
+            for lease in leases {
+                lease.check(&other).await;
+            }
+        }
+    });
+}
+
+/// The member still answers reads. So etcd's check, which is a read, would call it ready.
+#[test]
+fn a_member_alone_whose_disk_hangs_is_alive_and_not_ready() {
+    rig::run(async {
+        let cluster = Cluster::start(Program::Quorate, 1, Options::brisk()).await;
+        let client = cluster.client(0);
+        let is = async |path: &str, status: u16| {
+            let (found, body) = page(&cluster, 0, path).await;
+            if found == status { Ok(()) } else { Err(format!("{path}: {found} {body}")) }
+        };
+        // Less than a request may take.
+        let hangs = Duration::from_secs(4);
+        let tells = async |hung: Instant| -> Result<(), String> {
+            for (path, reason) in [
+                ("/readyz", "[-]linearizable_read failed: the disk under the WAL"),
+                ("/health", "\"reason\":\"DISK STALLED:the disk under the WAL"),
+            ] {
+                while let Err(ready) = is(path, 503).await {
+                    if hung.elapsed() >= hangs {
+                        return Err(ready);
+                    }
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
+                let (_, body) = page(&cluster, 0, path).await;
+                if !body.contains(reason) {
+                    return Err(body);
+                }
+            }
+            // A restart would not help, and it serves reads meanwhile.
+            for path in ["/livez", "/health?serializable=true", "/readyz/serializable_read"] {
+                is(path, 200).await?;
+            }
+            client.revision().await.map(|_| ()).map_err(|status| status.to_string())
+        };
+        for point in ["walBeforeSync", "raftBeforeSave"] {
+            let deadline = Instant::now() + PATIENCE;
+            loop {
+                wait_for("the member to be ready", || is("/readyz", 200)).await;
+                let hung = Instant::now();
+                cluster.fail(0, point, &format!("1*sleep({})", hangs.as_millis())).await;
+                let writer = client.clone();
+                let written = tokio::task::spawn_local(async move { writer.put("a", "1").await });
+                let told = tells(hung).await;
+                let in_time = hung.elapsed() < hangs;
+                written.await.expect("no panic").expect("it is written in the end");
+                if in_time {
+                    assert_eq!(told, Ok(()), "{point}");
+                    break;
+                }
+                // On a busy machine, the disk may answer before the test has seen everything.
+                assert!(Instant::now() < deadline, "{point}: {told:?}");
+            }
+        }
+        wait_for("the member to be ready", || is("/readyz", 200)).await;
+        wait_for("the member to be well", || is("/health", 200)).await;
+    });
+}
+
+#[test]
+fn a_member_alone_waits_for_its_disk() {
+    rig::run(async {
+        let cluster = Cluster::start(Program::Quorate, 1, Options::brisk()).await;
+        let client = cluster.client(0);
+        let before = client.put("a", "1").await.expect("a write");
+        let hangs = Duration::from_millis(1500);
+        let begun = Instant::now();
+        cluster.fail(0, "walBeforeSync", &format!("1*sleep({})", hangs.as_millis())).await;
+        // The write succeeds three election timeouts later, and no request is refused meanwhile.
+        let is_written = Cell::new(false);
+        let write = async {
+            let written = client.put("a", "2").await.expect("a write");
+            is_written.set(true);
+            (written, begun.elapsed())
+        };
+        let read = async {
+            while !is_written.get() {
+                let value = client.get("a").await.expect("a read").expect("the key").value;
+                // No read sees a write that is not on the disk.
+                let may_be_written = begun.elapsed() >= hangs;
+                assert!(value == "1" || may_be_written && value == "2", "{value:?}");
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        };
+        let ((written, took), ()) = tokio::join!(write, read);
+        assert_eq!(written, before + 1);
+        assert!(took >= hangs, "the disk did not hang: {took:?}");
+    });
+}

@@ -1,0 +1,64 @@
+//! Compares the answers of a cluster, while its members and links fail, with the possible answers of a single store
+//! that does one thing at a time.
+//!
+//! `LIN_SECONDS` is the duration of the faults (15), `LIN_SEED` chooses them. `QUORATE_TEST_PROGRAM=etcd` runs the same
+//! against etcd, which checks the judges.
+
+use crate::kit::{check, record, rig};
+
+mod leased;
+mod nemesis;
+mod proxied;
+
+use std::time::{Duration, Instant};
+
+use check::Violation;
+use nemesis::Nemesis;
+use record::{Load, Recorder};
+use rig::cluster::{Cluster, Options};
+use rig::env_number;
+use rig::process::Program;
+use rig::random::Random;
+
+#[test]
+fn under_faults_clients_see_one_store() {
+    let seed = env_number("LIN_SEED", Random::fresh_seed());
+    let seconds = env_number("LIN_SECONDS", 15);
+    println!("LIN_SEED={seed} LIN_SECONDS={seconds}");
+    rig::run(async {
+        let options = Options { seed, ..Options::brisk() };
+        let mut cluster = Cluster::start(Program::from_env(), 3, options).await;
+        let recorder = Recorder::start(&cluster, &[0, 1, 2], Load { seed, ..Load::default() });
+        recorder.progress(50).await;
+        let mut nemesis = Nemesis::new(seed);
+        // The leader stands still for longer than its clients wait, so some calls are never answered.
+        nemesis.strike("pause the leader", &mut cluster).await;
+        nemesis.rage(&mut cluster, Instant::now() + Duration::from_secs(seconds)).await;
+        recorder.progress(50).await;
+        println!("{:?}", nemesis.done);
+        let summary = recorder.verify(&cluster, &[0, 1, 2]).await;
+        assert!(summary.unknown > 0, "the faults have hit nobody: {summary:?}");
+    });
+}
+
+/// The judges find the old answers of a member that is cut off, if these are taken for current ones.
+#[test]
+fn old_reads_of_a_real_cluster_are_found() {
+    rig::run(async {
+        let cluster = Cluster::start(Program::from_env(), 3, Options::brisk()).await;
+        let deadline = Duration::from_millis(300);
+        let load = Load { trust_serializable: true, deadline, ..Load::default() };
+        let recorder = Recorder::start(&cluster, &[0, 1, 2], load);
+        let follower = cluster.follower().await;
+        let others: Vec<_> = (0..3).filter(|node| *node != follower).collect();
+        cluster.net.part(&[follower], &others);
+        // Enough to change every key, so that most of the follower's answers are old.
+        recorder.writes_by(others[0], 40).await;
+        recorder.reads_by(follower, 10).await;
+        cluster.net.heal();
+        let violations = recorder.judge(&cluster, &[0, 1, 2]).await.unwrap_err();
+        let stale = |found: &&Violation| matches!(found, Violation::Stale { .. });
+        assert!(violations.iter().filter(stale).count() > 1, "{violations:?}");
+        assert!(violations.iter().all(|found| stale(&found)), "{violations:?}");
+    });
+}

@@ -1,0 +1,40 @@
+//! Storage engines as an operator sees them: listed, documented, chosen, and converted.
+//!
+//! The engines come from the list of built-in engines, so a new engine is tested here without a change.
+
+use crate::kit::process;
+
+mod checksums;
+mod convert;
+mod docs;
+mod etcd;
+mod list;
+mod sizes;
+
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
+
+use quorate::engines::{ALL, BuiltIn};
+
+/// The engines with files, whose data can be converted.
+fn persistent() -> Vec<&'static BuiltIn> {
+    ALL.iter().copied().filter(|engine| engine.home(Path::new("")).is_some()).collect()
+}
+
+/// The binary, without the environment of this process.
+fn quorate(args: &[&str]) -> Command {
+    let mut command = Command::new(process::BINARY);
+    command.env_clear().args(args);
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8(bytes.to_vec()).unwrap()
+}
+
+/// The output of a command that succeeded.
+fn written(output: &Output) -> String {
+    assert!(output.status.success(), "{}: {}", output.status, text(&output.stderr));
+    text(&output.stdout)
+}
