@@ -1,13 +1,20 @@
-//! Tests that need no running member: the pure cores against their models, the known bugs, the rules of the source
-//! tree, and the public items for other programs.
+//! Tests that need no cluster: the pure cores against their models, the mutants, the rules of the
+//! source tree, and the public items for other programs.
 
-#[path = "kit/ports.rs"]
-mod ports;
-#[path = "kit/scripts.rs"]
-mod scripts;
+mod compatibility {
+    pub mod released;
+}
 
-mod lints;
-mod mutants;
-mod mvcc;
-mod raft_cluster;
-mod released;
+mod faults {
+    pub mod mutants;
+}
+
+mod internals {
+    pub mod mvcc;
+    pub mod raft_cluster;
+    pub mod script_runner;
+}
+
+mod project {
+    pub mod lints;
+}

@@ -1,17 +1,14 @@
 //! etcd's files, checked against a real etcd: it reads Quorate's files, and Quorate reads its files.
 
-use crate::kit::etcd::command;
-use crate::kit::ports;
+use crate::kit::etcd::Etcd;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Write};
+use std::io::Write;
 use std::ops::{Bound, ControlFlow};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use prost::Message;
 use quorate::core::bbolt::{
     BucketSource, DigestWriter, PAGE_BYTES, Pairs, Reader, verify_digest, write_compact,
@@ -29,57 +26,9 @@ use tempfile::TempDir;
 
 type Content = BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, Vec<u8>>>;
 
-/// A running etcd that ends with this value.
-struct Etcd {
-    process: Child,
-    client: String,
-    peer: String,
-}
-
-impl Etcd {
-    fn start(data_dir: &Path, extra: &[&str]) -> Self {
-        let (client, peer) = (ports::free_address(), ports::free_address());
-        let mut process = command(data_dir, client, peer)
-            .args(["--logger=zap", "--log-outputs=stderr", "--enable-v2=false"])
-            .args(extra)
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("etcd is installed");
-        let mut log = BufReader::new(process.stderr.take().unwrap());
-        let mut seen = String::new();
-        loop {
-            let mut line = String::new();
-            if log.read_line(&mut line).unwrap() == 0 {
-                process.wait().unwrap();
-                panic!("etcd has ended:\n{seen}");
-            }
-            seen.push_str(&line);
-            if line.contains("serving client traffic insecurely") {
-                break;
-            }
-        }
-        // A reader for etcd's log, because etcd stops at a full pipe.
-        std::thread::spawn(move || std::io::copy(&mut log, &mut std::io::sink()));
-        Etcd { process, client: format!("http://{client}"), peer: format!("http://{peer}") }
-    }
-
-    fn ctl(&self, arguments: &[&str]) -> String {
-        etcdctl(&[&["--endpoints", &self.client], arguments].concat())
-    }
-
-    /// An orderly end, with everything committed to the backend.
-    fn stop(mut self) {
-        kill(Pid::from_raw(self.process.id() as i32), Signal::SIGTERM).unwrap();
-        self.process.wait().unwrap();
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        // Both calls fail if the process has ended already.
-        self.process.kill().ok();
-        self.process.wait().ok();
-    }
+/// Returns the standard output of an etcdctl that has to succeed.
+fn ctl(etcd: &Etcd, arguments: &[&str]) -> String {
+    etcdctl(&[&["--endpoints", &etcd.client.to_string()], arguments].concat())
 }
 
 fn etcdctl(arguments: &[&str]) -> String {
@@ -172,12 +121,12 @@ fn etcd_directory() -> (TempDir, PathBuf, String) {
     let data_dir = temp.path().join("data");
     let etcd = Etcd::start(&data_dir, &[]);
     for n in 0..100 {
-        etcd.ctl(&["put", &format!("key{:03}", n % 80), &"x".repeat(1 + n * 11)]);
+        ctl(&etcd, &["put", &format!("key{:03}", n % 80), &"x".repeat(1 + n * 11)]);
     }
-    let lease = etcd.ctl(&["lease", "grant", "500"]);
+    let lease = ctl(&etcd, &["lease", "grant", "500"]);
     let lease = lease.split_whitespace().nth(1).unwrap().to_owned();
-    etcd.ctl(&["put", "leased", "value", "--lease", &lease]);
-    etcd.ctl(&["del", "key000", "key010"]);
+    ctl(&etcd, &["put", "leased", "value", "--lease", &lease]);
+    ctl(&etcd, &["del", "key000", "key010"]);
     etcd.stop();
     (temp, data_dir, lease)
 }
@@ -248,7 +197,7 @@ fn a_log_of_etcd_is_continued_and_etcd_takes_it_back() {
     log.close().unwrap();
 
     let etcd = Etcd::start(&data_dir, &[]);
-    assert_eq!(etcd.ctl(&["get", "ours", "--print-value-only"]), "yes\n");
+    assert_eq!(ctl(&etcd, &["get", "ours", "--print-value-only"]), "yes\n");
     // While it runs, its locks keep us out, and reading is possible.
     assert!(matches!(open_wal(&wal).unwrap_err(), WalError::Locked { .. }));
     let error = DataDirLock::take(&OsDisk, &data_dir, &wal).unwrap_err();
@@ -308,15 +257,15 @@ fn etcd_restores_and_serves_a_snapshot_that_we_wrote() {
     assert_eq!(membership.members[0].peer_urls, ["http://127.0.0.1:2380"]);
 
     let etcd = Etcd::start(&restored, &["--force-new-cluster"]);
-    let keys = json(&etcd.ctl(&["get", "", "--from-key", "-w", "json"]));
+    let keys = json(&ctl(&etcd, &["get", "", "--from-key", "-w", "json"]));
     assert_eq!(keys["count"].as_u64(), Some(71));
     // etcd's own maintenance works on Quorate's pages.
     let revision = keys["header"]["revision"].to_string();
-    etcd.ctl(&["put", "new", &"y".repeat(100_000)]);
-    etcd.ctl(&["del", "key", "--prefix"]);
-    etcd.ctl(&["compact", &revision, "--physical"]);
-    etcd.ctl(&["defrag"]);
-    assert_eq!(json(&etcd.ctl(&["get", "", "--from-key", "-w", "json"]))["count"], 2);
+    ctl(&etcd, &["put", "new", &"y".repeat(100_000)]);
+    ctl(&etcd, &["del", "key", "--prefix"]);
+    ctl(&etcd, &["compact", &revision, "--physical"]);
+    ctl(&etcd, &["defrag"]);
+    assert_eq!(json(&ctl(&etcd, &["get", "", "--from-key", "-w", "json"]))["count"], 2);
     etcd.stop();
     let content = read_db(&db_file(&restored));
     assert_eq!(live(&content).keys().collect::<Vec<_>>(), ["leased", "new"]);
@@ -439,17 +388,17 @@ fn etcd_starts_from_a_directory_that_we_wrote() {
     log.close().unwrap();
 
     let etcd = Etcd::start(&data_dir, &["--snapshot-count", "5"]);
-    assert_eq!(etcd.ctl(&["get", "from-backend", "--print-value-only"]), "b\n");
-    assert_eq!(etcd.ctl(&["get", "from-log", "--print-value-only"]), "l\n");
-    let members = json(&etcd.ctl(&["member", "list", "-w", "json"]));
+    assert_eq!(ctl(&etcd, &["get", "from-backend", "--print-value-only"]), "b\n");
+    assert_eq!(ctl(&etcd, &["get", "from-log", "--print-value-only"]), "l\n");
+    let members = json(&ctl(&etcd, &["member", "list", "-w", "json"]));
     assert_eq!(members["header"]["cluster_id"].as_u64(), Some(CLUSTER));
     assert_eq!(members["members"][0]["ID"].as_u64(), Some(MEMBER));
-    assert_ne!(members["members"][0]["peerURLs"][0], etcd.peer.as_str());
-    let leases = json(&etcd.ctl(&["lease", "list", "-w", "json"]));
+    assert_ne!(members["members"][0]["peerURLs"][0], format!("http://{}", etcd.peer));
+    let leases = json(&ctl(&etcd, &["lease", "list", "-w", "json"]));
     assert_eq!(leases["leases"][0]["id"], 99);
     // Enough for a snapshot of its own.
     for n in 0..12 {
-        etcd.ctl(&["put", "k", &n.to_string()]);
+        ctl(&etcd, &["put", "k", &n.to_string()]);
     }
     etcd.stop();
 
@@ -490,7 +439,7 @@ fn etcd_reads_our_repaired_log_and_refuses_what_we_refuse() {
     log.close().unwrap();
     let etcd = Etcd::start(&cut, &[]);
     // Only the deletion is missing.
-    let keys = json(&etcd.ctl(&["get", "", "--from-key", "-w", "json"]));
+    let keys = json(&ctl(&etcd, &["get", "", "--from-key", "-w", "json"]));
     assert_eq!(keys["count"].as_u64(), Some(81));
     etcd.stop();
 
@@ -540,11 +489,11 @@ fn a_snap_file_of_etcd_is_decoded() {
     let data_dir = temp.path().join("data");
     let etcd = Etcd::start(&data_dir, &["--snapshot-count", "5"]);
     for n in 0..8 {
-        etcd.ctl(&["put", "k", &n.to_string()]);
+        ctl(&etcd, &["put", "k", &n.to_string()]);
     }
-    let member = json(&etcd.ctl(&["member", "list", "-w", "json"]));
-    let peer = etcd.peer.clone();
-    let client = etcd.client.clone();
+    let member = json(&ctl(&etcd, &["member", "list", "-w", "json"]));
+    let peer = format!("http://{}", etcd.peer);
+    let client = format!("http://{}", etcd.client);
     etcd.stop();
     let dir = data_dir.join("member/snap");
     let names = OsDisk.list(&dir).unwrap();

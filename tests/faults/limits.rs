@@ -472,17 +472,8 @@ fn clients_that_do_not_read_hold_up_nobody() {
     }
 
     // The member stops although they still do not read.
-    let pid = nix::unistd::Pid::from_raw(server.child.id() as i32);
-    nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM).expect("it runs");
-    assert_ended_within(&mut server, Duration::from_secs(20));
-}
-
-fn assert_ended_within(server: &mut Server, limit: Duration) {
-    let deadline = Instant::now() + limit;
-    while server.child.try_wait().expect("it is ours").is_none() {
-        assert!(Instant::now() < deadline, "the member does not end");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    server.child.signal(nix::sys::signal::Signal::SIGTERM);
+    server.child.ended_within(Duration::from_secs(20)).expect("the member ends");
 }
 
 #[test]
@@ -498,13 +489,12 @@ fn streams_are_told_when_the_member_stops() {
     let mut idle = Raw::connect(server.addr);
     idle.ping();
     idle.wait_pong();
-    let pid = nix::unistd::Pid::from_raw(server.child.id() as i32);
-    nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM).expect("it runs");
+    server.child.signal(nix::sys::signal::Signal::SIGTERM);
     raw.wait("GOAWAY", |frame| frame.kind == GOAWAY);
     raw.wait("trailers", |frame| frame.kind == HEADERS && frame.flags & END_STREAM != 0);
     while raw.next().is_some() {}
     idle.wait("GOAWAY", |frame| frame.kind == GOAWAY);
     while idle.next().is_some() {}
     assert_eq!(silent.read(&mut [0; 1]).expect("it is closed"), 0);
-    assert_ended_within(&mut server, Duration::from_secs(5));
+    server.child.ended_within(Duration::from_secs(5)).expect("the member ends");
 }

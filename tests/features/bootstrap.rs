@@ -1,16 +1,15 @@
 //! The start of members, as processes: founding a cluster, joining, restarting, `--force-new-cluster`, and
 //! `local-cluster`. A real etcd takes part where it can.
 
-use crate::kit::ports;
+use crate::kit::process::wait_for;
+use crate::kit::{Process, member_flags, ports};
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 use std::sync::{Arc, Mutex};
-use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -20,20 +19,6 @@ use quorate::daemon::NOT_STARTED;
 use quorate::storage::disk::OsDisk;
 use quorate::storage::wal::{self, RecoveredWal};
 use quorate_proto::{raftpb, walpb};
-
-/// How long anything may take before a test gives up: far more than it takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
-
-fn wait_for<T>(what: &str, mut ask: impl FnMut() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        match ask() {
-            Ok(answer) => return answer,
-            Err(reason) => assert!(Instant::now() < deadline, "waited for {what}: {reason}"),
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
 
 /// Free ports of the loopback device, all different.
 fn free<const N: usize>() -> [SocketAddr; N] {
@@ -45,91 +30,33 @@ fn id_of(urls: &[&str]) -> u64 {
     member_id(&urls, "etcd-cluster", None).0
 }
 
-/// A process that is killed at the end of its test, and what it writes.
-struct Process {
-    child: Child,
-    lines: Arc<Mutex<Vec<String>>>,
-    readers: Vec<JoinHandle<()>>,
+/// The ways in which these tests expect a process to end.
+trait Ending {
+    /// Waits for the end, and returns the whole log.
+    fn end(self) -> (ExitStatus, Vec<String>);
+    /// Sends SIGTERM, by which the process has to end.
+    fn stop(self);
+    /// Returns the error of a member that does not start.
+    fn refusal(self) -> String;
 }
 
-impl Process {
-    fn start(command: &mut Command) -> Self {
-        let mut child = command
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("the program starts");
-        let lines: Arc<Mutex<Vec<String>>> = Arc::default();
-        let collect = |from: Box<dyn Read + Send>| {
-            let lines = lines.clone();
-            std::thread::spawn(move || {
-                for line in BufReader::new(from).lines().map_while(Result::ok) {
-                    lines.lock().unwrap().push(line);
-                }
-            })
-        };
-        let readers = vec![
-            collect(Box::new(child.stdout.take().unwrap())),
-            collect(Box::new(child.stderr.take().unwrap())),
-        ];
-        Process { child, lines, readers }
-    }
-
-    fn lines(&self) -> Vec<String> {
-        self.lines.lock().unwrap().clone()
-    }
-
-    /// The first line that holds all of `parts`.
-    fn line(&self, parts: &[&str]) -> String {
-        wait_for(&format!("a line with {parts:?}"), || {
-            let lines = self.lines();
-            let found = lines.iter().find(|line| parts.iter().all(|part| line.contains(part)));
-            found.cloned().ok_or_else(|| lines.join("\n"))
-        })
-    }
-
-    fn ready(&self) {
-        self.line(&["ready to serve client requests"]);
-    }
-
-    fn signal(&self, signal: Signal) {
-        kill(Pid::from_raw(self.child.id().cast_signed()), signal).unwrap();
-    }
-
-    /// Waits for the end, and for all that was written before it.
+impl Ending for Process {
     fn end(mut self) -> (ExitStatus, Vec<String>) {
-        let status = wait_for("the process to end", || match self.child.try_wait() {
-            Ok(Some(status)) => Ok(status),
-            Ok(None) => Err(self.lines().join("\n")),
-            Err(error) => Err(error.to_string()),
-        });
-        for reader in self.readers.drain(..) {
-            reader.join().unwrap();
-        }
-        (status, self.lines())
+        (self.join(), self.lines())
     }
 
-    fn terminate(self) {
+    fn stop(self) {
         self.signal(Signal::SIGTERM);
         let (status, lines) = self.end();
         assert_eq!(status.signal(), Some(Signal::SIGTERM as i32), "{}", lines.join("\n"));
     }
 
-    /// The error of a member that does not start.
     fn refusal(self) -> String {
         let (status, lines) = self.end();
         assert_eq!(status.code(), Some(1), "{}", lines.join("\n"));
         let last: serde_json::Value = serde_json::from_str(lines.last().unwrap()).unwrap();
         assert_eq!((&last["level"], &last["msg"]), (&"fatal".into(), &NOT_STARTED.into()));
         last["error"].as_str().unwrap().to_owned()
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
     }
 }
 
@@ -160,18 +87,13 @@ impl Setup {
         command
             .env_clear()
             .current_dir(self.temp.path())
-            .arg("--name=m")
-            .arg(format!("--data-dir={}", self.data().display()))
-            .arg(format!("--listen-client-urls={client}"))
-            .arg(format!("--advertise-client-urls={client}"))
-            .arg(format!("--listen-peer-urls={peer}"))
-            .arg(format!("--initial-advertise-peer-urls={peer}"))
+            .args(member_flags("m", &self.data(), &client, &peer))
             .args(args);
         command
     }
 
     fn quorate(&self, args: &[&str]) -> Process {
-        Process::start(&mut self.command(env!("CARGO_BIN_EXE_quorate"), args))
+        Process::capture(&mut self.command(env!("CARGO_BIN_EXE_quorate"), args))
     }
 
     fn wal(&self) -> Option<RecoveredWal> {
@@ -287,14 +209,14 @@ fn a_founders_log_begins_as_that_of_etcd() {
         })
     };
     // One after the other: they are given the same peer port.
-    let etcd = Process::start(&mut theirs.command(needs::path("etcd").to_str().unwrap(), &args));
+    let etcd = Process::capture(&mut theirs.command(needs::path("etcd").to_str().unwrap(), &args));
     let expected = wait(&theirs, &etcd);
     drop(etcd);
     let quorate = ours.quorate(&args);
     let written = wait(&ours, &quorate);
     // Without the others nobody leads, and a member that is not ready ends by the signal.
-    quorate.line(&["starting initial election tick advance"]);
-    quorate.terminate();
+    quorate.wait_line(&["starting initial election tick advance"]);
+    quorate.stop();
 
     assert_eq!(written.metadata, expected.metadata);
     let first = |wal: &RecoveredWal| wal.entries[..3].iter().map(change).collect::<Vec<_>>();
@@ -511,7 +433,7 @@ fn versions_and_learners_are_checked_before_joining() {
             let metadata = walpb::Metadata { node_id: Some(5), cluster_id: Some(0x1234_abcd) };
             assert_eq!((wal.metadata, wal.entries), (metadata, vec![]));
             assert_eq!(wal.hard_state, raftpb::HardState::default());
-            process.line(&["added remote peer", "\"remote-peer-id\":\"a\""]);
+            process.wait_line(&["added remote peer", "\"remote-peer-id\":\"a\""]);
             // A member that has no such page knows of no downgrade: that is no fault.
             let lines = process.lines().join("\n");
             assert!(!lines.contains("downgrade enabled status"), "{lines}");
@@ -527,7 +449,7 @@ fn who_waits_for_the_log_of_its_cluster_says_so() {
     let setup = Setup::new();
     let (_fake, initial) = full_fake(&setup, "3.7.0", None, false);
     let process = setup.quorate(&[&initial, "--initial-cluster-state=existing"]);
-    process.line(&[
+    process.wait_line(&[
         "failed to publish local member to cluster through raft",
         "no leader has sent the part of the raft log that adds this member",
     ]);
@@ -539,8 +461,8 @@ fn a_real_etcd_tells_who_joins() {
     let etcd_setup = Setup::new();
     let alone = format!("--initial-cluster=m={}", etcd_setup.peer_url());
     let etcd =
-        Process::start(&mut etcd_setup.command(needs::path("etcd").to_str().unwrap(), &[&alone]));
-    etcd.ready();
+        Process::capture(&mut etcd_setup.command(needs::path("etcd").to_str().unwrap(), &[&alone]));
+    etcd.wait_ready();
     let setup = Setup::new();
     let initial = format!("--initial-cluster=m={},e={}", setup.peer_url(), etcd_setup.peer_url());
     let args = [initial.as_str(), "--initial-cluster-state=existing"];
@@ -577,8 +499,8 @@ fn a_restart_looks_at_nothing_but_its_directory() {
     let setup = Setup::new();
     let alone = format!("--initial-cluster=m={}", setup.peer_url());
     let process = setup.quorate(&[&alone]);
-    process.ready();
-    process.terminate();
+    process.wait_ready();
+    process.stop();
     let before = setup.wal().unwrap().metadata;
     for args in [
         &["--initial-cluster=other=http://127.0.0.1:1,x=http://127.0.0.1:1"][..],
@@ -586,11 +508,11 @@ fn a_restart_looks_at_nothing_but_its_directory() {
         &["--name=else", "--initial-cluster-token=else"],
     ] {
         let process = setup.quorate(args);
-        process.line(&["initial-cluster settings are not looked at"]);
+        process.wait_line(&["initial-cluster settings are not looked at"]);
         let id = format!("\"local-member-id\":\"{:x}\"", before.node_id());
-        process.line(&["restarting local member", &id]);
-        process.ready();
-        process.terminate();
+        process.wait_line(&["restarting local member", &id]);
+        process.wait_ready();
+        process.stop();
         assert_eq!(setup.wal().unwrap().metadata, before);
     }
 }
@@ -603,8 +525,8 @@ fn names_without_a_directory_lie_where_the_process_runs() {
         [&*alone, "--data-dir=data-here", "--wal-dir=log-here", "--log-outputs=stderr,lines"];
     for _ in 0..2 {
         let process = setup.quorate(&args);
-        process.ready();
-        process.terminate();
+        process.wait_ready();
+        process.stop();
     }
     for name in ["data-here/member", "log-here", "lines"] {
         assert!(setup.temp.path().join(name).exists(), "{name}");
@@ -617,14 +539,14 @@ fn force_makes_a_member_the_whole_cluster() {
     let [dead] = free();
     let initial = format!("--initial-cluster=m={},dead=http://{dead}", setup.peer_url());
     let process = setup.quorate(&[&initial]);
-    process.line(&["starting initial election tick advance"]);
-    process.terminate();
+    process.wait_line(&["starting initial election tick advance"]);
+    process.stop();
     let before = setup.wal().unwrap();
     assert_eq!((before.entries.len(), before.hard_state.commit), (2, 2));
 
     let process = setup.quorate(&["--force-new-cluster"]);
-    process.line(&["forcing restart member"]);
-    process.ready();
+    process.wait_line(&["forcing restart member"]);
+    process.wait_ready();
     let own = id_of(&[&setup.peer_url()]);
     let members = etcdctl(setup.client, &["member", "list"]).unwrap();
     assert_eq!(
@@ -632,7 +554,7 @@ fn force_makes_a_member_the_whole_cluster() {
         format!("{own:x}, started, m, {}, http://{}, false", setup.peer_url(), setup.client)
     );
     assert_eq!(etcdctl(setup.client, &["put", "k", "v"]).unwrap(), "OK");
-    process.terminate();
+    process.stop();
     let forced = setup.wal().unwrap();
     assert_eq!(forced.metadata, before.metadata);
     let removed = change(&forced.entries[2]);
@@ -642,10 +564,10 @@ fn force_makes_a_member_the_whole_cluster() {
     // Without the flag it stays so, and with it again nothing more is removed.
     for args in [&[][..], &["--force-new-cluster"]] {
         let process = setup.quorate(args);
-        process.ready();
+        process.wait_ready();
         assert_eq!(etcdctl(setup.client, &["get", "k", "--print-value-only"]).unwrap(), "v");
         assert_eq!(etcdctl(setup.client, &["member", "list"]).unwrap(), members);
-        process.terminate();
+        process.stop();
     }
     let changes = setup.wal().unwrap();
     let changes = changes.entries.iter().filter(|entry| entry.r#type != 0).count();
@@ -674,12 +596,12 @@ impl Local {
             .arg(format!("--client-port={}", list(&self.ports[..3])))
             .arg(format!("--peer-port={}", list(&self.ports[3..])))
             .args(more);
-        Process::start(&mut command)
+        Process::capture(&mut command)
     }
 
     fn all_ready(&self, process: &Process) {
         for n in 1..=3 {
-            process.line(&[&format!("member-{n} | "), "ready to serve client requests"]);
+            process.wait_line(&[&format!("member-{n} | "), "ready to serve client requests"]);
         }
     }
 }
@@ -702,7 +624,7 @@ fn a_local_cluster_serves_and_goes_on_with_its_data() {
     assert_eq!(etcdctl(clients[2], &["member", "list"]).unwrap().lines().count(), 3);
 
     // One of three may die.
-    let row = process.line(&["member-2   http://"]);
+    let row = process.wait_line(&["member-2   http://"]);
     let pid: i32 = row.split_whitespace().nth(2).unwrap().parse().unwrap();
     let pid_file = local.temp.path().join("quorate-local/member-2.pid");
     // A second call is refused, and leaves the PID files alone.
@@ -714,15 +636,15 @@ fn a_local_cluster_serves_and_goes_on_with_its_data() {
     );
     assert_eq!(std::fs::read_to_string(&pid_file).unwrap(), format!("{pid}\n"));
     process.signal(Signal::SIGUSR1);
-    process.line(&["local-cluster | nothing to restart: every member is running"]);
+    process.wait_line(&["local-cluster | nothing to restart: every member is running"]);
     kill(Pid::from_raw(pid), Signal::SIGKILL).unwrap();
-    process.line(&["local-cluster | member-2 was ended by SIGKILL"]);
+    process.wait_line(&["local-cluster | member-2 was ended by SIGKILL"]);
     wait_for("a write without the second member", || etcdctl(clients[0], &["put", "k", "w"]));
     assert!(!pid_file.exists());
 
     // It comes back when it is asked to, and catches up.
     process.signal(Signal::SIGUSR1);
-    let line = process.line(&["local-cluster | restarted member-2 with PID "]);
+    let line = process.wait_line(&["local-cluster | restarted member-2 with PID "]);
     let pid = line.rsplit(' ').next().unwrap();
     assert_eq!(std::fs::read_to_string(&pid_file).unwrap(), format!("{pid}\n"));
     let read = || etcdctl(clients[1], &["get", "k", "--print-value-only"]);
@@ -748,7 +670,7 @@ fn a_member_that_joins_a_running_cluster_serves_its_data() {
     let first = Setup::new();
     let alone = format!("--initial-cluster=m={}", first.peer_url());
     let leader = first.quorate(&[&alone]);
-    leader.ready();
+    leader.wait_ready();
     assert_eq!(etcdctl(first.client, &["put", "k", "v"]).unwrap(), "OK");
     let second = Setup::new();
     let peer = format!("--peer-urls={}", second.peer_url());
@@ -756,7 +678,7 @@ fn a_member_that_joins_a_running_cluster_serves_its_data() {
     let initial = format!("--initial-cluster=m={},n={}", first.peer_url(), second.peer_url());
     let args = ["--name=n", initial.as_str(), "--initial-cluster-state=existing"];
     let joined = second.quorate(&args);
-    joined.ready();
+    joined.wait_ready();
     assert_eq!(etcdctl(second.client, &["get", "k", "--print-value-only"]).unwrap(), "v");
     let members = etcdctl(second.client, &["member", "list"]).unwrap();
     assert_eq!(members.lines().filter(|line| line.contains(", started, ")).count(), 2);
@@ -778,10 +700,10 @@ fn the_samples_form_a_cluster_to_which_a_member_returns_without_an_election() {
         std::fs::write(&file, text).unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
         command.env_clear().current_dir(temp.path()).arg("--config-file").arg(file);
-        Process::start(&mut command)
+        Process::capture(&mut command)
     };
     let mut members = [start(1), start(2), start(3)];
-    members.iter().for_each(Process::ready);
+    members.iter().for_each(Process::wait_ready);
     assert_eq!(etcdctl(ports[0], &["put", "k", "v"]).unwrap(), "OK");
     let status = || {
         let status = etcdctl(ports[0], &["endpoint", "status", "-w", "json"]).unwrap();
@@ -794,14 +716,10 @@ fn the_samples_form_a_cluster_to_which_a_member_returns_without_an_election() {
     // Any follower but the first, which is asked.
     let leads = |n: usize| id_of_sample(&ports[n + 3]) == before.0;
     let gone = if leads(2) { 1 } else { 2 };
-    members[gone].signal(Signal::SIGKILL);
-    wait_for("the member to end", || match members[gone].child.try_wait() {
-        Ok(Some(_)) => Ok(()),
-        other => Err(format!("{other:?}")),
-    });
+    members[gone].kill();
     assert_eq!(etcdctl(ports[0], &["put", "k", "w"]).unwrap(), "OK");
     members[gone] = start(gone + 1);
-    members[gone].ready();
+    members[gone].wait_ready();
     let read = etcdctl(ports[gone], &["get", "k", "--print-value-only"]);
     assert_eq!(read.unwrap(), "w");
     assert_eq!(status(), before);

@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use serde_json::{Value, json};
 
 use crate::kit::manual::command;
+use crate::kit::member_flags;
 use crate::kit::peers;
 use crate::kit::process::{BINARY, Client, Daemon, Setup, http, runtime, wait_for};
 
@@ -17,12 +18,7 @@ pub fn etcd(program: &str, dir: &Setup, name: &str, args: &[String]) -> Daemon {
     command
         .env_clear()
         .current_dir(dir.temp.path())
-        .arg(format!("--name={name}"))
-        .arg(format!("--data-dir={}", dir.data.display()))
-        .arg(format!("--listen-client-urls={}", url(dir.client)))
-        .arg(format!("--advertise-client-urls={}", url(dir.client)))
-        .arg(format!("--listen-peer-urls={}", url(dir.peer)))
-        .arg(format!("--initial-advertise-peer-urls={}", url(dir.peer)))
+        .args(member_flags(name, &dir.data, &url(dir.client), &url(dir.peer)))
         .args(["--logger=zap", "--log-outputs=stderr"])
         .args(args)
         .stdin(Stdio::null())

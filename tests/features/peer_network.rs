@@ -5,7 +5,6 @@ use std::io::{Seek, Write};
 use std::net::SocketAddr;
 use std::ops::{self, ControlFlow};
 use std::pin::Pin;
-use std::process::{Child, Command as Process, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -867,69 +866,19 @@ fn snapshots_that_are_not_in_order_are_refused_and_leave_nothing() {
 
 /// A cluster of one real etcd, which ends with this value.
 struct Etcd {
-    child: Child,
+    _server: crate::kit::etcd::Etcd,
     _dir: TempDir,
     client_url: String,
     peer_url: String,
 }
 
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
-    }
-}
-
 impl Etcd {
-    async fn start() -> Etcd {
-        for _ in 0..3 {
-            if let Some(etcd) = Etcd::try_start().await {
-                return etcd;
-            }
-        }
-        panic!("etcd did not start");
-    }
-
-    /// Starts etcd; `None` if another process has taken one of its ports meanwhile.
-    async fn try_start() -> Option<Etcd> {
+    fn start() -> Etcd {
         let dir = TempDir::new().unwrap();
-        let (client_url, peer_url) = (nobody(), nobody());
-        let log = std::fs::File::create(dir.path().join("log")).unwrap();
-        let cluster = format!("real={peer_url}");
-        let mut command = Process::new("etcd");
-        command.arg("--data-dir").arg(dir.path().join("data")).args([
-            "--name",
-            "real",
-            "--listen-client-urls",
-            &client_url,
-            "--advertise-client-urls",
-            &client_url,
-            "--listen-peer-urls",
-            &peer_url,
-            "--initial-advertise-peer-urls",
-            &peer_url,
-            "--initial-cluster",
-            &cluster,
-            "--snapshot-count",
-            "100",
-            "--logger",
-            "zap",
-        ]);
-        command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
-        let child = command.spawn().expect("etcd is installed");
-        let mut etcd = Etcd { child, _dir: dir, client_url, peer_url };
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            let range = pb::RangeRequest { key: "k".into(), ..Default::default() };
-            if etcd.kv().range(range).await.is_ok() {
-                return Some(etcd);
-            }
-            if etcd.child.try_wait().unwrap().is_some() {
-                return None;
-            }
-            assert!(Instant::now() < deadline, "etcd does not answer");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        let server =
+            crate::kit::etcd::Etcd::start(&dir.path().join("data"), &["--snapshot-count=100"]);
+        let [client_url, peer_url] = [server.client, server.peer].map(|at| format!("http://{at}"));
+        Etcd { _server: server, _dir: dir, client_url, peer_url }
     }
 
     fn channel(&self) -> Channel {
@@ -1080,7 +1029,7 @@ impl Follower {
 fn a_real_etcd_sends_its_log_and_takes_proposals() {
     needs::require!(Etcd34);
     run(async {
-        let etcd = Etcd::start().await;
+        let etcd = Etcd::start();
         etcd.fill(20).await;
         let (mut node, leader) = etcd.joined().await;
         let mut follower = Follower::default();
@@ -1125,7 +1074,7 @@ fn a_real_etcd_sends_its_log_and_takes_proposals() {
 fn a_real_etcd_sends_a_snapshot_to_who_is_too_far_behind() {
     needs::require!(Etcd34);
     run(async {
-        let etcd = Etcd::start().await;
+        let etcd = Etcd::start();
         // etcd keeps 5000 entries behind a snapshot.
         etcd.fill(5300).await;
         let (mut node, leader) = etcd.joined().await;

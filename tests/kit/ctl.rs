@@ -1,15 +1,16 @@
 //! etcdctl against a member: commands that end, and commands that run until the test stops them.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::sync::mpsc::{Receiver, channel};
-use std::time::{Duration, Instant};
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 
+use crate::kit::Process;
 use crate::kit::server::{Kind, Member, PATIENCE};
+
+pub use launcher::run;
 
 /// `etcdctl args` against a member whose endpoint is written as `endpoint`.
 pub fn etcdctl(member: &Member, endpoint: &str, args: &[&str]) -> Command {
@@ -40,15 +41,6 @@ pub async fn restore(snapshot: &Path) -> Member {
     // The restored log has the member's default address. This does not matter, because a member that runs alone has no
     // others to reach it.
     Member::over(kind, dir, data_dir, &[]).await
-}
-
-/// Waits for a command to end that reads `input`.
-pub fn run(mut command: Command, input: &str) -> Output {
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().expect("etcdctl is installed");
-    // A command that refuses its arguments does not read its input.
-    child.stdin.take().unwrap().write_all(input.as_bytes()).ok();
-    child.wait_with_output().unwrap()
 }
 
 /// Does the same with both servers of a pair, at once.
@@ -87,7 +79,7 @@ pub fn normal(member: &Member, text: &str) -> String {
 
 /// A program that goes on; it ends with this value at the latest.
 pub struct Running {
-    child: Child,
+    child: Process,
     lines: Receiver<String>,
     seen: Vec<String>,
 }
@@ -95,7 +87,7 @@ pub struct Running {
 impl Running {
     pub fn start(mut command: Command) -> Running {
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+        let mut child = Process::start(&mut command);
         let (sender, lines) = channel();
         let out = BufReader::new(child.stdout.take().unwrap());
         // The thread ends with the program's output.
@@ -127,29 +119,15 @@ impl Running {
     /// Tells it to end. Not with SIGINT: a Go program that a background job starts ignores that, as its
     /// parent does.
     pub fn terminate(&self) {
-        kill(Pid::from_raw(self.child.id() as i32), Signal::SIGTERM).unwrap();
+        self.child.signal(Signal::SIGTERM);
     }
 
     /// The rest of the output, the errors, and the exit code. A process that a signal has ended has no exit code.
     pub fn end(mut self) -> (Vec<String>, String, Option<i32>) {
-        let deadline = Instant::now() + PATIENCE;
-        let status = loop {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                break status;
-            }
-            assert!(Instant::now() < deadline, "it does not end behind {:?}", self.seen);
-            std::thread::sleep(Duration::from_millis(5));
-        };
+        let status = self.child.ended_within(PATIENCE);
+        let status = status.unwrap_or_else(|| panic!("it does not end behind {:?}", self.seen));
         let mut errors = String::new();
         self.child.stderr.take().unwrap().read_to_string(&mut errors).unwrap();
         (self.lines.iter().collect(), errors, status.code())
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // The process may have ended already.
-        self.child.kill().ok();
-        self.child.wait().unwrap();
     }
 }

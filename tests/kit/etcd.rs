@@ -3,13 +3,11 @@
 
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
-
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use std::process::{Command, Output, Stdio};
 
 use crate::kit::ports::free_address;
 use crate::kit::process::wait_for;
+use crate::kit::{Process, sole_member_flags};
 
 /// The command that runs etcd on `data`. The caller may add flags, and decides about the log on stderr.
 pub fn command(data: &Path, client: SocketAddr, peer: SocketAddr) -> Command {
@@ -17,13 +15,7 @@ pub fn command(data: &Path, client: SocketAddr, peer: SocketAddr) -> Command {
     command
         .env_clear()
         .env("PATH", std::env::var_os("PATH").unwrap_or_default())
-        .arg("--name=m")
-        .arg(format!("--data-dir={}", data.display()))
-        .arg(format!("--listen-client-urls=http://{client}"))
-        .arg(format!("--advertise-client-urls=http://{client}"))
-        .arg(format!("--listen-peer-urls=http://{peer}"))
-        .arg(format!("--initial-advertise-peer-urls=http://{peer}"))
-        .arg(format!("--initial-cluster=m=http://{peer}"))
+        .args(sole_member_flags("m", data, &format!("http://{client}"), &format!("http://{peer}")))
         .stdout(Stdio::null());
     command
 }
@@ -40,26 +32,43 @@ pub fn etcdctl(client: SocketAddr, args: &[&str]) -> Output {
 
 /// A running etcd; killed when it is dropped.
 pub struct Etcd {
-    child: Child,
+    child: Process,
+    command: Command,
     pub client: SocketAddr,
+    pub peer: SocketAddr,
 }
 
 impl Etcd {
     /// Starts etcd with further `flags`, and returns when it is healthy.
     pub fn start(data: &Path, flags: &[&str]) -> Etcd {
-        let client = free_address();
-        let mut command = command(data, client, free_address());
-        let command = command.args(flags).stderr(Stdio::null());
-        let etcd = Etcd { child: command.spawn().expect("these tests need etcd in PATH"), client };
+        let (client, peer) = (free_address(), free_address());
+        let mut command = command(data, client, peer);
+        let child = Process::capture(command.args(flags));
+        let mut etcd = Etcd { child, command, client, peer };
+        etcd.wait_healthy();
+        etcd
+    }
+
+    pub fn kill(&mut self) {
+        self.child.kill();
+    }
+
+    /// Starts a killed etcd again, on the same ports and data.
+    pub fn restart(&mut self) {
+        self.child = Process::capture(&mut self.command);
+        self.wait_healthy();
+    }
+
+    fn wait_healthy(&mut self) {
         // An etcdctl that finds nobody tries again only after a second.
         wait_for("etcd's port", || {
-            TcpStream::connect(client).map(drop).map_err(|error| error.to_string())
+            assert_eq!(self.child.ended(), None, "{}", self.child.log());
+            TcpStream::connect(self.client).map(drop).map_err(|error| error.to_string())
         });
-        wait_for("etcd", || match etcd.ctl(&["endpoint", "health"]) {
+        wait_for("etcd", || match self.ctl(&["endpoint", "health"]) {
             (true, _) => Ok(()),
             (false, said) => Err(said),
         });
-        etcd
     }
 
     pub fn pid(&self) -> u32 {
@@ -82,18 +91,6 @@ impl Etcd {
 
     /// Stops etcd in order.
     pub fn stop(mut self) {
-        kill(Pid::from_raw(self.child.id() as i32), Signal::SIGTERM).unwrap();
-        wait_for("the end of etcd", || match self.child.try_wait().unwrap() {
-            Some(_) => Ok(()),
-            None => Err("it runs".to_owned()),
-        });
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        // The process may have ended already.
-        self.child.kill().ok();
-        self.child.wait().ok();
+        self.child.terminate();
     }
 }

@@ -5,8 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use crate::kit::Process;
 
 /// Every family: name, type, labels in alphabetical order, and the bounds of a histogram as first
 /// bound, factor, number.
@@ -257,18 +258,6 @@ pub fn parse(page: &str) -> BTreeMap<String, Family> {
     families
 }
 
-/// A process that ends with the test.
-pub struct Process(pub Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let killed = self.0.kill().and_then(|()| self.0.wait());
-        if !std::thread::panicking() {
-            killed.expect("the process can be killed");
-        }
-    }
-}
-
 /// The length that the head of an answer announces for its body.
 pub fn body_length(head: &str) -> Option<usize> {
     let head = head.to_ascii_lowercase();
@@ -293,19 +282,9 @@ pub fn fetch(address: SocketAddr, path: &str) -> std::io::Result<String> {
     }
 }
 
-/// Asks again until there is an answer.
-///
-/// # Panics
-/// With the last reason, after a minute.
-pub fn wait_for<T>(mut ask: impl FnMut() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
-        match ask() {
-            Ok(answer) => return answer,
-            Err(reason) => assert!(Instant::now() < deadline, "after a minute: {reason}"),
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    }
+/// Calls `ask` until it succeeds.
+pub fn wait_for<T>(ask: impl FnMut() -> Result<T, String>) -> T {
+    launcher::wait_for("an answer", ask)
 }
 
 /// A Prometheus that scrapes one target every quarter of a second.
@@ -330,19 +309,14 @@ impl Prometheus {
         let dir = tempfile::tempdir().expect("a directory can be made");
         let config = dir.path().join("prometheus.yml");
         std::fs::write(&config, text).expect("a file can be written");
-        // A file, because a pipe that nobody reads would end the process at its next line.
-        let log = dir.path().join("log");
-        let child = Command::new("prometheus")
+        let mut command = Command::new("prometheus");
+        command
             .arg(format!("--config.file={}", config.display()))
             .arg(format!("--storage.tsdb.path={}", dir.path().join("data").display()))
-            .args(["--web.listen-address=127.0.0.1:0", "--log.format=json"])
-            .stdout(Stdio::null())
-            .stderr(std::fs::File::create(&log).expect("a file can be made"))
-            .spawn()
-            .expect("this test needs prometheus in PATH");
-        let process = Process(child);
+            .args(["--web.listen-address=127.0.0.1:0", "--log.format=json"]);
+        let process = Process::capture(&mut command);
         let api: SocketAddr = wait_for(|| {
-            let log = std::fs::read_to_string(&log).map_err(|e| e.to_string())?;
+            let log = process.log();
             let address = log.lines().find_map(|line| {
                 let line: serde_json::Value = serde_json::from_str(line).ok()?;
                 (line["msg"] == "Listening on").then(|| line["address"].as_str()?.parse().ok())?

@@ -3,16 +3,14 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::process::{Command, ExitStatus, Stdio};
+use std::time::Duration;
 
-use nix::sys::signal::{SigHandler, Signal, kill, signal};
-use nix::unistd::Pid;
+use nix::sys::signal::{SigHandler, Signal, signal};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
@@ -22,27 +20,12 @@ use serde_json::Value;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::kit::Process;
 use crate::kit::ports::free_address;
 
-/// The time after which a test gives up. Every step takes far less, even on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub use launcher::{PATIENCE, wait_for};
 
 pub const BINARY: &str = env!("CARGO_BIN_EXE_quorate");
-
-/// Asks again until there is an answer.
-///
-/// # Panics
-/// With the last reason, when patience is at its end.
-pub fn wait_for<T>(what: &str, mut ask: impl FnMut() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        match ask() {
-            Ok(answer) => return answer,
-            Err(reason) => assert!(Instant::now() < deadline, "waited for {what}: {reason}"),
-        }
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
 
 /// A runtime for a test's clients.
 pub fn runtime() -> tokio::runtime::Runtime {
@@ -186,25 +169,13 @@ impl Setup {
 
 /// A running process; killed when dropped.
 pub struct Daemon {
-    pub child: Child,
-    lines: Arc<Mutex<Vec<String>>>,
-    reader: Option<std::thread::JoinHandle<()>>,
-    status: Option<ExitStatus>,
+    pub child: Process,
     client: SocketAddr,
 }
 
 impl Daemon {
     pub fn of(mut command: Command, client: SocketAddr) -> Self {
-        let mut child = command.spawn().expect("the binary can be run");
-        let lines = Arc::new(Mutex::new(Vec::new()));
-        let stderr = BufReader::new(child.stderr.take().unwrap());
-        let sink = lines.clone();
-        let reader = std::thread::spawn(move || {
-            for line in stderr.lines() {
-                sink.lock().unwrap().push(line.unwrap());
-            }
-        });
-        Daemon { child, lines, reader: Some(reader), status: None, client }
+        Daemon { child: Process::capture_stderr(&mut command), client }
     }
 
     pub fn pid(&self) -> u32 {
@@ -212,12 +183,12 @@ impl Daemon {
     }
 
     pub fn log_text(&self) -> String {
-        self.lines.lock().unwrap().join("\n")
+        self.child.log()
     }
 
     /// Lines so far, each a JSON object.
     pub fn log(&self) -> Vec<Value> {
-        let lines = self.lines.lock().unwrap();
+        let lines = self.child.lines();
         let parse = |line: &String| {
             serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"))
         };
@@ -232,7 +203,7 @@ impl Daemon {
     pub fn wait_logged(&mut self, message: &str) -> Value {
         wait_for(message, || match self.logged(message) {
             Some(line) => Ok(line),
-            None => match self.child.try_wait().unwrap() {
+            None => match self.child.ended() {
                 Some(status) => panic!("{status} before {message:?}: {}", self.log_text()),
                 None => Err(self.log_text()),
             },
@@ -244,33 +215,22 @@ impl Daemon {
     }
 
     pub fn signal(&self, signal: Signal) {
-        kill(Pid::from_raw(self.child.id() as i32), signal).unwrap();
+        self.child.signal(signal);
     }
 
     /// Waits for the end, and for everything that was logged until then.
     pub fn wait(&mut self) -> ExitStatus {
-        if let Some(status) = self.status {
-            return status;
-        }
-        let status = wait_for("the end of the process", || {
-            self.child.try_wait().unwrap().ok_or_else(|| self.log_text())
-        });
-        if let Some(reader) = self.reader.take() {
-            reader.join().unwrap();
-        }
-        self.status = Some(status);
-        status
+        self.child.join()
     }
 
     /// Ends it in order; it must die by the signal.
     pub fn stop(mut self) {
-        self.signal(Signal::SIGTERM);
-        let status = self.wait();
+        let status = self.child.terminate();
         assert_eq!(status.signal(), Some(Signal::SIGTERM as i32), "{}", self.log_text());
     }
 
     pub fn kill(mut self) {
-        self.child.kill().unwrap();
+        self.child.kill();
         self.wait();
     }
 
@@ -287,14 +247,6 @@ impl Daemon {
 
     pub fn http(&self, path: &str) -> Http {
         http(self.client, "GET", path, &[])
-    }
-}
-
-impl Drop for Daemon {
-    fn drop(&mut self) {
-        // The process may have ended already.
-        self.child.kill().ok();
-        self.child.wait().ok();
     }
 }
 

@@ -3,20 +3,19 @@
 #![allow(dead_code, reason = "each of the tests that share this uses a part")]
 
 use crate::kit::ports::free_port;
-use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use crate::kit::{Process, sole_member_flags};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc;
-use std::time::Duration;
+use std::process::Command;
 
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 
+pub use launcher::PATIENCE;
+
 pub const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
-/// The time for steps that take moments on an idle machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
 
 pub const PUT: &str = "/etcdserverpb.KV/Put";
 pub const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -26,7 +25,7 @@ pub const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 
 /// A member of its own cluster; killed at the end.
 pub struct Server {
-    pub child: Child,
+    pub child: Process,
     pub addr: SocketAddr,
     pub dir: tempfile::TempDir,
     pub ports: (u16, u16),
@@ -51,55 +50,28 @@ impl Server {
     fn start_by(program: &dyn Fn() -> Command, flags: &[&str]) -> Server {
         let dir = tempfile::tempdir().expect("there is room for a directory");
         let ports = (free_port(), free_port());
-        let child = Self::spawn(program(), dir.path(), ports, flags).expect("it starts");
+        let child = Self::spawn(program(), dir.path(), ports, flags);
         Server { child, addr: ([127, 0, 0, 1], ports.0).into(), dir, ports }
     }
 
-    /// Starts a member. Returns once it says that it serves; `None` if it ends instead.
+    /// Starts a member. Returns once it says that it serves.
     pub fn spawn(
         mut command: Command,
         dir: &std::path::Path,
         ports: (u16, u16),
         flags: &[&str],
-    ) -> Option<Child> {
+    ) -> Process {
         let (client, peer) =
             (format!("http://127.0.0.1:{}", ports.0), format!("http://127.0.0.1:{}", ports.1));
-        let mut child = command
-            .env_clear()
-            .args(["--name=m", "--listen-client-urls", &client])
-            .args(["--advertise-client-urls", &client, "--listen-peer-urls", &peer])
-            .args(["--initial-advertise-peer-urls", &peer])
-            .args(["--initial-cluster", &format!("m={peer}")])
-            .arg("--data-dir")
-            .arg(dir.join("data"))
-            .args(flags)
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("the program is there");
-        let log = BufReader::new(child.stderr.take().expect("it is piped"));
-        let (ready, served) = mpsc::channel();
-        std::thread::spawn(move || {
-            for line in log.lines().map_while(Result::ok) {
-                if line.contains("ready to serve client requests") {
-                    // No receiver is left for the second listener's line.
-                    ready.send(()).ok();
-                }
-            }
-        });
-        if served.recv_timeout(PATIENCE).is_err() {
-            child.kill().ok();
-            child.wait().expect("it is ours");
-            return None;
-        }
-        Some(child)
+        command.env_clear().args(sole_member_flags("m", &dir.join("data"), &client, &peer));
+        let child = Process::capture(command.args(flags));
+        child.wait_ready();
+        child
     }
 
     pub fn restart(&mut self) {
-        self.child.kill().expect("it runs");
-        self.child.wait().expect("it is ours");
-        self.child = Self::spawn(Command::new(QUORATE), self.dir.path(), self.ports, &[])
-            .expect("it starts again");
+        self.child.kill();
+        self.child = Self::spawn(Command::new(QUORATE), self.dir.path(), self.ports, &[]);
     }
 
     pub fn resident_bytes(&self) -> usize {
@@ -139,13 +111,6 @@ impl Server {
         let line = page.lines().find(|line| line.split(' ').next() == Some(name));
         let value = line.unwrap_or_else(|| panic!("no {name}")).rsplit(' ').next();
         value.expect("a value").parse().expect("a number")
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
     }
 }
 

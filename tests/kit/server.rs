@@ -1,7 +1,7 @@
 //! A member of Quorate or etcd, with clients for every service.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,7 @@ use tempfile::TempDir;
 use crate::kit::login::CHEAP;
 use crate::kit::peers;
 use crate::kit::ports::free_port;
+use crate::kit::{Process, sole_member_flags};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
@@ -89,7 +90,7 @@ pub struct Member {
     flags: Vec<String>,
     /// The dialler for a client port with TLS; `None` without TLS.
     dial: Option<Dial>,
-    child: Option<Child>,
+    child: Option<Process>,
 }
 
 impl Member {
@@ -143,36 +144,23 @@ impl Member {
 
     /// Starts the process and waits until it answers; else its log.
     async fn run(&mut self) -> Result<(), String> {
-        let log_path = self.dir.path().join("log");
-        let log = std::fs::File::create(&log_path).unwrap();
+        let log = self.dir.path().join("log");
+        // Tests read the log of the latest start only.
+        std::fs::write(&log, "").unwrap();
         let mut command = Command::new(self.kind.program());
-        let client = self.client_url();
-        let peer = self.peer_url();
-        let cluster = format!("default={peer}");
-        command.arg("--data-dir").arg(&self.data_dir).args([
-            "--listen-client-urls",
-            &client,
-            "--advertise-client-urls",
-            &client,
-            "--listen-peer-urls",
-            &peer,
-            "--initial-advertise-peer-urls",
-            &peer,
-            "--initial-cluster",
-            &cluster,
-            "--logger",
-            "zap",
-            "--log-level",
-            "warn",
-        ]);
-        command.args(CHEAP);
+        command.args(sole_member_flags(
+            "default",
+            &self.data_dir,
+            &self.client_url(),
+            &self.peer_url(),
+        ));
+        command.args(["--logger=zap", "--log-level=warn"]).args(CHEAP);
         if self.kind == Kind::Memory {
             // On a small machine, a member would choose a single thread.
             command.args(["--engine", "memory", "--transport-threads", "3"]);
         }
         command.args(&self.flags);
-        command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
-        self.child = Some(command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}")));
+        let mut child = Process::spawn(command, &log);
 
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -196,12 +184,11 @@ impl Member {
                     Ok(Ok(status)) if decided(status.get_ref())
                 );
             if ready && whole {
+                self.child = Some(child);
                 return Ok(());
             }
-            let ended = self.child.as_mut().unwrap().try_wait().unwrap();
-            if ended.is_some() || Instant::now() > deadline {
-                self.kill();
-                return Err(std::fs::read_to_string(&log_path).unwrap());
+            if child.ended().is_some() || Instant::now() > deadline {
+                return Err(child.log());
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -217,7 +204,7 @@ impl Member {
 
     /// Kills the process and starts it again.
     pub async fn crash(&mut self) {
-        self.kill();
+        self.child = None;
         if let Err(log) = self.run().await {
             panic!("{:?} did not start again:\n{log}", self.kind);
         }
@@ -226,23 +213,9 @@ impl Member {
     /// The test's clients run on while this waits. A server that stops waits for them to close their connections, and
     /// gives up only after seven seconds.
     async fn terminate(&mut self) {
-        let Some(child) = &mut self.child else { return };
-        let pid = nix::unistd::Pid::from_raw(child.id() as i32);
-        nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM).unwrap();
-        let deadline = Instant::now() + PATIENCE;
-        while child.try_wait().unwrap().is_none() {
-            assert!(Instant::now() < deadline, "{:?} did not end in {PATIENCE:?}", self.kind);
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-        self.child = None;
-    }
-
-    fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            // The process may have ended already.
-            child.kill().ok();
-            child.wait().unwrap();
-        }
+        let Some(mut child) = self.child.take() else { return };
+        child.signal(nix::sys::signal::Signal::SIGTERM);
+        child.wait().await;
     }
 
     /// `host:port` of the client listener.
@@ -289,7 +262,8 @@ impl Drop for Member {
         if std::thread::panicking() {
             eprintln!("the test failed with a member of {:?}", self.kind);
         }
-        self.kill();
+        // The process has to end before its directory is removed.
+        self.child = None;
     }
 }
 

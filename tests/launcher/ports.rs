@@ -1,6 +1,5 @@
 //! Ports of the loopback device that belong to a test. A member that is down finds its port free when it comes back,
 //! whatever other tests do meanwhile.
-#![allow(dead_code, reason = "not each test binary needs all of it")]
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::ErrorKind;

@@ -12,12 +12,13 @@ use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use quorate::core::membership::member_id;
 
+use crate::kit::Process;
 use crate::kit::ports::free_address;
 use crate::kit::process::{BINARY, http, wait_for};
 
@@ -105,7 +106,7 @@ fn compare(commands: &str, shown: &str, printed: &str) -> Result<(), String> {
 
 /// A bash in a process group of its own. Whatever ends it, it first stops its jobs and waits for them.
 struct Shell {
-    child: Child,
+    child: Process,
     home: PathBuf,
     /// The file with both outputs, and how much of it earlier blocks have printed.
     output: PathBuf,
@@ -118,8 +119,8 @@ impl Shell {
         fs::create_dir(&home).unwrap();
         let file = File::options().create(true).append(true).open(&output).unwrap();
         let programs = Path::new(BINARY).parent().unwrap().display();
-        let child = Command::new(needs::path("bash"))
-            .env_clear()
+        let mut bash = Command::new(needs::path("bash"));
+        bash.env_clear()
             .env("PATH", format!("{programs}:{}", std::env::var("PATH").unwrap()))
             // A busy machine must cause neither a timeout nor an election, which may drop a write.
             .env("ETCDCTL_DIAL_TIMEOUT", "30s")
@@ -129,9 +130,8 @@ impl Shell {
             .process_group(0)
             .stdin(Stdio::piped())
             .stdout(file.try_clone().unwrap())
-            .stderr(file)
-            .spawn()
-            .unwrap();
+            .stderr(file);
+        let child = Process::start(&mut bash);
         let mut shell = Shell { child, home, output, seen: 0 };
         assert_eq!(shell.run("trap 'trap \"\" TERM; kill 0; wait' EXIT; trap exit TERM"), "");
         shell
@@ -182,7 +182,8 @@ impl Drop for Shell {
     fn drop(&mut self) {
         // The shell is not reaped yet, so the ID of the group is still its own.
         killpg(Pid::from_raw(self.child.id().cast_signed()), Signal::SIGTERM).ok();
-        self.child.wait().ok();
+        self.child.stdin = None;
+        self.child.ended_within(launcher::PATIENCE);
         // Only a test that has failed leaves the log behind.
         if let Ok(log) = fs::read_to_string(self.home.join("quorate-tutorial/cluster.log")) {
             eprintln!("{log}");

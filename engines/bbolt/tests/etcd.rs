@@ -5,84 +5,43 @@
 //! and values. Both programs must be in PATH.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpListener;
 use std::ops::{Bound, ControlFlow};
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::process::{Command, Output};
 
 use crc32c::crc32c_append;
 use engine_api::{Batch, Durability, Engine, EngineError, Options, Table};
 use engine_bbolt::{ABOUT, Bbolt};
+use launcher::{Process, ports::free_address, sole_member_flags};
 use parking_lot::Mutex;
 
 /// Lets a single test run at a time. Between fork and exec, a child has copies of all open files with their locks. So
 /// an engine that was just closed by another test would still seem to be open.
 static ALONE: Mutex<()> = Mutex::new(());
 
-/// The time for etcd to start, on a machine with much other work.
-const START: Duration = Duration::from_secs(120);
-
 /// A running etcd, which ends with this value.
 struct Etcd {
-    process: Child,
+    process: Process,
     endpoint: String,
 }
 
 impl Etcd {
     fn start(data_dir: &Path) -> Etcd {
-        // both at once, because a port that was given up could be chosen again
-        let held = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let [client, peer] =
-            held.each_ref().map(|held| format!("http://{}", held.local_addr().unwrap()));
-        drop(held);
-        let mut process = Command::new("etcd")
-            .args(["--name", "m", "--logger", "zap", "--log-outputs", "stderr"])
-            .args(["--max-txn-ops", "1000", "--data-dir"])
-            .arg(data_dir)
-            .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-            .args(["--initial-cluster", &format!("m={peer}")])
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("etcd is installed");
-        let log = BufReader::new(process.stderr.take().unwrap());
-        let etcd = Etcd { process, endpoint: client };
-        let (send, lines) = mpsc::channel();
-        // reads to the end even without a listener, because etcd would stop at a full pipe
-        thread::spawn(move || {
-            for line in log.lines() {
-                let _ = send.send(line.unwrap());
-            }
-        });
-        let deadline = Instant::now() + START;
-        let mut seen = String::new();
-        loop {
-            match lines.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
-                Ok(line) if line.contains("serving client traffic insecurely") => return etcd,
-                Ok(line) => seen = seen + &line + "\n",
-                Err(RecvTimeoutError::Timeout) => panic!("etcd does not serve:\n{seen}"),
-                Err(RecvTimeoutError::Disconnected) => panic!("etcd has ended:\n{seen}"),
-            }
-        }
+        let [client, peer] = [(); 2].map(|()| format!("http://{}", free_address()));
+        let mut command = Command::new("etcd");
+        command.args(sole_member_flags("m", data_dir, &client, &peer));
+        let process = Process::capture(command.args(["--logger=zap", "--max-txn-ops=1000"]));
+        process.wait_line(&["serving client traffic insecurely"]);
+        Etcd { process, endpoint: client }
     }
 
     fn ctl(&self, args: &[&str], input: &str) -> String {
-        let mut process = Command::new("etcdctl")
+        let mut command = Command::new("etcdctl");
+        command
             .env("ETCDCTL_API", "3")
             .args(["--endpoints", &self.endpoint, "--command-timeout", "60s"])
-            .args(args)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("etcdctl is installed");
-        process.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
-        said(process.wait_with_output().unwrap())
+            .args(args);
+        said(launcher::run(command, input))
     }
 
     /// Puts all pairs in transactions of several hundred.
@@ -104,21 +63,7 @@ impl Etcd {
 
     /// Ends it in order, so that the file holds everything.
     fn stop(mut self) {
-        let pid = self.process.id().to_string();
-        assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
-        let deadline = Instant::now() + Duration::from_secs(60);
-        while self.process.try_wait().unwrap().is_none() {
-            assert!(Instant::now() < deadline, "etcd does not end");
-            thread::sleep(Duration::from_millis(20));
-        }
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        // the process may have ended already
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        self.process.terminate();
     }
 }
 

@@ -5,6 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::Stdio;
 
 use super::{Side, error};
+use crate::kit::Process;
 use crate::kit::ports::free_port;
 use crate::kit::server::{Kind, Member};
 
@@ -61,8 +62,8 @@ async fn a_closed_pipe_is_no_error() {
     assert!(side.run(&["put", "a"], &value).status.success());
     let mut command = side.command(&["get", "a"]);
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().unwrap();
+    let mut child = Process::start(&mut command);
     drop(child.stdout.take());
-    let output = child.wait_with_output().unwrap();
+    let output = child.output();
     assert_eq!((output.status.code(), output.stderr.len()), (Some(141), 0), "{output:?}");
 }

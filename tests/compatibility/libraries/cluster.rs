@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
-use crate::kit::Process;
 use crate::kit::ports::free_port;
 use crate::kit::rig::PATIENCE;
 use crate::kit::rig::program::Program;
+use crate::kit::{Process, member_flags};
 
 /// A running cluster; it ends with this value.
 pub struct Cluster {
@@ -39,11 +39,8 @@ impl Cluster {
             // The environment of this process must not set any option.
             command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
             command.current_dir(dir.path());
-            command.args(["--name", &format!("pifpaf{n}"), "--data-dir", &format!("pifpaf{n}")]);
-            command.args(["--listen-client-urls", &client_url]);
-            command.args(["--advertise-client-urls", &client_url]);
-            command.args(["--listen-peer-urls", &peer_urls[n]]);
-            command.args(["--initial-advertise-peer-urls", &peer_urls[n]]);
+            let name = format!("pifpaf{n}");
+            command.args(member_flags(&name, name.as_ref(), &client_url, &peer_urls[n]));
             command.args(["--initial-cluster", &initial]);
             command.args(["--logger", "zap", "--log-level", "warn"]);
             // The suites log in again and again, within the seconds that their libraries give.

@@ -3,9 +3,10 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use crate::kit::Process;
 
 /// A registry that takes longer than this to give a few packages is taken to be out of reach.
 const INSTALLATION: Duration = Duration::from_secs(600);
@@ -50,39 +51,12 @@ pub fn output(command: &mut Command, scratch: &Path) -> Result<String, String> {
     let file = File::create(&log).map_err(|error| format!("{}: {error}", log.display()))?;
     let errors = file.try_clone().map_err(|error| format!("{}: {error}", log.display()))?;
     command.stdin(Stdio::null()).stdout(file).stderr(errors);
-    let child = command.spawn().map_err(|error| format!("{command:?}: {error}"))?;
-    let ended = Running(child).wait(INSTALLATION);
+    let mut child = Process::try_start(command).map_err(|error| format!("{command:?}: {error}"))?;
+    let ended = child.ended_within(INSTALLATION);
     let said = fs::read_to_string(&log).unwrap_or_default();
     match ended {
         Some(status) if status.success() => Ok(said),
         Some(status) => Err(format!("{command:?}: {status}\n{said}")),
         None => Err(format!("{command:?} takes longer than {INSTALLATION:?}\n{said}")),
-    }
-}
-
-/// A process that is killed when it is dropped.
-pub struct Running(pub Child);
-
-impl Running {
-    /// The exit status of the process; `None` if it does not end within `time`.
-    pub fn wait(mut self, time: Duration) -> Option<ExitStatus> {
-        let deadline = Instant::now() + time;
-        loop {
-            if let Some(status) = self.0.try_wait().unwrap() {
-                return Some(status);
-            }
-            if Instant::now() > deadline {
-                return None;
-            }
-            thread::sleep(Duration::from_millis(50));
-        }
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // The process may have ended already.
-        self.0.kill().ok();
-        self.0.wait().ok();
     }
 }

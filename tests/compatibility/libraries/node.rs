@@ -6,8 +6,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::compatibility::libraries::cluster::{Cluster, tail};
-use crate::compatibility::libraries::environment::{Running, installed, output};
+use crate::compatibility::libraries::environment::{installed, output};
 use crate::compatibility::libraries::verdict::{Outcome, Results, add};
+use crate::kit::Process;
 
 /// All cases take some ten seconds. Each gives up by itself after thirty.
 const CASES: Duration = Duration::from_secs(300);
@@ -63,8 +64,7 @@ impl Suite {
             .stdout(File::create(&said).unwrap())
             .stderr(File::create(&errors).unwrap());
         node.env_remove("NODE_OPTIONS");
-        let child = node.spawn().unwrap_or_else(|error| panic!("{node:?}: {error}"));
-        let ended = Running(child).wait(CASES);
+        let ended = Process::start(&mut node).ended_within(CASES);
 
         let said = fs::read_to_string(&said).unwrap();
         let context = || {

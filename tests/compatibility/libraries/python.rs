@@ -6,9 +6,10 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crate::compatibility::libraries::cluster::{Cluster, tail};
-use crate::compatibility::libraries::environment::{Running, installed, output};
+use crate::compatibility::libraries::environment::{installed, output};
 use crate::compatibility::libraries::junit;
 use crate::compatibility::libraries::verdict::Results;
+use crate::kit::Process;
 
 /// The suites sleep for a minute or so; some of their tests wait for ever if an event does not come.
 const SUITE: Duration = Duration::from_secs(600);
@@ -131,8 +132,7 @@ impl Ready {
             pytest.env_remove(option);
         }
         pytest.stdin(Stdio::null()).stdout(file.try_clone().unwrap()).stderr(file);
-        let child = pytest.spawn().unwrap_or_else(|error| panic!("{pytest:?}: {error}"));
-        let ended = Running(child).wait(SUITE);
+        let ended = Process::start(&mut pytest).ended_within(SUITE);
 
         let said = fs::read_to_string(&log).unwrap_or_default();
         let context = || {

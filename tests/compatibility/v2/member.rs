@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use serde_json::Value as Json;
 
 use crate::kit::ports::free_address;
 use crate::kit::process::{BINARY, PATIENCE, wait_for};
+use crate::kit::{Process, member_flags};
 
 /// A request.
 #[derive(Clone, PartialEq, Debug)]
@@ -165,7 +164,7 @@ pub struct Member {
     pub name: String,
     pub dir: PathBuf,
     pub flags: Vec<String>,
-    child: Option<Child>,
+    child: Option<Process>,
 }
 
 impl Member {
@@ -198,21 +197,15 @@ impl Member {
             Program::Etcd(path) => Command::new(path),
         };
         std::fs::create_dir_all(&self.dir).unwrap();
-        let log = std::fs::File::create(self.dir.join("log")).unwrap();
+        let log = self.dir.join("log");
+        // Tests read the log of the latest start only.
+        std::fs::write(&log, "").unwrap();
         command
             .env("TZ", "UTC")
-            .arg(format!("--name={}", self.name))
-            .arg(format!("--data-dir={}", self.dir.join("data").display()))
-            .arg(format!("--listen-client-urls={client}"))
-            .arg(format!("--advertise-client-urls={client}"))
-            .arg(format!("--listen-peer-urls={peer}"))
-            .arg(format!("--initial-advertise-peer-urls={peer}"))
+            .args(member_flags(&self.name, &self.dir.join("data"), &client, &peer))
             .args(["--logger=zap", "--log-level=warn"])
-            .args(&self.flags)
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log);
-        self.child = Some(command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}")));
+            .args(&self.flags);
+        self.child = Some(Process::spawn(command, &log));
     }
 
     /// Waits until the member serves and the version of its cluster is decided: what members write of themselves
@@ -220,7 +213,7 @@ impl Member {
     pub fn wait_ready(&mut self) {
         let log = self.dir.join("log");
         wait_for("the v2 API", || {
-            let ended = self.child.as_mut().unwrap().try_wait().unwrap();
+            let ended = self.child.as_mut().unwrap().ended();
             let told = || std::fs::read_to_string(&log).unwrap();
             assert!(ended.is_none(), "{:?} has ended: {}", self.program, told());
             TcpStream::connect(self.client).map_err(|error| error.to_string())?;
@@ -271,31 +264,17 @@ impl Member {
 
     /// Whether the process has not ended.
     pub fn is_running(&mut self) -> bool {
-        self.child.as_mut().is_some_and(|child| child.try_wait().unwrap().is_none())
+        self.child.as_mut().is_some_and(|child| child.ended().is_none())
     }
 
     /// Stops the member as an operator does.
     pub fn stop(&mut self) {
         let Some(mut child) = self.child.take() else { return };
-        kill(Pid::from_raw(child.id() as i32), Signal::SIGTERM).unwrap();
-        wait_for("the end of a member", || match child.try_wait().unwrap() {
-            Some(_) => Ok(()),
-            None => Err("it runs".to_owned()),
-        });
+        child.terminate();
     }
 
     /// Ends the member at once.
     pub fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            // One that has ended by itself needs no killing.
-            child.kill().ok();
-            child.wait().unwrap();
-        }
-    }
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        self.kill();
+        self.child = None;
     }
 }

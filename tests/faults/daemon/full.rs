@@ -57,7 +57,7 @@ fn a_full_disk_stops_the_member_and_loses_nothing() {
     // The disk is still full: the member says so, and damages nothing.
     let mut again = setup.spawn();
     crate::kit::process::wait_for("an end or readiness", || {
-        let ended = again.child.try_wait().unwrap().is_some();
+        let ended = again.child.ended().is_some();
         let ready = again.logged("ready to serve client requests").is_some();
         if ended || ready { Ok(()) } else { Err(again.log_text()) }
     });

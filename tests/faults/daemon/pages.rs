@@ -1,11 +1,12 @@
 //! HTTP on the ports of a running member, and a Prometheus that scrapes it.
 
 use std::collections::BTreeSet;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use quorate_proto::etcdserverpb as pb;
 
-use crate::kit::page::{FAMILIES, Process, Prometheus, parse};
+use crate::kit::Process;
+use crate::kit::page::{FAMILIES, Prometheus, parse};
 use crate::kit::peers;
 use crate::kit::ports::free_address;
 use crate::kit::process::{Client, Daemon, Http, Setup, http, runtime, try_http, wait_for};
@@ -133,7 +134,7 @@ fn alarms_fail_the_same_probes_as_in_etcd() {
     let daemon = ours.start();
     let mut etcd = Command::new(release.join("etcd"));
     etcd.env_clear().current_dir(theirs.temp.path()).args(theirs.command().get_args());
-    let _etcd = Process(etcd.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+    let _etcd = Process::capture(&mut etcd);
     wait_for("etcd", || match try_http(theirs.client, "GET", "/readyz", &[]) {
         Ok(answer) if answer.status == 200 => Ok(()),
         other => Err(format!("{other:?}")),
@@ -196,18 +197,15 @@ fn profiles_are_served_if_asked_for_and_gos_tool_reads_them() {
     let url = format!("http://{}/debug/pprof/profile?seconds=2", setup.client);
     // A debug build takes its time to name functions.
     tool.args(["-top", "-symbolize=none", "-timeout=60", &url]);
-    // Nobody reads until the tool has ended, and its list may be longer than a pipe holds.
-    let output = setup.temp.path().join("top");
-    let file = std::fs::File::create(&output).unwrap();
-    tool.env("PPROF_TMPDIR", setup.temp.path()).stdout(file.try_clone().unwrap()).stderr(file);
-    let mut tool = Process(tool.spawn().unwrap());
+    let mut tool = Process::capture(tool.env("PPROF_TMPDIR", setup.temp.path()));
     runtime().block_on(async {
         let client = daemon.client();
-        while tool.0.try_wait().unwrap().is_none() {
+        while tool.ended().is_none() {
             client.put("a", "1").await.unwrap();
         }
     });
-    let text = std::fs::read_to_string(output).unwrap();
+    tool.join();
+    let text = tool.log();
     assert!(text.contains("Type: cpu") && text.contains("quorate_server::"), "{text}");
     daemon.stop();
 }

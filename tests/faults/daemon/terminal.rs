@@ -9,7 +9,7 @@ use std::ptr::{null, null_mut};
 
 use serde_json::Value;
 
-use crate::kit::page::Process;
+use crate::kit::Process;
 use crate::kit::process::Setup;
 
 /// Both ends of a new terminal: the end that shows, and the end that a program writes to.
@@ -35,7 +35,7 @@ fn shown(args: &[&str], change: impl FnOnce(&mut Command)) -> (Vec<String>, Stri
 fn shown_until(mut command: Command, words: &str) -> Vec<String> {
     let (shows, takes) = terminal();
     command.env("TERM", "xterm").stderr(takes);
-    let _program = Process(command.spawn().expect("the binary can be run"));
+    let _program = Process::start(&mut command);
     // The last end for writing has to close with the program, so that a program that ends is noticed.
     drop(command);
     let mut lines = Vec::new();

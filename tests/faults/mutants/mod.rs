@@ -106,7 +106,7 @@ fn sources(arguments: &[&str]) -> Vec<PathBuf> {
     };
     match arguments {
         ["test", "--test", _, path] => {
-            let (suite, _) = path.split_once("::").expect("a test's path");
+            let suite: PathBuf = path.split("::").take(2).collect();
             let dir = root().join("tests").join(suite);
             files(dir.clone()).chain([dir.with_extension("rs")]).collect()
         }

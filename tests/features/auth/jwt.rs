@@ -17,6 +17,7 @@ use tonic::Code;
 use crate::features::auth::access::denied;
 use crate::features::auth::call::Call;
 use crate::features::auth::tokens::{USER, failed, invalid};
+use crate::kit::Process;
 use crate::kit::login::{Session, login, password, secure};
 use crate::kit::server::{Kind, Member, PATIENCE, Said, error, subjects};
 
@@ -429,36 +430,16 @@ async fn options_that_are_refused() {
 /// Starts a member that must refuse `option`; answers its exit code and its output.
 fn refused(kind: Kind, option: &str) -> (Option<i32>, String) {
     let dir = TempDir::new().unwrap();
-    let log = dir.path().join("log");
-    let file = std::fs::File::create(&log).unwrap();
-    let mut child = Command::new(kind.program())
+    let mut command = Command::new(kind.program());
+    command
         .args(["--listen-client-urls", "http://127.0.0.1:0"])
         .args(["--advertise-client-urls", "http://127.0.0.1:0"])
         .args(["--listen-peer-urls", "http://127.0.0.1:0"])
         .args(["--logger", "zap", "--auth-token", option])
         .arg("--data-dir")
-        .arg(dir.path().join("data"))
-        .stdin(Stdio::null())
-        .stdout(file.try_clone().unwrap())
-        .stderr(file)
-        .spawn()
-        .unwrap();
-    let deadline = Instant::now() + PATIENCE;
-    let ended = loop {
-        if let Some(status) = child.try_wait().unwrap() {
-            break Some(status);
-        }
-        if Instant::now() > deadline {
-            break None;
-        }
-        std::thread::sleep(Duration::from_millis(10));
-    };
-    if ended.is_none() {
-        child.kill().unwrap();
-        child.wait().unwrap();
-    }
-    let said = std::fs::read_to_string(&log).unwrap();
-    (ended.expect("it goes on as if the option were good").code(), said)
+        .arg(dir.path().join("data"));
+    let mut member = Process::capture(&mut command);
+    (member.join().code(), member.log())
 }
 
 /// An empty option means no token provider, so no user can log in.

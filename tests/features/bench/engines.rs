@@ -1,11 +1,12 @@
 //! `quorate bench engines` and `quorate bench server` as a user calls them, at small sizes whose speed means nothing.
 //! Every engine has to finish, the reports have to be consistent, and no files may be left behind.
 
+use crate::kit::Process;
 use crate::kit::etcd::Etcd;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use quorate::engines;
@@ -240,12 +241,11 @@ fn a_report_alone_goes_to_standard_output() {
 }
 
 /// A running benchmark; killed if a test fails.
-struct Running(Child);
+struct Running(Process);
 
 impl Running {
     fn start(args: &str, dir: &Path) -> Running {
-        let child = bench(args, dir).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-        Running(child.expect("the program runs"))
+        Running(Process::start(bench(args, dir).stdout(Stdio::piped()).stderr(Stdio::piped())))
     }
 
     /// The processes that it has started and that run.
@@ -263,7 +263,7 @@ impl Running {
     fn child_at_work(&mut self, dir: &Path) -> i32 {
         let deadline = Instant::now() + PATIENCE;
         loop {
-            assert!(self.0.try_wait().unwrap().is_none(), "it has ended");
+            assert!(self.0.ended().is_none(), "it has ended");
             assert!(Instant::now() < deadline, "nothing begins");
             if let [child, ..] = self.children()[..]
                 && files(dir) > 0
@@ -275,24 +275,8 @@ impl Running {
     }
 
     fn end(mut self) -> Output {
-        let deadline = Instant::now() + PATIENCE;
-        while self.0.try_wait().unwrap().is_none() {
-            assert!(Instant::now() < deadline, "it does not end");
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        let mut child = std::mem::replace(&mut self.0, Command::new("true").spawn().unwrap());
-        let mut output =
-            Output { status: child.wait().unwrap(), stdout: Vec::new(), stderr: Vec::new() };
-        std::io::Read::read_to_end(child.stdout.as_mut().unwrap(), &mut output.stdout).unwrap();
-        std::io::Read::read_to_end(child.stderr.as_mut().unwrap(), &mut output.stderr).unwrap();
-        output
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        self.0.ended_within(PATIENCE).expect("it ends");
+        self.0.output()
     }
 }
 

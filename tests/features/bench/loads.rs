@@ -1,70 +1,32 @@
 //! `quorate bench` against a real etcd: the report has to agree with the content of the server.
 
-use crate::kit::etcd::command;
+use crate::kit::etcd;
 use crate::kit::pki::{Authority, Leaf};
-use crate::kit::ports;
 use crate::kit::process::Setup;
 use std::ffi::OsString;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
-use std::thread;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 
 use serde_json::Value;
 
 /// A cluster of one etcd, which is killed when this value is dropped.
 struct Etcd {
-    child: Child,
-    port: u16,
-    peer_port: u16,
-    dir: tempfile::TempDir,
+    server: etcd::Etcd,
+    _dir: tempfile::TempDir,
 }
 
 impl Etcd {
     fn start() -> Etcd {
         let dir = tempfile::tempdir().unwrap();
-        let (port, peer_port) = (ports::free_port(), ports::free_port());
-        let child = Self::spawn(&dir, port, peer_port).expect("etcd starts");
-        Etcd { child, port, peer_port, dir }
-    }
-
-    /// Starts etcd. Returns once it says that it serves; `None` if it ends instead.
-    fn spawn(dir: &tempfile::TempDir, port: u16, peer_port: u16) -> Option<Child> {
-        let [client, peer] = [port, peer_port].map(|port| ([127, 0, 0, 1], port).into());
-        let mut command = command(&dir.path().join("m"), client, peer);
-        let mut child = command.stderr(Stdio::piped()).spawn().expect("etcd is installed");
-        let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
-        let ready = lines.by_ref().any(|line| line.unwrap().contains("ready to serve"));
-        if !ready {
-            child.wait().unwrap();
-            return None;
-        }
-        // A full pipe would stop etcd.
-        thread::spawn(move || lines.for_each(drop));
-        Some(child)
-    }
-
-    fn kill(&mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
-    }
-
-    /// Starts it again on its port and data.
-    fn restart(&mut self) {
-        self.child = Self::spawn(&self.dir, self.port, self.peer_port).expect("etcd restarts");
+        Etcd { server: etcd::Etcd::start(&dir.path().join("m"), &[]), _dir: dir }
     }
 
     fn endpoint(&self) -> String {
-        format!("127.0.0.1:{}", self.port)
+        self.server.client.to_string()
     }
 
     fn etcdctl(&self, args: &[&str]) -> std::process::Output {
-        Command::new(crate::kit::tools::etcdctl())
-            .env("ETCDCTL_API", "3")
-            .arg(format!("--endpoints={}", self.endpoint()))
-            .args(args)
-            .output()
-            .expect("etcdctl is installed")
+        etcd::etcdctl(self.server.client, args)
     }
 
     /// A number in `etcdctl get`'s answer for all keys.
@@ -87,14 +49,6 @@ impl Etcd {
         let report = run.json();
         assert_eq!(report["servers"][0]["error_count"], 0, "{report:#}");
         report["servers"][0].clone()
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        // The process may be gone already.
-        let _gone = self.child.kill();
-        let _reaped = self.child.wait();
     }
 }
 
@@ -358,8 +312,8 @@ fn two_servers_get_the_same_load_and_their_ratio_is_told() {
          --server-pid {} --versus-pid {}",
         a.endpoint(),
         b.endpoint(),
-        a.child.id(),
-        b.child.id()
+        a.server.pid(),
+        b.server.pid()
     );
     let json = run(&format!("{args} --json"));
     assert_eq!((json.code, &json.err[..]), (0, ""));
@@ -425,8 +379,8 @@ fn a_server_that_comes_back_is_used_again() {
     let args = format!("{args} {}", etcd.endpoint());
     let bench = thread::spawn(move || run(&args));
     while etcd.count("Count") == 0 {}
-    etcd.kill();
-    etcd.restart();
+    etcd.server.kill();
+    etcd.server.restart();
     let run = bench.join().unwrap();
     assert_eq!((run.code, &run.err[..]), (0, ""));
     let outcome = &run.json()["servers"][0];
@@ -445,7 +399,7 @@ fn a_server_that_stays_away_ends_the_run() {
     let args = format!("put --duration 1h --clients 4 --dial-timeout 100ms --endpoints {endpoint}");
     let bench = thread::spawn(move || run(&args));
     while etcd.count("Count") == 0 {}
-    etcd.kill();
+    etcd.server.kill();
     let run = bench.join().unwrap();
     assert_eq!((run.code, &run.out[..]), (1, ""));
     assert!(

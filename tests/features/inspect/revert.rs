@@ -1,25 +1,26 @@
 //! `revert`: what it writes, what it leaves, and what it reports.
 
 use std::io::{Read, Write};
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 
 use quorate_inspect::{Error, Inspector, Keys, Outcome, RevertRequest};
 use serde_json::Value;
 
 use super::{User, both, numbered, start};
+use crate::kit::Process;
 use crate::kit::deck::Deck;
 use crate::kit::rig::cluster::Options;
 use crate::kit::rig::program::Program;
 use crate::kit::scenario::with_own_cluster;
 
 /// A revert that waits for its answer.
-struct Asking(Child);
+struct Asking(Process);
 
 impl Asking {
     fn start(user: &User, line: &str) -> Asking {
         let mut command = user.command(&format!("{line} -w json"));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let (mut asking, mut told) = (Asking(command.spawn().unwrap()), Vec::new());
+        let (mut asking, mut told) = (Asking(Process::start(&mut command)), Vec::new());
         while !told.ends_with(b"[y/N] ") {
             let mut byte = [0];
             let read = asking.0.stderr.as_mut().unwrap().read_exact(&mut byte);
@@ -32,7 +33,7 @@ impl Asking {
     /// The outcome of a revert that is incomplete.
     fn confirm(mut self) -> Outcome {
         self.0.stdin.take().unwrap().write_all(b"y\n").unwrap();
-        let output = self.0.wait_with_output().unwrap();
+        let output = self.0.output();
         assert_eq!(output.status.code(), Some(1), "{output:?}");
         let warns = String::from_utf8_lossy(&output.stderr).contains("also overwrites the keys");
         let mut report: Value = serde_json::from_slice(&output.stdout).unwrap();

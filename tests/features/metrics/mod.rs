@@ -7,9 +7,8 @@ mod deploy;
 use crate::kit::etcd::Etcd;
 use crate::kit::page;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write;
 use std::net::{SocketAddr, TcpListener};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 
 use page::{FAMILIES, Prometheus, fetch, parse, wait_for};
@@ -243,17 +242,9 @@ fn promtool_reads_the_page_and_only_dislikes_names_of_etcd() {
     let metrics = Metrics::new();
     touch_all(&metrics);
     metrics.time_grpc_calls();
-    let mut child = Command::new("promtool")
-        .args(["check", "metrics"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("this test needs promtool in PATH");
-    let mut stdin = child.stdin.take().expect("it is piped");
-    stdin.write_all(metrics.render().as_bytes()).expect("promtool reads");
-    drop(stdin);
-    let output = child.wait_with_output().expect("promtool ends");
+    let mut promtool = Command::new("promtool");
+    promtool.args(["check", "metrics"]);
+    let output = launcher::run(promtool, &metrics.render());
     let said = String::from_utf8(output.stderr).expect("promtool writes text");
     // The exit code is 0 for a perfect page, and 3 for names or helps against Prometheus's conventions. Any other code
     // means an unreadable page.

@@ -13,12 +13,12 @@ use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::kit::Process;
 use crate::kit::deck::Deck;
 use crate::kit::pki::certificates::{Case, Cases};
 use crate::kit::pki::{self, Issued};
 use crate::kit::rig::program::Program;
 use crate::kit::rig::{run, wait_for};
+use crate::kit::{Process, sole_member_flags};
 use crate::kit::{peers, ports};
 
 /// A client that shows `shown`, even if rustls would refuse it. It speaks TLS 1.2, where the handshake is complete
@@ -55,10 +55,8 @@ async fn serve(program: &Path, dir: &str, deck: &Deck, client: &TlsConnector) ->
     let (listen, peers) =
         (format!("https://127.0.0.1:{client_port}"), format!("http://127.0.0.1:{peer_port}"));
     let mut command = Command::new(program);
-    command.args(deck.client_args()).arg("--data-dir").arg(deck.path().join(dir));
-    command.args(["--listen-client-urls", &listen, "--advertise-client-urls", &listen]);
-    command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
-    command.args(["--initial-cluster", &format!("default={peers}")]);
+    command.args(deck.client_args());
+    command.args(sole_member_flags("default", &deck.path().join(dir), &listen, &peers));
     let process = Process::spawn(command, &deck.path().join(format!("{dir}.log")));
     wait_for("the member to serve", || connect(client_port, client)).await;
     (process, client_port)

@@ -2,6 +2,7 @@
 
 mod calls;
 mod certificates;
+mod client;
 mod cluster;
 mod curl;
 mod dialer;

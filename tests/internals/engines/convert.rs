@@ -4,12 +4,11 @@
 use std::ops::{Bound, ControlFlow};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::future::try_join_all;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use quorate::core::bbolt::{BucketSource, PAGE_BYTES, Pairs, Reader, write_compact};
 use quorate::engines::{ALL, BuiltIn, DEFAULT, etcds};
 use quorate::storage::offline::directory::target::CONVERTING;
@@ -19,6 +18,7 @@ use serde_json::Value;
 use tonic::transport::Endpoint;
 
 use super::{persistent, quorate, text, written};
+use crate::kit::Process;
 use crate::kit::process::{Setup, env_number, files, limit_file_bytes, runtime, wait_for};
 use crate::kit::rig::random::Random;
 use crate::kit::tmpfs::Tmpfs;
@@ -310,17 +310,6 @@ fn large(engine: &BuiltIn) -> Setup {
     setup
 }
 
-/// Killed when it is dropped.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // The process may have ended already.
-        self.0.kill().ok();
-        self.0.wait().ok();
-    }
-}
-
 /// When a file was last added to the unfinished member in `to`, or removed from it. A conversion that begins removes
 /// the earlier files.
 fn changed(to: &Path) -> Option<SystemTime> {
@@ -346,11 +335,11 @@ fn an_interrupted_conversion_leaves_the_source_alone_and_is_run_again() {
     for round in 0..env_number("CONVERT_ROUNDS", 12) {
         let signal = if round % 2 == 0 { Signal::SIGINT } else { Signal::SIGKILL };
         let remains = changed(&to);
-        let mut running = Running(convert(from, &to, target.name()).spawn().unwrap());
+        let mut running = Process::start(&mut convert(from, &to, target.name()));
         // The test wants a random moment, so it waits for no event.
         std::thread::sleep(Duration::from_millis(random.below(whole)));
-        kill(Pid::from_raw(running.0.id() as i32), signal).unwrap();
-        let status = running.0.wait().unwrap();
+        running.signal(signal);
+        let status = running.join();
         // A signal after the last step finds the directory complete, and the next conversion would refuse it.
         if to.join("member").exists() {
             std::fs::remove_dir_all(&to).unwrap();
@@ -378,15 +367,15 @@ fn an_interrupted_conversion_leaves_the_source_alone_and_is_run_again() {
     }
     for signal in [Signal::SIGINT, Signal::SIGKILL] {
         wait_for("a conversion that is stopped under way", || {
-            let mut running = Running(convert(from, &to, target.name()).spawn().unwrap());
+            let mut running = Process::start(&mut convert(from, &to, target.name()));
             let source = to.join(CONVERTING).join("source");
-            while running.0.try_wait().unwrap().is_none() && !source.exists() {
+            while running.ended().is_none() && !source.exists() {
                 std::thread::sleep(Duration::from_millis(1));
             }
-            if running.0.try_wait().unwrap().is_none() {
-                kill(Pid::from_raw(running.0.id() as i32), signal).unwrap();
+            if running.ended().is_none() {
+                running.signal(signal);
             }
-            let status = running.0.wait().unwrap();
+            let status = running.join();
             if to.join("member").exists() {
                 std::fs::remove_dir_all(&to).unwrap();
                 return Err("it was done before".to_owned());
@@ -454,23 +443,27 @@ fn a_full_disk_is_told_and_leaves_the_target_as_it_was() {
         let home = engine.home_in(&to.join(CONVERTING)).unwrap();
         let filler = disk.join("filler");
         let said = wait_for("a conversion on a disk that becomes full", || {
-            let mut running = Running(convert(&setup.data, &to, engine.name()).spawn().unwrap());
+            let mut running = Process::start(&mut convert(&setup.data, &to, engine.name()));
             // When the new engine is there, the room was found to be enough.
-            while running.0.try_wait().unwrap().is_none() && !home.exists().unwrap() {
+            while running.ended().is_none() && !home.exists().unwrap() {
                 std::thread::yield_now();
             }
             // The conversion is stopped until the disk is full.
-            kill(Pid::from_raw(running.0.id() as i32), Signal::SIGSTOP).ok();
+            if running.ended().is_none() {
+                running.signal(Signal::SIGSTOP);
+            }
             let full = std::io::copy(
                 &mut std::io::repeat(1),
                 &mut std::fs::File::create(&filler).unwrap(),
             );
             let error = full.expect_err("the disk has an end");
             assert_eq!(error.kind(), std::io::ErrorKind::StorageFull);
-            kill(Pid::from_raw(running.0.id() as i32), Signal::SIGCONT).ok();
-            let status = running.0.wait().unwrap();
+            if running.ended().is_none() {
+                running.signal(Signal::SIGCONT);
+            }
+            let status = running.join();
             let mut said = String::new();
-            std::io::Read::read_to_string(running.0.stderr.as_mut().unwrap(), &mut said).unwrap();
+            std::io::Read::read_to_string(running.stderr.as_mut().unwrap(), &mut said).unwrap();
             std::fs::remove_file(&filler).unwrap();
             assert!(files(&setup.data) == before, "the source has changed");
             if status.success() {

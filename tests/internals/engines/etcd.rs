@@ -1,6 +1,5 @@
 //! Directories of a real etcd.
 
-use std::fs::File;
 use std::path::Path;
 use std::process::Command;
 
@@ -8,6 +7,7 @@ use quorate::engines::{BuiltIn, DEFAULT, etcds};
 use serde_json::Value;
 
 use super::{persistent, quorate, text, written};
+use crate::kit::Process;
 use crate::kit::etcd::{Etcd, command};
 use crate::kit::ports::free_address;
 use crate::kit::process::{Client, Setup, copy_dir, files, runtime, wait_for};
@@ -99,14 +99,10 @@ fn a_directory_of_etcd_is_opened_in_place() {
     // 150 puts, a deletion, one more put, and ours.
     assert_eq!(status["revision"], 154, "{status}");
     // The cluster now has the version of its only member. An older etcd refuses it and changes nothing.
-    let log = temp.path().join("log");
     let mut etcd = command(&data, free_address(), free_address());
-    let etcd = etcd.arg("--logger=zap").stderr(File::create(&log).unwrap());
-    let mut child = etcd.spawn().unwrap();
-    let ended = wait_for("the end of an etcd that is too old", || {
-        child.try_wait().unwrap().ok_or_else(|| std::fs::read_to_string(&log).unwrap())
-    });
-    let said = std::fs::read_to_string(&log).unwrap();
+    let mut etcd = Process::capture(etcd.arg("--logger=zap"));
+    let ended = etcd.join();
+    let said = etcd.log();
     assert!(!ended.success() && said.contains("invalid downgrade"), "{said}");
 }
 

@@ -2,10 +2,11 @@
 //! kill.
 
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Duration;
 
-use crate::kit::ports::free_address;
+use launcher::ports::free_address;
+use launcher::{Process, sole_member_flags};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -17,41 +18,18 @@ const DEADLINE: Duration = Duration::from_secs(30);
 
 /// A running server, killed when dropped.
 struct Server {
-    process: Child,
+    _process: Process,
     channel: Channel,
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.process.kill().ok();
-        self.process.wait().ok();
-    }
 }
 
 impl Server {
     async fn start(dir: &Path) -> Server {
         let (client, peer) =
             (format!("http://{}", free_address()), format!("http://{}", free_address()));
-        let log = std::fs::File::create(dir.join("log")).unwrap();
-        let process = Command::new(env!("CARGO_BIN_EXE_quorate"))
-            .args(["--data-dir", dir.join("data").to_str().unwrap()])
-            .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-            .args(["--initial-cluster", &format!("default={peer}")])
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        let channel = Channel::from_shared(client).unwrap().connect_lazy();
-        let server = Server { process, channel };
-        let begun = Instant::now();
-        let probe = pb::RangeRequest { key: "probe".into(), ..Default::default() };
-        while server.kv().range(probe.clone()).await.is_err() {
-            let log = std::fs::read_to_string(dir.join("log")).unwrap();
-            assert!(begun.elapsed() < DEADLINE, "the server does not answer:\n{log}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        server
+        let flags = sole_member_flags("default", &dir.join("data"), &client, &peer);
+        let process = Process::capture(Command::new(env!("CARGO_BIN_EXE_quorate")).args(flags));
+        process.wait_ready();
+        Server { _process: process, channel: Channel::from_shared(client).unwrap().connect_lazy() }
     }
 
     fn kv(&self) -> KvClient<Channel> {

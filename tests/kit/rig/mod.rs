@@ -22,8 +22,7 @@ use std::future::Future;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// The time after which a test gives up. Every step takes far less, even on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub use launcher::PATIENCE;
 
 /// Between two looks at something that is waited for.
 const POLL: Duration = Duration::from_millis(20);

@@ -13,7 +13,7 @@ fn listed(skips: &Path, full: &str) -> (bool, String) {
 
 #[test]
 fn a_missing_program_is_listed_and_fails_a_full_run() {
-    const NAME: &str = "lints::skips::a_missing_program_is_listed_and_fails_a_full_run";
+    const NAME: &str = "project::lints::skips::a_missing_program_is_listed_and_fails_a_full_run";
     if std::env::var_os("SKIPS_CHILD").is_some() {
         needs::require!(Program("sh"), Program("no-such-program"));
         panic!("the test goes on without its program");
@@ -32,9 +32,9 @@ fn a_missing_program_is_listed_and_fails_a_full_run() {
 fn what_the_kernel_forbids_is_listed_and_passes_a_full_run() {
     let skips = tempfile::NamedTempFile::new().unwrap();
     assert_eq!(listed(skips.path(), "1"), (true, String::new()));
-    let lines =
-        ["a::x", "b::x", "a::y", "a::x"].map(|test| format!("forbidden\tno mounts\t{test}\n"));
+    let lines = ["a::x", "b::x", "a::y", "a::x", "g::c::x", "g::c::d::y", "g::e::x"]
+        .map(|test| format!("forbidden\tno mounts\t{test}\n"));
     std::fs::write(&skips, lines.concat()).unwrap();
-    let list = "  forbidden: no mounts\n      a: 2 tests\n      b::x\n";
+    let list = "  forbidden: no mounts\n      a: 2 tests\n      b::x\n      g::c: 2 tests\n      g::e::x\n";
     assert_eq!(listed(skips.path(), "1"), (true, list.to_owned()));
 }

@@ -6,7 +6,7 @@
 # $PROGRAM is a file that the copy has as /opt/program. The copy has no network but its own loopback device.
 set -euo pipefail
 folder=$1 package=$2 older=${3:-}
-pages=$(dirname "$0")/../../docs/operations
+pages=$(dirname "$0")/../../../docs/operations
 
 mkdir "$folder"
 mount -t tmpfs -o size=2g tmpfs "$folder"

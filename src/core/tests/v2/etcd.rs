@@ -5,10 +5,12 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path as FsPath, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use launcher::ports::free_address;
+use launcher::{Process, sole_member_flags};
 use quorate_core::command::V2Request;
 use quorate_core::snap::decode;
 use quorate_core::types::MemberId;
@@ -16,7 +18,6 @@ use quorate_core::v2::{Path, Reply, Store, Timestamp, Watch, WatchStart, Watcher
 use serde_json::{Deserializer, Value as Json, json};
 
 use crate::form::{Random, request};
-use crate::ports::free_address;
 
 /// More steps than the history holds.
 const STEPS: usize = 1600;
@@ -25,7 +26,7 @@ const MILLISECOND: i64 = 1_000_000;
 
 /// A running etcd, which ends with this value.
 struct Etcd {
-    process: Child,
+    process: Process,
     client: String,
     peer: String,
     folder: PathBuf,
@@ -41,19 +42,14 @@ impl Etcd {
         let folder = FsPath::new(env!("CARGO_TARGET_TMPDIR")).join(format!("v2-{peer}"));
         let _ = fs::remove_dir_all(&folder);
         let [client_url, peer_url] = [&client, &peer].map(|address| format!("http://{address}"));
-        let process = Command::new("etcd")
+        let mut command = Command::new("etcd");
+        command
             .env("TZ", "UTC")
             // The power does not fail here. Older releases do not know the variable.
             .env("ETCD_UNSAFE_NO_FSYNC", "true")
-            .args(["--name", "m", "--enable-v2=true", "--snapshot-count=40", "--data-dir"])
-            .arg(&folder)
-            .args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url])
-            .args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url])
-            .args(["--initial-cluster", &format!("m={peer_url}"), "--log-level", "error"])
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("etcd has answered before");
+            .args(sole_member_flags("m", &folder, &client_url, &peer_url))
+            .args(["--enable-v2=true", "--snapshot-count=40", "--log-level=error"]);
+        let process = Process::capture(&mut command);
         let etcd = Etcd { process, client, peer, folder };
         for _ in 0..300 {
             let version = TcpStream::connect(&etcd.client).map(|_| etcd.call("GET", "/version"));
@@ -103,8 +99,7 @@ impl Etcd {
 
 impl Drop for Etcd {
     fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        self.process.kill();
         let _ = fs::remove_dir_all(&self.folder);
     }
 }

@@ -4,6 +4,3 @@ mod etcd;
 mod form;
 mod golden;
 mod model;
-#[path = "../../../../tests/launcher/ports.rs"]
-#[allow(clippy::disallowed_types, reason = "only the core itself must not use sockets and locks")]
-mod ports;

@@ -1,0 +1,50 @@
+//! The launcher of the processes that run beside a test: members, etcd, proxies and tools.
+//!
+//! A [`Process`] is killed and reaped when it is dropped, so a failed test leaves nothing running.
+
+pub mod ports;
+mod process;
+
+use std::ffi::OsString;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+pub use process::{Process, run};
+
+/// The time after which a test gives up. Every step takes far less, even on a busy machine.
+pub const PATIENCE: Duration = Duration::from_secs(60);
+
+const POLL: Duration = Duration::from_millis(10);
+
+/// Calls `ask` until it succeeds. Panics with its last error after [`PATIENCE`].
+pub fn wait_for<T>(what: &str, mut ask: impl FnMut() -> Result<T, String>) -> T {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        match ask() {
+            Ok(answer) => return answer,
+            Err(reason) => assert!(Instant::now() < deadline, "waited for {what}: {reason}"),
+        }
+        std::thread::sleep(POLL);
+    }
+}
+
+/// Returns the flags of a member of Quorate or etcd that listens on, and advertises, these URLs.
+pub fn member_flags(name: &str, data: &Path, client: &str, peer: &str) -> Vec<OsString> {
+    let mut data_dir = OsString::from("--data-dir=");
+    data_dir.push(data);
+    vec![
+        format!("--name={name}").into(),
+        data_dir,
+        format!("--listen-client-urls={client}").into(),
+        format!("--advertise-client-urls={client}").into(),
+        format!("--listen-peer-urls={peer}").into(),
+        format!("--initial-advertise-peer-urls={peer}").into(),
+    ]
+}
+
+/// Returns the [`member_flags`] of the only member of a cluster.
+pub fn sole_member_flags(name: &str, data: &Path, client: &str, peer: &str) -> Vec<OsString> {
+    let mut flags = member_flags(name, data, client, peer);
+    flags.push(format!("--initial-cluster={name}={peer}").into());
+    flags
+}
