@@ -97,3 +97,28 @@ pub fn read_certificate(der: &[u8]) -> Result<(), String> {
     let signed = certificate.check_signature(&certificate.key, &algorithms);
     signed.map_err(|error| error.to_string())
 }
+
+/// Chain building for tests/faults/fuzz.
+#[doc(hidden)]
+pub mod fuzzing {
+    use super::certificate::Certificate;
+    use super::chain::{Purpose, VerifyOptions};
+
+    /// Verifies a client's certificate at the Unix time `now_s`. All certificates are in DER.
+    pub fn verify_chain(
+        leaf: &[u8],
+        sent: &[Vec<u8>],
+        trusted: &[Vec<u8>],
+        now_s: i64,
+    ) -> Result<(), String> {
+        let parse = |der: &[u8]| Certificate::parse(der).map_err(|error| error.to_string());
+        let parse_all =
+            |all: &[Vec<u8>]| all.iter().map(|der| parse(der)).collect::<Result<Vec<_>, _>>();
+        let trusted = parse_all(trusted)?;
+        let algorithms =
+            &rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms;
+        VerifyOptions { role: Purpose::Client, now_s, algorithms }
+            .ask(&parse(leaf)?, &parse_all(sent)?, &trusted, &trusted)
+            .map_err(|error| error.to_string())
+    }
+}

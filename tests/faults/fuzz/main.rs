@@ -43,6 +43,7 @@ targets! {
     bbolt_checksums 100,
     bbolt_engine 100,
     certificate 1000,
+    chain 1000,
     command_line 300,
     config_file 1000,
     config_words 1000,
