@@ -1,5 +1,4 @@
 //! Real releases of etcd, which `scripts/peers` builds if Go is installed.
-#![allow(dead_code, reason = "not each test binary needs all of it")]
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -14,7 +13,7 @@ pub const FOLLOWED: &str = "3.7.5";
 pub fn release(release: &str) -> Option<PathBuf> {
     let folder = folder(release);
     if folder.is_none() {
-        needs::missing(&format!("etcd {release} is not built (scripts/peers needs Go 1.26)"));
+        needs::missing(&format!("etcd {release} is not built (run scripts/peers, with Go 1.26)"));
     }
     folder
 }
@@ -36,7 +35,7 @@ pub fn etcdctl() -> PathBuf {
 pub fn mixin() -> Option<PathBuf> {
     let file = release(FOLLOWED)?.join("alerts.json");
     if !file.is_file() {
-        needs::missing("the alerts of etcd are not rendered (scripts/peers needs Go 1.26)");
+        needs::missing("the alerts of etcd are not rendered (run scripts/peers, with Go 1.26)");
         return None;
     }
     Some(file)
@@ -46,7 +45,7 @@ pub fn mixin() -> Option<PathBuf> {
 pub fn pprof() -> Option<Command> {
     let program = built().join("pprof");
     if !program.is_file() {
-        needs::missing("pprof is not built (scripts/peers needs Go 1.26)");
+        needs::missing("pprof is not built (run scripts/peers, with Go 1.26)");
         return None;
     }
     Some(Command::new(program))

@@ -4,4 +4,5 @@ mod citations;
 mod kubeadm;
 mod layers;
 mod skips;
+mod suites;
 mod version;
