@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::leasepb::LeaseInternalRequest;
 use rig::client::Client;
 use rig::cluster::{Cluster, Options};
-use rig::process::Program;
+use rig::program::Program;
 use rig::{PATIENCE, run, wait_for};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

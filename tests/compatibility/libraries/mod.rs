@@ -21,7 +21,7 @@ mod verdict;
 use std::thread;
 
 use cluster::Cluster;
-use rig::process::Program;
+use rig::program::Program;
 use verdict::{Results, Verdict};
 
 /// Runs a suite against both programs, and fails if they differ where they should not.

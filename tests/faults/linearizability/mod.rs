@@ -17,7 +17,7 @@ use nemesis::Nemesis;
 use record::{Load, Recorder};
 use rig::cluster::{Cluster, Options};
 use rig::env_number;
-use rig::process::Program;
+use rig::program::Program;
 use rig::random::Random;
 
 #[test]

@@ -5,7 +5,8 @@ use crate::kit::pki::{Authority, Leaf};
 use crate::kit::process::Setup;
 use std::ffi::OsString;
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
+use std::thread;
 
 use serde_json::Value;
 
