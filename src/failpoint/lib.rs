@@ -91,7 +91,7 @@ pub fn start() -> Result<(), String> {
     Ok(())
 }
 
-/// Parsers for tests/fuzz.
+/// Parsers for tests/faults/fuzz.
 #[cfg(debug_assertions)]
 #[doc(hidden)]
 pub mod fuzzing {
