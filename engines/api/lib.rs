@@ -5,6 +5,8 @@
 //! [`Durability::Buffered`]. It loses the newest batches first, and each batch as a whole. It must never lose a batch
 //! from the middle, tear a batch, or lose a batch that was committed as [`Durability::Durable`].
 
+#![forbid(unsafe_code)]
+
 mod about;
 
 use std::fmt;

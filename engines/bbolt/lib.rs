@@ -23,6 +23,8 @@
 //!
 //! An open view keeps the pages that it sees from being reused, so the file grows while a view is open.
 
+#![forbid(unsafe_code)]
+
 mod cache;
 mod check;
 mod checksums;

@@ -1,5 +1,7 @@
 //! The list of storage engines that are built in. It says how each engine is opened, and where its files are.
 
+#![forbid(unsafe_code)]
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};

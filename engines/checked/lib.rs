@@ -12,6 +12,8 @@
 //! Existing data gets its tree without a rewrite of the rows. `bbolt` is not wrapped: its file must
 //! hold only etcd's rows, so it has page checksums in a second file.
 
+#![forbid(unsafe_code)]
+
 mod format;
 mod guard;
 mod raw;

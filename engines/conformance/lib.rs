@@ -34,6 +34,8 @@
 //! [`Model`] is an engine too simple to be wrong, [`Mirror`] runs two engines and stops at the first difference,
 //! [`Failing`] breaks at a chosen commit.
 
+#![forbid(unsafe_code)]
+
 pub mod cases;
 pub mod crash;
 mod failing;

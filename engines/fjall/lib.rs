@@ -29,6 +29,8 @@
 //! A commit waits while two sealed generations are still unwritten, or when compaction has fallen far behind. Large
 //! values are kept with their keys.
 
+#![forbid(unsafe_code)]
+
 mod damage;
 mod journal;
 mod mark;

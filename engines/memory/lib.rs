@@ -4,6 +4,8 @@
 //! pointer, and the committer never waits for a reader. Everything is lost when the engine is dropped, whatever the
 //! durability. The engine is for tests, and is the upper bound in benchmarks.
 
+#![forbid(unsafe_code)]
+
 use std::mem;
 use std::ops::{Bound, ControlFlow};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};

@@ -21,6 +21,8 @@
 //! The reported `size` is the space that the files occupy. `data.redb` may be longer, because redb
 //! doubles its length when it grows.
 
+#![forbid(unsafe_code)]
+
 mod block_sums;
 mod disk;
 mod meta_table;

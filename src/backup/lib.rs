@@ -23,6 +23,8 @@
 //! A restore replays with the members' own state machine. So every later release has to apply old
 //! entries alike, as it does for old WALs.
 
+#![forbid(unsafe_code)]
+
 pub mod catalog;
 mod check;
 pub mod error;

@@ -12,6 +12,8 @@
 //! take every field as it is. Only the engine and its options may still depend on the data directory, which is not read
 //! here.
 
+#![forbid(unsafe_code)]
+
 pub mod backup;
 pub mod error;
 mod extra;

@@ -3,6 +3,8 @@
 //! Two [`Host`]s serve it: `quorate console` ([`standalone`]), and a member. The console has no rights and no sessions of
 //! its own. It turns each request into calls of the v3 API with the [`Visitor`]'s credentials, and the cluster decides.
 
+#![forbid(unsafe_code)]
+
 mod api;
 mod assets;
 mod backup;

@@ -5,6 +5,8 @@
 //! stored values are protobuf by definition, so a second set of types would only add conversions to
 //! the hot path.
 
+#![forbid(unsafe_code)]
+
 pub mod admission;
 pub mod alarm;
 pub mod apply;

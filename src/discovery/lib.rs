@@ -9,6 +9,8 @@
 //! With the first two, the members of a new cluster write their names and URLs into a registry and wait until there are
 //! enough. [`roster`] decides what the content of a registry means. docs/etcd/discovery.md describes the protocols.
 
+#![forbid(unsafe_code)]
+
 mod error;
 mod retry;
 pub mod roster;

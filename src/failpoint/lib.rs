@@ -12,6 +12,8 @@
 //! A point that is not set costs a load of an atomic. In a build without debug assertions and without the feature
 //! `enabled`, the macro expands to nothing and [`start`] does nothing.
 
+#![forbid(unsafe_code)]
+
 #[cfg(any(debug_assertions, feature = "enabled"))]
 mod http;
 #[cfg(any(debug_assertions, feature = "enabled"))]

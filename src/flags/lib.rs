@@ -3,6 +3,8 @@
 //! All programs read values with [`value`], [`duration`] and [`address`]. Those that declare their flags with clap get
 //! the rules for every flag from [`command`].
 
+#![forbid(unsafe_code)]
+
 pub mod address;
 pub mod command;
 pub mod duration;

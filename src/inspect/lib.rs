@@ -8,6 +8,8 @@
 //! The calls to the server are bounded pages, not streams, so they pin no revision and pass
 //! proxies. The price: a compaction past their revision ends a scan.
 
+#![forbid(unsafe_code)]
+
 mod diff;
 mod error;
 mod history;

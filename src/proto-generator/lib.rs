@@ -3,6 +3,8 @@
 //! The generated code is committed, so that building the server compiles no generator. After a change of a .proto
 //! file: `REWRITE_GENERATED=1 cargo test -p quorate-proto-generator`.
 
+#![forbid(unsafe_code)]
+
 mod json;
 
 use std::error::Error;

@@ -4,6 +4,7 @@
 //! the encoded message unparsed, because the bytes stored under a revision key *are* that encoding. So a range reply or
 //! a watch event copies them and never decodes a value.
 
+#![forbid(unsafe_code)]
 #![allow(clippy::all, clippy::pedantic, rustdoc::all)]
 
 #[cfg(feature = "channel")]

@@ -4,6 +4,8 @@
 //! - [`grpc`]: `quorate grpc-proxy start` serves the v3 API, and shares watches.
 //! - [`forward`]: `quorate --proxy on` forwards HTTP and gRPC, and follows its cluster.
 
+#![forbid(unsafe_code)]
+
 mod connection_limit;
 mod discovery;
 mod flags;

@@ -2,6 +2,8 @@
 //!
 //! A [`Process`] is killed and reaped when it is dropped, so a failed test leaves nothing running.
 
+#![forbid(unsafe_code)]
+
 pub mod ports;
 mod process;
 

@@ -3,6 +3,8 @@
 //! The real crate is abandoned in version 2 (RUSTSEC-2024-0437), and Quorate never uses its codec.
 //! Both crates work: a build without the `[patch]` section of the workspace uses the real crate.
 
+#![forbid(unsafe_code)]
+
 /// Why a message cannot be encoded or decoded.
 pub type ProtobufError = prost::DecodeError;
 

@@ -4,6 +4,8 @@
 //! messages (`quorate-proto`), so these structs only live in memory. `raft` encodes only conf changes. Names, field
 //! numbers and types are those of `eraftpb`, so either crate works.
 
+#![forbid(unsafe_code)]
+
 mod change;
 pub mod eraftpb;
 

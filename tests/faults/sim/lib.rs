@@ -8,6 +8,8 @@
 //! [`run`] is a life. Clients call and watch while faults strike. Then the faults end, and every answer has to agree
 //! with a single history ([`history`]).
 
+#![forbid(unsafe_code)]
+
 pub mod audit;
 pub mod backup;
 pub mod client;
