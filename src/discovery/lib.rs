@@ -10,6 +10,8 @@
 //! enough. [`Registry`] runs these steps, and [`roster`] interprets the records.
 //! docs/etcd/discovery.md describes the protocols.
 
+#![forbid(unsafe_code)]
+
 mod error;
 mod registry;
 mod retry;
