@@ -89,7 +89,7 @@ impl RevisionTimes {
         while let Some(next) = times.saved.read(file) {
             let [revision, after, until, term, index] = next.fields;
             let mark = Mark { revision: revision as i64, after: after as i64, until: until as i64 };
-            let follows = |last: &Mark| last.revision < mark.revision && last.until <= mark.until;
+            let follows = |last: &Mark| last.revision <= mark.revision && last.until <= mark.until;
             if next.marks > CAPACITY || !times.marks.last().is_none_or(follows) {
                 break;
             }

@@ -141,13 +141,29 @@ impl RevisionTimes {
     pub fn note_applied(&mut self, now: Sample) {
         self.check_clock(now);
         let Some(mark) = self.next_mark(now) else { return };
+        self.push(mark);
+        (self.applied, self.is_following) = (now.applied, false);
+    }
+
+    /// Takes the last sample of a run. A mark without new revisions keeps the quiet time before
+    /// the stop known, which the catch-up of the next start would otherwise cover.
+    pub fn note_stop(&mut self, now: Sample, unnoticed_ms: u64) {
+        self.note_applied(now);
+        self.note_cut_off(unnoticed_ms);
+        if let Some(last) = self.marks.last().copied()
+            && last.until < self.presumed
+        {
+            self.push(Mark { after: self.presumed, until: self.presumed, ..last });
+        }
+    }
+
+    fn push(&mut self, mark: Mark) {
         if self.marks.len() >= CAPACITY {
             self.marks.drain(..CAPACITY / 8);
             self.earlier = Unknown::BeforeRecord;
             self.rewrite();
         }
         self.marks.push(mark);
-        (self.applied, self.is_following) = (now.applied, false);
     }
 
     /// The record up to `now`, which is a sample after a read index. It adds no mark, so that

@@ -91,6 +91,19 @@ fn downtime_is_unknown_only_if_the_cluster_has_changed_in_it() {
 }
 
 #[test]
+fn the_quiet_time_before_an_orderly_stop_stays_known() {
+    let mut member = Member::new();
+    member.sample(500, 1);
+    (0..100).for_each(|_| member.sample(500, 0));
+    member.times.note_stop(member.now, 2000);
+    member.file.extend(member.times.take_write().unwrap().bytes);
+    member.restart();
+    member.sample(60_000, 1);
+    assert_eq!([member.at(48_000), member.at(49_000)], [Ok((2, 2)), Err(Unknown::Missed)]);
+    assert_eq!([member.time_of(2), member.time_of(3)], [Ok(0), Err(Unknown::Missed)]);
+}
+
+#[test]
 fn a_member_that_was_paused_or_cut_off_does_not_take_itself_for_idle() {
     for is_paused in [true, false] {
         let mut member = Member::new();

@@ -62,7 +62,8 @@ pub struct Timekeeper(Rc<State>);
 struct State {
     shared: Arc<Shared>,
     raft: Addr<RaftActor>,
-    election_ms: u64,
+    /// How long a member may be cut off and still have a leader: raft's longest election timeout.
+    unnoticed_ms: u64,
     request_timeout: Duration,
     times: RefCell<RevisionTimes>,
     file: TimesFile,
@@ -91,7 +92,7 @@ impl Timekeeper {
         let state = State {
             shared,
             raft,
-            election_ms: config.raft.election_ms,
+            unnoticed_ms: 2 * config.raft.election_ms,
             request_timeout: config.raft.request_timeout(),
             times: RefCell::new(file.load(Identity { cluster, member, lineage }, log_has)),
             file,
@@ -124,8 +125,7 @@ impl State {
     async fn sample(self: Rc<Self>) {
         let before = self.now();
         if self.shared.leader().is_none() || self.shared.is_fenced() {
-            // Raft's randomized timeout is up to twice the configured one.
-            return self.times.borrow_mut().note_cut_off(2 * self.election_ms);
+            return self.times.borrow_mut().note_cut_off(self.unnoticed_ms);
         }
         let is_idle = self.shared.apply_lag() == 0 && self.times.borrow_mut().note_idle(before);
         if !is_idle && (self.shared.is_current() || self.read_index().await) {
@@ -188,7 +188,7 @@ impl Handler<SaveTimes> for Timekeeper {
     type Result = ResponseFuture<()>;
 
     fn handle(&mut self, _: SaveTimes, _: &mut Self::Context) -> Self::Result {
-        self.0.times.borrow_mut().note_applied(self.0.now());
+        self.0.times.borrow_mut().note_stop(self.0.now(), self.0.unnoticed_ms);
         Box::pin(self.0.clone().save())
     }
 }
