@@ -294,10 +294,11 @@ impl LeaseManager {
         let done = tokio::time::timeout(self.retry, done);
         (Proposal { id, data, reply: reply.into() }, async move {
             let result = done.await.ok().and_then(Result::ok);
+            let is_applied = matches!(result, Some(Ok(_)));
             if let Some(expiry) = expiry {
-                expiry.end(result.as_ref());
+                expiry.end(result).await;
             }
-            matches!(result, Some(Ok(_)))
+            is_applied
         })
     }
 

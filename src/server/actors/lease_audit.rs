@@ -8,9 +8,13 @@ use actix::prelude::*;
 use crate::actors::lease::LeaseManager;
 use crate::actors::request::{AppliedReply, ProposalResult};
 use crate::actors::shared::PublishedState;
+use crate::actors::spawn::blocking;
 use crate::audit::{AuditLog, Class, Client, Outcome, Record, Subject};
 use crate::core::apply::Reply;
 use crate::core::types::LeaseId;
+
+/// The lines of a larger lease are built on another thread, so that keep-alives do not wait.
+const INLINE_KEYS_MAX: usize = 1000;
 
 /// Makes the lease manager log expiries from now on.
 #[derive(Message)]
@@ -26,7 +30,10 @@ impl Handler<AuditExpiries> for LeaseManager {
 }
 
 /// An expiry that is proposed.
-pub(super) struct Expiry(Box<Record>);
+pub(super) struct Expiry {
+    record: Box<Record>,
+    key_count: usize,
+}
 
 impl Expiry {
     pub(super) fn begin(log: &Arc<AuditLog>, id: LeaseId, state: &PublishedState) -> Self {
@@ -35,20 +42,31 @@ impl Expiry {
         let op = ("Lease", "Expire");
         let mut record = Record::new(log, op, Class::Always, Client::default(), subject);
         (record.has_begun, record.revision_before) = (true, Some(state.store.revision()));
-        Expiry(Box::new(record))
+        let key_count = state.leases.get(id).map_or(0, |lease| lease.key_count());
+        Expiry { record: Box::new(record), key_count }
     }
 
     /// `result` is `None` if the proposal got no answer.
-    pub(super) fn end(mut self, result: Option<&ProposalResult>) {
+    pub(super) async fn end(self, result: Option<ProposalResult>) {
+        if self.key_count <= INLINE_KEYS_MAX {
+            self.write(result.as_ref());
+        } else {
+            blocking(move || self.write(result.as_ref())).await.ok();
+        }
+    }
+
+    fn write(mut self, result: Option<&ProposalResult>) {
         match result {
             Some(Ok(AppliedReply { reply: Reply::LeaseRevoke(response, keys), .. })) => {
-                self.0.subject.ended_lease(keys);
-                self.0.subject.number("revision", response.header.unwrap_or_default().revision);
-                self.0.finish(Outcome::Ok);
+                self.record.subject.ended_lease(keys);
+                self.record
+                    .subject
+                    .number("revision", response.header.unwrap_or_default().revision);
+                self.record.finish(Outcome::Ok);
             }
             // The lease was revoked meanwhile, or the expiry will be proposed again.
-            Some(_) => self.0.discard(),
-            None => self.0.finish(Outcome::Unknown),
+            Some(_) => self.record.discard(),
+            None => self.record.finish(Outcome::Unknown),
         }
     }
 }
