@@ -119,6 +119,38 @@ fn a_line_that_cannot_prove_a_match_is_shown_as_uncertain() {
 }
 
 #[test]
+fn uncertain_lines_do_not_crowd_out_the_answer() {
+    let files = [
+        line(1, json!({"keys": delete("k", "", 1)})),
+        line(2, json!({"keys": [{"op": "put", "key": "k"}], "result": "unknown"})),
+        line(3, json!({"op": "Lease.LeaseRevoke"})),
+        line(4, json!({"op": "Lease.Expire", "keys": delete("m", "", 1), "keys_omitted": 9})),
+    ];
+    for (flags, expected) in [
+        ("--key k --limit 1", json!([1])),
+        ("--key k", json!([1, 2])),
+        ("--key k --all", json!([1, 2, 3])),
+        ("--key z --all", json!([3, 4])),
+    ] {
+        assert_eq!(found(&files, flags, "n"), expected, "{flags}");
+    }
+    assert!(search(&files, "--key k").notes.contains("1 line with unlisted keys"));
+}
+
+#[test]
+fn v2_requests_are_found_by_the_keys_of_the_store() {
+    let post = json!([{"op": "put", "key": "/q"}]);
+    let files = [
+        line(1, json!({"op": "v2.DELETE", "keys": [{"op": "delete", "key": "//e/"}]})),
+        line(2, json!({"op": "v2.POST", "keys": post, "index": 5})),
+        line(3, json!({"op": "v2.POST", "keys": post, "index": 6})),
+        line(4, json!({"op": "v2.POST", "keys": post, "result": "unknown"})),
+    ];
+    assert_eq!(found(&files, "--key /e", "n"), json!([1]));
+    assert_eq!(found(&files, "--key /q/00000000000000000005", "n"), json!([2, 4]));
+}
+
+#[test]
 fn files_are_merged_in_any_form_or_the_cause_is_named() {
     let [a, b, c, d, e] = [1, 2, 3, 4, 5].map(|n| line(n, json!({})));
     let files = [
@@ -152,7 +184,8 @@ fn a_crash_a_run_without_the_log_and_dropped_lines_show_as_holes() {
     };
     let warnings = |flags| search(&[log.text()], flags).notes.matches("warning").count();
     (0..2).for_each(|_| setup.start().stop());
-    assert_eq!(warnings(""), 0);
+    assert_eq!(warnings(""), 1);
+    assert!(search(&[log.text()], "").notes.contains("no start since its stop"));
 
     setup.args.push("--audit-log=".into());
     let daemon = setup.start();
@@ -170,7 +203,7 @@ fn a_crash_a_run_without_the_log_and_dropped_lines_show_as_holes() {
     for hole in ["rose from 1 to 2", "up to revision 3 may be lost", "m1 dropped 7 lines"] {
         assert!(notes.contains(hole), "{notes}");
     }
-    assert_eq!(["--rev 2", "--rev 3", "--rev 4", "--until @5"].map(warnings), [1, 1, 0, 0]);
+    assert_eq!(["--rev 2", "--rev 3", "--rev 4", "--until @5"].map(warnings), [1, 1, 1, 0]);
 }
 
 #[tokio::test]

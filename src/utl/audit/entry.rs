@@ -20,6 +20,7 @@ pub struct Entry {
     pub address: Option<String>,
     pub revision: Option<i64>,
     pub revision_before: Option<i64>,
+    index: Option<u64>,
     pub lease: Option<String>,
     pub deleted: Option<u64>,
     pub target_user: Option<String>,
@@ -54,14 +55,39 @@ impl Entry {
             && !self.op.starts_with("Election.")
     }
 
-    /// Whether the request may have changes of the kind `op` that the line does not list.
-    pub fn omits_changes(&self, op: Option<&str>) -> bool {
+    /// Whether the request may have unlisted changes of the kind `op` within `wanted`.
+    pub fn omits_changes(&self, op: Option<&str>, wanted: Option<&Span>) -> bool {
         let is_lease = matches!(&*self.op, "Lease.LeaseRevoke" | "Lease.Expire");
         // Release 0.3.0 listed no keys of a lease.
         let is_unlisted = is_lease && self.deleted.is_none() && self.keys.is_empty();
         // Writes are listed before reads.
         let is_cut = self.keys_omitted > 0 && self.keys.last().is_none_or(KeyOp::is_write);
-        (is_unlisted || is_cut) && !(is_lease && op == Some("put"))
+        // A lease lists its keys in order.
+        let end = wanted.and_then(|wanted| wanted.to.as_deref());
+        let is_passed = end.zip(self.keys.last()).is_some_and(|(end, last)| end <= last.key());
+        (is_unlisted || is_cut) && !(is_lease && (is_passed || op == Some("put")))
+    }
+
+    /// Replaces the path of a v2 request, which is logged as it was sent, by the store's key.
+    pub fn with_stored_keys(mut self) -> Self {
+        if self.op.starts_with("v2.")
+            && let [op] = &mut self.keys[..]
+            && !op.is_cut()
+        {
+            let mut key = quorate_core::v2::Path::new(op.key()).to_bytes();
+            // A POST creates a key in that directory, and names it by its index.
+            if self.op == "v2.POST" {
+                if !key.ends_with(b"/") {
+                    key.push(b'/');
+                }
+                match self.index {
+                    Some(index) => key.extend(format!("{index:020}").into_bytes()),
+                    None => op.key_length = Some(key.len() as u64 + 20),
+                }
+            }
+            op.key_base64 = Some(key);
+        }
+        self
     }
 }
 

@@ -21,6 +21,8 @@ pub enum Match<'e> {
     No,
     /// It would match with `--all`.
     WithoutEffect,
+    /// It names no matching key, but does not list all of its keys.
+    Unlisted,
     /// With the operations that match, and the reason if the line cannot prove it.
     Yes {
         keys: Vec<&'e KeyOp>,
@@ -69,7 +71,8 @@ impl<'a> Filter<'a> {
         }
         let mut keys: Vec<_> = entry.keys.iter().filter(|key| self.has_key(entry, key)).collect();
         let is_about_keys = self.keys.is_some() || op.is_some();
-        let may_be_omitted = entry.may_have_written() && entry.omits_changes(op.as_deref());
+        let may_be_omitted =
+            entry.may_have_written() && entry.omits_changes(op.as_deref(), self.keys.as_ref());
         if is_about_keys && keys.is_empty() && !may_be_omitted {
             return Match::No;
         }
@@ -79,6 +82,9 @@ impl<'a> Filter<'a> {
             if keys.is_empty() && !may_be_omitted {
                 return Match::WithoutEffect;
             }
+        }
+        if !all && self.keys.is_some() && rev.is_none() && keys.is_empty() {
+            return Match::Unlisted;
         }
         let doubt = if keys.is_empty() && may_be_omitted {
             Some("the line does not list all keys")

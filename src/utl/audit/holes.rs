@@ -47,13 +47,25 @@ impl Coverage {
         for (member, log) in &self.0 {
             let (member, first, last) = (word(member), time(log.first), time(log.last));
             lines.push(format!("Searched member {member} from {first} to {last}."));
-            lines.extend(log.holes(filter).map(|hole| format!("warning: {member} {hole}")));
+            let holes = log.holes(filter).chain(log.last_stop(filter));
+            lines.extend(holes.map(|hole| format!("warning: {member} {hole}")));
         }
         lines
     }
 }
 
 impl MemberLog {
+    /// The member may be running without the log now.
+    fn last_stop(&self, filter: &Filter<'_>) -> Option<String> {
+        let last = self.events.iter().rfind(|(_, event)| !matches!(event, Event::Gap { .. }));
+        let (at, Event::Stop { revision }) = *last? else { return None };
+        let is_searched = filter.overlaps_times(at, Timestamp::MAX)
+            && filter.overlaps_revisions(revision.saturating_add(1)..=i64::MAX);
+        is_searched.then(|| {
+            format!("has logged no start since its stop at {}, revision {revision}", time(at))
+        })
+    }
+
     fn holes(&self, filter: &Filter<'_>) -> impl Iterator<Item = String> {
         // The last start or stop. The files may begin within a run.
         let mut last = (self.first, Event::Start { revision: 0 });

@@ -62,16 +62,16 @@ pub struct AuditArgs {
     limit: usize,
 }
 
-struct Row {
-    text: String,
-    is_certain: bool,
-}
+/// Texts by time, part and line, so a file beside its compressed copy is shown once.
+type Rows = BTreeMap<(Timestamp, u32, String), String>;
 
 /// What a search has found so far.
 #[derive(Default)]
 struct Found {
-    /// By time, part and line, so a file beside its compressed copy is shown once.
-    rows: BTreeMap<(Timestamp, u32, String), Row>,
+    rows: Rows,
+    /// Kept apart, so that they cannot push a certain match beyond the limit.
+    uncertain: Rows,
+    unlisted: u64,
     beyond_limit: u64,
     without_effect: u64,
 }
@@ -81,11 +81,17 @@ impl Found {
         match filter.check(entry) {
             Match::No => {}
             Match::WithoutEffect => self.without_effect += 1,
+            Match::Unlisted => self.unlisted += 1,
             Match::Yes { keys, doubt } => {
-                let row = Row { text: text::row(entry, &keys, doubt), is_certain: doubt.is_none() };
-                self.rows.insert((entry.time, entry.part, line.to_owned()), row);
-                if args.limit > 0 && self.rows.len() > args.limit {
-                    self.rows.pop_first();
+                let rows = if doubt.is_some() { &mut self.uncertain } else { &mut self.rows };
+                rows.insert(
+                    (entry.time, entry.part, line.to_owned()),
+                    text::row(entry, &keys, doubt),
+                );
+                if args.limit > 0 && self.rows.len() + self.uncertain.len() > args.limit {
+                    if self.uncertain.pop_first().is_none() {
+                        self.rows.pop_first();
+                    }
                     self.beyond_limit += 1;
                 }
             }
@@ -94,18 +100,22 @@ impl Found {
 
     fn print(&self, json: bool) -> Result<(), UtlError> {
         for ((_, _, line), row) in &self.rows {
-            print(&format!("{}\n", if json { line } else { &row.text }))?;
+            print(&format!("{}\n", if json { line } else { row }))?;
         }
         if self.rows.is_empty() {
             tell("No line matches.");
         }
         if self.beyond_limit > 0 {
-            let lines = counted(self.beyond_limit, "older line");
+            let lines = counted(self.beyond_limit, "older or uncertain line");
             tell(format_args!("Left out {lines}: see --limit."));
         }
         if self.without_effect > 0 {
             let lines = counted(self.without_effect, "line");
             tell(format_args!("Left out {lines} without a change: see --all."));
+        }
+        if self.unlisted > 0 {
+            let lines = counted(self.unlisted, "line");
+            tell(format_args!("warning: {lines} with unlisted keys may match too: see --all"));
         }
         Ok(())
     }
@@ -137,8 +147,8 @@ pub fn run(args: &AuditArgs, json: bool) -> Result<ExitCode, UtlError> {
     }
     // Only one request has made a revision, so its line rules out all that only may have.
     let is_one_request = args.rev.is_some() && args.to_rev.is_none() && !args.all;
-    if is_one_request && found.rows.values().any(|row| row.is_certain) {
-        found.rows.retain(|_, row| row.is_certain);
+    if !is_one_request || found.rows.is_empty() {
+        found.rows.append(&mut found.uncertain);
     }
     found.print(json)?;
     coverage.report(&filter).iter().chain(&problems).for_each(tell);

@@ -53,7 +53,11 @@ fn parse(bytes: &[u8]) -> Option<(Entry, &str, bool)> {
     let text = bytes.utf8_chunks().last()?.valid();
     let line = &text[text.rfind(LINE_START).or_else(|| text.find('{'))?..];
     let before = &bytes[..bytes.len() - line.len()];
-    Some((serde_json::from_str(line).ok()?, line, before.contains(&b'{')))
+    Some((
+        serde_json::from_str::<Entry>(line).ok()?.with_stored_keys(),
+        line,
+        before.contains(&b'{'),
+    ))
 }
 
 /// Calls `each` with every line of the file at `path`, parsed and as it is.
