@@ -58,11 +58,16 @@ export interface Routes {
   history: [HistoryRequest, History];
   diff: [DiffRequest, Diff];
   /** The store's revision at a time in milliseconds since 1970. "invalid" if the member does not know it. */
-  revision: [{ time: number }, { revision: Revision }];
+  revision: [
+    { time: number },
+    { revision: Revision /** Up to this one, they came within a second of it. */; latest: Revision },
+  ];
   "revert/plan": [RevertRequest, Plan];
   "undo/plan": [UndoRequest, Plan];
   "plan/steps": [{ plan: string; offset: number }, { steps: Step[] }];
   "plan/values": [{ plan: string; key: Bytes }, { current: Entry | null; target: Entry | null }];
+  /** Takes marked objects from their `unmarkedRevision`. The plan has these values, and keeps its ID. */
+  "plan/unmark": [{ plan: string }, Plan];
   "plan/apply": [ApplyRequest, Outcome];
   "plan/drop": [{ plan: string }, Record<string, never>];
   "backup/get": [{ key: Bytes; moment: string }, { entry: Entry | null }];
@@ -419,7 +424,7 @@ export interface UndoRequest extends Pick<PlanOptions, "withLeases" | "unmarked"
 
 /** The first three write. "keep" and "exists" are left out by an option, the others against the request. */
 export type StepAction = "create" | "update" | "delete" | "leased" | "leaseEnded" | "readOnly" | "keep" | "exists";
-export type Warning = "marked" | "deletesObject" | "encrypted" | "revivesLease" | "detachesLease";
+export type Warning = "marked" | "deletesObject" | "encrypted" | "revivesLease" | "detachesLease" | "deletesLeased";
 
 export interface Step {
   key: Bytes;
@@ -458,10 +463,13 @@ export interface ApplyRequest {
   /** Consent to the steps with "deletesObject". */
   deleteObjects: boolean;
 }
-/** Status 200 also if only a part was done. With `error`, the plan is kept for another attempt. */
+/** Status 200 also if only a part was done. */
 export interface Outcome {
   /** All that was asked for and not excluded is restored. */
   complete: boolean;
+  /** The same plan without the keys that were written, if it has others to write. */
+  rest: Plan | null;
+  encrypted: number;
   leftOut: number;
   marked: number;
   excluded: number;

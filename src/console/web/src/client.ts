@@ -57,6 +57,8 @@ export async function call<R extends keyof Routes>(
     headers: { "Content-Type": "application/json", ...(used && { Authorization: `Bearer ${used}` }) },
     body: JSON.stringify(request),
     signal: abort,
+    // It is also sent while the tab closes.
+    keepalive: name === "plan/drop",
   }).catch(() => null);
   const body = await response?.json().catch(() => null);
   if (response?.ok && body) return body;

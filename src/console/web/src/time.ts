@@ -1,16 +1,27 @@
 // Times as people type and read them, in the browser's time zone, which the server does not know.
 
+const DAY = 86_400_000;
 const UNITS: [RegExp, number][] = [
   [/^(s|secs?|seconds?)$/, 1000],
   [/^(m|mins?|minutes?)$/, 60_000],
   [/^(h|hrs?|hours?)$/, 3_600_000],
-  [/^(d|days?)$/, 86_400_000],
+  [/^(d|days?)$/, DAY],
 ];
 
-/** Such as "2026-12-24 18:00:00". `parseTime` reads it. */
+const offsetAt = (time: number): number => -new Date(time).getTimezoneOffset() * 60_000;
+const clockAt = (time: number): string => new Date(time + offsetAt(time)).toISOString().slice(0, 19).replace("T", " ");
+
+/** Whether the clock shows the same at another moment, because it is set back that day. */
+function isRepeated(time: number): boolean {
+  const shift = offsetAt(time - DAY) - offsetAt(time + DAY);
+  return shift > 0 && [time - shift, time + shift].some((other) => clockAt(other) === clockAt(time));
+}
+
+/** Such as "2026-12-24 18:00:00", with the offset where it is needed. `parseTime` reads it. */
 export function localTime(time: number): string {
-  const shifted = new Date(time - new Date(time).getTimezoneOffset() * 60_000);
-  return shifted.toISOString().slice(0, 19).replace("T", " ");
+  if (!isRepeated(time)) return clockAt(time);
+  const offset = offsetAt(time);
+  return `${clockAt(time)} ${offset < 0 ? "-" : "+"}${new Date(Math.abs(offset)).toISOString().slice(11, 16)}`;
 }
 
 /** The same, without the date if that is today's. */
@@ -28,17 +39,29 @@ function parseSpan(text: string): number | undefined {
   return rest === "" && span > 0 ? Math.round(span) : undefined;
 }
 
-/** Reads "10 min ago", "1h30m", "14:30" (today), or a date and time with an optional offset. */
+/** Reads "10 min ago", "1h30m", "14:30" (today), or a date and time with an optional offset. Throws if it needs one. */
 export function parseTime(typed: string, now: number): number | undefined {
-  const text = typed.trim().toLowerCase();
+  // It may mean months.
+  if (/\d\s*M(?![a-zA-Z])/.test(typed)) return undefined;
+  const today = clockAt(now).slice(0, 10);
+  const yesterday = new Date(Date.parse(today) - DAY).toISOString().slice(0, 10);
+  const text = typed
+    .trim()
+    .toLowerCase()
+    .replace(/^today/, today)
+    .replace(/^yesterday/, yesterday);
   const span = parseSpan(text);
   if (span) return now - span;
   const parts = /^(?:(\d{4}-\d\d-\d\d)(?:t|\s+))?(\d\d?)(:\d\d(?::\d\d(?:\.\d+)?)?)\s*(z|utc|[+-]\d\d:\d\d)?$/.exec(
     text,
   );
   if (!parts) return undefined;
-  const [, date = localTime(now).slice(0, 10), hour = "", rest, zone = ""] = parts;
+  const [, date = today, hour = "", rest, zone = ""] = parts;
   const time = Date.parse(`${date}T${hour.padStart(2, "0")}${rest}${zone.replace(/z|utc/, "Z")}`);
   // Date.parse takes February 30 for a day in March.
-  return Number.isNaN(time) || !new Date(date).toISOString().startsWith(date) ? undefined : time;
+  if (Number.isNaN(time) || !new Date(date).toISOString().startsWith(date)) return undefined;
+  if (zone === "" && (isRepeated(time) || new Date(time).getHours() !== Number(hour) % 24)) {
+    throw new Error(`The clocks change around "${typed.trim()}". Add an offset, such as +01:00.`);
+  }
+  return time;
 }

@@ -28,9 +28,10 @@ async function resolveTimes(form: HTMLFormElement, data: FormData): Promise<stri
     if (time === undefined) {
       throw new Failure({ code: "invalid", message: `"${value}" is neither a revision nor a time`, hint: TIME_HINT });
     }
-    const { revision } = await call("revision", { time });
+    const { revision, latest } = await call("revision", { time });
     data.set(name, String(revision));
     chosen.push(`At ${localTime(time)}, the store was at revision ${count(revision)}.`);
+    if (latest > revision) chosen.push(`Revisions up to ${count(latest)} came within a second of that time.`);
   }
   return chosen;
 }

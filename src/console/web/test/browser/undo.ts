@@ -11,6 +11,10 @@ const greenTicks = (tab: Tab): Promise<number> => tab.page.locator("main .lucide
 const grant = async (cluster: Cluster): Promise<string> =>
   (await cluster.call<{ ID: string }>("lease/grant", { TTL: 3600 })).ID;
 
+async function compact(cluster: Cluster): Promise<void> {
+  await cluster.call("kv/compaction", { revision: await cluster.put("/other", ""), physical: true });
+}
+
 async function holds(cluster: Cluster, prefix: string, wanted: Record<string, string>): Promise<void> {
   const found = [...(await cluster.read(prefix))].map(([key, value]) => [key.slice(prefix.length), value]);
   assert.deepEqual(Object.fromEntries(found), wanted);
@@ -38,7 +42,8 @@ export function undo(check: Check): void {
     assert.equal(await greenTicks(tab), 0);
     await holds(cluster, "/undo/", { a: "old", c: "old", d: "later", e: "later" });
 
-    await tab.button("Plan the rest").click();
+    await compact(cluster);
+    await tab.button("Show the rest").click();
     await box(tab, "/undo/d").check();
     await tab.button("Revert 1 key").click();
     await tab.sees(/^Reverted 1 key/);
@@ -70,12 +75,12 @@ export function undo(check: Check): void {
     await cluster.put("/kept/a", "precious");
     const rev = await cluster.put("/kept/b", "old");
     await cluster.deletePrefix("/kept/");
-    const newest = await cluster.put("/kept/b", "later");
+    await cluster.put("/kept/b", "later");
     await tab.go("revert", { prefix: "/kept/", rev, "delete-newer": true });
     await tab.button("Revert 2 keys").waitFor();
     await box(tab, "Only missing keys").check();
     await tab.button("Revert 1 key").waitFor();
-    await cluster.call("kv/compaction", { revision: newest, physical: true });
+    await compact(cluster);
     await box(tab, "With leases").check();
     await tab.sees("This is still the plan from before");
     await tab.page.getByRole("button", { name: "/kept/a" }).click();
@@ -102,6 +107,8 @@ export function undo(check: Check): void {
     await tab.button("Revert 1 key").click();
     await tab.sees("Not all is restored");
     await holds(cluster, "/leased/", { lock: "me" });
+    await tab.go("undo", { rev: rev + 1, "with-leases": true });
+    await tab.sees("can take a lock from its holder");
   });
 
   check("a Kubernetes object comes back without its mark, and goes only after a warning", async ({ tab, cluster }) => {
@@ -112,14 +119,15 @@ export function undo(check: Check): void {
     await tab.go("undo", { rev });
     await tab.sees("Kubernetes will delete 1 object again");
     await tab.sees(`last unmarked at revision ${created}`);
-    await tab.link("Use the last revision without it").click();
-    await tab.link("Use the exact values").waitFor();
+    await compact(cluster);
+    await tab.button("Use the last revision without it").click();
+    await tab.sees("come from their last revision");
     await tab.button("Edit").click();
     await tab.button("Revert 1 key").click();
     await tab.sees(/^Reverted 1 key/);
     assert.equal(await cluster.get(key), value);
 
-    await tab.go("undo", { rev: rev + 1 });
+    await tab.go("undo", { rev: rev + 2 });
     await tab.sees("This deletes 1 Kubernetes object");
     assert.ok(await tab.button("Revert 1 key").isDisabled());
     await box(tab, "Delete anyway").check();
@@ -143,5 +151,32 @@ export function undo(check: Check): void {
       assert.equal(await cluster.get("/many/2000"), undefined);
     },
     { once: true },
+  );
+
+  check(
+    "a plan and its ticks outlast a new login, and an encrypted object gets no green tick",
+    async ({ tab, cluster }) => {
+      const value = "k8s:enc:aescbc:v1:key:x";
+      await cluster.addUser("carol", "relogin", { "/relogin/": "READWRITE" });
+      await cluster.putAll(["a", "b"].map((name) => [`/relogin/${name}`, value]));
+      await tab.logIn("carol");
+      await tab.go("undo", { prefix: "/relogin/", rev: await cluster.deletePrefix("/relogin/") });
+      await box(tab, "/relogin/b").uncheck();
+      await compact(cluster);
+      // This ends the user's sessions.
+      await cluster.call("auth/user/changepw", { name: "carol", password: "new" });
+      await tab.sees("Log in to Quorate");
+      await tab.logIn("carol", "new");
+      await tab.button("Edit").click();
+      await tab.button("Revert 1 key").click();
+      await tab.sees("Not all is checked");
+      assert.equal(await greenTicks(tab), 0);
+      await holds(cluster, "/relogin/", { a: value });
+
+      const dropped = tab.page.waitForResponse(`${tab.base}api/plan/drop`);
+      await tab.link("Keys").click();
+      assert.ok((await dropped).ok());
+    },
+    { visitor: true, once: true },
   );
 }

@@ -12,6 +12,8 @@ test("a time is read as people write it, in the local zone", () => {
     " 10 Minutes ago ",
     "9m60s",
     "9:00",
+    "today 9:00",
+    "yesterday 23:00 -09:00",
     "2026-12-24 09:00:00",
     "2026-12-24T08:00:00.000Z",
     "2026-12-24 10:00:00 +02:00",
@@ -26,6 +28,7 @@ test("what is no time is not guessed at", () => {
     "0",
     "10 months ago",
     "10ms",
+    "1M ago",
     "1h30",
     "1,5h",
     "25:00",
@@ -42,4 +45,12 @@ test("a time is shown with the offset of its own day", () => {
   const summer = Date.parse("2026-07-01T22:30:00Z");
   assert.deepEqual([shortTime(NOW, NOW), shortTime(summer, NOW)], ["09:10:00", "2026-07-02 00:30:00"]);
   assert.equal(parseTime(localTime(summer), NOW), summer);
+});
+
+test("a time needs its offset while the clocks change", () => {
+  for (const text of ["2026-10-25 02:30", "2026-03-29 02:30"])
+    assert.throws(() => parseTime(text, NOW), /Add an offset/);
+  for (const time of ["2026-10-25T00:30Z", "2026-10-25T01:30Z", "2026-10-25T02:00Z"].map(Date.parse)) {
+    assert.equal(parseTime(localTime(time), NOW), time);
+  }
 });

@@ -20,13 +20,12 @@ export function RevertView({ params }: { params: Params }): JSX.Element {
     deleteNewer: params["delete-newer"] === "true",
     onlyMissing: params["only-missing"] === "true",
     withLeases: params["with-leases"] === "true",
-    unmarked: params.unmarked === "true",
   };
   const subject = to && { key: toBase64(scope.key), prefix: scope.prefix, to };
   const planning = usePlanning(
     subject,
     options,
-    subject && ((abort) => call("revert/plan", { ...subject, ...options }, abort)),
+    subject && ((asked, abort) => call("revert/plan", { ...subject, ...asked }, abort)),
   );
   return (
     <Page
@@ -45,7 +44,6 @@ export function RevertView({ params }: { params: Params }): JSX.Element {
           "delete-newer": fields.checked("delete-newer") && !(options.deleteNewer && fields.checked("only-missing")),
           "only-missing": fields.checked("only-missing") && !(!options.deleteNewer && fields.checked("delete-newer")),
           "with-leases": fields.checked("with-leases"),
-          unmarked: options.unmarked,
         })}
       >
         <ScopeFields scope={scope} />

@@ -15,12 +15,12 @@ import { ScopeName } from "./source";
 export function UndoView({ params }: { params: Params }): JSX.Element {
   const scope = parseScope(params);
   const [revision, last] = [parseRevision(params.rev), parseRevision(params.last)];
-  const options = { withLeases: params["with-leases"] === "true", unmarked: params.unmarked === "true" };
+  const options = { withLeases: params["with-leases"] === "true" };
   const subject = revision ? { revision, last, key: toBase64(scope.key), prefix: scope.prefix } : null;
   const planning = usePlanning(
     subject,
     options,
-    subject && ((abort) => call("undo/plan", { ...subject, ...options }, abort)),
+    subject && ((asked, abort) => call("undo/plan", { ...subject, ...asked }, abort)),
   );
   return (
     <Page
@@ -36,7 +36,6 @@ export function UndoView({ params }: { params: Params }): JSX.Element {
           rev: fields.revision("rev"),
           last: fields.revision("last"),
           "with-leases": fields.checked("with-leases"),
-          unmarked: options.unmarked,
         })}
       >
         <RevisionField name="rev" label="Revision" value={revision} placeholder="" exact />

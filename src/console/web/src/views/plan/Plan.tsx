@@ -2,7 +2,6 @@
 import { Undo2 } from "lucide-preact";
 import type { ComponentChildren, JSX } from "preact";
 import { useState } from "preact/hooks";
-import type { Outcome } from "../../api";
 import { Unreachable } from "../../client";
 import { Stat } from "../../components/parts";
 import { ErrorNotice, Loading, Notice } from "../../components/states";
@@ -41,29 +40,15 @@ function Counts({ plan, selection }: Shown): JSX.Element {
   );
 }
 
-function Question({ planning, shown, scope, title, effect, tone }: Props & { shown: Shown }): JSX.Element {
+function Question({ planning, shown, title, effect, tone }: Props & { shown: Shown }): JSX.Element {
   const { plan, selection } = shown;
   const action = useAction();
-  const [outcome, setOutcome] = useState<Outcome | null>(null);
   // The consent is for this many objects, so a further tick asks again.
   const [agreed, setAgreed] = useState(0);
-  if (outcome) {
-    return (
-      <Result
-        outcome={outcome}
-        restricted={plan.restricted}
-        scope={scope}
-        planAgain={planning.again}
-        back={() => setOutcome(null)}
-      />
-    );
-  }
   const writes = tickedCounts(plan, selection).all;
   const objects = warned(plan, selection, "deletesObject");
   const apply = (): void =>
-    action.run(async () =>
-      setOutcome(await planning.apply({ plan: plan.plan, ...choicesOf(plan, selection), deleteObjects: agreed > 0 })),
-    );
+    action.run(() => planning.apply({ plan: plan.plan, ...choicesOf(plan, selection), deleteObjects: agreed > 0 }));
   return (
     <>
       {planning.error && (
@@ -133,7 +118,7 @@ function Question({ planning, shown, scope, title, effect, tone }: Props & { sho
           <code>kubectl delete</code>.
         </Notice>
       )}
-      <Warnings shown={shown} select={planning.select} />
+      <Warnings shown={shown} planning={planning} />
       {plan.stepCount > 0 && (
         <>
           <Counts {...shown} />
@@ -152,7 +137,11 @@ export function PlanPane(props: Props): JSX.Element {
       {error && <ErrorNotice error={error} retry={again} />}
       {shown && (
         <div class="plan" hidden={loading}>
-          <Question key={shown.plan.plan} {...props} shown={shown} />
+          {shown.outcome ? (
+            <Result {...props} outcome={shown.outcome} restricted={shown.plan.restricted} />
+          ) : (
+            <Question key={shown.plan.plan} {...props} shown={shown} />
+          )}
         </div>
       )}
     </>

@@ -5,31 +5,43 @@ import { Card } from "../../components/Page";
 import { KeyList, Stat } from "../../components/parts";
 import { ErrorNotice, Notice } from "../../components/states";
 import { count, plural } from "../../format";
+import { useAction } from "../../hooks";
 import { href, type Scope, scopeParams } from "../../url";
+import type { Planning } from "./planning";
 
 interface Props {
   outcome: Outcome;
   restricted: boolean;
   scope: Scope;
-  planAgain: () => void;
-  /** Returns to the plan, which the server keeps after an error. */
-  back: () => void;
+  planning: Planning;
 }
 
-export function Result({ outcome, restricted, scope, planAgain, back }: Props): JSX.Element {
+export function Result({ outcome, restricted, scope, planning }: Props): JSX.Element {
   const { created, updated, deleted, conflicts, conflictCount, remaining, uncertain, error, revision } = outcome;
-  const { complete, leftOut, marked, excluded } = outcome;
+  const { complete, leftOut, marked, encrypted, excluded, rest } = outcome;
+  const action = useAction();
+  const lacks = error || leftOut + marked + conflictCount + remaining + uncertain > 0;
   const done = plural(created + updated + deleted, "key");
   return (
     <>
       <Notice
         tone={complete ? "good" : error ? "critical" : "warning"}
-        title={complete ? `Reverted ${done}` : `Not all is restored: reverted ${done}`}
+        title={complete ? `Reverted ${done}` : `Not all is ${lacks ? "restored" : "checked"}: reverted ${done}`}
         action={
           <div class="row">
+            {rest && (
+              <button
+                type="button"
+                class="button"
+                aria-busy={action.busy}
+                onClick={() => action.run(planning.showRest)}
+              >
+                Show the rest
+              </button>
+            )}
             {!complete && (
-              <button type="button" class="button" onClick={error ? back : planAgain}>
-                {error ? "Back to the plan" : "Plan the rest"}
+              <button type="button" class="button" onClick={planning.again}>
+                Plan again
               </button>
             )}
             <a class="button" href={href("keys", scopeParams(scope))}>
@@ -39,9 +51,12 @@ export function Result({ outcome, restricted, scope, planAgain, back }: Props): 
         }
       >
         {marked > 0 && `Kubernetes will delete ${plural(marked, "object")} with a deletionTimestamp again. `}
+        {encrypted > 0 &&
+          `${plural(encrypted, "encrypted object")} may have a deletionTimestamp and be deleted again: check with kubectl. `}
         {restricted && "Keys that you may not read were not checked. "}
         {revision !== null && `The last write has revision ${count(revision)}.`}
       </Notice>
+      {action.error && <ErrorNotice error={action.error} />}
       {error && <ErrorNotice error={error} />}
       <div class="card stats">
         <Stat label="Restored" value={count(created)} />

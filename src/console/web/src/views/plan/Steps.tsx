@@ -30,6 +30,7 @@ const WARNINGS: Record<Warning, string> = {
   deletesObject: "Kubernetes object",
   encrypted: "Encrypted",
   revivesLease: "With its lease",
+  deletesLeased: "Has a lease",
   detachesLease: "Loses its lease",
 };
 
@@ -38,7 +39,7 @@ const MORE_ROWS = 200;
 
 /** From the kept plan, so a compaction does not matter. */
 function Values({ plan, step }: { plan: Plan; step: Step }): JSX.Element {
-  const values = useLoad([plan.plan, step.key], async (abort): Promise<[string | null, string | null]> => {
+  const values = useLoad([plan.plan, step], async (abort): Promise<[string | null, string | null]> => {
     const { current, target } = await call("plan/values", { plan: plan.plan, key: step.key }, abort);
     return [current && fromBase64(current.value), target && fromBase64(target.value)];
   });

@@ -1,12 +1,11 @@
 // What a plan leaves out or risks, each with the choice that changes it.
 import type { JSX } from "preact";
 import type { Warning } from "../../api";
-import { Notice } from "../../components/states";
+import { ErrorNotice, Notice } from "../../components/states";
 import { plural } from "../../format";
-import { route } from "../../router";
-import { href, type LinkParams, type View } from "../../url";
-import type { Shown } from "./planning";
-import { type Selection, warned, withTicks } from "./selection";
+import { useAction } from "../../hooks";
+import type { Planning, Shown } from "./planning";
+import { warned, withTicks } from "./selection";
 
 export function Consent(props: { label: string; checked: boolean; onChange: (checked: boolean) => void }): JSX.Element {
   return (
@@ -21,28 +20,20 @@ export function Consent(props: { label: string; checked: boolean; onChange: (che
   );
 }
 
-function Replan({ label, options }: { label: string; options: LinkParams }): JSX.Element {
-  const { view, params } = route.value;
-  return (
-    <a class="button" href={href(view as View, { ...params, ...options })}>
-      {label}
-    </a>
-  );
-}
-
 export function Warnings({
   shown: { plan, options, selection },
-  select,
+  planning,
 }: {
   shown: Shown;
-  select: (selection: Selection) => void;
+  planning: Planning;
 }): JSX.Element {
+  const unmarking = useAction();
   const ticked = (warning: Warning): number => warned(plan, selection, warning);
   const canUnmark =
     !options.unmarked &&
     (plan.steps.length < plan.stepCount || plan.steps.some((step) => step.unmarkedRevision !== null));
   const tickConflicts = (overwriteAll: boolean): void =>
-    select(
+    planning.select(
       withTicks(
         { ...selection, overwriteAll },
         plan.steps.filter((step) => step.conflict),
@@ -55,18 +46,26 @@ export function Warnings({
         <Notice
           tone="critical"
           title={`Kubernetes will delete ${plural(ticked("marked"), "object")} again within seconds`}
-          action={canUnmark && <Replan label="Use the last revision without it" options={{ unmarked: true }} />}
+          action={
+            canUnmark && (
+              <button
+                type="button"
+                class="button"
+                aria-busy={unmarking.busy}
+                onClick={() => unmarking.run(planning.unmark)}
+              >
+                Use the last revision without it
+              </button>
+            )
+          }
         >
           The value to restore has a <code>deletionTimestamp</code>.
           {!canUnmark && " No revision without it can be read: revert to an earlier moment of a backup."}
         </Notice>
       )}
+      {unmarking.error && <ErrorNotice error={unmarking.error} />}
       {options.unmarked && (
-        <Notice
-          tone="info"
-          title="Kubernetes objects come from their last revision without a deletionTimestamp"
-          action={<Replan label="Use the exact values" options={{ unmarked: false }} />}
-        />
+        <Notice tone="info" title="Kubernetes objects come from their last revision without a deletionTimestamp" />
       )}
       {ticked("encrypted") > 0 && (
         <Notice
@@ -91,7 +90,7 @@ export function Warnings({
       )}
       {plan.leased > 0 && (
         <Notice tone="warning" title={`Left out: ${plural(plan.leased, "key")} with a lease`}>
-          Its owner normally writes such a key again. "With leases" includes those whose lease still lives.
+          Its owner normally writes such a key again. "With leases" restores or deletes those whose lease still lives.
         </Notice>
       )}
       {ticked("revivesLease") > 0 && (
@@ -100,6 +99,14 @@ export function Warnings({
           title={`Restoring ${plural(ticked("revivesLease"), "key")} with a lease can revive a lock`}
         >
           A client that has given up a lock or a leadership would appear to hold it again.
+        </Notice>
+      )}
+      {ticked("deletesLeased") > 0 && (
+        <Notice
+          tone="warning"
+          title={`Deleting ${plural(ticked("deletesLeased"), "key")} with a lease can take a lock from its holder`}
+        >
+          Another client could then get the lock while the first still relies on it.
         </Notice>
       )}
       {ticked("detachesLease") > 0 && (
