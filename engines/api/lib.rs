@@ -171,8 +171,8 @@ pub trait Engine: Send + Sync + 'static {
         self.about().name
     }
 
-    /// Whether other programs read the engine's files, while they are in use or after a crash, and without the log. A
-    /// member then buffers no commit.
+    /// Whether other programs read the engine's files, while they are in use or after a crash, and
+    /// without the WAL. A member then buffers no commit.
     fn others_read(&self) -> bool {
         false
     }
@@ -194,9 +194,9 @@ pub trait Engine: Send + Sync + 'static {
     /// [`Durability::Durable`] makes all earlier commits durable.
     ///
     /// # Errors
-    /// After `Io` or `Corrupt` every further commit answers `Poisoned`: the caller stops the member.
-    /// `Unusable` refuses the batch (an empty key, a value beyond the backend's limit) and changes
-    /// nothing.
+    /// After `Io` or `Corrupt` every further commit returns `Poisoned`: the caller stops the
+    /// member. `Unusable` refuses the batch (an empty key, a value beyond the backend's limit) and
+    /// changes nothing.
     fn commit(&self, batch: &Batch, durability: Durability) -> Result<(), EngineError>;
 
     /// Bytes that the engine occupies on disk (or in memory, if it has no file).
@@ -237,9 +237,9 @@ pub trait Engine: Send + Sync + 'static {
         self.reclaim()
     }
 
-    /// Ends a running [`reclaim`](Engine::reclaim) soon, because the engine is about to be closed or replaced. The
-    /// reclaim answers `Cancelled`, unless it is almost complete. Later reclaims are not affected. An engine whose
-    /// reclaim is always short need not implement this method.
+    /// Ends a running [`reclaim`](Engine::reclaim) soon, because the engine is about to be closed
+    /// or replaced. The reclaim returns `Cancelled`, unless it is almost complete. Later reclaims
+    /// are not affected. An engine whose reclaim is always short need not implement this method.
     fn cancel_reclaim(&self) {}
 
     // Checksums. An engine that wraps another has to pass these calls on.

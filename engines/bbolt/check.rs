@@ -206,7 +206,8 @@ pub(crate) fn check(
     }
 }
 
-/// Adds the roots of the buckets in a leaf, and answers the number of its rows, with the rows of inline buckets.
+/// Adds the roots of the buckets in a leaf, and returns the number of its rows, with the rows of
+/// inline buckets.
 fn visit_leaf(
     id: u64,
     page: &Page<Bytes>,

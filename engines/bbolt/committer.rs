@@ -182,7 +182,8 @@ impl Committer {
         check::check(&self.store, &self.version, &self.space, self.freelist)
     }
 
-    /// Gives checksums to about `bytes` bytes of pages. Once all pages have one, it stores them and answers `Break`.
+    /// Gives checksums to about `bytes` bytes of pages. Once all pages have one, it stores them and
+    /// returns `Break`.
     pub(crate) fn add_checksums(&mut self, bytes: u64) -> Result<ControlFlow<()>, EngineError> {
         let pages = (bytes / self.store.page_bytes as u64).max(1);
         let end = self.unsummed.end.min(self.unsummed.start + pages);
@@ -200,7 +201,8 @@ impl Committer {
         Ok(ControlFlow::Break(()))
     }
 
-    /// Begins a scrub: verifies the path, the newer meta page and the length, and answers the pages to scrub.
+    /// Begins a scrub: verifies the path, the newer meta page and the length, and returns the pages
+    /// to scrub.
     pub(crate) fn begin_scrub(&mut self) -> Result<Range<u64>, EngineError> {
         self.store.disk.verify_path(&self.store.path)?;
         // replacing the stored checksums costs as little as verifying them
@@ -218,7 +220,8 @@ impl Committer {
         Ok(0..self.space.pages())
     }
 
-    /// Verifies the first pages of `left` on the disk, and takes them out of it. Answers the bytes read.
+    /// Verifies the first pages of `left` on the disk, and takes them out of it. Returns the bytes
+    /// read.
     pub(crate) fn scrub(&self, left: &mut Range<u64>) -> Result<u64, EngineError> {
         // a reclaim may have put a shorter file in the place
         left.end = left.end.min(self.space.pages());
@@ -235,7 +238,8 @@ impl Committer {
         ids.start..ids.end.min(ids.start + SLICE_BYTES / self.store.page_bytes as u64)
     }
 
-    /// Reads those of the pages `ids` that the newest version has in the file. Answers the bytes read.
+    /// Reads those of the pages `ids` that the newest version has in the file. Returns the bytes
+    /// read.
     fn verify(&self, ids: Range<u64>) -> Result<u64, EngineError> {
         let page_bytes = self.store.page_bytes;
         let unwritten = self.unwritten.pages.range(..ids.end).rev();
@@ -267,7 +271,7 @@ impl Committer {
         self.store.set_sizes(self.space.pages(), self.space.pages_in_use());
     }
 
-    /// Applies `batch`; answers whether there is a new version.
+    /// Applies `batch`; returns whether there is a new version.
     ///
     /// # Errors
     /// `Unusable` before anything has changed. After others the committer must not be used any more.

@@ -415,7 +415,7 @@ impl Builder {
     }
 }
 
-/// Pages that a freelist of so many numbers takes.
+/// Pages that a freelist of this many numbers takes.
 pub(crate) fn freelist_pages(count: usize, page_bytes: usize) -> usize {
     let numbers = count + usize::from(count >= FREELIST_COUNT_MAX);
     (HEADER_BYTES + numbers * 8).div_ceil(page_bytes)

@@ -259,8 +259,8 @@ impl Engine for Bbolt {
         Ok(())
     }
 
-    /// Counts all pages that the file has ever had, as etcd does. The file can be a little longer, since it grows in
-    /// steps.
+    /// Counts all pages that the file has ever had, as etcd does. The file can be a little larger,
+    /// since it grows in steps.
     fn size(&self) -> Result<u64, EngineError> {
         Ok(self.newest.read().store.size())
     }

@@ -78,8 +78,9 @@ impl Opened {
     }
 }
 
-/// Verifies all pages in use of the database at `path`, for a program that reads or copies it without the engine. The
-/// caller keeps writers out. Answers false if the database has no checksums. Nothing is written.
+/// Verifies all pages in use of the database at `path`, for a program that reads or copies it
+/// without the engine. The caller keeps writers out. Returns false if the database has no
+/// checksums. Nothing is written.
 ///
 /// # Errors
 /// `Corrupt`, naming file and page; `Io`; `Unusable` for a page size that the engine does not take.

@@ -63,7 +63,7 @@ impl Bbolt {
         }
     }
 
-    /// Answers the size of the new file.
+    /// Returns the size of the new file.
     fn copy_and_switch(&self, rate: u64) -> Result<u64, EngineError> {
         let (data, new) = (&self.data, beside(&self.data, NEW_SUFFIX));
         remove_if_there(&new)?;
@@ -97,8 +97,9 @@ impl Bbolt {
         Ok(CommittedView { view: Box::new(self.snapshot()), changed: writer.changes.take() })
     }
 
-    /// Completes the new file, puts it in the old one's place and answers its size. Commits wait: for the
-    /// rows of the commits since the last slice, a durable commit and two syncs of the directory.
+    /// Completes the new file, puts it in the old one's place and returns its size. Commits wait:
+    /// for the rows of the commits since the last slice, a durable commit and two syncs of the
+    /// directory.
     fn switch(&self, mut target: Committer, copier: Copier<'_>) -> Result<u64, EngineError> {
         let mut writer = self.writer.lock();
         let mut commit =

@@ -33,7 +33,7 @@ impl FreeExtents {
         self.pages -= length;
     }
 
-    /// Adds pages, which must all be absent; answers the first page that is present.
+    /// Adds pages, which must all be absent; returns the first page that is present.
     fn insert(&mut self, id: u64, length: u64) -> Result<(), u64> {
         let (mut start, mut whole) = (id, length);
         if let Some((&before, &long)) = self.by_start.range(..=id).next_back() {
@@ -141,7 +141,8 @@ impl PageAllocator {
         self.pending_pages += length;
     }
 
-    /// Frees the pages that no version in `pinned` (ascending) sees any more; answers the first page of each run.
+    /// Frees the pages that no version in `pinned` (ascending) sees any more; returns the first
+    /// page of each run.
     pub(crate) fn release(&mut self, pinned: &[u64]) -> Result<Vec<u64>, DoubleFree> {
         let mut released = Vec::new();
         let unseen = |seen: &VersionSpan, _: &mut Vec<(u64, u64)>| {

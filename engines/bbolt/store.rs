@@ -128,7 +128,7 @@ impl Store {
         Ok(bytes)
     }
 
-    /// Checks a page's number and length, and answers the number of its overflow pages.
+    /// Checks a page's number and length, and returns the number of its overflow pages.
     pub(crate) fn check_header(
         &self,
         id: u64,

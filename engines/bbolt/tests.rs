@@ -45,7 +45,7 @@ pub(crate) fn try_open(dir: &Path, options: &Options) -> Result<Bbolt, EngineErr
 const NEW: &str = "db.tmp.reclaim";
 pub(crate) const CHECKSUMS: &str = "db.tmp.checksums";
 
-/// Answers the bytes read.
+/// Returns the bytes read.
 pub(crate) fn scrub(engine: &Bbolt) -> Result<u64, EngineError> {
     let mut read = 0;
     engine.scrub(&mut |bytes| {
@@ -409,7 +409,8 @@ fn power_loss_at_any_operation_with_a_freelist_keeps_what_was_durable() {
     power_loss_keeps_what_was_durable(true);
 }
 
-/// The system's cache after `record`: its files are written into `dir`. Answers the file [`DATA`], if there is one.
+/// The system's cache after `record`: its files are written into `dir`. Returns the file [`DATA`],
+/// if there is one.
 fn cached(record: &[DiskOp], dir: &Path) -> Option<usize> {
     let mut names: HashMap<PathBuf, usize> = HashMap::new();
     let mut images: HashMap<usize, Vec<u8>> = HashMap::new();

@@ -92,9 +92,6 @@ pub fn etcds() -> Option<&'static BuiltIn> {
 }
 
 /// The engines that have files in a member of this data directory.
-///
-/// # Errors
-/// The system's.
 pub fn present(data_dir: &Path) -> std::io::Result<Vec<&'static BuiltIn>> {
     let mut present = Vec::new();
     for engine in ALL {
@@ -137,9 +134,6 @@ impl BuiltIn {
     }
 
     /// The `given` options. The defaults of caches and write buffers shrink in proportion until they fit into `bytes`.
-    ///
-    /// # Errors
-    /// As [`Options::new`].
     pub fn options_within(
         &self,
         given: &BTreeMap<String, String>,
@@ -164,9 +158,6 @@ impl BuiltIn {
 
     /// Opens the engine in a directory, which is created if it is missing. An engine without files ignores the
     /// directory.
-    ///
-    /// # Errors
-    /// The errors of the engine, which name the file.
     pub fn open(&self, dir: &Path, options: &Options) -> Result<Arc<dyn Engine>, EngineError> {
         engine_shared::scope::open_scoped(|| (self.open)(dir, options))
     }

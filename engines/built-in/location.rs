@@ -41,9 +41,6 @@ impl Home {
     }
 
     /// Whether the directory has files of the engine.
-    ///
-    /// # Errors
-    /// The errors of the file system.
     pub fn exists(&self) -> io::Result<bool> {
         self.path().try_exists()
     }

@@ -90,9 +90,6 @@ impl Checked {
     }
 
     /// As [`Checked::open`], with the directory of `inner` for errors.
-    ///
-    /// # Errors
-    /// As [`Checked::open`].
     pub fn open_in(inner: Arc<dyn Engine>, dir: &Path) -> Result<Checked, EngineError> {
         Checked::named(inner, dir.display().to_string())
     }

@@ -194,7 +194,7 @@ impl<'e> Update<'e> {
         }
         let key_bytes: usize = entries.iter().map(|entry| entry.key.len()).sum();
         let nodes = entries.len().div_ceil(ENTRIES_MAX).max(key_bytes / KEY_BYTES_MAX);
-        // Several entries each, however long they are, so that the tree stays low.
+        // Several entries each, however large they are, so that the tree stays low.
         for part in entries.chunks(entries.len().div_ceil(nodes).max(4)) {
             let id = self.free.pop().unwrap_or_else(|| {
                 self.root.next_id += 1;

@@ -80,7 +80,7 @@ fn durability(n: u64) -> Durability {
     if Rng::new(!n).one_in(4) { Durability::Durable } else { Durability::Buffered }
 }
 
-/// Checks that the engine holds the state after some batch, and answers its number.
+/// Checks that the engine holds the state after some batch, and returns its number.
 pub(crate) fn check(engine: &impl Engine, context: &str) -> u64 {
     let view = engine.view().unwrap();
     let Some(n) = view.get(Table::Meta, b"n").unwrap() else {

@@ -21,14 +21,14 @@ pub fn numbered(n: u64) -> Batch {
     batch
 }
 
-/// The value of the row of batch `n`; some are longer than a page.
+/// The value of the row of batch `n`; some are larger than a page.
 pub fn numbered_value(n: u64) -> Vec<u8> {
     let mut rng = Rng::new(n);
     let len = rng.below(6_000) as usize;
     rng.bytes(len)
 }
 
-/// Checks that the engine holds exactly the batches up to some number, and answers it.
+/// Checks that the engine holds exactly the batches up to some number, and returns it.
 ///
 /// # Panics
 /// If it does not, with `context`.

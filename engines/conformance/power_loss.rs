@@ -32,7 +32,7 @@ struct Loss<'a> {
 }
 
 impl Loss<'_> {
-    /// Answers how many changes were at stake.
+    /// Returns how many changes were at stake.
     fn build(&self, into: &Path) -> usize {
         // the harshest of disks: whatever survives there survives on those with a journal
         let outcomes = self.log.image(self.cut, &mut Rng::new(self.seed), Metadata::Posix, into);
@@ -139,8 +139,8 @@ fn cut(log: &Log, rng: &mut Rng) -> usize {
     chosen[rng.below(chosen.len() as u64) as usize]
 }
 
-/// Opens the engine on a disk that has lost its power, checks it and goes on with it. Answers the last batch in the
-/// engine. `base` is the last batch from before this run.
+/// Opens the engine on a disk that has lost its power, checks it and goes on with it. Returns the
+/// last batch in the engine. `base` is the last batch from before this run.
 fn examine<E: Engine>(
     loss: Loss<'_>,
     base: u64,

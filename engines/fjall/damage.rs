@@ -33,7 +33,8 @@ pub(crate) fn lost_file(dir: &Path, error: EngineError) -> EngineError {
     }
 }
 
-/// Looks for the file that has kept the database at `path` from opening. Answers `error` if it finds none.
+/// Looks for the file that has kept the database at `path` from opening. Returns `error` if it
+/// finds none.
 pub(crate) fn locate(path: &Path, error: EngineError) -> EngineError {
     if !matches!(error, EngineError::Corrupt { .. } | EngineError::Io { .. }) {
         return error;

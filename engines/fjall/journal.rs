@@ -148,7 +148,7 @@ impl Reader {
         Ok(bytes)
     }
 
-    /// Adds the next `len` bytes to the sum; answers them if they are no more than `keep`.
+    /// Adds the next `len` bytes to the sum; returns them if they are no more than `keep`.
     fn sum(&mut self, len: u64, keep: usize, sum: &mut Xxh3) -> Result<Vec<u8>, ScanError> {
         // a damaged length must not decide how much memory is allocated; and in a journal that grows meanwhile, a batch
         // can lie beyond the length at the start
@@ -173,7 +173,8 @@ impl Reader {
         Ok(kept)
     }
 
-    /// Passes over a batch and answers its number, if it has one; the outer `None` is the end of the file.
+    /// Passes over a batch and returns its number, if it has one; the outer `None` is the end of
+    /// the file.
     fn batch(&mut self, before: Option<u64>) -> Result<Option<Option<u64>>, ScanError> {
         if self.at >= self.len {
             return Ok(None);
@@ -260,7 +261,7 @@ pub(crate) fn cut(path: &Path, end: u64) -> Result<(), EngineError> {
 /// Overwrites `[0, end)` of a journal with batches that have no effect and occupy hardly any space. A missing file is
 /// no error.
 ///
-/// Answers whether the file system supports this; if not, the file is unchanged.
+/// Returns whether the file system supports this; if not, the file is unchanged.
 pub(crate) fn fill(dir: &Path, fill: Fill) -> Result<bool, EngineError> {
     let path = at(dir, fill.journal);
     let file = match File::options().read(true).write(true).open(&path) {

@@ -146,7 +146,7 @@ struct Writer {
     greatest: [Option<Bytes>; Table::ALL.len()],
     /// Bytes in the memtables.
     unsealed: u64,
-    /// Sealed memtables are being written: commits must look whether there is room.
+    /// Sealed memtables are being written: commits must look whether there is capacity.
     behind: bool,
 }
 
@@ -241,8 +241,9 @@ impl Fjall {
         Ok(engine)
     }
 
-    /// Writes the rows of the journals into tables, if they are more than memtables should hold. Otherwise a process
-    /// that is always killed soon after opening would get longer journals each time, all of them in memory.
+    /// Writes the rows of the journals into tables, if they are more than memtables should hold.
+    /// Otherwise a process that is always killed soon after opening would get larger journals each
+    /// time, all of them in memory.
     fn write_recovered(&self) -> Result<(), EngineError> {
         let mut writer = self.writer.lock();
         if writer.unsealed < self.memtable_bytes {

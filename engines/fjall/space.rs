@@ -33,7 +33,7 @@ const LET_GO_AFTER: [Duration; 5] = [
     Duration::from_millis(400),
 ];
 
-/// The bytes on the disk of all files below `dir`. Journals are longer than their content.
+/// The bytes on the disk of all files below `dir`. Journals are larger than their content.
 pub(crate) fn occupied(dir: &Path) -> Result<u64, EngineError> {
     let mut bytes = 0;
     let mut dirs = vec![dir.to_path_buf()];

@@ -134,7 +134,8 @@ impl Shared {
         self.trees().map(|keyspace| keyspace.tree.l0_run_count()).max().unwrap_or(0)
     }
 
-    /// Waits until a commit may add to the memtables; answers whether all sealed memtables are written.
+    /// Waits until a commit may add to the memtables; returns whether all sealed memtables are
+    /// written.
     pub(crate) fn wait_for_room(&self) -> Result<bool, EngineError> {
         let mut work = self.work.lock();
         loop {
@@ -512,8 +513,8 @@ fn check_is_fjall(path: &Path, has_mark: bool) -> Result<(), EngineError> {
     Ok(())
 }
 
-/// Checks the journals before fjall reads them, because fjall would take any damage for a torn end. Cuts off the torn
-/// end of the last journal, and answers a message about it.
+/// Checks the journals before fjall reads them, because fjall would take any damage for a torn end.
+/// Cuts off the torn end of the last journal, and returns a message about it.
 fn check_journals(dir: &Path, path: &Path, durable: u64) -> Result<Option<String>, EngineError> {
     let journals = journal::list(path)?;
     let newest = journals.last().map(|(id, _)| *id);

@@ -47,7 +47,7 @@ impl Lmdb {
         Ok(Reclaimed { before, after: result? })
     }
 
-    /// Answers the size afterwards.
+    /// Returns the size afterwards.
     fn copy_and_switch(&self, generation: u64, rate: u64) -> Result<u64, EngineError> {
         let target = Store::create(&self.dir.join(data_name(generation)), self.settings)?;
         self.writer.lock().changes.begin();
@@ -70,8 +70,8 @@ impl Lmdb {
         Ok(CommittedView { view: Box::new(self.store().view()?), changed: writer.changes.take() })
     }
 
-    /// Completes the new file, puts it in the old one's place and answers the size. Commits wait: for the few
-    /// rows of the commits since the last slice, and for three syncs.
+    /// Completes the new file, puts it in the old one's place and returns the size. Commits wait:
+    /// for the few rows of the commits since the last slice, and for three syncs.
     fn switch(
         &self,
         target: Store,

@@ -290,8 +290,8 @@ impl Store {
         Ok(())
     }
 
-    /// Applies `batch`, which has been checked and has no key that is too long, and makes it visible. Answers
-    /// an estimate of the bytes of pages that it has written.
+    /// Applies `batch`, which has been checked and has no key that is too long, and makes it
+    /// visible. Returns an estimate of the bytes of pages that it has written.
     pub(crate) fn commit(&self, batch: &Batch) -> Result<u64, EngineError> {
         let failed = |error| self.failed("write", error);
         failpoint!("beforeStartDBTxn");

@@ -62,9 +62,6 @@ enum WriteOutcome {
 impl Log {
     /// Writes the possible content of a disk after a loss of power at `cut` to the empty directory `into`.
     ///
-    /// # Errors
-    /// The errors of writing to `into`.
-    ///
     /// # Panics
     /// If `cut` is not one of [`Log::cuts`].
     pub fn image(

@@ -15,7 +15,7 @@
 //! | `fsync` of a directory | its names are on disk when it returns; see [`Metadata`] |
 //! | `sync`, `syncfs` | everything is on disk when it returns |
 //! | `sync_file_range`, `msync(MS_ASYNC)` | nothing |
-//! | unsynced writes | any subset survives, whatever the order; of a longer write any of its sectors of 512 bytes; the length can survive without the bytes, which then are zeros |
+//! | unsynced writes | any subset survives, whatever the order; of a larger write any of its sectors of 512 bytes; the length can survive without the bytes, which then are zeros |
 //! | a sector | a version that it had since its last sync, never a mix and never garbage: damage to a file at rest is another subject |
 //! | shortening a file | is done before anything later of the same file |
 //!

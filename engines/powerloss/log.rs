@@ -68,7 +68,8 @@ pub struct Log {
 }
 
 impl Log {
-    /// The places at which power can be lost: after so many events, while the next event is under way.
+    /// The places at which power can be lost: after this many events, while the next event is under
+    /// way.
     pub fn cuts(&self) -> std::ops::RangeInclusive<usize> {
         self.start..=self.events.len()
     }

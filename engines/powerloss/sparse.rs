@@ -77,7 +77,7 @@ impl SparseFile {
         Ok(())
     }
 
-    /// Makes this the content of `file` and answers what differed, in pieces of whole sectors, and
+    /// Makes this the content of `file` and returns what differed, in pieces of whole sectors, and
     /// whether the length did.
     pub(crate) fn catch_up(&mut self, file: &File) -> io::Result<(Vec<(u64, Box<[u8]>)>, bool)> {
         let len = file.metadata()?.len();

@@ -74,8 +74,8 @@ pub(crate) fn traced(command: &mut Command, stops: &[SyscallFilter], keep: RawFd
     unsafe { command.pre_exec(prepare) };
 }
 
-/// Waits for any process or thread that this thread traces. Answers its ID, and its status as `waitpid` encodes it;
-/// `None` if there is none left.
+/// Waits for any process or thread that this thread traces. Returns its ID, and its status as
+/// `waitpid` encodes it; `None` if there is none left.
 pub(crate) fn wait() -> io::Result<Option<(pid_t, c_int)>> {
     let mut status = 0;
     loop {

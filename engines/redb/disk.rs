@@ -88,7 +88,8 @@ impl DiskState {
         }
     }
 
-    /// Does `work`, whose pages are written in long runs. Also answers whether the last of them could be written.
+    /// Does `work`, whose pages are written in long runs. Also returns whether the last of them
+    /// could be written.
     pub(crate) fn in_runs<T>(&self, work: impl FnOnce() -> T) -> (T, io::Result<()>) {
         self.write_buffer.begin();
         (work(), self.write_buffer.end(&self.write_back))
@@ -262,12 +263,12 @@ pub(crate) mod faults {
         static NEXT_FILES: Cell<[i64; 2]> = const { Cell::new([-1; 2]) };
     }
 
-    /// The next file that this thread opens has room for `writes` writes only.
+    /// The next file that this thread opens has space for `writes` writes only.
     pub(crate) fn fill_disk_of_next_file_after(writes: u32) {
         NEXT_FILES.set([writes.into(), -1]);
     }
 
-    /// The file behind the next, which has the values, has no room.
+    /// The file behind the next, which has the values, has no space.
     pub(crate) fn fill_disk_of_next_values() {
         NEXT_FILES.set([-1, 0]);
     }
@@ -300,7 +301,7 @@ pub(crate) mod faults {
     }
 
     impl Faults {
-        /// Lets `writes` more writes pass, then answers `ENOSPC` for good.
+        /// Lets `writes` more writes pass, then returns `ENOSPC` for good.
         pub(crate) fn fill_disk_after(&self, writes: u32) {
             self.writes_left.store(writes.into(), Ordering::Release);
         }

@@ -18,7 +18,7 @@
 //! two commits share a read transaction. An open view keeps the pages that later commits free from being reused, so the
 //! file grows while a view is open.
 //!
-//! The reported `size` is the space that the files occupy. `data.redb` may be longer, because redb
+//! The reported `size` is the space that the files occupy. `data.redb` may be larger, because redb
 //! doubles its length when it grows.
 
 #![forbid(unsafe_code)]
@@ -203,8 +203,8 @@ impl Engine for Redb {
         Ok(())
     }
 
-    /// The blocks that both files occupy. The length of redb's file can be more, since redb doubles it when it
-    /// needs room.
+    /// The blocks that both files occupy. The length of redb's file can be more, since redb doubles
+    /// it when it needs space.
     fn size(&self) -> Result<u64, EngineError> {
         // Committed rows in memory will soon be in the file, so a quota must count them.
         let store = self.store();

@@ -1,9 +1,9 @@
 //! Reads and removes the large values of format 2, which lie in parts that fill a page each. A reclaim moves them into
 //! the file of values.
 //!
-//! The row has the first part of its value. The other parts are rows of a second table, under the same key with the part's
-//! number behind it. Only a row that fills a long page exactly can have a next part. So short rows need no second look,
-//! and rows that were stored whole need no mark.
+//! The row has the first part of its value. The other parts are rows of a second table, under the
+//! same key with the part's number behind it. Only a row that fills a large page exactly can have a
+//! next part. So short rows need no second look, and rows that were stored whole need no mark.
 
 use engine_api::Table;
 use redb::{ReadableTable, StorageError};
@@ -42,7 +42,7 @@ impl PartKey {
     }
 }
 
-/// Removes the later parts of the value under `key`, and answers their bytes.
+/// Removes the later parts of the value under `key`, and returns their bytes.
 pub(crate) fn remove(parts: &mut Rows<'_>, key: &[u8]) -> Result<usize, StorageError> {
     let (mut key, mut bytes) = (PartKey::behind(key), 0);
     while let Some(part) = parts.remove(&key.0[..])? {

@@ -42,7 +42,7 @@ impl Redb {
         Ok(Reclaimed { before, after: result? })
     }
 
-    /// `values` is the number of the new file of values. Answers the size of the new files.
+    /// `values` is the number of the new file of values. Returns the size of the new files.
     fn copy_and_switch(&self, values: u64, rate: u64) -> Result<u64, EngineError> {
         let (data, new) = (self.dir.join(DATA), self.dir.join(NEW));
         let target = Store::create(&new, values, self.cache_bytes.min(COPY_CACHE_BYTES))?;
@@ -78,8 +78,9 @@ impl Redb {
         Ok(CommittedView { view: self.view()?, changed: changes.take() })
     }
 
-    /// Completes the new file, puts it in the old one's place and answers its size. Commits wait: for the
-    /// rows of the commits since the last slice, two syncs of the file and one of the directory.
+    /// Completes the new file, puts it in the old one's place and returns its size. Commits wait:
+    /// for the rows of the commits since the last slice, two syncs of the file and one of the
+    /// directory.
     fn switch(&self, target: Store, copier: Copier<'_>) -> Result<u64, EngineError> {
         let mut changes = self.writer.lock();
         let mut commit = |batch: &Batch, durability: Durability| target.commit(batch, durability);

@@ -228,9 +228,6 @@ impl Store {
     }
 
     /// Bytes that both files occupy.
-    ///
-    /// # Errors
-    /// `Io` if it cannot be examined.
     pub(crate) fn size(&self) -> Result<u64, EngineError> {
         let size = self.inner.disk.size().map_err(|error| self.inner.place.io("examine", error))?;
         Ok(size + self.values().file.length())

@@ -14,7 +14,7 @@ use crate::values::{Edit, Pointer};
 /// The least number of ascending puts that are worth moving a cursor to the table's end.
 const APPEND_MIN: usize = 4;
 
-/// Applies the operations of each table in their order. Answers by how much their space changes.
+/// Applies the operations of each table in their order. Returns by how much their space changes.
 pub(crate) fn apply<'b>(
     write: &WriteTransaction,
     batch: &'b Batch,

@@ -46,9 +46,6 @@ impl WriteBuffer {
     }
 
     /// Takes back a call of [`WriteBuffer::begin`], and writes all pages.
-    ///
-    /// # Errors
-    /// As [`WriteBuffer::flush`].
     pub(crate) fn end(&self, file: &WriteBack) -> io::Result<()> {
         self.0.write().reasons -= 1;
         self.flush(file)
@@ -76,9 +73,6 @@ impl WriteBuffer {
     }
 
     /// Fills `out` with the bytes from `offset` on. `read` reads the same from the file.
-    ///
-    /// # Errors
-    /// Those of `read`.
     pub(crate) fn read(
         &self,
         offset: u64,

@@ -13,9 +13,6 @@ use crate::frame::{Content, Frame, Manifest, Segment};
 use crate::store::{Failure, Store, StoreError, UNREADABLE};
 
 /// The histories of a store, the oldest first.
-///
-/// # Errors
-/// The store's.
 pub async fn histories(store: &dyn Store) -> Result<Vec<HistoryId>, StoreError> {
     let folders = store.list("").await?.folders;
     let mut ids: Vec<HistoryId> = folders.iter().filter_map(|name| name.parse().ok()).collect();
@@ -24,9 +21,6 @@ pub async fn histories(store: &dyn Store) -> Result<Vec<HistoryId>, StoreError> 
 }
 
 /// A bad object as `None`, for callers that can do without it.
-///
-/// # Errors
-/// All other errors.
 pub fn if_sound<T>(read: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
     match read {
         Err(BackupError::Object(_)) => Ok(None),
@@ -35,9 +29,6 @@ pub fn if_sound<T>(read: Result<T, BackupError>) -> Result<Option<T>, BackupErro
 }
 
 /// The segments of the log object `name`. They follow each other, and are those that the name promises.
-///
-/// # Errors
-/// `Damaged`, `Foreign`.
 pub fn segments(
     history: &HistoryId,
     name: LogName,

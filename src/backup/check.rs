@@ -58,9 +58,6 @@ pub(crate) struct Pass<'a> {
 
 impl Pass<'_> {
     /// Returns [`CheckRecord::checksums_since`].
-    ///
-    /// # Errors
-    /// `Object` for the first flaw; the store's.
     pub async fn run(mut self) -> Result<UnixMs, BackupError> {
         let manifest = self.history.manifest(self.snapshot).await?;
         let (listed, _) = self.history.list(&[PARTS, MERGED]).await?;

@@ -151,9 +151,6 @@ pub struct Frame {
 
 impl Frame {
     /// The frames of the object `name`, which has to belong to `history`. There is at least one.
-    ///
-    /// # Errors
-    /// `Damaged`, `Foreign`.
     pub fn all(history: &HistoryId, name: &str, mut object: Bytes) -> Result<Vec<Self>, BadObject> {
         let (mut frames, size) = (Vec::new(), object.len());
         while frames.is_empty() || !object.is_empty() {

@@ -15,7 +15,7 @@ const PRIVATE: &str = "QUORATE-PRIVATE-";
 const KEY_BYTES: usize = 32;
 /// HPKE's `info`.
 const CONTEXT: &[u8] = b"quorate backup 1";
-/// A longer file holds no keys or credentials.
+/// A larger file holds no keys or credentials.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The text of a key. It has a checksum: with a mistyped public key, nobody could read the backup.

@@ -12,9 +12,6 @@ pub struct Interrupt(Arc<AtomicBool>);
 
 impl Interrupt {
     /// From now on the signals only set the flag, until the process ends.
-    ///
-    /// # Errors
-    /// If the signals cannot be handled.
     pub fn watch() -> io::Result<Interrupt> {
         static WATCHED: OnceLock<Interrupt> = OnceLock::new();
         if let Some(interrupt) = WATCHED.get() {

@@ -122,7 +122,7 @@ pub fn run(args: impl Iterator<Item = OsString>) -> ExitCode {
     ExitCode::from(run_to(args, &mut io::stdout(), &mut io::stderr()))
 }
 
-/// [`run`] with its output directed elsewhere; answers the exit code.
+/// [`run`] with its output directed elsewhere; returns the exit code.
 pub fn run_to(
     args: impl Iterator<Item = OsString>,
     out: &mut dyn Write,
@@ -261,7 +261,7 @@ impl Contender<'_> {
 /// written long after a defragmentation has been answered, the other server's too.
 const REST: Duration = Duration::from_secs(10);
 
-/// Runs the plan; answers each server's outcome.
+/// Runs the plan; returns each server's outcome.
 fn measure(plan: &Plan, common: &CommonOptions) -> Result<Vec<Outcome>, BenchError> {
     let load = load(plan, common.seed);
     let mut sides = Vec::new();

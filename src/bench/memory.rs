@@ -53,9 +53,6 @@ impl Sampler {
     }
 
     /// Takes a sample if it is due. A process that has ended gives no sample.
-    ///
-    /// # Errors
-    /// If the files of the process cannot be examined.
     pub fn look(&mut self, pid: u32, dir: &Path) -> io::Result<()> {
         let now = Instant::now();
         if now < self.next {

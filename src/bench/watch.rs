@@ -36,9 +36,9 @@ impl Delivery {
         self.received.load(Ordering::SeqCst)
     }
 
-    /// Sets the awaited number of events. Answers true if it has been reached already. Otherwise [`Delivery::add`]
-    /// answers true to the watcher that reaches it. One of both calls always sees the other's write, so the number is
-    /// never missed.
+    /// Sets the awaited number of events. Returns true if it has been reached already. Otherwise
+    /// [`Delivery::add`] returns true to the watcher that reaches it. One of both calls always sees
+    /// the other's write, so the number is never missed.
     pub fn reached(&self, target: u64) -> bool {
         self.target.store(target, Ordering::SeqCst);
         self.received() >= target
@@ -49,7 +49,7 @@ impl Delivery {
         self.target.store(u64::MAX, Ordering::SeqCst);
     }
 
-    /// Adds events. Answers true if the awaited number has been reached, now or before.
+    /// Adds events. Returns true if the awaited number has been reached, now or before.
     fn add(&self, events: u64) -> bool {
         let received = self.received.fetch_add(events, Ordering::SeqCst) + events;
         received >= self.target.load(Ordering::SeqCst)
@@ -115,8 +115,8 @@ impl WatchStream {
         }
     }
 
-    /// Receives until the stream breaks, and answers the error. `reached` is called when the awaited number of events
-    /// has come.
+    /// Receives until the stream breaks, and returns the error. `reached` is called when the
+    /// awaited number of events has come.
     pub async fn follow(
         mut self,
         load: Arc<Load>,

@@ -117,7 +117,7 @@ pub enum Work {
 pub enum Reads {
     /// The same range each time. Without an `end`, the key alone.
     Same { key: Vec<u8>, end: Vec<u8> },
-    /// So many neighbours of the key space.
+    /// This many neighbours of the key space.
     Neighbours(u64),
 }
 
@@ -354,9 +354,6 @@ impl Client {
     }
 
     /// Writes key `number` of the key space, before anything is measured.
-    ///
-    /// # Errors
-    /// Whatever the server answers.
     pub async fn populate(&mut self, number: u64) -> Result<(), WorkError> {
         self.load.keys.write(number, &mut self.key);
         let value = self.load.value(&mut self.random);
@@ -519,7 +516,7 @@ impl Client {
         Ok(())
     }
 
-    /// Takes the client's lock, or gives it back. Answers the kind of the call.
+    /// Takes the client's lock, or gives it back. Returns the kind of the call.
     async fn lock_or_unlock(&mut self) -> Result<usize, WorkError> {
         if let Some(key) = self.locked.take() {
             let frame = framed(&self.scratch, v3lockpb::UnlockRequest { key });

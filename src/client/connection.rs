@@ -115,9 +115,6 @@ struct Inner {
 
 impl Dialer {
     /// Reads the files for TLS.
-    ///
-    /// # Errors
-    /// Which file is wrong, and why.
     pub fn new(mut options: Options) -> Result<Self, TlsError> {
         let tls = Tls::new(&options.security, &["h2"])?;
         let pong = options.keep_alive.as_mut().map(|keep_alive| &mut keep_alive.timeout);
@@ -167,9 +164,6 @@ impl Dialer {
     }
 
     /// Connects for another HTTP/2 client, with TLS if the endpoint asks for it. The caller sets the time limit.
-    ///
-    /// # Errors
-    /// Those of the resolver, the socket and the handshake.
     pub async fn stream(self, endpoint: Endpoint) -> io::Result<impl AsyncRead + AsyncWrite> {
         let stream = reach(&endpoint).await?;
         if !self.speaks_tls(&endpoint) {
@@ -511,8 +505,8 @@ mod tests {
         }
     }
 
-    /// Sends requests at once over a socket with room for so many bytes, and checks that they arrive. Answers the number
-    /// of writes that they took.
+    /// Sends requests at once over a socket with capacity for this many bytes, and checks that they
+    /// arrive. Returns the number of writes that they took.
     async fn writes_for(requests: usize, bytes: usize, room: usize) -> usize {
         let (near, far) = duplex(room);
         tokio::spawn(measure_bodies(far));

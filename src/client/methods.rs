@@ -4,7 +4,7 @@ use std::marker::PhantomData;
 
 use quorate_proto::methods as table;
 
-/// A method of a service that takes `Q` and answers `R`, once or as streams.
+/// A method of a service that takes `Q` and returns `R`, once or as streams.
 pub struct Method<Q, R> {
     pub(super) path: &'static str,
     /// Whether a second execution changes nothing, so that another server can be asked after a failure.

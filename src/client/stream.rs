@@ -52,9 +52,6 @@ impl<Q, R> Stream<Q, R> {
     }
 
     /// Ends the direction to the server.
-    ///
-    /// # Errors
-    /// As [`Stream::send`].
     pub fn finish(&mut self) -> Result<(), CallError> {
         Ok(self.send.send_data(Bytes::new(), true)?)
     }
@@ -112,9 +109,6 @@ impl<Q, R> Stream<Q, R> {
 
 impl<Q: Message, R: Message + Default> Stream<Q, R> {
     /// [`Stream::send`] with a message of the generated type.
-    ///
-    /// # Errors
-    /// As there.
     pub fn send_message(&mut self, message: &Q) -> Result<(), CallError> {
         self.send(encoded(message))
     }

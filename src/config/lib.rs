@@ -187,7 +187,7 @@ impl MemberSettings {
 /// The name of [`MemberSettings`] in release 0.1.
 pub type Member = MemberSettings;
 
-/// Raft's clock, and the limits of its snapshots and its log.
+/// Raft's clock, and the limits of its snapshots and its raft log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Raft {
     /// One raft tick and one heartbeat, in milliseconds; > 0.
@@ -515,7 +515,7 @@ pub struct Audit {
 
 impl Default for Audit {
     fn default() -> Self {
-        // Bounded, because the log may share a disk with the WAL.
+        // Bounded, because the audit log may share a disk with the WAL.
         let rotation = Rotation { maxbackups: 10, ..Rotation::default() };
         Audit { path: PathBuf::new(), reads: false, strict: false, rotate: true, rotation }
     }

@@ -14,8 +14,8 @@ use super::{Config, file, validate};
 /// The parts of the process's surroundings that can decide a setting.
 pub struct Surroundings<'a> {
     pub env: BTreeMap<String, String>,
-    /// Answers the address of the default route, or says why there is none. Called only if a listener is bound to all
-    /// addresses and no advertised URL is set.
+    /// Returns the address of the default route, or says why there is none. Called only if a
+    /// listener is bound to all addresses and no advertised URL is set.
     pub default_host: &'a dyn Fn() -> Result<String, String>,
 }
 

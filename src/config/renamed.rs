@@ -131,7 +131,7 @@ impl Old {
         }
     }
 
-    /// Sets the new setting. Answers the value of a boolean setting.
+    /// Sets the new setting. Returns the value of a boolean setting.
     fn set(self, config: &mut Config, value: &Value) -> Result<bool, Refusal> {
         let mut switch = false;
         let mut slot = self.slot(config, &mut switch);

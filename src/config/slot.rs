@@ -281,9 +281,6 @@ fn whole(value: &Value) -> Option<i128> {
 }
 
 /// Reads `name=value,...`.
-///
-/// # Errors
-/// A text that says what is wrong.
 pub fn parse_options(text: &str) -> Result<BTreeMap<String, String>, String> {
     let mut options = BTreeMap::new();
     for item in list(text) {

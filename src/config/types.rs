@@ -109,9 +109,6 @@ pub enum Retention {
 impl Retention {
     /// Reads a retention. A whole number means hours or revisions, by `mode`. Any other text is a duration. In
     /// revision mode, the duration's nanoseconds are the number of revisions, as in etcd. 0 switches compaction off.
-    ///
-    /// # Errors
-    /// A text that says what is wrong.
     pub fn parse(mode: CompactionMode, text: &str) -> Result<Self, String> {
         let number = match text.parse::<i64>() {
             Ok(number @ 0..) => match mode {

@@ -403,9 +403,6 @@ fn hosts(
 }
 
 /// Reads `name=url[,name=url...]`; a name may stand several times, an empty item counts for nothing.
-///
-/// # Errors
-/// The fault of a URL.
 pub fn parse_initial(text: &str) -> Result<BTreeMap<String, Vec<Url>>, UrlError> {
     let mut members: BTreeMap<String, Vec<Url>> = BTreeMap::new();
     for item in text.split(',').filter(|item| !item.is_empty()) {
@@ -497,8 +494,8 @@ impl Config {
     /// Checks the rules for the first start of a member: its own entry in the initial cluster is what it advertises,
     /// and no URL is there twice. Once the member has a WAL, these rules mean nothing.
     ///
-    /// URLs that differ as texts are compared by the addresses that `lookup` answers for their host names.
-    /// `localhost` is not looked up.
+    /// URLs that differ as texts are compared by the addresses that `lookup` returns for their host
+    /// names. `localhost` is not looked up.
     ///
     /// # Errors
     /// [`ConfigError`], with etcd's text.

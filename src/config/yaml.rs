@@ -59,9 +59,6 @@ impl ParseError {
 }
 
 /// The text that a file's bytes are: UTF-8, or UTF-16 behind a byte-order mark, as Windows saves it.
-///
-/// # Errors
-/// [`YamlError::Encoding`].
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, YamlError> {
     let wide = |bytes: &[u8], name, unit: fn([u8; 2]) -> u16| {
         let (units, rest) = bytes.as_chunks();
@@ -79,9 +76,6 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, YamlError> {
 }
 
 /// The first document of `text`. Null if there is no document. If a key stands twice, its last value counts.
-///
-/// # Errors
-/// [`YamlError::Syntax`], [`YamlError::Structure`].
 pub fn parse(text: &str) -> Result<Value, YamlError> {
     let mut text: String = text.trim_end_matches('\u{feff}').chars().map(mask).collect();
     for _ in 0..REPAIRS_MAX {

@@ -16,7 +16,7 @@ pub struct Replayed {
     pub name: String,
 }
 
-/// Replays a backup up to a moment, and answers some of its keys. An error is for people.
+/// Replays a backup up to a moment, and returns some of its keys. An error is for people.
 pub type Replay =
     Box<dyn Fn(String, Keys) -> BoxFuture<'static, Result<Replayed, String>> + Send + Sync>;
 

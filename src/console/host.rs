@@ -17,9 +17,6 @@ use crate::connections::{Connections, Server};
 /// The program that serves the console. `head` is that of the browser's request.
 pub trait Host: Send + Sync {
     /// Whether `name` is one of the host's own. Under any other, a foreign site may have pointed its DNS name here.
-    ///
-    /// # Errors
-    /// What to do about it.
     fn check_name(&self, head: &Parts, name: &Authority) -> Result<(), String>;
 
     fn is_tls(&self, head: &Parts) -> bool;
@@ -27,8 +24,8 @@ pub trait Host: Send + Sync {
     /// The sender of a request. `token` is from a login on the page.
     fn visitor(&self, head: &Parts, token: Option<HeaderValue>) -> Visitor;
 
-    /// Ends when a WebSocket has to close, and holds what the connection costs until it is dropped. `None`: there is no
-    /// room for one.
+    /// Ends when a WebSocket has to close, and holds what the connection costs until it is dropped.
+    /// `None`: there is no capacity for one.
     fn hold_socket(&self, head: &Parts) -> Option<BoxFuture<'static, ()>>;
 }
 

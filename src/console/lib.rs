@@ -46,8 +46,8 @@ impl Console {
         Console { api: Api::new(host.clone()), host }
     }
 
-    /// Answers a request. `path` is what follows the console's base, and begins with a slash unless it is empty. To drop
-    /// the future cancels the request's work.
+    /// Handles a request. `path` is what follows the console's base, and begins with a slash unless
+    /// it is empty. To drop the future cancels the request's work.
     pub async fn answer<B>(&self, path: &str, request: Request<B>) -> Response
     where
         B: Body<Data = Bytes> + Send,
@@ -105,7 +105,7 @@ fn response(status: StatusCode, content_type: &'static str, body: impl Into<Byte
 /// Parsers for tests/faults/fuzz.
 #[doc(hidden)]
 pub mod fuzzing {
-    /// Reads a page of metrics as the console does, and answers what the browser would get.
+    /// Reads a page of metrics as the console does, and returns what the browser would get.
     pub fn metrics(text: &str) -> String {
         serde_json::json!(crate::cluster::Metrics::read(text)).to_string()
     }

@@ -1,4 +1,5 @@
-//! Alarms. A member raises an alarm of a kind, and the log brings it to every member (docs/etcd/api.md, "Alarms").
+//! Alarms. A member raises an alarm of a kind, and the raft log brings it to every member
+//! (docs/etcd/api.md, "Alarms").
 
 use std::collections::BTreeSet;
 
@@ -16,12 +17,12 @@ pub struct Alarms {
 }
 
 impl Alarms {
-    /// Raises an alarm; answers false if it was raised before.
+    /// Raises an alarm; returns false if it was raised before.
     pub fn activate(&mut self, member: MemberId, kind: i32) -> bool {
         self.active.insert((kind, member))
     }
 
-    /// Clears exactly this alarm; answers false if it was not raised.
+    /// Clears exactly this alarm; returns false if it was not raised.
     pub fn deactivate(&mut self, member: MemberId, kind: i32) -> bool {
         self.active.remove(&(kind, member))
     }

@@ -75,7 +75,7 @@ impl AutoCompaction {
         self.next
     }
 
-    /// Notes the current revision; answers the revision to compact at, if it is time and this
+    /// Notes the current revision; returns the revision to compact at, if it is time and this
     /// member leads. The outcome comes back by [`AutoCompaction::done`].
     pub fn step(&mut self, now: Uptime, revision: i64, leading: bool) -> Option<i64> {
         match self.retention {
@@ -124,7 +124,7 @@ impl AutoCompaction {
 mod tests {
     use super::*;
 
-    /// Runs with one revision a second; answers (second, revision compacted at).
+    /// Runs with one revision a second; returns (second, revision compacted at).
     fn run(retention: Retention, seconds: u64) -> Vec<(u64, i64)> {
         let mut auto = AutoCompaction::new(retention);
         let mut compacted = Vec::new();

@@ -1,4 +1,4 @@
-//! Decides the version of the cluster, and the form in which its log can store this version.
+//! Decides the version of the cluster, and the form in which its raft log can store this version.
 
 use super::downgrade;
 use super::membership::Version;

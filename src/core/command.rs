@@ -42,7 +42,8 @@ pub enum CommandError {
     V2Value { path: String, why: String },
 }
 
-/// Room behind a request for the header of its entry, unless the user's name is longer than some 40 bytes.
+/// Space behind a request for the header of its entry, unless the user's name is longer than some
+/// 40 bytes.
 pub const ROOM: usize = 64;
 
 const HEADER_TAG: u32 = 100;
@@ -50,7 +51,7 @@ const OLD_ID_TAG: u32 = 1;
 
 macro_rules! requests {
     ($($tag:literal $variant:ident($message:ty)),* $(,)?) => {
-        /// The requests that travel through the log.
+        /// The requests that travel through the raft log.
         #[derive(Clone, PartialEq, Debug)]
         pub enum Command {
             $($variant($message)),*
@@ -348,8 +349,8 @@ impl V2Request {
         matches!(logged, Some(Ok(LoggedCommand { command: Command::V2(_), .. })))
     }
 
-    /// The request as the log has it. A name or URLs that a member publishes become the request of the v3 API that
-    /// replaced this form.
+    /// The request as the raft log has it. A name or URLs that a member publishes become the
+    /// request of the v3 API that replaced this form.
     fn logged(self) -> Result<LoggedCommand, CommandError> {
         if !self.path.starts_with(V2_MEMBERS_ONLY) {
             return Ok(LoggedCommand::new(self.id, Command::V2(V2Request { id: 0, ..self })));

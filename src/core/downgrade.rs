@@ -1,8 +1,8 @@
 //! Decides about downgrades, which prepare a cluster for members of the release before it.
 //!
-//! An entry of the log enables a downgrade. The leader then lowers the version of the cluster to the target
-//! ([`cluster_version`](super::cluster_version)), and every member is replaced by a server of the target. When all
-//! members run the target, another entry ends the downgrade.
+//! An entry of the raft log enables a downgrade. The leader then lowers the version of the cluster
+//! to the target ([`cluster_version`](super::cluster_version)), and every member is replaced by a
+//! server of the target. When all members run the target, another entry ends the downgrade.
 
 use serde::{Deserialize, Serialize};
 
@@ -70,9 +70,6 @@ pub fn from_record(row: &[u8]) -> Result<Option<Version>, String> {
 }
 
 /// The release that a client asks for. Its patch version does not count.
-///
-/// # Errors
-/// `Format`.
 pub fn target(text: &str) -> Result<Version, DowngradeError> {
     // A version of three numbers may name a candidate or a build: 3.6.0-rc.1.
     let numbers = match text.split_once(['-', '+']) {
@@ -109,9 +106,6 @@ pub fn check(members: &Membership, target: Version, v2_keys: usize) -> Result<()
 
 /// Checks that the other members read the entries of a downgrade. Quorate 0.1 stops at such an entry, and again at each
 /// start. `told` has the answer of each member, and `None` for a member that did not answer.
-///
-/// # Errors
-/// `OldMembers`, `SilentMembers`.
 pub fn check_members(told: &[(MemberId, Option<bool>)]) -> Result<(), DowngradeError> {
     let names = |answer: Option<bool>| {
         let ids = told.iter().filter(|(_, told)| *told == answer).map(|(id, _)| id.to_string());

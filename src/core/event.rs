@@ -67,7 +67,7 @@ pub trait History {
     /// Revisions below this one cannot be read; -1 before the first compaction.
     fn compact_revision(&self) -> i64;
 
-    /// Calls `visit` with the changes of the main revisions `from..=to`, in order, until it answers
+    /// Calls `visit` with the changes of the main revisions `from..=to`, in order, until it returns
     /// false.
     ///
     /// # Errors
@@ -80,9 +80,6 @@ pub trait History {
     ) -> Result<(), HistoryError>;
 
     /// As [`History::changes`], but it may begin within a main revision.
-    ///
-    /// # Errors
-    /// As [`History::changes`].
     fn changes_from(
         &self,
         from: Revision,

@@ -168,7 +168,7 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// A membership without members: they come from the log or from [`Membership::restore`].
+    /// A membership without members: they come from the raft log or from [`Membership::restore`].
     pub fn new(cluster_id: ClusterId, local: MemberId, learners_max: usize) -> Self {
         Membership {
             cluster_id,

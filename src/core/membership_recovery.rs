@@ -1,4 +1,4 @@
-//! Derives the members from the snapshot and the log, and finds the differences in an engine.
+//! Derives the members from the snapshot and the raft log, and finds the differences in an engine.
 //!
 //! The voters are stored in two places: in the engine's tables, and in the snapshot's configuration with the conf
 //! changes behind it. Raft uses the second place, and so do the other members. So the tables are compared with it at
@@ -73,15 +73,13 @@ pub struct MembershipRepair {
     pub members: Option<Membership>,
 }
 
-/// Compares the members in an engine with the log, and answers the changes that the engine needs. The log's members
-/// come from `snapshot` and the `entries` behind it, up to the entry that the engine has applied. `snapshot` is the
-/// beginning of the log, without metadata for the very beginning. `keeps_members` says that a release wrote the tables
-/// which reads its members from them, 3.6 or later.
+/// Compares the members in an engine with the raft log, and returns the changes that the engine
+/// needs. The raft log's members come from `snapshot` and the `entries` behind it, up to the entry
+/// that the engine has applied. `snapshot` is the beginning of the raft log, without metadata for
+/// the very beginning. `keeps_members` says that a release wrote the tables which reads its members
+/// from them, 3.6 or later.
 ///
 /// Adds the term of the applied entry too, which releases before 3.5 do not store.
-///
-/// # Errors
-/// [`FromLogError`].
 pub fn repair(
     stored: &StoredState,
     keeps_members: bool,
@@ -125,8 +123,8 @@ pub fn repair(
     Ok(membership_repair)
 }
 
-/// Whether an engine has the members of the log. Names and client URLs are not compared, because the log does not
-/// decide them.
+/// Whether an engine has the members of the raft log. Names and client URLs are not compared,
+/// because the raft log does not decide them.
 fn agree(stored: &Membership, made: &Membership) -> bool {
     fn of_raft(member: &MemberRecord) -> (u64, bool, &[String]) {
         (member.id, member.is_learner, &member.peer_urls)

@@ -1,5 +1,5 @@
-//! The rows of an engine that say how far it has applied the log (docs/etcd/formats.md, "Keys of the meta bucket").
-//! Every engine batch writes them together with the data of its entries.
+//! The rows of an engine that say how far it has applied the raft log (docs/etcd/formats.md, "Keys
+//! of the meta bucket"). Every engine batch writes them together with the data of its entries.
 
 use quorate_proto::raftpb;
 

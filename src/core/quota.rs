@@ -133,11 +133,13 @@ impl Quota {
 
     /// The bound on live bytes after an operator has lifted the NOSPACE alarm; `None`: the quota's own bound.
     ///
-    /// An operator who lifts the alarm may need writes to make space: the API server of Kubernetes puts a key before
-    /// each of its compactions. In etcd a defragmentation makes this room, because free pages count against the quota
-    /// until then. Here free pages never count. So at the alarm the whole quota is data, and only a compaction can free
-    /// space. Therefore each lifting of the alarm gives room: half of the quota beyond the bytes that are live at that
-    /// moment. Once enough space is free, the quota holds again. The bound on physical bytes does not change.
+    /// An operator who lifts the alarm may need writes to make space: the API server of Kubernetes
+    /// puts a key before each of its compactions. In etcd a defragmentation makes this headroom,
+    /// because free pages count against the quota until then. Here free pages never count. So at
+    /// the alarm the whole quota is data, and only a compaction can free space. Therefore each
+    /// lifting of the alarm gives headroom: half of the quota beyond the bytes that are live at
+    /// that moment. Once enough space is free, the quota holds again. The bound on physical bytes
+    /// does not change.
     pub fn lifted(self, live: u64) -> Option<u64> {
         self.live.filter(|_| !is_back(self.live, live)).map(|bound| room(bound, live).max(bound))
     }

@@ -1,4 +1,4 @@
-//! Decides which membership changes may enter the log, and which member is a fit leader.
+//! Decides which membership changes may enter the raft log, and which member is a fit leader.
 //!
 //! The strict check keeps an operator from a change that would cost the cluster its quorum. It uses the state that the
 //! asked member can see. The change itself is checked again when it is applied, in the same way on every member.
@@ -101,7 +101,7 @@ pub fn may_remove(
     Ok(())
 }
 
-/// Whether a learner may become a voter, apart from the state of its log.
+/// Whether a learner may become a voter, apart from the state of its raft log.
 ///
 /// # Errors
 /// `NotEnoughStarted`.
@@ -121,7 +121,7 @@ pub fn is_ready(matched: Index, leader: Index) -> bool {
 /// Why a proposal that raft may have taken was not answered in time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TimeoutCause {
-    /// There was no known leader at any time, so the proposal did not reach the log.
+    /// There was no known leader at any time, so the proposal did not reach the raft log.
     NeverProposed,
     /// The proposal was made while the cluster was losing its leader.
     LeaderFailed,
@@ -141,8 +141,8 @@ pub struct Leadership {
     pub lost_ms: Option<u64>,
 }
 
-/// Why a proposal made at `start_ms` is silent. `since` answers from when on, without interruption, a
-/// member could be reached.
+/// Why a proposal made at `start_ms` is silent. `since` returns from when on, without interruption,
+/// a member could be reached.
 pub fn timeout_cause(
     members: &Membership,
     now: Leadership,

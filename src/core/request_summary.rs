@@ -134,7 +134,7 @@ impl Display for Operation<'_> {
             Some(Op::RequestDeleteRange(request)) => {
                 write!(f, "<request_delete_range:<{}>>", RequestSummary(request))
             }
-            // The content is not shown, because it may be long and deep.
+            // The content is not shown, because it may be large and deep.
             Some(Op::RequestTxn(request)) => {
                 let ops = request.success.len() + request.failure.len();
                 write!(f, "<request_txn:<operations:{ops}>>")

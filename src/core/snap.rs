@@ -89,11 +89,9 @@ pub fn frame(
     (head, end)
 }
 
-/// Checks a file, and answers the snapshot without its data, and the place of the data. The file is not in memory as a
-/// whole. `None` if it is not as [`encode`] writes it: then [`decode`] says what is wrong.
-///
-/// # Errors
-/// The errors of `file`.
+/// Checks a file, and returns the snapshot without its data, and the place of the data. The file is
+/// not in memory as a whole. `None` if it is not as [`encode`] writes it: then [`decode`] says what
+/// is wrong.
 pub fn outline(
     file: &(impl ReadAt + ?Sized),
 ) -> io::Result<Option<(raftpb::Snapshot, Range<u64>)>> {
@@ -122,9 +120,6 @@ pub fn outline(
 }
 
 /// The place of the data in a file, by its first bytes alone. Only [`outline`] says whether the file is sound.
-///
-/// # Errors
-/// The errors of `file`.
 pub fn place_of_data(file: &(impl ReadAt + ?Sized)) -> io::Result<Option<Range<u64>>> {
     // Three keys and three numbers.
     let mut head = [0; 3 + 3 * 10];
@@ -479,7 +474,7 @@ mod tests {
             for file in [&damaged[..], &bytes[..at]] {
                 assert_eq!(outline(&file).unwrap(), None, "byte {at}");
             }
-            // Byte 5 ends the crc's varint, which has room for more than 32 bits.
+            // Byte 5 ends the crc's varint, which has space for more than 32 bits.
             let outcome = decode(damaged.into());
             assert!(outcome.is_err() || at == 5 && outcome == Ok(snapshot()), "byte {at}");
             assert!(decode(bytes[..at].to_vec().into()).is_err(), "cut at {at}");

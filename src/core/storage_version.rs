@@ -58,7 +58,7 @@ pub fn detect(view: &dyn View) -> Result<Option<Version>, EngineError> {
     })
 }
 
-/// Gives the tables `version`, whatever their version and the log are.
+/// Gives the tables `version`, whatever their version and the raft log are.
 pub fn store(version: Version, batch: &mut Batch) {
     if version >= FIRST_NAMED {
         let version = Version { patch: 0, ..version };
@@ -68,7 +68,8 @@ pub fn store(version: Version, batch: &mut Batch) {
     }
 }
 
-/// The oldest release that can read these entries of the log, if not every release since 3.5 can.
+/// The oldest release that can read these entries of the raft log, if not every release since 3.5
+/// can.
 pub fn needed_by(entries: &[raftpb::Entry]) -> Option<Version> {
     let normal = raftpb::EntryType::EntryNormal as i32;
     let requests = entries.iter().filter(|entry| entry.r#type == normal && !entry.data.is_empty());
@@ -81,11 +82,8 @@ pub fn needed_by(entries: &[raftpb::Entry]) -> Option<Version> {
         .max()
 }
 
-/// Plans the change of tables from version `current` to `target`. `needed` is the oldest release that can read the log
-/// behind the last snapshot ([`needed_by`]).
-///
-/// # Errors
-/// [`MigrationError`].
+/// Plans the change of tables from version `current` to `target`. `needed` is the oldest release
+/// that can read the raft log behind the last snapshot ([`needed_by`]).
 pub fn migrate(
     current: Version,
     target: Version,

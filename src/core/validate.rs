@@ -93,9 +93,6 @@ pub fn delete_range(request: &pb::DeleteRangeRequest) -> Result<(), CheckError> 
 
 /// Checks a transaction. Each of its lists holds at most `ops_max` operations. A nested list holds at most the number
 /// that its parent leaves.
-///
-/// # Errors
-/// Any [`CheckError`].
 pub fn txn(request: &pb::TxnRequest, ops_max: usize) -> Result<(), CheckError> {
     shape(request, ops_max)?;
     for ops in [&request.success, &request.failure] {

@@ -1,8 +1,9 @@
 //! Slows the applier down while the storage engine falls behind.
 //!
-//! If the applier only stopped at a limit, it would stay at that limit, and callers would wait for the whole of each long
-//! commit. So it pauses after each group of entries, and the longer the more bytes wait for the engine. It then goes as
-//! fast as the engine does on average, and there is room left for the changes that come during a long commit.
+//! If the applier only stopped at a limit, it would stay at that limit, and callers would wait for
+//! the whole of each long commit. So it pauses after each group of entries, and the longer the more
+//! bytes wait for the engine. It then goes as fast as the engine does on average, and there is
+//! space left for the changes that come during a long commit.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ pub struct WriteThrottle {
 }
 
 impl WriteThrottle {
-    /// The engine has taken this time for a batch of so many bytes.
+    /// The engine has taken this time for a batch of this many bytes.
     pub fn committed(&mut self, bytes: usize, took: Duration) {
         if bytes >= TIMED_BYTES_MIN {
             self.seconds += (took.as_secs_f64() - self.seconds) * WEIGHT;

@@ -42,9 +42,6 @@ pub struct BackupFlags {
 
 impl BackupFlags {
     /// `None` without --from.
-    ///
-    /// # Errors
-    /// If a flag is wrong.
     pub fn backup(&self) -> Result<Option<BackupArgs>, Failure> {
         let BackupFlags { from, private_key, history, temp_dir } = self.clone();
         let Some(from) = from else {

@@ -8,9 +8,6 @@ use std::process::{Command, ExitStatus, Stdio};
 use crate::failure::{Exit, Failure};
 
 /// Runs a program to its end, with `variables` in its environment. Meanwhile, the connections stay alive.
-///
-/// # Errors
-/// If it cannot be started.
 pub async fn run(
     command: &[OsString],
     variables: Vec<(&'static str, OsString)>,

@@ -268,26 +268,17 @@ impl Globals {
     }
 
     /// Everything that a short command needs: each call ends within --command-timeout.
-    ///
-    /// # Errors
-    /// If a flag is wrong.
     pub fn open(&self) -> Result<(Session, Printer), Failure> {
         self.open_for(Wait::Answer(self.command_timeout))
     }
 
     /// [`Globals::open`] for a command whose calls may take any time. A server has to be reached within
     /// --command-timeout.
-    ///
-    /// # Errors
-    /// As there.
     pub fn open_patient(&self) -> Result<(Session, Printer), Failure> {
         self.open_for(Wait::Reach(self.command_timeout))
     }
 
     /// [`Globals::open`] for a command that goes on until somebody ends it.
-    ///
-    /// # Errors
-    /// As there.
     pub fn open_forever(&self) -> Result<(Session, Printer), Failure> {
         self.open_for(Wait::Forever)
     }

@@ -138,7 +138,7 @@ fn put(renaming: &PrefixRewrite, pair: KeyValue) -> Request {
     Request::RequestPut(pb::PutRequest { key, value, ..Default::default() })
 }
 
-/// Copies all keys as they are now; answers their revision.
+/// Copies all keys as they are now; returns their revision.
 async fn copy(
     source: &Session,
     renaming: &PrefixRewrite,

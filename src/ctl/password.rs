@@ -45,9 +45,6 @@ pub fn ask_new(user: &str) -> Result<String, Failure> {
 }
 
 /// The first word of standard input.
-///
-/// # Errors
-/// If standard input cannot be read.
 pub fn read_word() -> Result<String, Failure> {
     let mut line = String::new();
     io::stdin()

@@ -16,9 +16,6 @@ impl Signal {
 }
 
 /// Waits for Ctrl-C or SIGTERM. From the first call on, these signals do not end the process.
-///
-/// # Errors
-/// If the signals cannot be handled.
 pub async fn interrupted() -> Result<Signal, Failure> {
     let mut signals = StopSignals::install()
         .map_err(|error| Failure::new(Exit::Error, format!("cannot wait for signals: {error}")))?;

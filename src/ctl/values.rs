@@ -26,8 +26,6 @@ pub fn signed(text: &OsStr, radix: u32) -> Result<i64, String> {
         .map_err(|_| no_number("ParseInt", &text, has_only_digits(&text, radix)))
 }
 
-/// # Errors
-/// As [`signed`].
 pub fn unsigned(text: &OsStr, radix: u32) -> Result<u64, String> {
     let text = text.to_string_lossy();
     let digits = has_only_digits(&text, radix) && !text.starts_with(['-', '+']);

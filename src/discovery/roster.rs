@@ -34,7 +34,7 @@ pub enum SkipReason {
 /// The next step of a member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RosterStatus {
-    /// So many members are missing.
+    /// This many members are missing.
     Wait(usize),
     /// The members, as `--initial-cluster` has them.
     Found(String),
@@ -62,9 +62,6 @@ impl Roster {
     }
 
     /// Takes a record in.
-    ///
-    /// # Errors
-    /// Why the record does not count.
     pub fn add(&mut self, member: Registration) -> Result<(), SkipReason> {
         if !member.urls.contains('=') {
             return Err(SkipReason::Malformed);
@@ -96,9 +93,6 @@ impl Roster {
 }
 
 /// The cluster, if it has `size` names.
-///
-/// # Errors
-/// `DuplicateName`.
 pub fn named(cluster: String, size: usize) -> Result<String, DiscoveryError> {
     let names = cluster.split(',').map(|item| item.split('=').next().unwrap_or_default());
     match names.collect::<BTreeSet<_>>().len() == size {

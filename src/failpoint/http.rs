@@ -23,9 +23,6 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const BYTES_MAX: u64 = 64 * 1024;
 
 /// Serves from now on.
-///
-/// # Errors
-/// If the address cannot be listened on.
 #[allow(clippy::disallowed_methods, reason = "a test hook, below the crate of the resolver")]
 pub fn serve(address: &str) -> io::Result<()> {
     let listener = bind(address.to_socket_addrs()?.collect())?;

@@ -94,7 +94,7 @@ const fn equal(a: &[u8], b: &[u8]) -> bool {
     at == a.len() && at == b.len()
 }
 
-/// Does the action of the point. Answers the value of a `return`.
+/// Does the action of the point. Returns the value of a `return`.
 ///
 /// # Panics
 /// If the action is a panic.
@@ -158,9 +158,6 @@ fn find(name: &str) -> Result<usize, PointError> {
 }
 
 /// Sets a point.
-///
-/// # Errors
-/// `Unknown`, `Terms`.
 pub fn set(name: &str, text: &str) -> Result<(), PointError> {
     let point = find(name)?;
     *terms(point) = Some(Terms::parse(text).map_err(PointError::Terms)?);
@@ -182,9 +179,6 @@ pub fn set_all(all: &str) -> Result<(), PointError> {
 }
 
 /// Ends the actions of a point. A thread that sleeps there sleeps on.
-///
-/// # Errors
-/// `Unknown`, `NotSet`.
 pub fn clear(name: &str) -> Result<(), PointError> {
     let point = find(name)?;
     POINTS[point].set.store(false, Ordering::Relaxed);
@@ -192,9 +186,6 @@ pub fn clear(name: &str) -> Result<(), PointError> {
 }
 
 /// The terms of a point, and how often an action was taken.
-///
-/// # Errors
-/// `Unknown`, `NotSet`.
 pub fn status(name: &str) -> Result<(String, usize), PointError> {
     let terms = terms(find(name)?);
     let terms = terms.as_ref().ok_or(PointError::NotSet)?;

@@ -64,9 +64,6 @@ pub struct Terms {
 
 impl Terms {
     /// Reads terms.
-    ///
-    /// # Errors
-    /// A text that says what is wrong with the terms.
     pub fn parse(text: &str) -> Result<Terms, String> {
         let chain = text.split("->").map(term).collect::<Result<_, _>>();
         let chain = chain.map_err(|what| format!("cannot read the terms {text:?}: {what}"))?;

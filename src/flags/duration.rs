@@ -58,9 +58,6 @@ fn decimal(f: &mut fmt::Formatter<'_>, nanos: u64, unit: u64, name: &str) -> fmt
 }
 
 /// Reads a duration: a sign, then numbers with a unit each (`ns`, `us`, `µs`, `ms`, `s`, `m`, `h`).
-///
-/// # Errors
-/// A text that says in Go's words what is wrong.
 pub fn parse(text: &str) -> Result<GoDuration, String> {
     let invalid = || format!("time: invalid duration {text:?}");
     let (negative, mut rest) = match text.as_bytes().first() {

@@ -16,9 +16,6 @@ pub fn now() -> UnixMs {
 }
 
 /// Reads a time. Without a zone of its own, it is in that of this machine.
-///
-/// # Errors
-/// What is wrong, and the forms that are known.
 pub fn parse(text: &str) -> Result<UnixMs, String> {
     let zone = TimeZone::try_system().or_else(|_| match std::env::var_os("TZ") {
         // As in a container without zone files.

@@ -15,9 +15,6 @@ pub fn parse_bool(text: &str) -> Option<bool> {
 }
 
 /// A whole number with Go's prefixes (`0x`, `0o`, `0b`, a leading 0 for octal) and underscores.
-///
-/// # Errors
-/// Go's words for the fault.
 pub fn parse_uint(text: &str) -> Result<u64, String> {
     let (digits, radix) = match text.as_bytes() {
         [b'0', b'x' | b'X', ..] => (&text[2..], 16),
@@ -47,9 +44,6 @@ pub fn parse_uint(text: &str) -> Result<u64, String> {
 }
 
 /// [`parse_uint`] with a sign.
-///
-/// # Errors
-/// Go's words for the fault.
 pub fn parse_int(text: &str) -> Result<i64, String> {
     let out_of_range = || OUT_OF_RANGE.to_owned();
     match text.as_bytes().first() {

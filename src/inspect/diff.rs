@@ -9,7 +9,7 @@ use crate::reader::{Budget, Reader};
 use crate::scope::Scope;
 use crate::{Change, Diff, DiffRequest, Error, Inspector, Value, rows};
 
-/// A page ends once its values have so many bytes.
+/// A page ends once its values have this many bytes.
 const PAGE_BYTES: usize = 4 << 20;
 
 /// Keys as they once were, from a source such as a backup. Their revisions need not be those of the cluster.

@@ -14,7 +14,7 @@ use crate::{Error, Event, History, HistoryRequest, Inspector, Keys, Revision, Va
 
 /// The events that a revision lists.
 const EVENTS_MAX: usize = 10;
-/// A watch over so many revisions is cheap enough to make unasked.
+/// A watch over this many revisions is cheap enough to make unasked.
 const CHEAP_REPLAY: i64 = 10_000;
 
 impl Revision {

@@ -13,7 +13,7 @@ use crate::kubernetes;
 
 /// The most rows that a request can ask for.
 pub const ROWS_MAX: usize = 1000;
-/// A page ends once it has about so many bytes.
+/// A page ends once it has about this many bytes.
 pub const BYTES_MAX: usize = 256 << 10;
 /// About the bytes of a row beside its name.
 const ROW_BYTES: usize = 48;
@@ -56,7 +56,8 @@ fn info(pair: &KeyValue) -> pb::KeyInfo {
     }
 }
 
-/// Adds to the last group if it has this name, or else to a new one. Answers by how many bytes the page grows.
+/// Adds to the last group if it has this name, or else to a new one. Returns by how many bytes the
+/// page grows.
 fn add_run(groups: &mut Vec<pb::Group>, name: &[u8], keys: u64, bytes: u64) -> usize {
     if let Some(last) = groups.last_mut().filter(|last| last.name == name) {
         last.keys += keys;
@@ -144,8 +145,6 @@ pub struct ListPage {
 }
 
 impl ListPage {
-    /// # Errors
-    /// What is wrong with the request.
     pub fn new(request: &pb::ListRequest) -> Result<Self, String> {
         check_length("delimiter", &request.delimiter)?;
         let matcher = request.search.as_ref().map(Matcher::new).transpose()?;
@@ -203,8 +202,6 @@ pub struct SizesPage {
 }
 
 impl SizesPage {
-    /// # Errors
-    /// What is wrong with the request.
     pub fn new(request: &pb::SizesRequest) -> Result<Self, String> {
         check_length("delimiter", &request.delimiter)?;
         if request.depth > DEPTH_MAX {

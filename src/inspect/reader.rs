@@ -29,7 +29,8 @@ pub(crate) struct Budget(Instant);
 
 impl Budget {
     const TIME: Duration = Duration::from_millis(300);
-    /// A reader's first call is its costliest, so it is not given up before it has read so many pages.
+    /// A reader's first call is its costliest, so it is not given up before it has read this many
+    /// pages.
     const CALLS_MIN: usize = 8;
 
     pub fn start() -> Self {
@@ -154,7 +155,7 @@ impl<'a> Reader<'a> {
         self.buffer.pop_front()
     }
 
-    /// Passes the next keys with `prefix`, and answers their number.
+    /// Passes the next keys with `prefix`, and returns their number.
     async fn skip(&mut self, prefix: &[u8]) -> Result<u64, Error> {
         let buffered = self.buffer.partition_point(|pair| pair.key.starts_with(prefix));
         self.buffer.drain(..buffered);
@@ -167,7 +168,8 @@ impl<'a> Reader<'a> {
         Ok(buffered as u64 + count.max(0) as u64)
     }
 
-    /// Fills `page` until it is full or `budget` is spent. Answers the key at which the next page begins.
+    /// Fills `page` until it is full or `budget` is spent. Returns the key at which the next page
+    /// begins.
     pub async fn fill(
         &mut self,
         page: &mut (dyn Page + Send),

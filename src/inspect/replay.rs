@@ -23,7 +23,7 @@ const GROWTH: i64 = 8;
 const VALUE_BYTES_MAX: usize = 256;
 /// etcd ignores a request for progress while the watch is behind, so it is repeated.
 const PROGRESS_EVERY: Duration = Duration::from_millis(25);
-/// A watch that is silent for so long is given up.
+/// A watch that is silent for this long is given up.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Old releases report progress before they have sent all events. Their watch counts as complete after this silence.
 const SILENCE_OF_OLD_RELEASES: Duration = Duration::from_secs(1);

@@ -17,9 +17,6 @@ use crate::dns;
 pub const HEAD_START: Duration = Duration::from_millis(300);
 
 /// Connects to the first address of a host that answers.
-///
-/// # Errors
-/// Those of the resolver, or of the first address.
 pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     first_of(dns::lookup(host, port).await?, HEAD_START, TcpStream::connect).await
 }
@@ -121,7 +118,7 @@ mod tests {
     async fn a_host_is_reached_though_one_of_its_addresses_is_silent() {
         let silent = TcpSocket::new_v4().unwrap();
         silent.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
-        // Linux leaves connections without an answer when so many wait to be accepted.
+        // Linux leaves connections without an answer when this many wait to be accepted.
         let silent = silent.listen(0).unwrap();
         let address = silent.local_addr().unwrap();
         let Ok(alive) = TcpListener::bind((Ipv6Addr::LOCALHOST, address.port())).await else {

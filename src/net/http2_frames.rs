@@ -1,6 +1,6 @@
 //! Finds the HTTP/2 frames in the bytes of a connection, for the layers below hyper.
 
-/// The longest payload that hyper accepts.
+/// The largest payload that hyper accepts.
 pub const PAYLOAD_MAX: usize = 1 << 14;
 
 /// The length of a frame's header.
@@ -64,7 +64,7 @@ impl Frames {
         if self.payload > 0 { self.payload as usize } else { 9 - usize::from(self.filled) }
     }
 
-    /// Takes bytes up to the next frame's payload; answers how many these are, and the frame. Takes
+    /// Takes bytes up to the next frame's payload; returns how many these are, and the frame. Takes
     /// all if there is no such frame in them.
     pub fn next(&mut self, bytes: &[u8]) -> (usize, Option<Frame>) {
         let mut at = 0;

@@ -14,8 +14,9 @@
 //! hyper does not expose two settings of h2, so they are set through the values that h2 derives them from:
 //!
 //! - The budget for short DATA frames is half the connection window.
-//! - h2 remembers twice as many reset streams as may be open, for 5 s, and ignores frames that crossed the reset. This
-//!   needs h2 0.4.21. An ignored short frame stays charged to the budget until longer frames make up for it.
+//! - h2 remembers twice as many reset streams as may be open, for 5 s, and ignores frames that
+//!   crossed the reset. This needs h2 0.4.21. An ignored short frame stays charged to the budget
+//!   until larger frames make up for it.
 //!
 //! h2 reads all that a socket holds before a service runs. The [`Guard`](crate::connection_guard::Guard) makes it yield, so that a
 //! burst alone reaches no limit.

@@ -19,8 +19,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Bytes that a connection gathers before it sends them in the middle of a poll.
 const BUFFERED_MAX: usize = 64 << 10;
-/// A write of so many bytes goes to the socket at once if no bytes wait before it. To gather it would only copy it: who
-/// writes so much at a time has mostly gathered it already.
+/// A write of this many bytes goes to the socket at once if no bytes wait before it. To gather it
+/// would only copy it: who writes this much at a time has mostly gathered it already.
 const DIRECT_MIN: usize = 4 << 10;
 
 thread_local! {
@@ -112,8 +112,8 @@ pub fn coalesce_writes<IO>(io: IO) -> (CoalescingIo<IO>, FlushHandle<IO>) {
 }
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> FlushHandle<IO> {
-    /// Hands everything that was written to the socket. Answers the number of bytes that the socket has not taken. The
-    /// task is woken when the socket can take them.
+    /// Hands everything that was written to the socket. Returns the number of bytes that the socket
+    /// has not taken. The task is woken when the socket can take them.
     pub fn send(&self, cx: &mut Context<'_>) -> usize {
         let mut buffer = self.0.lock();
         if let Poll::Ready(Err(_)) = buffer.poll_send(cx) {
@@ -187,7 +187,8 @@ mod tests {
 
     use super::*;
 
-    /// A socket that notes the bytes of each write, and takes only as many bytes as it has room for.
+    /// A socket that notes the bytes of each write, and takes only as many bytes as it has capacity
+    /// for.
     #[derive(Default)]
     struct Socket {
         room: usize,
@@ -238,7 +239,8 @@ mod tests {
         }
     }
 
-    /// Writes like hyper, which flushes after each part. Answers whether the connection took all of it.
+    /// Writes like hyper, which flushes after each part. Returns whether the connection took all of
+    /// it.
     fn write(connection: &mut CoalescingIo<Socket>, mut bytes: &[u8]) -> bool {
         let cx = &mut Context::from_waker(Waker::noop());
         while !bytes.is_empty() {

@@ -33,7 +33,7 @@ pub mod etcdserverpb {
     include!("generated/etcdserverpb.rs");
 }
 
-/// Membership requests in the log (`membershippb`).
+/// Membership requests in the raft log (`membershippb`).
 pub mod membershippb {
     include!("generated/membershippb.rs");
 }

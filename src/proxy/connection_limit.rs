@@ -21,7 +21,7 @@ pub(crate) struct ConnectionLimit {
     connections: usize,
     /// The limit of open files, if that is what bounds the connections.
     files: Option<u64>,
-    /// The log has said that there is no room.
+    /// The log has said that there is no capacity.
     is_told: Arc<AtomicBool>,
 }
 
@@ -34,8 +34,8 @@ pub(crate) fn upstream_files(threads: usize, members: usize) -> u64 {
 }
 
 impl ConnectionLimit {
-    /// The room in a process that may open so many files, if a connection takes `each`. Clients leave `reserve` files
-    /// free, but never more than a quarter of all.
+    /// The capacity of a process that may open this many files, if a connection takes `each`.
+    /// Clients leave `reserve` files free, but never more than a quarter of all.
     pub(crate) fn new(files: u64, each: u64, reserve: u64) -> Self {
         let kept = OTHER_FILES + reserve.min(files / 4);
         let connections = (files.saturating_sub(kept) / each).max(1);
@@ -43,7 +43,7 @@ impl ConnectionLimit {
         ConnectionLimit { files: Some(files), ..ConnectionLimit::of(connections) }
     }
 
-    /// Room for so many connections. Their files are in the reserve of the others.
+    /// Capacity for this many connections. Their files are in the reserve of the others.
     pub(crate) fn of(connections: usize) -> Self {
         let connections = connections.min(Semaphore::MAX_PERMITS);
         let places = Arc::new(Semaphore::new(connections));

@@ -49,7 +49,7 @@ impl Threads {
     }
 }
 
-/// Raises the limit of open files to the most that this process may have, and answers the limit.
+/// Raises the limit of open files to the most that this process may have, and returns the limit.
 pub(crate) fn allow_many_files() -> u64 {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
     let raised = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(soft, hard)| {

@@ -10,9 +10,6 @@ const ENDED: i32 = 2;
 
 /// Lets the signals that end any other process end this process as well, if it is the first process of its namespace.
 /// Handlers that the program installs later take the place of this handler.
-///
-/// # Errors
-/// The error of the system call.
 pub fn end_first_process() -> nix::Result<()> {
     if std::process::id() != 1 {
         return Ok(());

@@ -53,9 +53,6 @@ impl DetachedSocket {
     }
 
     /// Registers the socket with the runtime of this thread.
-    ///
-    /// # Errors
-    /// Errors of the system.
     pub fn attach(self) -> io::Result<(Socket, RemoteAddr)> {
         let remote = self.remote();
         let socket = match self {

@@ -138,7 +138,8 @@ pub fn damaged_before(method: Method) -> Status {
     }
 }
 
-/// The answer to a call that finds no room, since clients tie up too much of this member already.
+/// The answer to a call that finds no capacity, since clients tie up too much of this member
+/// already.
 pub fn budget_exceeded() -> Status {
     Status::resource_exhausted("etcdserver: too many requests")
 }

@@ -17,7 +17,7 @@ const DURABLE_BYTES: u64 = 256 << 20;
 /// Short keys and values share buffers of this length. A buffer for each would take longer to get and to free than to fill.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Takes a key and its value; answers whether to go on.
+/// Takes a key and its value; returns whether to go on.
 pub type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'v;
 
 /// Copies all tables, without the marks of the saved indexes of another engine. `scan` visits the rows of a table, and
@@ -67,9 +67,6 @@ pub fn fill<E>(
 }
 
 /// The names of the buckets that are not etcd's: no engine has a table for them, so [`fill`] leaves them out.
-///
-/// # Errors
-/// As [`Reader::buckets`].
 pub fn foreign_buckets(reader: &Reader<impl ReadAt>) -> Result<Vec<String>, BboltError> {
     let mut names = reader.buckets()?;
     names.retain(|name| Table::ALL.iter().all(|table| table.name().as_bytes() != name));

@@ -27,9 +27,6 @@ pub struct ExportedSnapshot {
 }
 
 /// Compares the CRC-32C of what was read from the temporary file or the stream of a snapshot with that of what was written.
-///
-/// # Errors
-/// `InvalidData`.
 pub fn verify_read_back(written: u32, read: u32) -> std::io::Result<()> {
     if written == read {
         return Ok(());
@@ -86,9 +83,6 @@ pub fn produce_snapshot(
 /// Lets `write` make the database of a snapshot for another member from a view of `engine`. Returns the snapshot, and
 /// the result of `write`. `members` names the cluster. `v2_at` gives the state of the v2 API at the entry
 /// that the engine has applied.
-///
-/// # Errors
-/// `Empty`, `Engine`, `Write`, `Passed`, `Astray`.
 pub fn write_snapshot<T>(
     engine: &dyn Engine,
     members: &Membership,

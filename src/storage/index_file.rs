@@ -46,9 +46,6 @@ impl IndexFile {
     }
 
     /// Begins a new file.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn create(&self) -> io::Result<NewFile> {
         let mut path = self.path.clone().into_os_string();
         path.push(".new");
@@ -69,27 +66,18 @@ pub struct NewFile {
 
 impl NewFile {
     /// Appends bytes.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_at(bytes, self.bytes)?;
         self.bytes += bytes.len() as u64;
         Ok(())
     }
 
-    /// Sends what was appended to the disk, so that it does not pile up before a sync of the log.
-    ///
-    /// # Errors
-    /// The disk's.
+    /// Sends what was appended to the disk, so that it does not pile up before a sync of the WAL.
     pub fn send(&self) -> io::Result<()> {
         self.file.sync_data()
     }
 
-    /// Puts the file in the place of the old file; answers its length.
-    ///
-    /// # Errors
-    /// The disk's.
+    /// Puts the file in the place of the old file; returns its length.
     pub fn finish(mut self) -> io::Result<u64> {
         self.of.disk.rename(&self.path, &self.of.path)?;
         self.path = PathBuf::new();

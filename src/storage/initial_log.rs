@@ -38,26 +38,26 @@ pub enum MemberIdError {
 pub struct InitialLog {
     pub member_id: MemberId,
     pub cluster_id: ClusterId,
-    /// The first entries of the log. A member that joins has none, because the leader sends them.
+    /// The first entries of the raft log. A member that joins has none, because the leader sends
+    /// them.
     pub entries: Vec<raftpb::Entry>,
     /// All zero if there are no entries.
     pub hard_state: raftpb::HardState,
-    /// The other members, if the log does not contain them yet. This member may dial them before it has read the log.
+    /// The other members, if the raft log does not contain them yet. This member may dial them
+    /// before it has read the raft log.
     pub remotes: Vec<(MemberId, Vec<Url>)>,
     /// That of the cluster which the member joins.
     pub lineage: Lineage,
 }
 
 impl InitialLog {
-    /// The member and the cluster that the log names.
+    /// The member and the cluster that the WAL names.
     pub fn metadata(&self) -> walpb::Metadata {
         walpb::Metadata { node_id: Some(self.member_id.0), cluster_id: Some(self.cluster_id.0) }
     }
 
-    /// Writes the log that the member begins with to the disk. After a crash, the log is there whole or not at all.
-    ///
-    /// # Errors
-    /// The errors of [`WalLog::create_holding`].
+    /// Writes the WAL that the member begins with to the disk. After a crash, the WAL is there
+    /// whole or not at all.
     pub fn write_log(
         &self,
         disk: &SharedDisk,
@@ -71,9 +71,6 @@ impl InitialLog {
 }
 
 /// The members that a configuration names, by the identities that they get.
-///
-/// # Errors
-/// `SameId`, `ZeroId`.
 pub fn founders(
     initial: &BTreeMap<String, Vec<Url>>,
     token: &str,
@@ -95,8 +92,8 @@ pub fn founders(
     Ok(members)
 }
 
-/// The log that the founder `own` of a cluster begins with: an addition for each member, in the order of their IDs,
-/// all committed in term 1.
+/// The raft log that the founder `own` of a cluster begins with: an addition for each member, in
+/// the order of their IDs, all committed in term 1.
 pub fn initial_log(members: &BTreeMap<MemberId, MemberRecord>, own: MemberId) -> InitialLog {
     let entries: Vec<raftpb::Entry> = (1..)
         .zip(members)

@@ -32,8 +32,8 @@ pub struct DataDirLock {
 }
 
 impl DataDirLock {
-    /// Locks `data_dir`, whose WAL is in `wal_dir`. The segments are only tried, since the log locks
-    /// them itself when it is opened; `member/snap/db` stays locked, if it exists.
+    /// Locks `data_dir`, whose WAL is in `wal_dir`. The segments are only tried, since the WAL
+    /// locks them itself when it is opened; `member/snap/db` stays locked, if it exists.
     ///
     /// # Errors
     /// `HeldBy` or `Held` if another process, ours or an etcd, uses the directory; `Io`.
@@ -165,7 +165,7 @@ mod tests {
         assert!(!etcd.try_lock(LockKind::Whole).unwrap());
         lock.release_db();
         assert!(etcd.try_lock(LockKind::Whole).unwrap());
-        // The segments are left to the log.
+        // The segments are left to the WAL.
         assert!(disk.open(&segment, OpenMode::Write).unwrap().try_lock(LockKind::Range).unwrap());
     }
 }

@@ -26,11 +26,12 @@ const TURN_BYTES: u64 = 2 << 20;
 /// The longest pause, also after a turn in which the disk has hung.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// The disk has up to two pieces to read, so it is not idle within a turn, and a sync of the log waits for little.
+/// The disk has up to two pieces to read, so it is not idle within a turn, and a sync of the WAL
+/// waits for little.
 const PIECE_BYTES: u64 = 512 << 10;
 
-/// Linux cuts a longer advice short on some disks. A plain read would make large pages, and each later write into
-/// such a page counts as a write of all of it.
+/// Linux cuts a larger read-ahead short on some disks. A plain read would make large pages, and
+/// each later write into such a page counts as a write of all of it.
 const ADVICE_BYTES: u64 = 128 << 10;
 
 /// The rest of the files that are to be read.
@@ -53,10 +54,8 @@ impl ReadAheadQueue {
         self.paths.is_empty() || self.budget == 0
     }
 
-    /// Brings some more bytes into the page cache, and answers their number. Holes and missing files are left out.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Brings some more bytes into the page cache, and returns their number. Holes and missing
+    /// files are left out.
     pub fn step(&mut self) -> Result<u64, FileError> {
         let Some(path) = self.paths.pop_front() else { return Ok(0) };
         match self.read(&path) {

@@ -46,9 +46,6 @@ pub fn read_time(disk: &dyn Disk, data_dir: &Path) -> Option<Duration> {
 }
 
 /// Needs no sync: without the file, the next scrub only comes earlier.
-///
-/// # Errors
-/// The disk's.
 pub fn write_time(disk: &dyn Disk, data_dir: &Path, time: Duration) -> Result<(), FileError> {
     let (path, text) = (time_path(data_dir), format!("{}\n", time.as_millis()));
     let file = disk.open(&path, OpenMode::Truncate).map_err(FileError::at("create", &path))?;

@@ -16,14 +16,11 @@ use quorate_core::membership::REPLACE_MEMBER;
 pub enum Fallback {
     /// The copy of the lost file.
     Copy(raftpb::Snapshot),
-    /// An older snapshot with its record, or the beginning of the log.
+    /// An older snapshot with its record, or the beginning of the WAL.
     Older(walpb::Snapshot, raftpb::Snapshot),
 }
 
 /// Looks for a fallback for the snapshot of the record `lost`. The engine has applied the entry `applied`.
-///
-/// # Errors
-/// `Io`.
 pub fn find(
     disk: &dyn Disk,
     snapshots: &SnapDir,

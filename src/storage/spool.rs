@@ -13,8 +13,8 @@ use quorate_core::bbolt::{ExportTarget, HEAD_BYTES, WriteError, write_tables_wit
 
 /// Bytes gathered before they are written.
 const BUFFER_BYTES: usize = 1 << 20;
-/// A snapshot's file is synced after so many bytes. Gigabytes of dirty pages would be written at once, and hold up the
-/// syncs of the WAL for seconds.
+/// A snapshot's file is synced after this many bytes. Gigabytes of dirty pages would be written at
+/// once, and hold up the syncs of the WAL for seconds.
 pub(crate) const SYNC_BYTES: u64 = 8 << 20;
 /// The space that is left to the WAL and the engine. A member that cannot write them stops.
 pub(crate) const RESERVE_BYTES: u64 = 128 << 20;

@@ -54,8 +54,6 @@ impl WitnessFile {
         sync_parent(&*self.disk, &kept)
     }
 
-    /// # Errors
-    /// The disk's.
     pub fn write(&self, ledger: &Ledger, sync: bool) -> Result<(), FileError> {
         let (path, dir) = (&self.path, above(&self.path));
         let file = self.disk.open(path, OpenMode::WriteOrCreate);

@@ -9,8 +9,8 @@ use super::error::UtlError;
 use quorate_storage::offline::backend::LockedEngine;
 use quorate_storage::offline::job::Job;
 
-/// Gives space back in the data directory `dir`. Waits for a member that uses it. Answers the text to
-/// print.
+/// Gives space back in the data directory `dir`. Waits for a member that uses it. Returns the text
+/// to print.
 ///
 /// # Errors
 /// `Refused`, in the words of etcdutl.

@@ -43,8 +43,8 @@ pub fn target(text: &str) -> Result<Version, UtlError> {
     Ok(version)
 }
 
-/// Gives the data directory `dir` the version `target`. With `force`, also if the log has entries that the release does
-/// not know. Waits for a member that uses the directory.
+/// Gives the data directory `dir` the version `target`. With `force`, also if the WAL has entries
+/// that the release does not know. Waits for a member that uses the directory.
 ///
 /// # Errors
 /// `Migration` if there is no way to this version; `Refused`, `Wal`, and the errors of [`LockedEngine::open`].

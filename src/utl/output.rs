@@ -34,9 +34,6 @@ impl Format {
     }
 
     /// The format, for a command that has only `simple` and `json`.
-    ///
-    /// # Errors
-    /// `Format`.
     pub fn is_json(name: &str) -> Result<bool, UtlError> {
         match Format::named(name)? {
             Format::Simple => Ok(false),
@@ -84,9 +81,6 @@ pub fn formatted(form: Format, cells: &[Cell], json: &impl Serialize) -> String 
 }
 
 /// Writes to standard output.
-///
-/// # Errors
-/// `Output`.
 pub fn print(text: &str) -> Result<(), UtlError> {
     let mut out = io::stdout().lock();
     out.write_all(text.as_bytes()).and_then(|()| out.flush()).map_err(UtlError::Output)

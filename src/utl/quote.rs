@@ -9,7 +9,7 @@ pub enum Escapes {
     Go,
     /// `\n`, `\x00`: a field of a message.
     Message,
-    /// `\n`, `\000`: a record of the log.
+    /// `\n`, `\000`: a record of the WAL.
     Octal,
 }
 

@@ -115,7 +115,7 @@ fn live(content: &Content) -> BTreeMap<String, KeyValue> {
 }
 
 /// An etcd directory with 101 puts: 80 keys of which 20 were put twice, one more under a lease, and
-/// at the end a deletion of ten. Answers the lease as well.
+/// at the end a deletion of ten. Returns the lease as well.
 fn etcd_directory() -> (TempDir, PathBuf, String) {
     let temp = tempfile::tempdir().unwrap();
     let data_dir = temp.path().join("data");
@@ -362,7 +362,7 @@ fn etcd_starts_from_a_directory_that_we_wrote() {
         .insert(b"consistent_index".to_vec(), SNAPSHOT.to_be_bytes().to_vec());
     write_db(&content, &mut File::create(db_file(&data_dir)).unwrap());
 
-    // Only the log has the entries behind the snapshot.
+    // Only the WAL has the entries behind the snapshot.
     let requests = [
         InternalRaftRequest {
             id: 1,
@@ -430,7 +430,7 @@ fn etcd_reads_our_repaired_log_and_refuses_what_we_refuse() {
     copy_dir(&data_dir, &cut);
     let cut_segment = wal_dir(&cut).join(segment.file_name().unwrap());
     File::options().write(true).open(&cut_segment).unwrap().set_len(last_entry + 13).unwrap();
-    // The backend has applied that entry already; etcd would refuse it as ahead of the log.
+    // The backend has applied that entry already; etcd would refuse it as ahead of the WAL.
     fs::remove_file(db_file(&cut)).unwrap();
     let (log, recovered) = open_wal(&wal_dir(&cut)).unwrap();
     let torn = recovered.torn.unwrap();
@@ -443,7 +443,7 @@ fn etcd_reads_our_repaired_log_and_refuses_what_we_refuse() {
     assert_eq!(keys["count"].as_u64(), Some(81));
     etcd.stop();
 
-    // A flipped bit in the middle: both programs refuse the log.
+    // A flipped bit in the middle: both programs refuse the WAL.
     let flipped = temp.path().join("flipped");
     copy_dir(&data_dir, &flipped);
     let flipped_segment = wal_dir(&flipped).join(segment.file_name().unwrap());

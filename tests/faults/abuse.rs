@@ -113,7 +113,7 @@ impl Attack {
         self.senders.push(sender);
     }
 
-    /// Begins a call on the newest connection; answers whether that still stands.
+    /// Begins a call on the newest connection; returns whether that still stands.
     fn call(&mut self, path: &str, headers: &[(&str, &str)], body: Bytes, end: bool) -> bool {
         let sender = self.senders.last().expect("a connection").clone();
         let begun = self.runtime.block_on(async {

@@ -283,7 +283,7 @@ fn nesting_is_bounded() {
     }
     assert!(deepest >= 40 && refused >= 5, "{deepest} deep, {refused} refused");
     server.assert_serves();
-    // The member can read every accepted request back from its log.
+    // The member can read every accepted request back from its WAL.
     server.restart();
     let range = pb::RangeRequest { key: "deep".into(), ..Default::default() };
     let reply = server.call(RANGE, &range);
@@ -344,7 +344,7 @@ fn a_late_physical_compaction_is_refused_and_not_forgotten() {
     assert_eq!((reply.code, &reply.message[..]), (11, compacted));
 }
 
-/// The length of a value that is nearly the longest.
+/// The length of a value that is nearly the largest.
 const GREAT: usize = 1_400_000;
 
 /// Values of nearly the greatest size: two or three fill a response.

@@ -101,7 +101,7 @@ impl Setup {
     }
 }
 
-/// What the log in a data directory holds; `None` before there is a sound one.
+/// What the WAL in a data directory holds; `None` before there is a sound one.
 fn read_wal(data: &Path) -> Option<RecoveredWal> {
     let beginning = |_: &[walpb::Snapshot]| walpb::Snapshot::default();
     wal::read(&OsDisk, &data.join("member").join("wal"), beginning).ok()
@@ -241,7 +241,7 @@ fn a_founder_whose_data_is_lost_is_refused() {
         Fake::serve(|_| Pages::from([("/members", page(r#","clientURLs":["http://c:1"]"#))]));
     let cluster = format!("--initial-cluster=m={},a={}", setup.peer_url(), running.url());
     let refusal = setup.quorate(&[&cluster, "--auto-repair=false"]).refusal();
-    // The log may also be in another place, and the engine's files may be here.
+    // The WAL may also be in another place, and the engine's files may be here.
     let known = format!(
         "member {own:x} has already been bootstrapped: the cluster knows it, but its WAL is not here"
     );
@@ -428,7 +428,7 @@ fn versions_and_learners_are_checked_before_joining() {
             assert_eq!(process.refusal(), text, "{cluster} {downgrade:?}");
             assert!(setup.wal().is_none());
         } else {
-            // Identities are those of the cluster; the log comes from its leader.
+            // Identities are those of the cluster; the raft log comes from its leader.
             let wal = wait_for("a log", || setup.wal().ok_or_else(|| process.lines().join("\n")));
             let metadata = walpb::Metadata { node_id: Some(5), cluster_id: Some(0x1234_abcd) };
             assert_eq!((wal.metadata, wal.entries), (metadata, vec![]));

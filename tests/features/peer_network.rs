@@ -368,7 +368,7 @@ fn thousands_of_messages_arrive_in_order() {
     });
 }
 
-/// Sends a request with its body, and answers status, head and body as far as it has a length.
+/// Sends a request with its body, and returns status, head and body as far as it has a length.
 async fn ask(url: &str, request: &str, body: &[u8]) -> (u16, String, String) {
     let address: SocketAddr = url.strip_prefix("http://").unwrap().parse().unwrap();
     let mut stream = TcpStream::connect(address).await.unwrap();
@@ -460,7 +460,7 @@ fn requests_that_are_not_in_order_get_etcds_answers() {
         assert_eq!(get("/raft/stream/message/+2", &[]).await, not_found("invalid from"));
         let unknown = not_found("error sender not found");
         assert_eq!(get("/raft/stream/message/3", &[]).await, unknown);
-        // The endpoint calls a member removed only if the log has removed it.
+        // The endpoint calls a member removed only if the raft log has removed it.
         assert_eq!(get("/raft/stream/message/9", &[]).await, (410, "removed member\n".into()));
 
         let post = async |message: &RaftMessage, changed: &[(&str, &str)]| {
@@ -537,7 +537,8 @@ fn what_cannot_be_delivered_is_reported() {
         let members = membership(CLUSTER, 1, &[(1, &url), (2, &away)], &[]);
         let mut node = Node::start(listener, members);
         node.send((0..100).map(|n| append(1, 2, n)).collect());
-        // There is a report for the messages that found no room, and a report for each message that was posted in vain.
+        // There is a report for the messages that did not fit, and a report for each message that
+        // was posted in vain.
         for _ in 0..65 {
             assert_eq!(node.told().await, Told::Unreachable(MemberId(2)));
         }
@@ -1011,7 +1012,7 @@ impl Follower {
         }
     }
 
-    /// The puts in the log, in order.
+    /// The puts in the raft log, in order.
     fn puts(&self) -> Vec<pb::PutRequest> {
         let requests =
             self.entries.iter().filter(|entry| entry.r#type == 0 && !entry.data.is_empty());
@@ -1102,7 +1103,7 @@ fn a_real_etcd_sends_a_snapshot_to_who_is_too_far_behind() {
         assert_eq!(revisions, 5300);
         let received = format!("etcd_network_snapshot_receive_success{{From=\"{leader}\"}}");
         until("the snapshot is counted", async || node.find_metric(&received) == Some(1.0)).await;
-        // The log goes on behind it.
+        // The raft log goes on behind it.
         etcd.fill_one(9000).await;
         follower.follow(&mut node, |follower| follower.puts() == [put(9000)]).await;
     });

@@ -75,7 +75,7 @@ impl Etcd {
         self.child.id()
     }
 
-    /// Calls etcdctl. Answers whether it succeeded, and its output.
+    /// Calls etcdctl. Returns whether it succeeded, and its output.
     pub fn ctl(&self, args: &[&str]) -> (bool, String) {
         let output = etcdctl(self.client, args);
         let said = [output.stdout, output.stderr].concat();

@@ -8,8 +8,9 @@ use std::sync::OnceLock;
 /// The release whose behaviour Quorate has.
 pub const FOLLOWED: &str = "3.7.5";
 
-/// The programs of one release: `etcd`, `etcdctl` and `etcdutl` are in this folder. Answers `None`, and records a skip,
-/// if the release has not been built. `QUORATE_PEERS` names another folder than `target/peers`.
+/// The programs of one release: `etcd`, `etcdctl` and `etcdutl` are in this folder. Returns `None`,
+/// and records a skip, if the release has not been built. `QUORATE_PEERS` names another folder than
+/// `target/peers`.
 pub fn release(release: &str) -> Option<PathBuf> {
     let folder = folder(release);
     if folder.is_none() {

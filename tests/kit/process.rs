@@ -153,7 +153,7 @@ impl Setup {
         daemon
     }
 
-    /// Starts the member, which must fail; answers the error of its last line.
+    /// Starts the member, which must fail; returns the error of its last line.
     pub fn refused(&self) -> String {
         let mut daemon = self.spawn();
         let status = daemon.wait();

@@ -42,8 +42,9 @@ pub struct Load {
     pub ports: Vec<u16>,
     /// Whether these proxies answer reads from memory.
     pub are_leasing: bool,
-    /// A leasing proxy of etcd. It answers old values to reads, so its reads are not judged. It executes a put or a
-    /// delete of a key that it does not own twice, so its clients write in transactions, which it executes once.
+    /// A leasing proxy of etcd. It returns old values to reads, so its reads are not judged. It
+    /// executes a put or a delete of a key that it does not own twice, so its clients write in
+    /// transactions, which it executes once.
     pub leasing_of_etcd: Option<Node>,
     /// Lets all plain reads be serializable, but judges them as linearizable. The judges must find the old answers.
     pub trust_serializable: bool,
@@ -251,7 +252,7 @@ impl Recorder {
         panic!("{} violations, seed {seed}", violations.len());
     }
 
-    /// Like [`Recorder::verify`], but answers the violations.
+    /// Like [`Recorder::verify`], but returns the violations.
     pub async fn judge(self, cluster: &Cluster, nodes: &[Node]) -> Result<Summary, Vec<Violation>> {
         self.stop.send_replace(true);
         for client in self.clients {

@@ -39,7 +39,8 @@ fn healed(options: Options, event: impl AsyncFnOnce(&mut Cluster, &mut Recorder)
     });
 }
 
-/// Like [`under_load`], but with another kind of load. `event` leaves the cluster whole, and answers the final members.
+/// Like [`under_load`], but with another kind of load. `event` leaves the cluster whole, and
+/// returns the final members.
 pub fn under_load_of(
     load: Load,
     options: Options,

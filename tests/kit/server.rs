@@ -427,7 +427,7 @@ impl Watching {
         }
     }
 
-    /// Creates a watcher and answers the first response to it.
+    /// Creates a watcher and returns the first response to it.
     pub async fn created(&mut self, request: pb::WatchCreateRequest) -> pb::WatchResponse {
         self.create(request).await;
         let reply = self.next().await;

@@ -40,7 +40,7 @@ pub enum Need {
     S3Servers,
     /// Any release of a program in `PATH`.
     Program(&'static str),
-    /// A limit of so many open files. The soft limit is raised for it.
+    /// A limit of this many open files. The soft limit is raised for it.
     OpenFiles(u64),
     /// The right to call `unshare` with these flags.
     Namespaces(&'static str),

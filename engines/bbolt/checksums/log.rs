@@ -75,7 +75,7 @@ pub(crate) fn exists(data: &Path) -> bool {
     beside(data, CHECKSUMS_SUFFIX).exists()
 }
 
-/// Removes the log at `path`, and an unfinished rewrite of it.
+/// Removes the checksum log at `path`, and an unfinished rewrite of it.
 pub(crate) fn remove(path: &Path) -> Result<(), EngineError> {
     // `remove_if_there` shortens a large file, which would count as damaged if a power loss brought its name back
     match fs::remove_file(path) {
@@ -111,7 +111,8 @@ fn replay(log: &[u8], meta: &Meta) -> Result<Option<Checksums>, String> {
     Ok(None)
 }
 
-/// Applies the first record of `rest`, if it is whole. Answers its meta and the bytes after the record.
+/// Applies the first record of `rest`, if it is whole. Returns its meta and the bytes after the
+/// record.
 fn apply_record<'l>(
     mut rest: &'l [u8],
     chain: &mut u64,
@@ -134,7 +135,7 @@ fn apply_record<'l>(
     Some((meta, rest))
 }
 
-/// Writes the log of one database.
+/// Writes the checksum log of one database.
 pub(crate) struct ChecksumLog {
     files: Arc<dyn Files>,
     data: PathBuf,
@@ -150,7 +151,7 @@ pub(crate) struct ChecksumLog {
 }
 
 impl ChecksumLog {
-    /// The log of `data`, or of its successor, as `suffix` says. No file is touched yet.
+    /// The checksum log of `data`, or of its successor, as `suffix` says. No file is touched yet.
     pub(crate) fn new(files: &Arc<dyn Files>, data: &Path, suffix: &str) -> Self {
         ChecksumLog {
             files: Arc::clone(files),
@@ -163,7 +164,8 @@ impl ChecksumLog {
         }
     }
 
-    /// Goes on from the log that [`load`] has `found` for `meta`, and removes all other logs of the database.
+    /// Goes on from the checksum log that [`load`] has `found` for `meta`, and removes all other
+    /// logs of the database.
     pub(crate) fn resume(&mut self, found: Option<PathBuf>, meta: Meta) -> Result<(), EngineError> {
         match found {
             Some(path) => {
@@ -176,7 +178,7 @@ impl ChecksumLog {
         remove(&beside(&self.data, NEXT_CHECKSUMS_SUFFIX))
     }
 
-    /// Gives the log its final name, once its database has got its own.
+    /// Gives the checksum log its final name, once its database has got its own.
     pub(crate) fn promote(&mut self) -> Result<(), EngineError> {
         let from = std::mem::replace(&mut self.path, beside(&self.data, CHECKSUMS_SUFFIX));
         if from == self.path { Ok(()) } else { self.replace_with(&from) }
@@ -187,7 +189,7 @@ impl ChecksumLog {
         sync_dir(&*self.files, dir_of(&self.path))
     }
 
-    /// Whether the log has a record for the database's durable state.
+    /// Whether the checksum log has a record for the database's durable state.
     pub(crate) fn is_begun(&self) -> bool {
         self.last.is_some()
     }

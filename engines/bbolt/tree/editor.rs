@@ -167,8 +167,8 @@ impl Editor<'_> {
         self.tree.store.damaged(id, damage)
     }
 
-    /// Makes `changes`, which are ascending by key, with a single change for each key. Answers the new root, or `None`
-    /// if the tree stays as it is.
+    /// Makes `changes`, which are ascending by key, with a single change for each key. Returns the
+    /// new root, or `None` if the tree stays as it is.
     pub(crate) fn apply(
         &mut self,
         root: &Root,
@@ -334,8 +334,8 @@ impl Editor<'_> {
         self.space.replace(id, length as u64, self.version);
     }
 
-    /// Drops empty children. Joins each child that is too small with the child before it, or with the next child if it
-    /// is the first. Answers whether there are fewer children now.
+    /// Drops empty children. Joins each child that is too small with the child before it, or with
+    /// the next child if it is the first. Returns whether there are fewer children now.
     fn settle(&mut self, slots: &mut Vec<Slot>) -> Result<bool, EngineError> {
         let page_bytes = self.page_bytes();
         let mut shrunk = false;
@@ -508,8 +508,9 @@ pub(crate) fn empty() -> Page<Bytes> {
     inline(&[])
 }
 
-/// Cuts elements of these sizes into pages; answers the index after the last element of each page. Like bbolt, it cuts
-/// off pages of about `fill` bytes until the rest fits into one page. Each page gets at least `least` elements.
+/// Cuts elements of these sizes into pages; returns the index after the last element of each page.
+/// Like bbolt, it cuts off pages of about `fill` bytes until the rest fits into one page. Each page
+/// gets at least `least` elements.
 fn cut(
     sizes: impl ExactSizeIterator<Item = usize> + Clone,
     page_bytes: usize,

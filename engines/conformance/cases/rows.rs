@@ -130,8 +130,9 @@ pub fn keys_may_hold_any_byte<E: Engine>(open: impl Fn(&Path) -> E) {
     assert_eq!(found, ordered);
 }
 
-/// Keys of any length are kept, because the log may bring them. The lengths lie around the limits of the files. Many
-/// keys differ only near their end. An engine that names a largest key gets none above it.
+/// Keys of any length are kept, because the raft log may bring them. The lengths lie around the
+/// limits of the files. Many keys differ only near their end. An engine that names a largest key
+/// gets none above it.
 pub fn long_keys_are_kept<E: Engine>(open: impl Fn(&Path) -> E) {
     let dir = temp_dir();
     let engine = open(dir.path());

@@ -205,7 +205,7 @@ impl Tracer {
         Log { kinds, events: std::mem::take(&mut lock(&self.events)), start: self.start }
     }
 
-    /// Answers the place of the event.
+    /// Returns the place of the event.
     fn push(&self, event: Event) -> usize {
         let mut events = lock(&self.events);
         events.push(event);
@@ -314,7 +314,8 @@ impl Tracer {
         }
     }
 
-    /// Resumes `first`, which stands at its start, and traces it and all its children; answers its exit status.
+    /// Resumes `first`, which stands at its start, and traces it and all its children; returns its
+    /// exit status.
     fn run(&mut self, first: pid_t) -> io::Result<ExitStatus> {
         let mut ended = None;
         sys::resume(first, false, 0)?;

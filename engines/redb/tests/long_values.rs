@@ -28,7 +28,7 @@ pub(super) fn get(engine: &Redb, key: &[u8]) -> Bytes {
     engine.view().unwrap().get(Table::Key, key).unwrap().unwrap_or_default()
 }
 
-/// For how many values the file has room.
+/// For how many values the file has space.
 fn room(engine: &Redb) -> u64 {
     engine.store().values().file.length() / LENGTH as u64
 }

@@ -238,7 +238,7 @@ fn reclaim_on_a_full_disk_leaves_the_engine_as_it_was() {
                     [engine.store().values().file.path()]
                 );
             }
-            // the file had room enough, or only redb's closing had not, which redb hides; then
+            // the file had space enough, or only redb's closing had not, which redb hides; then
             // opening has repaired it
             Ok(_) => {
                 assert!(writes > 5, "reclaim did not notice a full disk after {writes} writes")
@@ -354,7 +354,8 @@ fn truncated_and_overwritten_files_are_corrupt() {
     }
 }
 
-/// A durable commit, and one that makes the file longer, waits for everything that was written before it.
+/// A durable commit, and one that makes the file larger, waits for everything that was written
+/// before it.
 #[test]
 fn buffered_commits_leave_little_for_the_next_sync() {
     let dir = tempfile::tempdir().unwrap();

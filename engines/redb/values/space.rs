@@ -26,7 +26,8 @@ impl FreeList {
         self.end = bytes.end;
     }
 
-    /// Takes so many bytes from the shortest gap that has them, or else from the end. Answers their start.
+    /// Takes this many bytes from the shortest gap that has them, or else from the end. Returns
+    /// their start.
     pub(super) fn take(&mut self, bytes: u64) -> u64 {
         let Some(&(_, start)) = self.by_length.range((bytes, 0)..).next() else {
             self.end += bytes;
@@ -37,8 +38,8 @@ impl FreeList {
         start
     }
 
-    /// Takes `more`, into which a value of `length` bytes would reach, if it is free. The end moves only if no gap has
-    /// room for the value.
+    /// Takes `more`, into which a value of `length` bytes would reach, if it is free. The end moves
+    /// only if no gap has space for the value.
     pub(super) fn try_extend(&mut self, more: Range<u64>, length: u64) -> bool {
         if more.is_empty() {
             return true;
@@ -79,7 +80,7 @@ impl FreeList {
         }
     }
 
-    /// Answers the end of the gap, or `start` if none begins there.
+    /// Returns the end of the gap, or `start` if none begins there.
     fn remove_gap(&mut self, start: u64) -> u64 {
         let length = self.gaps.remove(&start).unwrap_or(0);
         self.by_length.remove(&(length, start));

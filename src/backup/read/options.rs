@@ -103,9 +103,6 @@ pub struct MomentArgs {
 
 impl MomentArgs {
     /// Reads a time that has passed.
-    ///
-    /// # Errors
-    /// What is wrong with it.
     pub fn past_time(text: &str) -> Result<UnixMs, String> {
         time::parse_past(text)
     }

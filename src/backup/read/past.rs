@@ -50,9 +50,6 @@ impl Backup {
     }
 
     /// The state at `moment`. The log has requests, not their results, so even a single key needs the whole replay.
-    ///
-    /// # Errors
-    /// Those of [`Backup::replay`].
     pub fn past(
         &self,
         history: &Listed,

@@ -28,10 +28,11 @@ use crate::error::{BackupError, BadObject, Flaw};
 use crate::frame::{Content, Frame, Manifest, Segment};
 use crate::payload::{Entries, Rows, V2_TABLE};
 
-/// An engine batch has up to so many changes and bytes.
+/// An engine batch has up to this many changes and bytes.
 const BATCH_CHANGES: usize = 20_000;
 const BATCH_BYTES: usize = 8 << 20;
-/// After so many bytes a batch is durable, so that the engine reuses the space of compacted revisions.
+/// After this many bytes a batch is durable, so that the engine reuses the space of compacted
+/// revisions.
 const DURABLE_BYTES: usize = 256 << 20;
 /// The size that is assumed of a snapshot's part, to bound the downloads.
 const PART_BYTES: u64 = 8 << 20;
@@ -336,7 +337,7 @@ impl Replica {
             || self.machine.store.pending_bytes() >= BATCH_BYTES
     }
 
-    /// Drops superseded revisions, so that a long replay needs no more room than the cluster did.
+    /// Drops superseded revisions, so that a long replay needs no more space than the cluster did.
     fn compact(&mut self, at: i64) -> Result<(), BackupError> {
         let mut compaction = Compaction::new(at);
         loop {

@@ -61,9 +61,6 @@ impl Restoration {
 
 impl Backup {
     /// What a restore would make.
-    ///
-    /// # Errors
-    /// Those of [`Backup::replay`].
     pub fn rehearse(
         &self,
         history: &Listed,
@@ -75,9 +72,6 @@ impl Backup {
     }
 
     /// The engine of the member that has taken the snapshot for `moment`, if it has files.
-    ///
-    /// # Errors
-    /// The store's.
     pub fn source_engine(
         &self,
         history: &Listed,

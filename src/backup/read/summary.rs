@@ -50,9 +50,6 @@ impl Listed {
 
 impl Backup {
     /// The cluster's last check of a history that has found no flaw.
-    ///
-    /// # Errors
-    /// The store's.
     pub fn last_check(
         &self,
         history: &Listed,
@@ -65,8 +62,6 @@ impl Backup {
         if_sound(self.downloader.start(request).wait(job))
     }
 
-    /// # Errors
-    /// The store's.
     pub fn summary(&self, history: &Listed, job: &Job<'_>) -> Result<Summary, BackupError> {
         let (id, inventory) = (&history.span.id, &history.inventory);
         let mut summary = Summary { check: self.last_check(history, job)?, ..Summary::default() };

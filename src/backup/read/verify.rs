@@ -44,8 +44,8 @@ impl Verified {
 }
 
 impl Backup {
-    /// Verifies all of a history, or with `moment` what a restore of that moment reads. It needs room for two copies of
-    /// the database.
+    /// Verifies all of a history, or with `moment` what a restore of that moment reads. It needs
+    /// space for two copies of the database.
     ///
     /// # Errors
     /// Those of the store, the keys and the temporary engines. Bad objects are part of the result.

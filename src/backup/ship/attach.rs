@@ -19,7 +19,7 @@ use crate::store::Failure;
 /// The file in a restored member's directory that holds [`Restored`], until the cluster has a history.
 pub const RESTORED_FILE: &str = "backup-history.json";
 
-/// So many of the newest histories are looked at.
+/// This many of the newest histories are looked at.
 const CANDIDATES_MAX: usize = 16;
 
 /// The history that a restored cluster begins.
@@ -120,7 +120,7 @@ impl Shipper {
         Ok(found)
     }
 
-    /// Attaches to the longest of this cluster's histories. Answers false if there is none.
+    /// Attaches to the longest of this cluster's histories. Returns false if there is none.
     pub(super) async fn attach_to_best(&self, found: &[Candidate]) -> Result<bool, BackupError> {
         let own = found.iter().filter(|found| self.relation(&found.head) == Relation::Same);
         let Some(best) = own.max_by_key(|it| (it.head.entry.index, it.origin.start.time)) else {
@@ -182,7 +182,8 @@ impl Shipper {
         Ok(usable.map(|it| LastSnapshot { name, bytes: it.bytes, log_bytes: it.log_bytes }))
     }
 
-    /// Reads the head of the attached history again. Answers whether it is still in this member's log.
+    /// Reads the head of the attached history again. Returns whether it is still in this member's
+    /// log.
     pub(super) async fn follow_head(&self) -> Result<bool, BackupError> {
         let attached = self.attached().filter(|attached| !self.is_abandoned(&attached.id));
         let Some(Attached { id, origin, .. }) = attached else { return Ok(false) };
@@ -194,13 +195,15 @@ impl Shipper {
         self.attach_to_best(found.as_slice()).await
     }
 
-    /// Makes sure of the head, without beginning a history. Answers false if the store has none of this cluster.
+    /// Makes sure of the head, without beginning a history. Returns false if the store has none of
+    /// this cluster.
     pub(super) async fn is_attached(&self) -> Result<bool, BackupError> {
         Ok((self.is_confirmed() || self.follow_head().await?) && self.can_continue()
             || self.attach_to_best(&self.candidates().await?).await?)
     }
 
-    /// Attaches to a history that the backlog continues. Answers false if this member cannot tell yet.
+    /// Attaches to a history that the backlog continues. Returns false if this member cannot tell
+    /// yet.
     pub(super) async fn attach_to_ship(&self) -> Result<bool, BackupError> {
         if !(self.is_attached().await? && self.can_continue()) {
             // After this, the member has all entries that its cluster had shipped when the heads were read.
@@ -282,7 +285,8 @@ impl Shipper {
         Ok(Some(Unusable { id, error, is_own, last }))
     }
 
-    /// Begins a history behind the newest entry. Answers false if another member has just taken its name.
+    /// Begins a history behind the newest entry. Returns false if another member has just taken its
+    /// name.
     async fn begin(&self, found: &[Candidate]) -> Result<bool, BackupError> {
         let unusable = self.unusable_history(found).await?;
         let is_first = found.is_empty() && unusable.is_none() && self.attached().is_none();
@@ -386,8 +390,9 @@ impl Shipper {
         HistoryId::new(now, self.source.random())
     }
 
-    /// Changes to another history of this cluster that is as far as this member's. Answers whether there is one. Two
-    /// members may each have begun a history at the same moment, and would never meet.
+    /// Changes to another history of this cluster that is as far as this member's. Returns whether
+    /// there is one. Two members may each have begun a history at the same moment, and would never
+    /// meet.
     pub(super) async fn yield_to_twin(&self) -> Result<bool, BackupError> {
         let Some(own) = self.attached() else { return Ok(false) };
         let mut twins = self.candidates().await?;

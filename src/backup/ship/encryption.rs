@@ -7,7 +7,7 @@ use crate::catalog::{self, History, if_sound};
 use crate::error::BackupError;
 use crate::frame::Frame;
 
-/// So many histories without content are searched for an ancestor that has some.
+/// This many histories without content are searched for an ancestor that has some.
 const ANCESTORS_MAX: usize = 16;
 
 impl Shipper {

@@ -56,11 +56,11 @@ const POLL_MIN: Duration = Duration::from_secs(3);
 const ROUND_MIN: Duration = Duration::from_millis(10);
 /// The most that the beginning of a history, or a snapshot, waits for a long interval.
 const URGENT_PAUSE: Duration = Duration::from_secs(1);
-/// A follower takes the first snapshot of a history if it is still missing after so long.
+/// A follower takes the first snapshot of a history if it is still missing after this long.
 const FIRST_SNAPSHOT_MS: u64 = 300_000;
 const FIRST_RETRY: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(2);
-/// A failure that lasts is logged so often.
+/// A failure that lasts is logged this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A member's part in its cluster.
@@ -279,7 +279,7 @@ impl Shipper {
         self.is_urgent() || self.tap.backlog().is_due() || self.unprotected_since.get().is_some()
     }
 
-    /// Answers whether the next round should follow at once.
+    /// Returns whether the next round should follow at once.
     async fn one_round(&self, rounds: &mut Rounds) -> Result<bool, BackupError> {
         let _round = self.round.lock().await;
         let role = self.source.role();
@@ -313,7 +313,7 @@ impl Shipper {
         Ok(shipped != segments::Shipped::All)
     }
 
-    /// A follower's look at the store. Answers whether the backup stands still while writes wait.
+    /// A follower's look at the store. Returns whether the backup stands still while writes wait.
     async fn poll(
         &self,
         seen: &mut Option<Vec<(HistoryId, Head)>>,

@@ -18,7 +18,7 @@ use quorate_storage::spool;
 use crate::frame::{Content, Encoder, Manifest};
 use crate::payload::{Rows, V2_TABLE};
 
-/// The bytes of a payload before compression. A longer row makes it longer.
+/// The bytes of a payload before compression. A larger row makes it larger.
 const FRAME_BYTES: usize = 1 << 20;
 /// A smaller snapshot needs no file.
 const MEMORY_BYTES: u64 = 8 << 20;
@@ -88,9 +88,6 @@ impl SnapshotWriter {
     }
 
     /// Adds `v2`, the JSON of the v2 API's state. `point`, `engine` and `ttl_min` go into the manifest.
-    ///
-    /// # Errors
-    /// Those of the temporary file.
     pub fn finish(
         mut self,
         v2: &[u8],

@@ -21,7 +21,7 @@ use crate::store::Store;
 const EXPIRY_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
-/// A merge reads so many objects at once.
+/// A merge reads this many objects at once.
 const READS: usize = 4;
 
 /// What upkeep remembers about a history while this member ships it.
@@ -43,7 +43,8 @@ struct Upkeep {
     retry: Duration,
     /// Objects that a merge has found bad.
     damaged: BTreeSet<LogName>,
-    /// So many of them lie before a snapshot, so that the newest state can be restored without them.
+    /// This many of them lie before a snapshot, so that the newest state can be restored without
+    /// them.
     bypassed: usize,
 }
 
@@ -121,12 +122,13 @@ impl Shipper {
         }
     }
 
-    /// A segment keeps its name for at least so long. Until then, a member that creates it knows that it was first.
+    /// A segment keeps its name for at least this long. Until then, a member that creates it knows
+    /// that it was first.
     pub(super) fn merge_interval(&self) -> Duration {
         self.options.interval * self.options.thresholds.merge_objects as u32 / 2
     }
 
-    /// Each duty answers whether it has run.
+    /// Each duty returns whether it has run.
     async fn snapshot_if_due(&self, upkeep: &mut Upkeep) -> Result<bool, BackupError> {
         let began = Instant::now();
         if began < upkeep.snapshot_at {
@@ -174,7 +176,7 @@ impl Shipper {
         }
     }
 
-    /// Answers false if this member has ceased to ship the history meanwhile.
+    /// Returns false if this member has ceased to ship the history meanwhile.
     async fn take_snapshot(&self, id: &HistoryId) -> Result<bool, BackupError> {
         self.guard_encryption().await?;
         let (began, encoder) = (Instant::now(), self.encoder(id));
@@ -204,7 +206,7 @@ impl Shipper {
                 BackupError::Refused(format!("cannot read the snapshot's temporary file: {error}"))
             })?;
             if let Err(error) = self.create(&self.retrying, id, name.part(number), part).await {
-                // They would take the room that the next try needs. If they stay, they expire.
+                // They would take the space that the next try needs. If they stay, they expire.
                 let parts: Vec<String> = (0..=number).map(|it| name.part(it).of(id)).collect();
                 self.store.delete(&parts).await.ok();
                 return Err(error.into());

@@ -12,7 +12,7 @@ use super::location::Settings;
 use super::objects::Objects;
 use super::{Failure, Listing, Store, StoreError};
 
-/// A put has this time, and a further second for so many bytes.
+/// A put has this time, and a further second for this many bytes.
 const PUT_TIMEOUT: Duration = Duration::from_secs(10);
 const SLOWEST_UPLOAD: u64 = 100_000;
 /// For a page of a listing. Behind millions of delete markers, AWS is reported to need two minutes.

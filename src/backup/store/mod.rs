@@ -64,7 +64,7 @@ pub struct Listing {
 /// An object store. Each request sees the results of all that have ended before it.
 #[async_trait]
 pub trait Store: Send + Sync {
-    /// Stores an object whole and durably, unless its name is taken. Answers whether it has.
+    /// Stores an object whole and durably, unless its name is taken. Returns whether it has.
     async fn create(&self, name: &str, object: Bytes) -> Result<bool, StoreError>;
 
     async fn get(&self, name: &str) -> Result<Option<Bytes>, StoreError>;

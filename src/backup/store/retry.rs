@@ -12,15 +12,15 @@ use super::{Failure, Listing, SharedStore, Store, StoreError};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// A request is repeated for so long, and at least [`TRIES_MIN`] times.
+/// A request is repeated for this long, and at least [`TRIES_MIN`] times.
 const PATIENCE: Duration = Duration::from_secs(10);
 const TRIES_MIN: u32 = 3;
-/// A tool goes on for so long, with pauses between its rounds of tries.
+/// A tool goes on for this long, with pauses between its rounds of tries.
 const TOOL_PATIENCE: Duration = Duration::from_mins(15);
 const TOOL_PAUSE: Duration = Duration::from_secs(5);
 const NOTICE_EVERY: Duration = Duration::from_mins(1);
 
-/// After a lost reply, `create` answers false for the caller's own object.
+/// After a lost reply, `create` returns false for the caller's own object.
 pub struct Retrying(pub SharedStore);
 
 fn may_pass(error: &StoreError) -> bool {

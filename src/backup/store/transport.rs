@@ -22,7 +22,7 @@ use super::names::readable_listing;
 use crate::keys::read_text;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A download fails after so long without a byte, or after so long in all.
+/// A download fails after this long without a byte, or after this long in all.
 const SILENCE: Duration = Duration::from_secs(30);
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_mins(30);
 

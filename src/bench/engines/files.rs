@@ -50,9 +50,6 @@ fn walk(
 }
 
 /// The space that the files below `dir` occupy.
-///
-/// # Errors
-/// If the directory cannot be read.
 pub fn survey(dir: &Path) -> io::Result<DirUsage> {
     use std::os::unix::fs::MetadataExt;
     let mut survey = DirUsage::default();
@@ -65,9 +62,6 @@ pub fn survey(dir: &Path) -> io::Result<DirUsage> {
 }
 
 /// Bytes of the files below `dir` that are in the page cache.
-///
-/// # Errors
-/// If a file cannot be read.
 pub fn cached(dir: &Path) -> io::Result<PageCacheUsage> {
     let mut sum = PageCacheUsage::default();
     walk(dir, &mut |path, data| {
@@ -79,11 +73,9 @@ pub fn cached(dir: &Path) -> io::Result<PageCacheUsage> {
     Ok(sum)
 }
 
-/// Brings the files to the disk and asks the system to drop them from the page cache, which takes no privilege.
-/// Answers the bytes that are left in the cache. No process may have the files mapped.
-///
-/// # Errors
-/// If a file cannot be read or synced.
+/// Brings the files to the disk and asks the system to drop them from the page cache, which takes
+/// no privilege. Returns the bytes that are left in the cache. No process may have the files
+/// mapped.
 pub fn drop_cache(dir: &Path) -> io::Result<PageCacheUsage> {
     walk(dir, &mut |path, _| {
         let file = File::open(path)?;

@@ -383,7 +383,7 @@ fn run(
     let mut measures = Vec::new();
     let mut outcome = None;
     let mut heard = Instant::now();
-    // Answers an error that ends the run early, or the end of the worker's output.
+    // Returns an error that ends the run early, or the end of the worker's output.
     let stopped = loop {
         if interrupt.is_set() {
             return Err(EnginesError::Interrupted);
@@ -537,7 +537,7 @@ mod tests {
         let (small, large) = (job(1_000_000, 256), job(5_000_000, 256));
         assert!(small.disk_bytes_max() < large.disk_bytes_max());
         assert!(large.disk_bytes_max() > 4 * 5_000_000 * 256);
-        // A batch of 10 000 values of 1 MiB is left out, so it needs no room.
+        // A batch of 10 000 values of 1 MiB is left out, so it needs no space.
         assert!(job(100, 1 << 20).disk_bytes_max() < 4 * 5_000 * (2 << 20));
     }
 }

@@ -188,7 +188,7 @@ impl State {
         to - from
     }
 
-    /// Adds the removal of the `count` oldest rows; answers how many there were.
+    /// Adds the removal of the `count` oldest rows; returns how many there were.
     pub fn cut(&mut self, rows: &Rows, count: u64, batch: &mut Batch) -> u64 {
         let mut removed = 0;
         while removed < count && self.cut < self.written {

@@ -124,7 +124,7 @@ impl Worker {
         self.child.id()
     }
 
-    /// Waits for its end; answers how it ended and the last line of its errors.
+    /// Waits for its end; returns how it ended and the last line of its errors.
     ///
     /// # Errors
     /// If the system does not tell.

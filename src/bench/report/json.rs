@@ -18,9 +18,6 @@ pub enum ReadError {
 }
 
 /// Writes `report` and a line feed.
-///
-/// # Errors
-/// Errors of `out`.
 pub fn write(report: &Report, out: &mut dyn Write) -> io::Result<()> {
     serde_json::to_writer_pretty(&mut *out, report).map_err(io::Error::from)?;
     writeln!(out)

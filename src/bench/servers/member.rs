@@ -107,8 +107,8 @@ impl MemberProcess {
         }
     }
 
-    /// Ends the server in order and starts it again on the same data. Answers the time from its start until it is
-    /// healthy.
+    /// Ends the server in order and starts it again on the same data. Returns the time from its
+    /// start until it is healthy.
     ///
     /// # Errors
     /// If the server does not end, or does not get healthy.

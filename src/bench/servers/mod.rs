@@ -352,7 +352,7 @@ fn disk_bytes_max(keys: u64, value_bytes: u64, limit: Duration) -> u64 {
     const OVERHEAD: u64 = 200;
     // Three workloads consist of puts. The mixed workload has fewer.
     let puts = keys + limit.as_millis() as u64 * PUTS_PER_S / 1000 * 3;
-    // Once in the log, and in the engine with pages half full.
+    // Once in the WAL, and in the engine with pages half full.
     BASE + 3 * puts * (value_bytes + OVERHEAD)
 }
 

@@ -167,7 +167,7 @@ impl<'a> ContenderRun<'a> {
     }
 }
 
-/// Runs a slice; answers also the CPU time that the server has used for it.
+/// Runs a slice; also returns the CPU time that the server has used for it.
 fn measured(
     session: &mut Session,
     side: &mut Contender,

@@ -43,7 +43,7 @@ pub struct LoadProfile {
     pub logins: Option<f64>,
     /// The disturbance in the second half of each slice of [`Work::PutDuring`].
     pub during: MaintenancePlan,
-    /// A slice in which nothing completes for so long has failed.
+    /// A slice in which nothing completes for this long has failed.
     pub stall_timeout: Duration,
 }
 

@@ -32,7 +32,8 @@ impl Channel {
         Ok(RawCall { send, response, open: self.hold() })
     }
 
-    /// Makes a call with `headers` beside the channel's own, and a request in a frame. Answers the frame of the reply.
+    /// Makes a call with `headers` beside the channel's own, and a request in a frame. Returns the
+    /// frame of the reply.
     ///
     /// # Errors
     /// Every outcome except a single message followed by the status OK.

@@ -143,8 +143,8 @@ impl Channel {
         self.live.open.sender.send_request(request, false).map_err(CallError::NotTaken)
     }
 
-    /// Makes a call; `frame` is the request as [`frame`](super::frame::frame) makes it. Answers the reply's message.
-    /// If the server refuses the token, the channel logs in and repeats the call.
+    /// Makes a call; `frame` is the request as [`frame`](super::frame::frame) makes it. Returns the
+    /// reply's message. If the server refuses the token, the channel logs in and repeats the call.
     ///
     /// # Errors
     /// Every outcome except a single message followed by the status OK.
@@ -269,7 +269,8 @@ fn timeout_value(limit: Duration) -> HeaderValue {
     HeaderValue::try_from(text).expect("digits and a letter")
 }
 
-/// Sends the request of a call that has begun. Answers the frame of the reply, which may be compressed.
+/// Sends the request of a call that has begun. Returns the frame of the reply, which may be
+/// compressed.
 async fn exchange(
     response: ResponseFuture,
     mut send: SendStream<Bytes>,

@@ -27,11 +27,8 @@ impl<Q, R> From<Method<Q, R>> for Route {
 }
 
 impl Client {
-    /// Makes a call for somebody else: `headers` go along, and `frame` is the request as it came. Answers the frame of
-    /// the reply.
-    ///
-    /// # Errors
-    /// As [`Client::unary`].
+    /// Makes a call for somebody else: `headers` go along, and `frame` is the request as it came.
+    /// Returns the frame of the reply.
     pub async fn forward(
         &self,
         route: Route,
@@ -49,9 +46,6 @@ impl Client {
     }
 
     /// [`Client::forward`] for a call that a server answers soon, or not at all. Each server has `limit` for its answer.
-    ///
-    /// # Errors
-    /// As [`Client::unary`].
     pub async fn forward_within(
         &self,
         limit: Duration,

@@ -259,7 +259,8 @@ impl RetryState<'_> {
         self.go_on(error).map(Err)
     }
 
-    /// Turns to the next server. Answers the call's failure if there is none, or the call could be executed twice.
+    /// Turns to the next server. Returns the call's failure if there is none, or the call could be
+    /// executed twice.
     fn go_on(&mut self, error: CallError) -> Option<ClientError> {
         let RetryState { client, turn, server, .. } = *self;
         server.note(Some(&error));
@@ -368,7 +369,7 @@ impl Client {
         }
     }
 
-    /// Makes a call with a request in a frame; answers the bytes of the reply's message.
+    /// Makes a call with a request in a frame; returns the bytes of the reply's message.
     ///
     /// # Errors
     /// The last failure, and its endpoint.

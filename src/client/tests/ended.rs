@@ -61,7 +61,7 @@ async fn a_read_is_sent_again_when_the_connection_breaks() {
     }
 }
 
-/// Answers puts. Ends each connection in order when a watch opens, which keeps the connection.
+/// Handles puts. Ends each connection in order when a watch opens, which keeps the connection.
 async fn serve_watches(listener: TcpListener, connections: Arc<AtomicU32>) {
     while let Ok((socket, _)) = listener.accept().await {
         connections.fetch_add(1, Ordering::Relaxed);

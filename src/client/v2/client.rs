@@ -36,9 +36,6 @@ struct Message {
 impl Client {
     /// Reads the files for TLS. It connects at the first request.
     ///
-    /// # Errors
-    /// Which file is wrong, and why.
-    ///
     /// # Panics
     /// If there is no endpoint.
     pub fn new(options: &Options, endpoints: Vec<Endpoint>) -> Result<Self, TlsError> {
@@ -65,9 +62,6 @@ impl Client {
     }
 
     /// Sends a request to the first server that answers with a status below 500.
-    ///
-    /// # Errors
-    /// `Unavailable`.
     pub async fn send(&self, request: &Request) -> Result<Reply, Error> {
         let Inner { exchange, endpoints, current } = &*self.0;
         let first = current.load(Ordering::Relaxed);

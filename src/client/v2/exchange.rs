@@ -26,7 +26,7 @@ use crate::task::spawn;
 use crate::{BoxFuture, ConnectError, Credentials, Endpoint, Security};
 
 const REDIRECTS_MAX: usize = 10;
-/// The system asks after a silent server so often.
+/// The system asks after a silent server this often.
 const PROBE_PAUSE: Duration = Duration::from_secs(30);
 
 /// How servers are reached.

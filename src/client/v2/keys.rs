@@ -129,9 +129,6 @@ impl Keys {
     }
 
     /// Reads a key, or lists a directory in no order.
-    ///
-    /// # Errors
-    /// [`Error`], as of all methods here.
     pub async fn get(&self, key: &str) -> Result<Response, Error> {
         self.get_with(key, false, false, false).await
     }

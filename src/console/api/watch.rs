@@ -106,7 +106,7 @@ fn too_many(what: &str) -> Error {
         .hint("Close other tabs that watch keys.")
 }
 
-/// Answers a handshake, and serves the socket behind it.
+/// Handles a handshake, and serves the socket behind it.
 pub fn upgrade(host: Arc<dyn Host>, limits: &Limits, head: Parts) -> Result<Response, Error> {
     let request = Request::from_parts(head, ());
     let response = create_response_with_body(&request, Full::default).map_err(Error::invalid)?;

@@ -1,6 +1,7 @@
 //! The overview of a cluster: members, figures and problems.
 //!
-//! The page polls it, so it makes no call that goes through raft. Such a call would fill the log, and fail without a quorum.
+//! The page polls it, so it makes no call that goes through raft. Such a call would fill the raft
+//! log, and fail without a quorum.
 
 mod exposition;
 pub mod leader;

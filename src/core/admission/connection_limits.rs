@@ -1,7 +1,8 @@
 //! Divides the connections' share of the memory budget.
 //!
-//! Half is a pool for long requests, a quarter is for other requests, and a quarter for small replies. Calls that wait
-//! for room for their replies keep their requests, so a common limit could deadlock.
+//! Half is a pool for long requests, a quarter is for other requests, and a quarter for small
+//! replies. Calls that wait for capacity for their replies keep their requests, so a common limit
+//! could deadlock.
 
 /// Bytes of requests or replies with which a connection never waits.
 pub const HELD_LITTLE: usize = 128 << 10;

@@ -22,7 +22,7 @@ impl Cost {
     /// A turn of bulk work: under a millisecond of CPU, and far more than the thread switches around it.
     pub const SLICE: Cost = Cost { keys: 20_000, bytes: 256 << 10 };
 
-    /// A visit of a key takes about as long as reading and sending so many bytes.
+    /// A visit of a key takes about as long as reading and sending this many bytes.
     const KEY_WEIGHT: u64 = 16;
     /// The memory of a proposal beside its entry: the call, the decoded request and the reply.
     const PROPOSAL_OVERHEAD: u64 = 2 << 10;

@@ -6,7 +6,7 @@
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MemoryPlan {
     pub total: usize,
-    /// Long replies, from their read until they are sent.
+    /// Large replies, from their read until they are sent.
     pub replies: usize,
     /// Requests until they are answered, and small replies.
     pub connections: usize,

@@ -75,7 +75,8 @@ impl StallDetector {
         self.waits[wait.generation] -= 1;
     }
 
-    /// Takes a sample. Answers whether the server waits for the client, so that another sample is due.
+    /// Takes a sample. Returns whether the server waits for the client, so that another sample is
+    /// due.
     pub fn sample(&mut self, sample: Sample) -> bool {
         let is_waiting = sample.is_blocked || self.waits != [0, 0];
         self.recent.rotate_right(1);

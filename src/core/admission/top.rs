@@ -18,7 +18,8 @@ const SETS: usize = 16;
 const WAYS: usize = 16;
 /// A report covers the current interval and the one before it.
 const INTERVAL_SECONDS: u64 = 30;
-/// Even an empty request takes about as much CPU as sending so many bytes. Without this, a flood of gets would not show.
+/// Even an empty request takes about as much CPU as sending this many bytes. Without this, a flood
+/// of gets would not show.
 const REQUEST_WEIGHT: u64 = 4 << 10;
 /// Longer names are truncated.
 const NAME_MAX: usize = 64;
@@ -95,7 +96,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// A request of so many bytes, before any work for it.
+    /// A request of this many bytes, before any work for it.
     pub fn request(bytes: usize) -> Self {
         let cost = Cost { keys: 0, bytes: bytes as u64 };
         Usage { requests: 1, weight: REQUEST_WEIGHT + cost.weight(), ..Usage::more(cost) }

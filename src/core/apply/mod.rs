@@ -8,9 +8,9 @@
 //! [`StateMachine::cut`] hands out the batch, with the applied index in it. So a crash can neither repeat nor lose a change.
 //! At the next start, [`StateMachine::restore`] reads the state from the engine.
 //!
-//! **Invariant**: everything here depends only on the log, and not on the clock, the disk's size or the member. There
-//! are two exceptions. `has_waiter` decides whether a reply is made at all. [`StateMachine::now`] is the time from which
-//! replies of the v2 API count remaining seconds.
+//! **Invariant**: everything here depends only on the raft log, and not on the clock, the disk's
+//! size or the member. There are two exceptions. `has_waiter` decides whether a reply is made at
+//! all. [`StateMachine::now`] is the time from which replies of the v2 API count remaining seconds.
 
 mod execute;
 mod outcome;
@@ -96,7 +96,7 @@ impl StateMachine {
 
     /// Hands out all changes since the last cut as an engine batch. The index is the applied index in the batch.
     pub fn cut(&mut self) -> (Batch, Index) {
-        // With room for the rows below, and for a mark.
+        // With space for the rows below, and for a mark.
         let room = self.store.pending() + self.ops.len() + 4;
         let mut batch = Batch { ops: Vec::with_capacity(room) };
         self.store.take_batch(&mut batch);
@@ -127,7 +127,8 @@ impl StateMachine {
         Some(Encoder::new(mark, self.store.now(), &self.leases))
     }
 
-    /// The store and the next batch, for a compaction. It drops revisions without an entry of the log.
+    /// The store and the next batch, for a compaction. It drops revisions without an entry of the
+    /// raft log.
     pub fn maintenance(&mut self) -> (&mut Store, &mut Batch) {
         self.dirty = true;
         (&mut self.store, &mut self.ops)

@@ -138,7 +138,7 @@ pub struct Effects {
     pub alarms: bool,
     /// Whether users or roles have changed, or authentication was switched on or off.
     pub auth: bool,
-    /// In the order of the log.
+    /// In the order of the raft log.
     pub tokens: Vec<TokenChange>,
     /// Whether members have changed.
     pub members: bool,

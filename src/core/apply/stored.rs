@@ -13,7 +13,7 @@ use crate::meta::{CONSISTENT_INDEX, TERM};
 use crate::mvcc::{self, Store};
 use crate::types::{Index, MemberId, Term};
 
-/// The position of an engine in the log, and the members at this position.
+/// The position of an engine in the raft log, and the members at this position.
 pub struct StoredState {
     pub applied: Index,
     /// The term of the last applied entry; 0 in a file of a release before 3.5.
@@ -83,9 +83,6 @@ impl StateMachine {
     }
 
     /// As [`StateMachine::restore`], with the store that was read from `view`.
-    ///
-    /// # Errors
-    /// As [`StateMachine::restore`].
     pub fn with_store(
         view: &dyn View,
         restored: mvcc::restore::RestoredStore,
@@ -114,9 +111,6 @@ impl StateMachine {
     }
 
     /// Reads the state that replaces this machine on the same member.
-    ///
-    /// # Errors
-    /// As [`StateMachine::restore`].
     pub fn replaced_by(&self, view: &dyn View) -> Result<RestoredMachine, EngineError> {
         let Membership { cluster_id, local, learners_max, .. } = self.members;
         let blank = Membership::new(cluster_id, local, learners_max);

@@ -217,8 +217,8 @@ impl Tree {
         })
     }
 
-    /// Adds the intervals below node `at` to `found`; answers false if there is a gap. Recurses no deeper than the
-    /// tree, which is balanced.
+    /// Adds the intervals below node `at` to `found`; returns false if there is a gap. Recurses no
+    /// deeper than the tree, which is balanced.
     fn visit<'a>(&'a self, at: u32, asked: Interval<'_>, found: &mut Option<Interval<'a>>) -> bool {
         if at == NIL {
             return true;
@@ -239,7 +239,7 @@ impl Tree {
     }
 }
 
-/// Answers false if there is a gap before `next`.
+/// Returns false if there is a gap before `next`.
 fn join<'a>(found: &mut Option<Interval<'a>>, next: Interval<'a>) -> bool {
     match found {
         None => *found = Some(next),

@@ -1,4 +1,5 @@
-//! Users, roles and the permissions of roles, as the log makes them (docs/etcd/api.md, "Users and roles").
+//! Users, roles and the permissions of roles, as the raft log makes them (docs/etcd/api.md, "Users
+//! and roles").
 //!
 //! They can be changed while authentication is off, so a cluster can prepare them first. Each change raises the auth
 //! revision by 1 and leaves the revision of the keys alone.
@@ -57,7 +58,8 @@ pub enum AuthError {
     UserAlreadyExist,
     #[error("user does not exist")]
     UserNotFound,
-    /// The user has no password. etcd also gives this answer if the hash in the log is not valid text.
+    /// The user has no password. etcd also gives this answer if the hash in the raft log is not
+    /// valid text.
     #[error("user cannot have this password")]
     NoPasswordUser,
     #[error("role name is empty")]
@@ -172,7 +174,7 @@ impl AuthStore {
         Ok(())
     }
 
-    /// Switches authentication off; answers false if it is off already.
+    /// Switches authentication off; returns false if it is off already.
     pub fn disable(&mut self, batch: &mut Batch) -> bool {
         let disabled = std::mem::take(&mut self.enabled);
         if disabled {

@@ -1,8 +1,8 @@
-//! Passwords in the log and in the `authUsers` bucket: hashed with bcrypt.
+//! Passwords in the raft log and in the `authUsers` bucket: hashed with bcrypt.
 //!
-//! The member that receives a call hashes the password and proposes the hash. So all members store the same hash, and
-//! the log does not have the password. Members before 3.5 put the password itself into the log; then each member that
-//! applies the entry hashes it.
+//! The member that receives a call hashes the password and proposes the hash. So all members store
+//! the same hash, and the raft log does not have the password. Members before 3.5 put the password
+//! itself into the raft log; then each member that applies the entry hashes it.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,17 +15,18 @@ use super::AuthError;
 /// The longest password, because bcrypt ignores further bytes.
 pub const BYTES_MAX: usize = 72;
 
-/// The cost of hashing a password that the log holds in clear: the default of `--bcrypt-cost`. The member's own setting
-/// does not count, because all members have to store the same hash.
+/// The cost of hashing a password that the raft log holds in clear: the default of `--bcrypt-cost`.
+/// The member's own setting does not count, because all members have to store the same hash.
 const LOGGED_COST: u32 = 10;
 
-/// The source of the salt for a password that the log holds in clear. Older releases of etcd draw a random salt on each
-/// member. Here the salt follows from the entry, so applying the entry again gives the same hash.
+/// The source of the salt for a password that the raft log holds in clear. Older releases of etcd
+/// draw a random salt on each member. Here the salt follows from the entry, so applying the entry
+/// again gives the same hash.
 #[derive(Clone, Copy, Debug)]
 pub struct Salt {
     /// The ID of the request. It comes from time and member, so other clusters have other IDs.
     pub id: u64,
-    /// Of the log entry.
+    /// Of the raft log entry.
     pub index: u64,
 }
 

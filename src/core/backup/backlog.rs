@@ -11,7 +11,7 @@ use crate::event::Event;
 
 /// What an entry costs besides its data, in memory and in a replay.
 const ENTRY_OVERHEAD: usize = 256;
-/// So many entries before the backlog are still recognised, at 16 bytes each.
+/// This many entries before the backlog are still recognised, at 16 bytes each.
 const IDS_KEPT: usize = 1 << 16;
 
 /// An entry, and what it has led to.
@@ -89,7 +89,7 @@ impl Recorder {
 pub enum Relation {
     Same,
     Differs,
-    /// This member has not applied so many entries.
+    /// This member has not applied this many entries.
     Ahead,
     /// This member no longer knows its entry at this index.
     Forgotten,
@@ -232,7 +232,8 @@ impl Backlog {
         Some(taken.cloned().collect())
     }
 
-    /// Notes that the entries up to `index` are shipped. Answers them, so that the caller frees them without its lock.
+    /// Notes that the entries up to `index` are shipped. Returns them, so that the caller frees
+    /// them without its lock.
     pub fn release(&mut self, index: u64) -> Vec<AppliedEntry> {
         self.dropped = self.dropped.filter(|(_, last)| *last > index);
         let shipped = self.entries.partition_point(|applied| applied.entry.index <= index);

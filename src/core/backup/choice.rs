@@ -128,9 +128,6 @@ pub fn candidates(spans: &[Span], moment: Moment) -> Vec<&Span> {
 }
 
 /// The history that was written last at `moment`.
-///
-/// # Errors
-/// [`NoChoice`].
 pub fn choose(spans: &[Span], moment: Moment) -> Result<&Span, NoChoice> {
     let mut holding = candidates(spans, moment);
     let end = |span: &Span| match moment {

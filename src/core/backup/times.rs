@@ -7,7 +7,7 @@ use super::{Point, UnixMs};
 
 /// Clocks that differ by less are not worth a word.
 const SKEW_MS: i64 = 5000;
-/// A search reads at least so much of the log.
+/// A search reads at least this much of the log.
 const SEARCH_BYTES: u64 = 64 << 20;
 
 /// Whether the time goes back from `earlier` to the entry `later`.

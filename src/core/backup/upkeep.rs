@@ -12,7 +12,7 @@ use super::{Cause, DAY, Head, UnixMs};
 pub struct Thresholds {
     /// A shorter log replays in a moment, and needs no new snapshot.
     pub replay_bytes: u64,
-    /// So many objects are merged into one.
+    /// This many objects are merged into one.
     pub merge_objects: usize,
     /// The size of an object that is large enough.
     pub object_bytes: usize,

@@ -21,16 +21,10 @@ pub use writer::{BucketSource, Layout, PairVisitor, Pairs, WriteError, write_com
 /// The source of a reader.
 pub trait ReadAt {
     /// Length in bytes.
-    ///
-    /// # Errors
-    /// The source's.
     fn size(&self) -> io::Result<u64>;
 
     /// Reads what there is from `at` on into `buffer`; fewer bytes than asked for means that the
     /// source ends.
-    ///
-    /// # Errors
-    /// The source's.
     fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<usize>;
 }
 
@@ -92,9 +86,6 @@ impl<W: Write> DigestWriter<W> {
     }
 
     /// Appends the digest and gives `out` back.
-    ///
-    /// # Errors
-    /// The errors of `out`.
     pub fn finish(mut self) -> io::Result<W> {
         self.out.write_all(&self.sha.end())?;
         Ok(self.out)
@@ -142,7 +133,7 @@ pub const fn has_digest(file_bytes: u64) -> bool {
     file_bytes % 512 == DIGEST_BYTES as u64
 }
 
-/// Checks the digest of a snapshot file; answers the length of the database before it.
+/// Checks the digest of a snapshot file; returns the length of the database before it.
 ///
 /// # Errors
 /// If the digest is missing or wrong.
@@ -151,9 +142,6 @@ pub fn verify_digest(file: &impl ReadAt) -> Result<u64, DigestError> {
 }
 
 /// As [`verify_digest`], with this SHA-256, which has hashed nothing yet.
-///
-/// # Errors
-/// As [`verify_digest`].
 pub fn verify_digest_with(file: &impl ReadAt, mut sha: impl Sha) -> Result<u64, DigestError> {
     let bytes = file.size().map_err(|source| DigestError::Read { at: 0, source })?;
     if !has_digest(bytes) {

@@ -149,9 +149,6 @@ impl<R: ReadAt> Reader<R> {
     }
 
     /// The names of all buckets, ascending.
-    ///
-    /// # Errors
-    /// `Page` or `Read`.
     pub fn buckets(&self) -> Result<Vec<Vec<u8>>, BboltError> {
         let mut names = Vec::new();
         self.walk_root(Bound::Unbounded, Bound::Unbounded, &mut |name, _, _| {
@@ -161,9 +158,6 @@ impl<R: ReadAt> Reader<R> {
     }
 
     /// The bucket of that name.
-    ///
-    /// # Errors
-    /// `Page` or `Read`.
     pub fn bucket(&self, name: &[u8]) -> Result<Option<Bucket<'_, R>>, BboltError> {
         let mut found = None;
         self.walk_root(Bound::Included(name), Bound::Included(name), &mut |_, value, page| {
@@ -193,9 +187,6 @@ impl<R: ReadAt> Reader<R> {
 
     /// Visits every row of every bucket with the bucket's name, and checks that each page of the file is either used
     /// once or free.
-    ///
-    /// # Errors
-    /// `Page` or `Read`.
     pub fn check(&self, visit: &mut dyn FnMut(&[u8], &[u8], &[u8])) -> Result<(), BboltError> {
         let Meta { pages, freelist, root, .. } = self.meta;
         let mut used = PageSet::new(pages);
@@ -379,9 +370,6 @@ impl<R: ReadAt> Bucket<'_, R> {
     }
 
     /// The value of `key`.
-    ///
-    /// # Errors
-    /// `Page` or `Read`.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, BboltError> {
         let mut found = None;
         self.scan(Bound::Included(key), Bound::Included(key), &mut |_, value| {
@@ -392,9 +380,6 @@ impl<R: ReadAt> Bucket<'_, R> {
     }
 
     /// The greatest key and its value.
-    ///
-    /// # Errors
-    /// `Page` or `Read`.
     pub fn last(&self) -> Result<Option<(Bytes, Bytes)>, BboltError> {
         self.reader.last(&self.root)
     }

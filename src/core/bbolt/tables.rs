@@ -24,11 +24,8 @@ pub enum ExportTarget {
     Member,
 }
 
-/// Writes all that `view` shows as a bbolt file; answers its length in bytes. The marks of saved indexes are left out,
-/// because they are the engine's own.
-///
-/// # Errors
-/// As [`write_compact`].
+/// Writes all that `view` shows as a bbolt file; returns its length in bytes. The marks of saved
+/// indexes are left out, because they are the engine's own.
 pub fn write_tables(
     view: &dyn View,
     whom: ExportTarget,
@@ -42,10 +39,8 @@ pub fn write_tables(
 /// The length of the pages that begin a file, and depend on all others.
 pub const HEAD_BYTES: u64 = FIXED_PAGES * PAGE_BYTES as u64;
 
-/// As [`write_tables`], but reads each row only once. So it answers the first [`HEAD_BYTES`] instead of writing them.
-///
-/// # Errors
-/// As [`write_compact`].
+/// As [`write_tables`], but reads each row only once. So it returns the first [`HEAD_BYTES`]
+/// instead of writing them.
 pub fn write_tables_without_head(
     view: &dyn View,
     whom: ExportTarget,

@@ -74,8 +74,8 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> BucketSource for Pairs<'_, K, V> {
     }
 }
 
-/// Writes a file with `buckets`, ascending by name, to `out`; answers its length in bytes, a multiple
-/// of `page_bytes`.
+/// Writes a file with `buckets`, ascending by name, to `out`; returns its length in bytes, a
+/// multiple of `page_bytes`.
 ///
 /// # Errors
 /// `Io` from `out`; whatever the buckets answer; `Order`, `KeyLength`, `ValueLength` for content that
@@ -100,9 +100,6 @@ pub struct Layout {
 
 impl Layout {
     /// Goes through `buckets` once and counts pages.
-    ///
-    /// # Errors
-    /// As [`write_compact`].
     pub fn plan(buckets: &[&dyn BucketSource], page_bytes: usize) -> Result<Self, WriteError> {
         Layout::pass(None, buckets, page_bytes)
     }
@@ -159,7 +156,7 @@ impl Layout {
     }
 }
 
-/// Writes all pages but the fixed ones; answers the root's number.
+/// Writes all pages but the fixed ones; returns the root's number.
 fn write_buckets(pages: &mut Pages<'_>, buckets: &[&dyn BucketSource]) -> Result<u64, WriteError> {
     let mut root = Tree::new("bucket");
     for bucket in buckets {
@@ -310,7 +307,7 @@ impl Tree {
         Ok(value)
     }
 
-    /// Writes the pages that are left; answers the root's number.
+    /// Writes the pages that are left; returns the root's number.
     fn finish_root(mut self, pages: &mut Pages<'_>) -> Result<u64, WriteError> {
         self.flush_leaf(pages)?;
         let mut level = 0;
@@ -386,9 +383,9 @@ impl Tree {
 }
 
 impl Leaf {
-    /// Whether an element of so many bytes goes into the next leaf. A leaf that would leave much of its last page empty
-    /// continues over another page. Otherwise few elements would fit that are a little longer than half a page, or a
-    /// page.
+    /// Whether an element of this many bytes goes into the next leaf. A leaf that would leave much
+    /// of its last page empty continues over another page. Otherwise few elements would fit that
+    /// are a little larger than half a page, or a page.
     fn is_full(&self, bytes: usize, page_bytes: usize) -> bool {
         let used = HEADER_BYTES + self.bytes;
         let held = used.next_multiple_of(page_bytes);

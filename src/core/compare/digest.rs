@@ -124,9 +124,6 @@ pub struct Slice {
 impl Slice {
     /// Hashes whole transactions until it has read about `budget` bytes. Returns the digest and the last revision that
     /// it covers. No compaction above `floor` may have touched `store` or `view`.
-    ///
-    /// # Errors
-    /// `Storage`, `Damaged`.
     pub fn digest(
         self,
         store: &Snapshot,

@@ -37,8 +37,8 @@ const SPREAD_FROM: usize = 1000;
 const SPREAD_PER_WINDOW: usize = 75;
 const SPREAD_WINDOW_MS: u64 = 100;
 
-/// Stands for the time of the next checkpoint while a checkpoint without remaining time is on its way. Another
-/// checkpoint would come behind it in the log.
+/// Stands for the time of the next checkpoint while a checkpoint without remaining time is on its
+/// way. Another checkpoint would come behind it in the raft log.
 const WITHDRAWN: Option<Uptime> = Some(Uptime(u64::MAX));
 
 /// The result of a keep-alive.
@@ -46,8 +46,9 @@ const WITHDRAWN: Option<Uptime> = Some(Uptime(u64::MAX));
 pub enum Renewal {
     /// The full TTL, in seconds, runs again.
     Renewed { ttl: i64 },
-    /// The log holds a checkpoint of this lease or is about to get it, which would make a new leader end it early.
-    /// Propose a checkpoint without remaining time, and renew again after the call of [`Lessor::checkpointed`] for it.
+    /// The raft log holds a checkpoint of this lease or is about to get it, which would make a new
+    /// leader end it early. Propose a checkpoint without remaining time, and renew again after the
+    /// call of [`Lessor::checkpointed`] for it.
     Checkpointed,
     /// The lease has run out but is not revoked yet. The caller waits for [`Lessor::revoked`], and then answers TTL 0,
     /// or for the loss of leadership (`NotPrimary`).
@@ -119,7 +120,7 @@ impl LeaseTimers {
     }
 }
 
-/// The milliseconds of so many seconds; a negative number counts as 0.
+/// The milliseconds of this many seconds; a negative number counts as 0.
 fn millis(seconds: i64) -> u64 {
     u64::try_from(seconds).unwrap_or(0).saturating_mul(1000)
 }
@@ -155,7 +156,7 @@ impl Lessor {
         self.sweep();
     }
 
-    /// A revoke was applied. Answers whether the lease was known; keep-alives that wait for it are
+    /// A revoke was applied. Returns whether the lease was known; keep-alives that wait for it are
     /// released.
     pub fn revoked(&mut self, id: LeaseId) -> bool {
         let known = self.leases.remove(&id).is_some();

@@ -4,8 +4,9 @@
 //! all members at the same applied index, up to the minimum TTL, which each member derives from its own election
 //! timeout, as etcd does.
 //!
-//! [`Lessor`] belongs to the leader alone. It keeps the deadlines, which never enter the log. When a lease expires, the
-//! lessor proposes a revoke. The lease ends when this revoke is applied to the table.
+//! [`Lessor`] belongs to the leader alone. It keeps the deadlines, which never enter the raft log.
+//! When a lease expires, the lessor proposes a revoke. The lease ends when this revoke is applied
+//! to the table.
 
 mod lessor;
 mod revoke_window;

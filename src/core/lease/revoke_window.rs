@@ -5,7 +5,7 @@ use crate::types::{LeaseId, Uptime};
 
 /// The most revokes in flight. A client's write waits for no more than these.
 pub const REVOKES_IN_FLIGHT: usize = 64;
-/// No further revoke starts while those in flight delete so many keys.
+/// No further revoke starts while those in flight delete this many keys.
 const KEYS_IN_FLIGHT: usize = 1000;
 /// The most revokes between two ticks in a cluster with a member of etcd, which is etcd's own rate. etcd syncs its
 /// database for each revoke, and no leader learns how far a follower has applied. So a window alone would let it fall
@@ -24,7 +24,7 @@ pub struct RevokeBatch {
 pub struct RevokeWindow {
     leases: usize,
     keys: usize,
-    /// So many more may start before the next tick.
+    /// This many more may start before the next tick.
     allowance: usize,
 }
 

@@ -154,7 +154,7 @@ impl LeaseTable {
         self.ttl_min
     }
 
-    /// Creates a lease; answers the effective TTL in seconds, which is the minimum if `ttl` is
+    /// Creates a lease; returns the effective TTL in seconds, which is the minimum if `ttl` is
     /// below it.
     ///
     /// # Errors
@@ -174,7 +174,7 @@ impl LeaseTable {
         Ok(ttl)
     }
 
-    /// Forgets a lease; answers the keys that were attached to it, ascending, for the caller to
+    /// Forgets a lease; returns the keys that were attached to it, ascending, for the caller to
     /// delete in one revision. They are detached already.
     ///
     /// # Errors
@@ -212,7 +212,7 @@ impl LeaseTable {
         Ok(())
     }
 
-    /// Frees `key` of its lease; answers which it was.
+    /// Frees `key` of its lease; returns which it was.
     pub fn detach(&mut self, key: &[u8]) -> Option<LeaseId> {
         // Removing an absent key would still copy every node on the way that a reader shares.
         let id = self.lease_of(key)?;
@@ -284,7 +284,7 @@ impl LeaseTable {
         self.leases.is_empty()
     }
 
-    /// Notes how many seconds lease `id` had left; 0 or less withdraws the note. Answers false if
+    /// Notes how many seconds lease `id` had left; 0 or less withdraws the note. Returns false if
     /// there is no such lease, which is no error: it may have been revoked meanwhile.
     pub fn checkpoint(&mut self, id: LeaseId, remaining: i64) -> bool {
         let Some(lease) = self.leases.get_mut(&id) else { return false };

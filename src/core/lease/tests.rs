@@ -335,8 +335,8 @@ fn checkpoints_come_every_interval_and_a_renewal_withdraws_them_first() {
     assert_eq!(lessor.checkpoints_due(at(9000), 1000), []);
 }
 
-/// The log takes a checkpoint some time after it was made. A lease that is renewed in between would end early under the
-/// next leader, which knows only the log.
+/// The raft log takes a checkpoint some time after it was made. A lease that is renewed in between
+/// would end early under the next leader, which knows only the raft log.
 #[test]
 fn a_renewal_withdraws_the_checkpoints_on_their_way() {
     let options = LessorOptions { checkpoint_interval_ms: Some(1000), ..Default::default() };
@@ -354,7 +354,8 @@ fn a_renewal_withdraws_the_checkpoints_on_their_way() {
     assert_eq!(lessor.checkpoints_due(at(10), 1000), [(id, 99)]);
 }
 
-/// A leader may be replaced before the log has its checkpoint. The next leader then renews the lease without an entry.
+/// A leader may be replaced before the raft log has its checkpoint. The next leader then renews the
+/// lease without an entry.
 #[test]
 fn a_lost_checkpoint_does_not_shorten_a_later_term() {
     let options = LessorOptions { checkpoint_interval_ms: Some(300_000), ..Default::default() };

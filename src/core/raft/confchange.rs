@@ -30,9 +30,6 @@ pub enum ConfChangeError {
 }
 
 /// Decodes the data of an `EntryConfChange`.
-///
-/// # Errors
-/// [`ConfChangeError::Encoding`], [`ConfChangeError::UnknownType`].
 pub fn decode(data: &Bytes) -> Result<ConfChange, ConfChangeError> {
     let change = ConfChange::decode(data.clone()).map_err(ConfChangeError::Encoding)?;
     kind(&change)?;
@@ -45,9 +42,6 @@ pub fn encode(change: &ConfChange) -> Bytes {
 }
 
 /// The type of `change`.
-///
-/// # Errors
-/// [`ConfChangeError::UnknownType`].
 pub fn kind(change: &ConfChange) -> Result<ConfChangeType, ConfChangeError> {
     ConfChangeType::try_from(change.r#type).map_err(|_| ConfChangeError::UnknownType(change.r#type))
 }
@@ -68,9 +62,6 @@ pub(super) fn unveil(entry: &mut eraftpb::Entry) {
 
 /// The change for the raft crate. `None` if the voters and learners stay as they are: for an update of a member's
 /// addresses, or a change without a member.
-///
-/// # Errors
-/// [`ConfChangeError::UnknownType`].
 pub(super) fn to_apply(
     change: &ConfChange,
 ) -> Result<Option<eraftpb::ConfChangeV2>, ConfChangeError> {

@@ -63,7 +63,7 @@ pub struct RestoredState {
     pub hard_state: raftpb::HardState,
     /// The members as of `applied`, not as of the snapshot.
     pub conf_state: raftpb::ConfState,
-    /// The position before the first of `entries`; `(0, 0)` if the log is whole.
+    /// The position before the first of `entries`; `(0, 0)` if the raft log is whole.
     pub snapshot: (Index, Term),
     pub entries: Vec<raftpb::Entry>,
     /// The last entry that the state machine holds, in `[snapshot index, last index]`.
@@ -152,7 +152,7 @@ pub struct Output {
     /// nothing has to be. A `hard_state` without a number has only a new commit index. Raft finds this index again
     /// after a crash, so it may reach the disk late.
     pub number: Option<u64>,
-    /// Replace the log from the first of these on.
+    /// Replace the raft log from the first of these on.
     pub entries: Vec<raftpb::Entry>,
     pub hard_state: Option<raftpb::HardState>,
     /// Received from the leader: replaces log and state machine. The entries of this output come after it.

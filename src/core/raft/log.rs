@@ -123,7 +123,8 @@ impl Log {
         }
     }
 
-    /// The entry up to which the log has to be compacted, so that the rest occupies at most `bytes`.
+    /// The entry up to which the raft log has to be compacted, so that the rest occupies at most
+    /// `bytes`.
     pub(super) fn within(&self, bytes: usize) -> u64 {
         let surplus = self.total().saturating_sub(bytes as u64);
         self.front.0 + self.totals.partition_point(|total| *total < surplus) as u64
@@ -219,8 +220,9 @@ impl raft::Storage for Log {
         Ok(self.last())
     }
 
-    /// The offered snapshot. A snapshot that ends before the log begins would leave its receiver a gap, and a receiver
-    /// refuses a snapshot whose cluster does not include it. In both cases the log asks for a newer snapshot instead.
+    /// The offered snapshot. A snapshot that ends before the raft log begins would leave its
+    /// receiver a gap, and a receiver refuses a snapshot whose cluster does not include it. In both
+    /// cases the raft log asks for a newer snapshot instead.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let index = self.offered();
         let members = self.offer.get_metadata().get_conf_state();

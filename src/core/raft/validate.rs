@@ -1,8 +1,9 @@
 //! Checks every message from a peer before the raft crate sees it.
 //!
-//! The crate trusts its peers: an unknown enum, a gap between entries or a commit index beyond the log ends the
-//! process. Here such a message becomes a [`StepError`] that names the fault, and the member goes on. [`well_formed`]
-//! checks the message alone, and [`admit`] compares it with this member's state.
+//! The crate trusts its peers: an unknown enum, a gap between entries or a commit index beyond the
+//! raft log ends the process. Here such a message becomes a [`StepError`] that names the fault, and
+//! the member goes on. [`well_formed`] checks the message alone, and [`admit`] compares it with
+//! this member's state.
 
 use quorate_proto::raftpb::{self, EntryType, Message};
 use raft::eraftpb::MessageType::{self, *};
@@ -37,13 +38,14 @@ pub enum StepError {
     BadConfChange { index: u64, source: ConfChangeError },
     #[error("snapshot at {index}: {what}")]
     BadSnapshot { index: u64, what: &'static str },
-    /// The leader has committed entries that this member acknowledged and no longer has. Its log was lost or cut, so it
-    /// must stop serving.
+    /// The leader has committed entries that this member acknowledged and no longer has. Its raft
+    /// log was lost or cut, so it must stop serving.
     #[error(
         "commit index {commit} is beyond the last entry {last}: this member's log was truncated or lost"
     )]
     CommitBeyondLog { commit: u64, last: u64 },
-    /// The same, but the log is long enough: it has older entries in their place, or does not know the term.
+    /// The same, but the raft log is long enough: it has older entries in their place, or does not
+    /// know the term.
     #[error(
         "this member has acknowledged entry {index} in term {term}, but its log is from before that: it was rolled back"
     )]
@@ -72,7 +74,7 @@ pub(super) struct LocalState {
     pub(super) last: u64,
     pub(super) committed: u64,
     pub(super) committed_term: u64,
-    /// Whether everything in the log is on disk.
+    /// Whether everything in the raft log is on disk.
     pub(super) all_persisted: bool,
     /// Whether an election may begin here now.
     pub(super) may_campaign: bool,
@@ -88,7 +90,7 @@ pub(super) enum Verdict {
     Drop,
 }
 
-/// Checks `message` by itself and answers its type.
+/// Checks `message` by itself and returns its type.
 pub(super) fn well_formed(message: &Message, id: u64) -> Result<MessageType, StepError> {
     let kind = message.r#type;
     let checked = convert::message_type(kind).ok_or(StepError::UnknownType(kind))?;
@@ -173,7 +175,8 @@ pub(super) fn entries(
     Ok(())
 }
 
-/// Checks the type and, for a conf change, the data: an entry that cannot be applied must not reach the log.
+/// Checks the type and, for a conf change, the data: an entry that cannot be applied must not reach
+/// the raft log.
 fn payload(entry: &raftpb::Entry) -> Result<(), StepError> {
     let index = entry.index;
     match EntryType::try_from(entry.r#type) {

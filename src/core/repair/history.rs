@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::DamageKind;
 
-/// So many repairs within [`WINDOW_S`] show a disk that no copy will cure.
+/// This many repairs within [`WINDOW_S`] show a disk that no copy will cure.
 pub const REPAIRS_MAX: usize = 3;
 pub const WINDOW_S: u64 = 3600;
 

@@ -79,9 +79,6 @@ impl Obstacle {
 
 /// The positions in `peers` of the possible donors, the best first. The leader is best, because it can keep the entries
 /// that follow its copy.
-///
-/// # Errors
-/// Why there is none.
 pub fn donors(need: Need, is_voter: bool, peers: &[Peer]) -> Result<Vec<(usize, Offer)>, Obstacle> {
     let offers = peers.iter().enumerate().filter_map(|(at, peer)| match peer.health {
         Health::Sound(offer) => Some((at, offer)),

@@ -46,10 +46,11 @@ pub struct Report {
 }
 
 impl Report {
-    /// Compares this member's report of an earlier run, which `witness` has kept, with the log that it started with.
+    /// Compares this member's report of an earlier run, which `witness` has kept, with the raft log
+    /// that it started with.
     ///
     /// # Errors
-    /// The log has lost the reported entry.
+    /// The raft log has lost the reported entry.
     pub fn check(self, witness: MemberId, log_end: Position) -> Result<(), Finding> {
         if log_end.reaches(self.applied) {
             return Ok(());

@@ -23,8 +23,8 @@ pub enum Reply {
 }
 
 impl Store {
-    /// Applies a request of the log. All members must apply the same requests in the same order; `now` is this member's
-    /// own time.
+    /// Applies a request of the raft log. All members must apply the same requests in the same
+    /// order; `now` is this member's own time.
     ///
     /// # Errors
     /// If the request is refused. It counts as applied, and has changed nothing in the tree.

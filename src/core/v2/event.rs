@@ -200,7 +200,7 @@ impl Event {
         out
     }
 
-    /// Writes what [`Event::to_json`] answers.
+    /// Writes what [`Event::to_json`] returns.
     pub fn write_json(&self, out: &mut Vec<u8>) {
         let bytes =
             |node: &View| node.path.parts().len() + node.value.as_deref().map_or(0, <[u8]>::len);

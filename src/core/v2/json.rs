@@ -148,7 +148,7 @@ impl<'a> Reader<'a> {
         Reader { data, at: 0, before: 0 }
     }
 
-    /// The same reader, for a part of a text behind so many bytes.
+    /// The same reader, for a part of a text behind this many bytes.
     pub fn behind(self, before: usize) -> Self {
         Reader { before, ..self }
     }

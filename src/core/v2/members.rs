@@ -211,7 +211,8 @@ impl Store {
         self.set(path, Some(value), Expiry::default(), NOW).expect("members write only files here");
     }
 
-    /// Applies a PUT by which a member up to etcd 3.5 describes itself. Answers `false` for any other PUT.
+    /// Applies a PUT by which a member up to etcd 3.5 describes itself. Returns `false` for any
+    /// other PUT.
     ///
     /// etcd also takes a client's key for one if its path has such a path in it. Here it is the key that it is.
     ///

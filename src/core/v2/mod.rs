@@ -10,18 +10,20 @@
 //! tree index 4                                       5             6  if /1/a has expired by then
 //! ```
 //!
-//! **Time.** The member that takes a request turns a TTL into a moment by its own clock, and puts the moment into the
-//! log entry. The leader puts its clock into a `SYNC` entry about twice a second while [`Store::has_deadlines`]. Only
-//! this entry makes nodes expire. So no member asks its own clock whether a node is there.
+//! **Time.** The member that takes a request turns a TTL into a moment by its own clock, and puts
+//! the moment into the raft log entry. The leader puts its clock into a `SYNC` entry about twice a
+//! second while [`Store::has_deadlines`]. Only this entry makes nodes expire. So no member asks its
+//! own clock whether a node is there.
 //!
 //! **Equal on all members.** [`Store::apply`] gives the same tree, the same history and the same refusals on every
 //! member, for any `now`. Only the following may differ: the seconds that an event names beside a deadline, the
 //! watchers, and the statistics. Members of etcd compute the same. Comments mark the places where Quorate follows an
 //! oddity of etcd for this reason.
 //!
-//! **On disk.** [`Store::freeze`] shares the tree in constant time, and [`StoreSnapshot::to_json`] makes etcd's bytes for the
-//! `.snap` file from it. After a restart, [`Store::recover`] reads them, and the member applies the log behind the
-//! snapshot again. The storage engines have no part in it.
+//! **On disk.** [`Store::freeze`] shares the tree in constant time, and [`StoreSnapshot::to_json`]
+//! makes etcd's bytes for the `.snap` file from it. After a restart, [`Store::recover`] reads them,
+//! and the member applies the raft log behind the snapshot again. The storage engines have no part
+//! in it.
 //!
 //! | path | holds |
 //! | --- | --- |

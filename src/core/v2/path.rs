@@ -37,9 +37,10 @@ const HERE_MAX: usize = 30;
 impl Path {
     /// The largest number of levels in the path of a node that a member makes for a client.
     ///
-    /// The log may hold deeper paths, and they are applied. But etcd cannot read a snapshot with such paths: its JSON
-    /// parser stops at 10,000 levels, of which a directory takes two. Each level on the way to a node is also a node
-    /// with its own path, so the cost grows with the square of the depth.
+    /// The raft log may hold deeper paths, and they are applied. But etcd cannot read a snapshot
+    /// with such paths: its JSON parser stops at 10,000 levels, of which a directory takes two.
+    /// Each level on the way to a node is also a node with its own path, so the cost grows with the
+    /// square of the depth.
     pub const DEPTH_MAX: usize = 4998;
 
     /// The path that `text` names, from the root, whatever it begins with.

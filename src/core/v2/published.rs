@@ -57,7 +57,7 @@ impl PublishedTree {
         self.numbering.is_counted
     }
 
-    /// Whether the log has had a write of a client, or an index that all members took over.
+    /// Whether the raft log has had a write of a client, or an index that all members took over.
     pub fn has_begun(&self) -> bool {
         self.numbering.has_begun
     }

@@ -1,4 +1,5 @@
-//! The store at the entry that the engine has applied, made from a snapshot and the log behind it.
+//! The store at the entry that the engine has applied, made from a snapshot and the raft log behind
+//! it.
 
 use quorate_proto::raftpb;
 
@@ -42,9 +43,6 @@ fn index_of(snapshot: &raftpb::Snapshot) -> Index {
 
 impl Store {
     /// The store that `snapshot` holds. One at index 0 is that of a cluster whose log is empty.
-    ///
-    /// # Errors
-    /// `Empty`, `Snapshot`.
     pub fn of_snapshot(snapshot: &raftpb::Snapshot) -> Result<Self, ReplayError> {
         let index = index_of(snapshot);
         if index.0 == 0 {
@@ -57,9 +55,6 @@ impl Store {
     }
 
     /// The store in `data`, which is that of `snapshot`.
-    ///
-    /// # Errors
-    /// `Snapshot`.
     pub fn of_data(
         snapshot: &raftpb::Snapshot,
         data: &(impl ReadAt + ?Sized),
@@ -68,11 +63,9 @@ impl Store {
         Store::recover_from(data).map_err(failed)
     }
 
-    /// Applies `done` again, the entries behind the snapshot of this store that the engine holds. `members` are the
-    /// members after them, by which a learner is told from one that the cluster had no room for.
-    ///
-    /// # Errors
-    /// `Entry`, `Change`.
+    /// Applies `done` again, the entries behind the snapshot of this store that the engine holds.
+    /// `members` are the members after them, by which a learner is told from one that the cluster
+    /// had no capacity for.
     pub fn replay(
         &mut self,
         done: &[raftpb::Entry],

@@ -47,7 +47,8 @@ pub enum RecoverError {
     Node { path: String },
 }
 
-/// A store as it was at one index, to be read and written apart from the log's thread, while requests go on.
+/// A store as it was at one index, to be read and written apart from the raft log's thread, while
+/// requests go on.
 #[derive(Clone, Debug)]
 pub struct StoreSnapshot {
     tree: Tree,
@@ -93,9 +94,6 @@ impl StoreSnapshot {
     }
 
     /// Hands the bytes of [`StoreSnapshot::to_json`] to `add`, piece by piece.
-    ///
-    /// # Errors
-    /// Those of `add`.
     pub fn write_json(&self, add: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
         let mut hand_on = |out: &mut Vec<u8>| -> io::Result<()> {
             if out.len() > PIECE_BYTES {
@@ -257,9 +255,6 @@ impl Store {
     }
 
     /// As [`Store::recover`], of a text that need not be in memory.
-    ///
-    /// # Errors
-    /// Those of [`Store::recover`], and of `source`.
     pub fn recover_from(source: &(impl ReadAt + ?Sized)) -> Result<Self, RecoverError> {
         let mut text = Text { source, read: 0, window: Vec::new(), next: 0..0 };
         text.go_on()?;
@@ -325,7 +320,7 @@ impl<S: ReadAt + ?Sized> Text<'_, S> {
         Reader::new(&self.window[self.next.clone()]).behind(before)
     }
 
-    /// Leaves so many bytes of the next part behind.
+    /// Leaves this many bytes of the next part behind.
     fn pass(&mut self, bytes: usize) {
         self.next.start += bytes;
     }

@@ -71,8 +71,9 @@ pub enum WatchStart {
 pub(super) struct Numbering {
     /// Whether the index counts every change since the cluster was founded, so that it is the same on all members.
     pub is_counted: bool,
-    /// Whether the log, up to here, has had a write of a client or an index that all members took over. The log alone
-    /// decides about it: what is still in the tree or in the history does not count.
+    /// Whether the raft log, up to here, has had a write of a client or an index that all members
+    /// took over. The raft log alone decides about it: what is still in the tree or in the history
+    /// does not count.
     pub has_begun: bool,
 }
 
@@ -83,7 +84,7 @@ impl Numbering {
     }
 }
 
-/// The state that the log of a cluster makes, and this member's watchers and statistics.
+/// The state that the raft log of a cluster makes, and this member's watchers and statistics.
 ///
 /// Every operation takes the member's own time, `now`. It decides about nothing but the remaining seconds that events
 /// and replies name.
@@ -283,9 +284,6 @@ impl Store {
     }
 
     /// Makes a node in `directory` whose name is the new index, so that names ascend in the order of creation.
-    ///
-    /// # Errors
-    /// As [`Store::create`].
     pub fn create_in_order(
         &mut self,
         directory: &Path,

@@ -1,4 +1,4 @@
-//! Moments of the wall clock, which the log and the snapshots hold.
+//! Moments of the wall clock, which the raft log and the snapshots hold.
 
 use std::borrow::Cow;
 use std::fmt;

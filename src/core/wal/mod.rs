@@ -319,7 +319,7 @@ pub enum Step<'a> {
     Record { kind: RecordKind, data: &'a [u8], frame_bytes: usize },
     /// The data of this segment ends here.
     End,
-    /// A record that was being written when the power failed: the data of the log ends here.
+    /// A record that was being written when the power failed: the data of the WAL ends here.
     Torn,
 }
 
@@ -335,8 +335,9 @@ impl Decoder {
         self.crc
     }
 
-    /// Reads the frame at the beginning of `window`, which stands at byte `at` of a segment that goes on for `rest`
-    /// bytes from there; `last` says whether the segment is the log's last, the only segment that can be torn.
+    /// Reads the frame at the beginning of `window`, which stands at byte `at` of a segment that
+    /// goes on for `rest` bytes from there; `last` says whether the segment is the WAL's last, the
+    /// only segment that can be torn.
     ///
     /// The decoder has moved on only when the answer is a record.
     ///

@@ -16,7 +16,7 @@ pub struct SnapshotScan {
 }
 
 impl SnapshotScan {
-    /// Takes the next record of the log, from the beginning of a segment on.
+    /// Takes the next record of the WAL, from the beginning of a segment on.
     ///
     /// # Errors
     /// If a snapshot or state record does not decode.
@@ -37,18 +37,21 @@ impl SnapshotScan {
         Ok(())
     }
 
-    /// Drops the records above the commit index whose snapshots reach to `index`, where the log goes on.
+    /// Drops the records above the commit index whose snapshots reach to `index`, where the WAL
+    /// goes on.
     ///
-    /// The member stopped while it received such a snapshot, and its log went on from before it. The commit index
-    /// passes the record later. But a start from there may not find the record, which can be in an earlier segment.
+    /// The member stopped while it received such a snapshot, and its WAL went on from before it.
+    /// The commit index passes the record later. But a start from there may not find the record,
+    /// which can be in an earlier segment.
     fn void_from(&mut self, index: u64) {
         let last = self.commit.max(index.saturating_sub(1));
         self.snapshots.retain(|snapshot| snapshot.index() <= last);
         self.newest = self.newest.min(last);
     }
 
-    /// The records at or below the last commit index, in the order of the log. A record above this index belongs to a
-    /// snapshot that was being received when the member stopped, so its state is not complete.
+    /// The records at or below the last commit index, in the order of the WAL. A record above this
+    /// index belongs to a snapshot that was being received when the member stopped, so its state is
+    /// not complete.
     pub fn valid(self) -> Vec<walpb::Snapshot> {
         let commit = self.commit;
         self.snapshots.into_iter().filter(|snapshot| snapshot.index() <= commit).collect()
@@ -63,7 +66,7 @@ pub struct Replay {
     hard_state: raftpb::HardState,
     entries: Vec<raftpb::Entry>,
     last_index: u64,
-    /// The entry at the start's own index, if the log holds it.
+    /// The entry at the start's own index, if the WAL holds it.
     start_entry: Option<raftpb::Entry>,
     start_seen: bool,
 }
@@ -131,8 +134,9 @@ impl Replay {
                             found: snapshot.term(),
                         });
                     }
-                    // If this member made the snapshot, the log has the snapshot's last entry. A snapshot from a leader
-                    // replaced the log, so older entries at higher indexes are void.
+                    // If this member made the snapshot, the WAL has the snapshot's last entry. A
+                    // snapshot from a leader replaced the raft log, so older entries at higher
+                    // indexes are void.
                     let term_at_start = self.start_entry.as_ref().map(|entry| entry.term);
                     if start_index > 0 && term_at_start != Some(start_term) {
                         self.entries.clear();
@@ -148,7 +152,7 @@ impl Replay {
     /// The outcome, when all records have been taken.
     ///
     /// # Errors
-    /// If the log holds no metadata, or no record of the snapshot asked for.
+    /// If the WAL holds no metadata, or no record of the snapshot asked for.
     pub fn finish(self) -> Result<ReplayedState, Damage> {
         let metadata = self.metadata.ok_or(Damage::NoMetadata)?;
         if !self.start_seen {
@@ -171,7 +175,7 @@ pub struct ReplayedState {
     pub metadata: Bytes,
     /// The last hard state that was written; all zero if there is none.
     pub hard_state: raftpb::HardState,
-    /// The snapshot's last entry, if the log holds it.
+    /// The snapshot's last entry, if the WAL holds it.
     pub start_entry: Option<raftpb::Entry>,
     /// The entries after the snapshot, without holes, committed or not.
     pub entries: Vec<raftpb::Entry>,
@@ -180,9 +184,6 @@ pub struct ReplayedState {
 }
 
 /// Checks the type of the record at `position` in its segment. The checksum does not cover the type.
-///
-/// # Errors
-/// `WrongKind`, `Undecodable`.
 pub fn check_kind(position: u64, kind: RecordKind, data: &[u8]) -> Result<(), Damage> {
     if (kind == RecordKind::Metadata) != (position == 1) {
         return Err(Damage::WrongKind(kind));

@@ -169,7 +169,7 @@ fn no_flipped_bit_looks_like_a_torn_tail_or_an_end() {
     }
 }
 
-/// The log in etcd 2's form: frames begin anywhere, so a length word can cross a border of sectors.
+/// The WAL in etcd 2's form: frames begin anywhere, so a length word can cross a border of sectors.
 #[test]
 fn frames_without_padding_are_read() {
     const DATA: &[u8] = &[7; 90];

@@ -72,7 +72,8 @@ impl Hub {
         lagging
     }
 
-    /// Whether [`Hub::begin_scan`] has work now. Watchers whose stream has no room wait for [`Hub::delivered`] instead.
+    /// Whether [`Hub::begin_scan`] has work now. Watchers whose stream has no capacity wait for
+    /// [`Hub::delivered`] instead.
     pub fn has_backlog(&self) -> bool {
         !self.ready.is_empty() && self.scanning.is_none()
     }
@@ -104,8 +105,8 @@ impl Hub {
         None
     }
 
-    /// Takes watchers at and above the cursor out of `ready`, by ascending revision. On the way, it marks watchers that
-    /// miss nothing as synced, and watchers without room as blocked.
+    /// Takes watchers at and above the cursor out of `ready`, by ascending revision. On the way, it
+    /// marks watchers that miss nothing as synced, and watchers without capacity as blocked.
     fn choose(&mut self, id: u64, current: i64) -> (Vec<Reader>, Index) {
         let (mut readers, mut index) = (Vec::new(), Index::new(&mut self.random));
         let mut taken: FxHashMap<StreamId, usize> = FxHashMap::default();
@@ -135,8 +136,9 @@ impl Hub {
         (readers, index)
     }
 
-    /// The first step of `scan` has found a large revision. The watchers that do not need it go on in other scans.
-    /// Answers the streams of the others. The scan may be dropped once these are closed.
+    /// The first step of `scan` has found a large revision. The watchers that do not need it go on
+    /// in other scans. Returns the streams of the others. The scan may be dropped once these are
+    /// closed.
     pub fn set_aside(&mut self, scan: &Scan) -> Vec<StreamId> {
         self.allow_next_scan(scan);
         let mut streams = Vec::new();
@@ -159,7 +161,8 @@ impl Hub {
         self.cursor = if scan.last < scan.current { scan.last + 2 } else { i64::MIN };
     }
 
-    /// Answers whether the watcher was still in the scan. The caller then has to put it into a table.
+    /// Returns whether the watcher was still in the scan. The caller then has to put it into a
+    /// table.
     fn take_back(&mut self, scan: u64, slot: Slot) -> bool {
         match &mut self.watchers[slot as usize] {
             Some(watcher) if watcher.state == State::Reading(scan) => {
@@ -185,7 +188,8 @@ impl Hub {
                 continue;
             }
             let is_sent = matched.is_empty() || {
-                // The stream had room when the scan began. Its synced watchers must not take that each time.
+                // The stream had capacity when the scan began. Its synced watchers must not take
+                // that each time.
                 let has_room = served.insert(stream) || self.has_capacity(stream);
                 let room = if has_room { usize::MAX } else { 0 };
                 self.tell(slot, scan.current, matched, &mut payloads, room, history)

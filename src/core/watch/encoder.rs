@@ -16,7 +16,8 @@ use crate::event::{Event, EventBatch, EventKind, History, HistoryError};
 
 /// The most events in a slice of work. Each may need a read from the disk.
 const SLICE_EVENTS: usize = Cost::SMALL.keys as usize;
-/// The longest fragment without its events: a header of four numbers, the watcher's ID and the flag.
+/// The largest fragment without its events: a header of four numbers, the watcher's ID and the
+/// flag.
 const FRAGMENT_HEAD: usize = 2 + 4 * 11 + 11 + 2;
 
 /// Ascending positions in a batch of events.
@@ -57,7 +58,7 @@ impl Positions {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Format {
     pub(super) prev_kv: bool,
-    /// A message stays below so many bytes, unless it has a single event.
+    /// A message stays below this many bytes, unless it has a single event.
     pub(super) fragment_bytes: usize,
 }
 

@@ -200,7 +200,7 @@ impl Ranges {
         NIL
     }
 
-    /// Answers whether `watcher` is new in the range.
+    /// Returns whether `watcher` is new in the range.
     fn insert(&mut self, from: &Bytes, end: &End, watcher: WatcherRef) -> bool {
         let at = self.find(from, end);
         if at != NIL {
@@ -232,7 +232,7 @@ impl Ranges {
         self.node_mut(at).watchers.insert(watcher)
     }
 
-    /// Answers whether `watcher` was in the range.
+    /// Returns whether `watcher` was in the range.
     fn remove(&mut self, from: &Bytes, end: &End, watcher: WatcherRef) -> bool {
         let at = self.find(from, end);
         if at == NIL || !self.node_mut(at).watchers.remove(&watcher) {

@@ -20,8 +20,9 @@
 //!      └───────────► synced         blocked ─────┘ ◄───────────────┘
 //! ```
 //!
-//! A stream has a window of bytes in flight (`window.rs`). A change that finds no room is not kept. Its watcher
-//! remembers the revision from which it must read history. So a slow client costs no more memory than its window.
+//! A stream has a window of bytes in flight (`window.rs`). A change that does not fit is not kept.
+//! Its watcher remembers the revision from which it must read history. So a slow client costs no
+//! more memory than its window.
 //!
 //! The hub never reads the disk, and does no long work. It hands such work out as a [`Job`]: a [`Scan`] of history, or
 //! the [`Encoder`] of a response, which keeps its place in its stream.
@@ -92,7 +93,7 @@ pub trait Job {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
     Done,
-    /// The next slice gets on if the job may hold so many bytes.
+    /// The next slice gets on if the job may hold this many bytes.
     Needs(usize),
 }
 
@@ -107,8 +108,8 @@ pub struct HubOptions {
     pub max_request_bytes: usize,
     /// Responses in flight per stream before its watchers become unsynced. At least 1.
     pub stream_capacity: usize,
-    /// Bytes of events in flight per stream, above which the stream has no room either. This bounds the memory
-    /// that a slow client can tie up. At least 1.
+    /// Bytes of events in flight per stream, above which the stream has no capacity either. This
+    /// bounds the memory that a slow client can tie up. At least 1.
     pub stream_bytes: usize,
 }
 
@@ -129,7 +130,7 @@ impl Default for HubOptions {
 pub struct HubStats {
     pub streams: usize,
     pub watchers: usize,
-    /// Unsynced watchers: those that read history, whether or not their stream has room.
+    /// Unsynced watchers: those that read history, whether or not their stream has capacity.
     pub slow_watchers: usize,
     /// Events put into responses since the start.
     pub events_sent: u64,
@@ -151,12 +152,12 @@ pub struct Hub {
     watchers: Vec<Option<Watcher>>,
     free: Vec<Slot>,
     synced: Index,
-    /// Unsynced watchers whose stream may have room, by the next revision they need.
+    /// Unsynced watchers whose stream may have capacity, by the next revision they need.
     ready: BTreeSet<(i64, Slot)>,
     /// The place in `ready` where the next scan begins. It goes up and then starts over. So a watcher that is far
     /// behind holds up no other watcher, and is never passed over.
     cursor: i64,
-    /// Unsynced watchers whose stream has no room, likewise.
+    /// Unsynced watchers whose stream has no capacity, likewise.
     blocked: BTreeSet<(i64, Slot)>,
     starved: BTreeSet<StreamId>,
     /// The number of watchers in scans.
@@ -259,7 +260,7 @@ impl Hub {
     /// layout of the tables.
     ///
     /// # Panics
-    /// If the options leave a stream no room.
+    /// If the options leave a stream no capacity.
     pub fn new(options: HubOptions, revision: i64, seed: u64) -> Self {
         assert!(options.stream_capacity > 0, "a stream has room for at least one response");
         assert!(options.stream_bytes > 0, "a stream has room for at least one byte");
@@ -340,7 +341,7 @@ impl Hub {
         self.watchers[slot as usize].as_mut().expect("a listed slot is in use")
     }
 
-    /// Takes a watcher out of every table. Answers whether the watcher existed.
+    /// Takes a watcher out of every table. Returns whether the watcher existed.
     fn remove(&mut self, stream: StreamId, id: i64) -> bool {
         let Some(from) = self.streams.get_mut(&stream) else { return false };
         let Some(slot) = from.watchers.remove(&id) else { return false };

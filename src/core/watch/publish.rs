@@ -97,8 +97,9 @@ impl Hub {
         }
     }
 
-    /// Sends a watcher the `matched` changes under a header with `revision`, and answers whether it did. `room` is the
-    /// memory that a new payload may take, and 0 if the stream has no room for a response.
+    /// Sends a watcher the `matched` changes under a header with `revision`, and returns whether it
+    /// did. `room` is the memory that a new payload may take, and 0 if the stream has no capacity
+    /// for a response.
     pub(super) fn tell(
         &mut self,
         slot: Slot,

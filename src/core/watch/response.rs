@@ -131,8 +131,8 @@ fn id_len(id: i64) -> usize {
     if id == 0 { 0 } else { int64::encoded_len(WATCH_ID, &id) }
 }
 
-/// Writes the field `watch_id` into its place, which has the field's length. Each event to each watcher needs this, and
-/// the protobuf library would look for room at every byte.
+/// Writes the field `watch_id` into its place, which has the field's length. Each event to each
+/// watcher needs this, and the protobuf library would look for space at every byte.
 fn put_id(id: i64, place: &mut [u8]) {
     let [key, number @ ..] = place else { return };
     // Behind the number of the field, three bits say that a varint follows.
@@ -203,8 +203,8 @@ impl Response {
         }
     }
 
-    /// Cuts off a response to the first watchers, whose messages have about `bytes_max` bytes in all, or to a single
-    /// watcher. Answers it with the response to the others, if there are any.
+    /// Cuts off a response to the first watchers, whose messages have about `bytes_max` bytes in
+    /// all, or to a single watcher. Returns it with the response to the others, if there are any.
     pub fn split(mut self, bytes_max: usize) -> (Response, Option<Response>) {
         if self.others.is_empty() {
             return (self, None);

@@ -10,9 +10,9 @@ use crate::types::Revision;
 
 /// Distinct revisions in one response of a watcher that catches up.
 const REVISIONS_MAX: usize = 1000;
-/// So many bytes of a change cost as much as another change.
+/// This many bytes of a change cost as much as another change.
 const CHANGE_BYTES: usize = 4 << 10;
-/// So many watchers of a change cost as much as another change.
+/// This many watchers of a change cost as much as another change.
 const CHANGE_WATCHERS: usize = 32;
 /// A revision that costs more is read in slices.
 const REVISION_COST_MAX: usize = 4000;

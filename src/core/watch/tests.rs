@@ -50,7 +50,7 @@ impl Past {
         versions[..end].last()?.1.as_ref()
     }
 
-    /// Applies a transaction; answers its changes, which are empty if it changed nothing.
+    /// Applies a transaction; returns its changes, which are empty if it changed nothing.
     fn apply(&mut self, ops: &[Op]) -> Vec<Event> {
         let main = self.revision + 1;
         let mut changes = Vec::new();
@@ -179,7 +179,8 @@ fn complete(job: &mut dyn Job, history: &dyn History) {
     }
 }
 
-/// Does scans until no watcher is ready, or a single one with a small `budget`. Answers whether more work is possible.
+/// Does scans until no watcher is ready, or a single one with a small `budget`. Returns whether
+/// more work is possible.
 fn catch_up(hub: &mut Hub, history: &dyn History, budget: usize) -> Result<bool, HistoryError> {
     while let Some(mut scan) = hub.begin_scan(history, budget) {
         if scan.step(history, hub.scan_bytes())? != Step::Done {
@@ -665,7 +666,7 @@ fn fragments_stay_below_the_limit_and_hold_every_event_in_order() {
         })),
         prev_kv: None,
     };
-    // The longest head.
+    // The largest head.
     let (cluster_id, member_id, raft_term) = (u64::MAX, u64::MAX, u64::MAX);
     let header = Some(ResponseHeader { cluster_id, member_id, revision: -1, raft_term });
     let head = WatchResponse { header, watch_id: -3, ..Default::default() };
@@ -1137,7 +1138,7 @@ impl Model {
         }
     }
 
-    /// Begins, continues or ends a scan. Answers whether one has ended.
+    /// Begins, continues or ends a scan. Returns whether one has ended.
     fn advance_scan(&mut self) -> bool {
         let at = self.random.usize(..=self.scans.len());
         match self.scans.get_mut(at) {

@@ -49,13 +49,13 @@ fn are_alike(a: &Watcher, b: &Watcher, main: i64) -> bool {
 }
 
 impl WatcherGroup {
-    /// Answers whether the watcher is new.
+    /// Returns whether the watcher is new.
     pub(super) fn insert(&mut self, watcher: WatcherRef) -> bool {
         self.groups.take();
         self.all.insert(watcher)
     }
 
-    /// Answers whether the watcher was there.
+    /// Returns whether the watcher was there.
     pub(super) fn remove(&mut self, watcher: &WatcherRef) -> bool {
         self.groups.take();
         self.all.remove(watcher)

@@ -1,4 +1,5 @@
-//! Flow control: the responses that each stream has in flight, and the watchers that wait for room.
+//! Flow control: the responses that each stream has in flight, and the watchers that wait for
+//! capacity.
 
 use super::index::Slot;
 use super::{Hub, Payload, Response, State, StreamId};
@@ -52,8 +53,9 @@ impl Hub {
         if is_free { self.room(stream) } else { 0 }
     }
 
-    /// Whether a stream has room for a response, so that its next request should be read. Answers to requests are sent
-    /// even without room, so this check is what holds up a client that sends requests and reads no answers.
+    /// Whether a stream has capacity for a response, so that its next request should be read.
+    /// Answers to requests are sent even without capacity, so this check is what holds up a client
+    /// that sends requests and reads no answers.
     pub fn has_capacity(&self, stream: StreamId) -> bool {
         self.room(stream) > 0
     }
@@ -97,7 +99,7 @@ impl Hub {
     }
 
     /// `count` more responses of a stream have been handed to its connection, oldest first. Its
-    /// watchers that waited for room can catch up: see [`Hub::has_backlog`].
+    /// watchers that waited for capacity can catch up: see [`Hub::has_backlog`].
     ///
     /// # Panics
     /// If more are delivered than were in flight.
@@ -114,8 +116,9 @@ impl Hub {
         self.unblock(stream);
     }
 
-    /// A stream whose watchers have begun to wait for room, or still wait after a delivery. Only its deliveries are
-    /// urgent: those of other streams can be told before the next call of the hub.
+    /// A stream whose watchers have begun to wait for capacity, or still wait after a delivery.
+    /// Only its deliveries are urgent: those of other streams can be told before the next call of
+    /// the hub.
     pub fn pop_starved(&mut self) -> Option<StreamId> {
         self.starved.pop_first()
     }
@@ -130,7 +133,7 @@ impl Hub {
         stream.blocked.insert((self.turns, slot));
     }
 
-    /// Lets as many watchers of a stream catch up as it has room for responses.
+    /// Lets as many watchers of a stream catch up as it has capacity for responses.
     pub(super) fn unblock(&mut self, stream: StreamId) {
         let room = self.room_for_scan(stream);
         let Some(from) = self.streams.get_mut(&stream) else { return };

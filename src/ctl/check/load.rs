@@ -30,9 +30,9 @@ pub struct Load {
 /// The times at which puts begin.
 #[derive(Clone, Copy)]
 pub enum PutSchedule {
-    /// So many puts, as fast as possible.
+    /// This many puts, as fast as possible.
     Count(u64),
-    /// So many puts per second, for a while. A late put does not hurry those behind it.
+    /// This many puts per second, for a while. A late put does not hurry those behind it.
     Pace { per_second: u32, time: Duration },
 }
 

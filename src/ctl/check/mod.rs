@@ -110,8 +110,8 @@ impl CheckContext {
         Ok(CheckContext { access, servers, session, prefix, cleaning })
     }
 
-    /// Does the work, and then deletes its keys, also if the work is interrupted. Answers the revision of the deletion
-    /// beside the result of the work.
+    /// Does the work, and then deletes its keys, also if the work is interrupted. Returns the
+    /// revision of the deletion beside the result of the work.
     async fn cleaned<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>>,
@@ -149,7 +149,7 @@ impl CheckContext {
     }
 }
 
-/// Says which errors the load met. Answers whether there were none.
+/// Says which errors the load met. Returns whether there were none.
 fn report_errors(load: &load::Tally) -> Result<bool, Failure> {
     if load.errors.is_empty() {
         return Ok(true);

@@ -53,8 +53,8 @@ async fn deleted(session: &Session, key: Bytes, revision: i64) -> Result<(), Fai
     }
 }
 
-/// Puts the owner's key into the queue `name`, and waits until it is the oldest. Answers the key, and the revision of
-/// the cluster. `expired` is the message for a lease that has ended meanwhile.
+/// Puts the owner's key into the queue `name`, and waits until it is the oldest. Returns the key,
+/// and the revision of the cluster. `expired` is the message for a lease that has ended meanwhile.
 pub async fn enter(
     owner: &LeaseSession,
     name: &[u8],

@@ -31,9 +31,6 @@ fn parts(line: &[u8]) -> Option<(&[u8], Vec<u8>, &[u8], Vec<u8>)> {
 }
 
 /// Reads a comparison.
-///
-/// # Errors
-/// The fault of the line.
 pub fn parse(line: &[u8]) -> Result<pb::Compare, Failure> {
     let shown = String::from_utf8_lossy(line);
     let wrong = |why: String| Failure::new(Exit::Input, why);

@@ -34,8 +34,6 @@ pub struct DelArgs {
 }
 
 impl DelArgs {
-    /// # Errors
-    /// If arguments are wrong or missing.
     pub fn request(&self) -> Result<pb::DeleteRangeRequest, Failure> {
         let ([key] | [key, _]) = &self.range[..] else {
             return Err(Failure::arguments(

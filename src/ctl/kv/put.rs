@@ -38,9 +38,6 @@ fn read_value() -> Option<Bytes> {
 
 impl PutArgs {
     /// `missing` finds the value if there is no argument for it.
-    ///
-    /// # Errors
-    /// If arguments are wrong or missing.
     pub fn request(&self, missing: fn() -> Option<Bytes>) -> Result<pb::PutRequest, Failure> {
         let few = || {
             let wanted = "put command needs 1 argument and input from stdin or 2 arguments";

@@ -61,9 +61,6 @@ pub fn quoted_len(text: &[u8]) -> Option<usize> {
 }
 
 /// The bytes that a text in double quotes stands for, by Go's rules.
-///
-/// # Errors
-/// Which escape is wrong.
 pub fn unquote(quoted: &[u8]) -> Result<Vec<u8>, String> {
     let inner = quoted.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\""));
     let mut rest = inner.ok_or("not in double quotes")?;

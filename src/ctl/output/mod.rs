@@ -182,9 +182,6 @@ impl Printer {
 }
 
 /// Writes to standard output at once.
-///
-/// # Errors
-/// If it cannot be written.
 pub fn print(bytes: &[u8]) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     out.write_all(bytes)?;
@@ -192,9 +189,6 @@ pub fn print(bytes: &[u8]) -> Result<(), Failure> {
 }
 
 /// Writes a line to standard output.
-///
-/// # Errors
-/// As [`print`].
 pub fn line(text: impl std::fmt::Display) -> Result<(), Failure> {
     print(format!("{text}\n").as_bytes())
 }

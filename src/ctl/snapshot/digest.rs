@@ -27,8 +27,6 @@ impl DigestVerifier {
         self.tail.extend_from_slice(rest);
     }
 
-    /// # Errors
-    /// The fault of the snapshot.
     pub fn check(self) -> Result<(), &'static str> {
         if self.tail.len() < SHA256_OUTPUT_LEN {
             return Err("it has no SHA-256 at its end");

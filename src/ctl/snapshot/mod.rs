@@ -74,7 +74,8 @@ pub fn offline(name: &str, args: OfflineArgs, globals: &Globals, utl: Utl) -> Ex
 
 type Parts = Stream<pb::SnapshotRequest, pb::SnapshotResponse>;
 
-/// Asks the servers in their order. Answers the stream of the first that sends something, and its first part.
+/// Asks the servers in their order. Returns the stream of the first that sends something, and its
+/// first part.
 async fn begin(
     globals: &Globals,
     access: &Access,
@@ -118,7 +119,7 @@ fn bar(size: u64) -> ProgressBar {
     ProgressBar::new(size).with_style(style)
 }
 
-/// Saves a snapshot; answers the server's version of the storage.
+/// Saves a snapshot; returns the server's version of the storage.
 async fn save(globals: &Globals, path: &Path) -> Result<String, Failure> {
     let access = globals.access()?;
     let servers = globals.endpoints()?;

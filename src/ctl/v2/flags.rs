@@ -55,9 +55,6 @@ impl ParsedArgs {
 }
 
 /// Reads the flags before the command. The other arguments begin with the first argument that is no flag.
-///
-/// # Errors
-/// The fault of a flag, in Go's words.
 pub fn parse(flags: &[Flag], args: &[String]) -> Result<ParsedArgs, String> {
     let mut parsed = ParsedArgs::default();
     let mut rest = args.iter();
@@ -77,9 +74,6 @@ pub fn parse(flags: &[Flag], args: &[String]) -> Result<ParsedArgs, String> {
 
 /// Reads the flags of a command, which may also stand behind other arguments. Behind `--` there are none. An unknown flag
 /// behind another argument is an argument: `set /a -5` sets the value -5.
-///
-/// # Errors
-/// As [`parse`].
 pub fn parse_anywhere(flags: &[Flag], args: &[String]) -> Result<ParsedArgs, String> {
     let mut parsed = ParsedArgs::default();
     let mut rest = args.iter();

@@ -232,9 +232,6 @@ impl Session {
     }
 
     /// Makes a call about members, users or roles.
-    ///
-    /// # Errors
-    /// The text of the error alone.
     pub async fn manage<T>(
         &self,
         call: impl Future<Output = Result<T, Error>>,

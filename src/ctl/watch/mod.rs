@@ -108,9 +108,6 @@ impl WatchArgs {
 }
 
 /// A session for watches: a member without a leader must not keep them.
-///
-/// # Errors
-/// If a flag is wrong.
 pub fn open(globals: &Globals) -> Result<(Session, Printer), Failure> {
     let printer = globals.printer()?;
     let mut access = globals.access()?;
@@ -131,7 +128,8 @@ pub async fn run(args: WatchArgs, globals: &Globals) -> Result<(), Failure> {
     Err(Failure::new(Exit::Interrupted, "watch is canceled by the server"))
 }
 
-/// Prints a response of a watch, and runs the command for each event. Answers whether the watch goes on.
+/// Prints a response of a watch, and runs the command for each event. Returns whether the watch
+/// goes on.
 async fn print(
     heard: Result<WatchMessage, Failure>,
     printer: Printer,

@@ -22,9 +22,6 @@ pub(crate) struct Registry {
 impl Registry {
     /// The registry of a URL such as `http://host:2379/v2/keys/_etcd/registry/TOKEN`. Requests go through `proxy`, unless
     /// it is empty.
-    ///
-    /// # Errors
-    /// `BadUrl`, `Proxy`, `Tls`.
     pub(crate) fn new(url: &str, proxy: &str) -> Result<Self, DiscoveryError> {
         let bad = || DiscoveryError::BadUrl { url: url.to_owned() };
         let uri: Uri = url.parse().map_err(|_| bad())?;

@@ -93,7 +93,7 @@ struct Pings {
 }
 
 impl Pings {
-    /// Counts a ping; answers whether the client has sent too many early pings.
+    /// Counts a ping; returns whether the client has sent too many early pings.
     fn ping(&mut self, now: Instant, interval: Duration) -> bool {
         let last = self.last.replace(now);
         if std::mem::take(&mut self.answered) {
@@ -228,7 +228,7 @@ impl ConnectionState {
             http2_authority::rewrite(flags, payload);
             return false;
         }
-        // hyper ends the connection at the header of a frame that is too long.
+        // hyper ends the connection at the header of a frame that is too large.
         if length > PAYLOAD_MAX {
             return false;
         }

@@ -58,9 +58,6 @@ pub fn lookup(host: &str, port: u16) -> BoxFuture<'_, io::Result<Vec<SocketAddr>
 }
 
 /// [`lookup`] for start-up code, inside or outside a runtime. Blocks the thread.
-///
-/// # Errors
-/// As there.
 pub fn lookup_blocking(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Some(found) = fixed_addresses(host) {
         return Ok(with_port(found, port));

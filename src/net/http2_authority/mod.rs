@@ -11,9 +11,9 @@
 //! the client's table: an entry weighs as much as its decoded text (RFC 7541 section 4.1). So indexes mean the same to
 //! both sides. A later request that refers to the entry gets the new value.
 //!
-//! An empty authority has no room for another value. Its field is removed, and empty `via` fields at the end of the block
-//! take up its bytes. That is impossible if the client adds the field to its dynamic table, which Go's encoder never
-//! does: the static table has it.
+//! An empty authority has no space for another value. Its field is removed, and empty `via` fields
+//! at the end of the block take up its bytes. That is impossible if the client adds the field to
+//! its dynamic table, which Go's encoder never does: the static table has it.
 
 use std::ops::Range;
 
@@ -129,7 +129,8 @@ fn find(flags: u8, payload: &[u8]) -> Option<Field> {
     }
 }
 
-/// A header block, read up to `at`. Its methods answer `None` if the block is cut off or an integer is too long.
+/// A header block, read up to `at`. Its methods return `None` if the block is cut off or an integer
+/// is too large.
 struct Block<'a> {
     bytes: &'a [u8],
     at: usize,

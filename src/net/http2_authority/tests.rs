@@ -228,8 +228,8 @@ fn hyper_stays_in_step() {
     for (huffman, invalid) in [false, true].into_iter().flat_map(|h| INVALID.map(|i| (h, i))) {
         let mut first = block(invalid, huffman);
         first.extend([&[0x40, 0x01, b'p'][..], &text(printable, huffman)].concat());
-        // A table that has just enough room for these four entries of 32 bytes and their text. All entries are
-        // referred to afterwards: the oldest is :path.
+        // A table that has just enough space for these four entries of 32 bytes and their text. All
+        // entries are referred to afterwards: the oldest is :path.
         let texts = ":path/etcdserverpb.KV/Range:authorityteptrailers".len()
             + invalid.len()
             + printable.len();

@@ -1,9 +1,10 @@
 //! Widens the HTTP/2 stream windows of a connection while it has long requests and memory is free.
 //!
-//! A narrow window keeps a request that waits for memory with its client, but costs a round trip for each window. hyper
-//! cannot change the window of a running connection, except by its own estimate, which never shrinks. So h2 keeps its narrow
-//! window, and this layer below it announces a wide one with a SETTINGS frame of its own. It defers the DATA frames that
-//! exceed h2's window until h2 has room. Another SETTINGS frame takes the difference back (RFC 9113, 6.9.2).
+//! A narrow window keeps a request that waits for memory with its client, but costs a round trip
+//! for each window. hyper cannot change the window of a running connection, except by its own
+//! estimate, which never shrinks. So h2 keeps its narrow window, and this layer below it announces
+//! a wide one with a SETTINGS frame of its own. It defers the DATA frames that exceed h2's window
+//! until h2 has capacity. Another SETTINGS frame takes the difference back (RFC 9113, 6.9.2).
 //!
 //! h2's WINDOW_UPDATE frames pass unchanged, so the client is never more than that difference ahead. While the windows
 //! are narrow and nothing is deferred, no byte is copied.
@@ -29,13 +30,15 @@ use crate::http2_frames::{
 
 /// The wide window. A request of etcd's default size limit fits.
 pub const WIDE_WINDOW: usize = 2 << 20;
-/// The time without a long request after which a connection leaves its permit to others.
+/// The time without a large request after which a connection leaves its permit to others.
 const IDLE: Duration = Duration::from_secs(10);
 /// The least time from narrowing to widening, because a client visits all its streams for each change.
 const NARROW_MIN: Duration = Duration::from_secs(1);
-/// With so many deferred bytes the windows narrow even if memory is free: the services do not keep up.
+/// With this many deferred bytes the windows narrow even if memory is free: the services do not
+/// keep up.
 const DEFERRED_HIGH: usize = 4 * WIDE_WINDOW;
-/// With so many the connection ends. That is far more than TCP has in flight, so the client ignores the narrow window.
+/// With this many the connection ends. That is far more than TCP has in flight, so the client
+/// ignores the narrow window.
 const DEFERRED_MAX: usize = 64 << 20;
 /// Bytes that are read from the socket at once.
 const READ_BYTES: usize = 32 << 10;
@@ -91,7 +94,7 @@ impl Position {
 
 /// What became of the next frame of the input.
 enum Routed {
-    /// So many bytes go to h2.
+    /// This many bytes go to h2.
     Pass(usize),
     /// It was deferred, or was for this layer.
     Taken,
@@ -366,7 +369,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, M: Memory> AsyncWrite for ReceiveWindow
             let had_deferred = this.streams.deferred_bytes > 0;
             this.note_written(&bytes[..written]);
             if had_deferred {
-                // A stream may have got room, or have been reset.
+                // A stream may have got capacity, or have been reset.
                 this.memory.charge(this.streams.deferred_bytes);
                 cx.waker().wake_by_ref();
             }

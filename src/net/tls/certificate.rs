@@ -204,7 +204,7 @@ impl Certificate {
         if list.is_empty() { Ok(()) } else { Err(malformed) }
     }
 
-    /// Reads an extension; answers whether it is understood.
+    /// Reads an extension; returns whether it is understood.
     fn read_extension(&mut self, oid: &[u8], value: &[u8]) -> Result<bool, Malformed> {
         let &[0x55, 0x1d, oid] = oid else { return Ok(false) };
         match oid {

@@ -235,7 +235,7 @@ struct ChainBuilder<'a> {
 }
 
 impl<'a> ChainBuilder<'a> {
-    /// Extends `chain` from its end. Answers whether this leads to a trusted CA.
+    /// Extends `chain` from its end. Returns whether this leads to a trusted CA.
     fn climb(&mut self, chain: &mut Vec<&'a Certificate>) -> bool {
         let Some(child) = chain.last().copied() else { return false };
         let trusted = self.ca_certs.iter().map(|parent| (parent, true));

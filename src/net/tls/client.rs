@@ -31,9 +31,6 @@ pub struct ClientSettings {
 
 impl ClientSettings {
     /// The configuration for a library that dials by itself. The files are read once.
-    ///
-    /// # Errors
-    /// Which file is wrong, and why.
     pub fn into_config(self) -> Result<ClientConfig, TlsError> {
         let built = reload::Files::build(&Files::open(self)?);
         built.map(Arc::unwrap_or_clone).map_err(TlsError::Library)
@@ -126,9 +123,6 @@ impl reload::Files for Files {
 
 impl Client {
     /// Reads the files; the system's CAs are read at the first handshake.
-    ///
-    /// # Errors
-    /// Which file is wrong, and why.
     pub fn new(settings: ClientSettings) -> Result<Client, TlsError> {
         let files = Files::open(settings)?;
         let reads_system =

@@ -39,9 +39,6 @@ pub enum CrlError {
 
 impl RevocationLists {
     /// Reads lists in PEM, or a single list in DER.
-    ///
-    /// # Errors
-    /// A text that says what is wrong with the list.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
         let mut revoked = RevocationLists::default();
         if !is_pem(bytes) {

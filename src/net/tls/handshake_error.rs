@@ -42,8 +42,8 @@ impl Refusal {
         }
     }
 
-    /// Keeps the refusal for [`readable_error`]. Answers the error that makes rustls send the alert that Go sends to the
-    /// other side in this role.
+    /// Keeps the refusal for [`readable_error`]. Returns the error that makes rustls send the alert
+    /// that Go sends to the other side in this role.
     pub(super) fn leave(self, role: Purpose) -> rustls::Error {
         let alert = match (&self, role) {
             (Refusal::Distrusted(why), Purpose::Client) => why.alert(),

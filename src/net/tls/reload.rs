@@ -28,7 +28,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 pub(super) trait Files: Send + 'static {
     type State: Send + Sync + 'static;
 
-    /// Reads the files that have changed; answers whether there was any.
+    /// Reads the files that have changed; returns whether there was any.
     fn look(&mut self) -> bool;
 
     /// Makes the state from the files as they were read last.

@@ -159,9 +159,6 @@ impl HandshakeFailure {
 
 impl Server {
     /// Reads the files.
-    ///
-    /// # Errors
-    /// Which file is wrong, and why.
     pub fn new(settings: ServerSettings) -> Result<Server, TlsError> {
         let files = Files::open(settings)?;
         let state = reload::Files::build(&files).map_err(TlsError::Library)?;

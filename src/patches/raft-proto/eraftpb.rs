@@ -62,7 +62,7 @@ pub enum ConfChangeType {
     AddLearnerNode = 2,
 }
 
-/// An entry of the log.
+/// An entry of the raft log.
 #[derive(Clone, PartialEq, Encoded)]
 pub struct Entry {
     #[prost(enumeration = "EntryType", tag = "1")]
@@ -79,7 +79,7 @@ pub struct Entry {
     pub sync_log: bool,
 }
 
-/// The position of a snapshot in the log, and the members at this position.
+/// The position of a snapshot in the raft log, and the members at this position.
 #[derive(Clone, PartialEq, Encoded)]
 pub struct SnapshotMetadata {
     #[prost(message, optional, tag = "1")]
@@ -90,7 +90,7 @@ pub struct SnapshotMetadata {
     pub term: u64,
 }
 
-/// The state at one position of the log.
+/// The state at one position of the raft log.
 #[derive(Clone, PartialEq, Encoded)]
 pub struct Snapshot {
     #[prost(bytes = "bytes", tag = "1")]
@@ -137,7 +137,7 @@ pub struct Message {
     pub priority: i64,
 }
 
-/// The state that a member keeps over a restart, beside the log.
+/// The state that a member keeps over a restart, beside the raft log.
 #[derive(Clone, PartialEq, Encoded)]
 pub struct HardState {
     #[prost(uint64, tag = "1")]
@@ -248,7 +248,7 @@ impl SnapshotMetadata {
 }
 
 impl Snapshot {
-    /// Does it stand nowhere in the log?
+    /// Does it stand nowhere in the raft log?
     pub fn is_empty(&self) -> bool {
         self.get_metadata().index == 0
     }

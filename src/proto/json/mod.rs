@@ -21,11 +21,8 @@ pub trait Json: Default {
     /// Writes the fields that are set.
     fn fields(&self, out: &mut Object<'_>);
 
-    /// Reads the value of the field `name`. Answers false if there is no such field. `seen` has a bit for each field
-    /// that the object had before.
-    ///
-    /// # Errors
-    /// If the value is wrong.
+    /// Reads the value of the field `name`. Returns false if there is no such field. `seen` has a
+    /// bit for each field that the object had before.
     fn field(&mut self, name: &str, seen: &mut u64, input: &mut Input<'_>) -> Result<bool, Error>;
 
     /// Reads the whole object.

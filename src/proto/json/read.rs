@@ -200,7 +200,7 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// Notes that field `index` is here; answers whether it has a value, which is then next.
+    /// Notes that field `index` is here; returns whether it has a value, which is then next.
     ///
     /// # Errors
     /// If the object had it before.
@@ -454,7 +454,7 @@ fn integer(text: &str) -> Option<i128> {
     if whole.is_empty() || leading_zero || !plain(whole) || !plain(fraction) {
         return None;
     }
-    // The point goes where the exponent says: so many digits are before it.
+    // The point goes where the exponent says: this many digits are before it.
     let point = i64::try_from(whole.len()).ok()? + i64::from(exponent);
     let digits = || whole.bytes().chain(fraction.bytes());
     let point = usize::try_from(point.max(0)).ok()?;

@@ -52,7 +52,7 @@ impl Default for Scanner {
 }
 
 impl Scanner {
-    /// Takes more bytes; answers how many of them belong to the value once it has ended.
+    /// Takes more bytes; returns how many of them belong to the value once it has ended.
     ///
     /// # Errors
     /// At the first byte that no value has there.
@@ -103,7 +103,7 @@ impl Scanner {
         matches!(self.state, Zero | Integer | Fraction | ExponentDigits)
     }
 
-    /// Takes a byte; answers false if it comes after the value's end.
+    /// Takes a byte; returns false if it comes after the value's end.
     fn step(&mut self, byte: u8) -> Result<bool, Error> {
         let space = matches!(byte, b' ' | b'\t' | b'\r' | b'\n');
         self.state = match (self.state, byte) {

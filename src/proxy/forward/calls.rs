@@ -53,7 +53,7 @@ impl Inner {
         let mut failed = nobody();
         for url in self.order(origin.address.ip()) {
             let client = self.client(&url, false, origin.thread)?;
-            // Pinned here, because to hand it on would double its room.
+            // Pinned here, because to hand it on would double its size.
             let answer = pin!(client.forward(route, headers, frame.clone()));
             let error = match self.wait(&url, path, answer).await {
                 Ok(answer) => return Ok(reply(answer)),

@@ -100,9 +100,6 @@ pub enum ForwardError {
 
 impl Settings {
     /// Runs the proxy until its process ends. Calls `ready` when it accepts connections.
-    ///
-    /// # Errors
-    /// If it cannot start.
     pub fn run(self, ready: fn()) -> ProxyFuture {
         Box::pin(self.work(ready))
     }

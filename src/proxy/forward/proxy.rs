@@ -20,7 +20,7 @@ use crate::web::http1_client::Http1Client;
 use crate::web::is_grpc;
 use crate::web::server::{Origin, Service};
 
-/// The longest body of a request that is kept whole.
+/// The largest body of a request that is kept whole.
 pub(super) const BODY_MAX: usize = 64 << 20;
 
 /// A client that gives up sooner says nothing about the member.

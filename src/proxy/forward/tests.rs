@@ -275,7 +275,7 @@ async fn a_stream_begins_again_at_a_member_that_takes_it() {
     let json = r#"{"create_request":{"key":"aw=="}}"#;
     let coming = Part::body(Ok(json.into()));
     front.ask(STOPPED, 2, front.page_of(Method::POST, "/v3/watch", json, coming)).await.unwrap();
-    // So much is not kept.
+    // This much is not kept.
     let refused = front.ask(STOPPED, 1, front.watch("k".repeat(100_000))).await.unwrap_err();
     assert_eq!(refused, "etcdserver: server stopped");
 }

@@ -26,7 +26,7 @@ impl Balancer {
         &self.servers[server].record
     }
 
-    /// Remembers whether a server can be reached. Answers whether that is new.
+    /// Remembers whether a server can be reached. Returns whether that is new.
     pub(super) fn set_active(&mut self, server: usize, active: bool) -> bool {
         std::mem::replace(&mut self.servers[server].active, active) != active
     }
@@ -35,8 +35,8 @@ impl Balancer {
         (0..self.servers.len()).filter(|&at| !self.servers[at].active).collect()
     }
 
-    /// An active server of the lowest priority; `None` if there is no active server. `random(n)` answers a number below
-    /// `n`.
+    /// An active server of the lowest priority; `None` if there is no active server. `random(n)`
+    /// returns a number below `n`.
     pub(super) fn pick(&mut self, mut random: impl FnMut(u32) -> u32) -> Option<usize> {
         let active = || self.servers.iter().enumerate().filter(|(_, server)| server.active);
         let best = active().map(|(_, server)| server.record.priority).min()?;

@@ -23,7 +23,7 @@ use crate::discovery::{self, Record, Srv, SrvError};
 use crate::sockets::{self, split};
 use crate::threads::{Threads, allow_many_files};
 
-/// A server that does not answer for so long is left out.
+/// A server that does not answer for this long is left out.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The options of the command line.

@@ -19,7 +19,7 @@ use super::caller::Caller;
 
 /// Replies that are kept.
 const REPLIES_MAX: usize = 2048;
-/// A longer reply costs more memory than it saves calls.
+/// A larger reply costs more memory than it saves calls.
 const REPLY_BYTES_MAX: usize = 256 << 10;
 /// How long a reply is kept.
 const AGE_MAX: Duration = Duration::from_secs(1);
@@ -207,7 +207,8 @@ impl CacheState {
         }
     }
 
-    /// Drops replies that are too old, which would only take memory, and then the oldest until another has room.
+    /// Drops replies that are too old, which would only take memory, and then the oldest until
+    /// another fits.
     fn make_room(&mut self, now: Instant) {
         while let Some((number, question)) = self.order.pop_front() {
             let reply = self.replies.get(&question).filter(|reply| reply.number == number);

@@ -34,7 +34,7 @@ pub(super) const ANSWER: Duration = Duration::from_secs(5);
 /// The wait in the first round over the members. It has to be shorter than the shortest TTLs.
 const FIRST_ANSWER: Duration = Duration::from_secs(1);
 
-/// Renews a lease at any member. Answers the frame of the reply.
+/// Renews a lease at any member. Returns the frame of the reply.
 pub(super) async fn renew(
     client: &Client,
     headers: &HeaderMap,
@@ -100,7 +100,7 @@ impl Renewals {
         outcome
     }
 
-    /// Answers the call `LeaseKeepAlive`.
+    /// Handles the call `LeaseKeepAlive`.
     pub(crate) fn keep_alive(
         self: &Arc<Self>,
         headers: &HeaderMap,

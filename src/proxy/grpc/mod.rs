@@ -380,7 +380,8 @@ impl Service for Proxy {
     async fn answer(&self, request: Request<RequestBody>, origin: Origin) -> Response<Body> {
         let upstreams = &self.0.upstreams[origin.thread];
         if !is_grpc(&request) {
-            // Boxed like other rare futures, because each call has a future with room for the largest.
+            // Boxed like other rare futures, because each call has a future with space for the
+            // largest.
             return Box::pin(self.0.pages.answer(&request, upstreams)).await;
         }
         if self.0.logs_calls {

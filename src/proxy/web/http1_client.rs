@@ -24,9 +24,6 @@ use super::io_timeout::{Limits, TimeoutIo};
 pub(crate) const IDLE_MAX: usize = 128;
 
 /// TLS for HTTP/1.1, with the settings of a client of gRPC.
-///
-/// # Errors
-/// Which file is wrong, and why.
 pub(crate) fn tls(security: &Security) -> Result<Client, TlsError> {
     let identity =
         Pair { flag: "--cert", certificate: security.cert.clone(), key: security.key.clone() };

@@ -77,7 +77,7 @@ pub(crate) fn reply(frame: Bytes) -> Response<Body> {
     response
 }
 
-/// A whole body; `None` if it is longer than `max`, or the other side has given up.
+/// A whole body; `None` if it is larger than `max`, or the other side has given up.
 pub(crate) async fn collect(
     body: impl hyper::body::Body<Data = Bytes> + Unpin,
     max: usize,

@@ -124,7 +124,8 @@ extern "C" fn on_signal(number: libc::c_int, info: *mut libc::siginfo_t, _: *mut
     unsafe {
         sigaction(SIGNALS[at], PREVIOUS[at].get().filter(|_| is_fault).unwrap_or(&default)).ok();
         if is_fault {
-            // Rust aborts on a stack overflow. With large CPU registers, its signal stack has no room for a second handler.
+            // Rust aborts on a stack overflow. With large CPU registers, its signal stack has no
+            // space for a second handler.
             sigaction(Signal::SIGABRT, &default).ok();
         } else {
             libc::raise(number);

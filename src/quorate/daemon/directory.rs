@@ -96,8 +96,8 @@ fn check_owner(data_dir: &Path) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Names the files of each engine, and those that fit the log. A restored `member` that is copied over an old one
-/// leaves two engines.
+/// Names the files of each engine, and those that fit the WAL. A restored `member` that is copied
+/// over an old one leaves two engines.
 fn several_engines(config: &Config, present: &[&BuiltIn]) -> StartError {
     let data_dir = &config.member.data_dir;
     let logged = wal::indexes(&OsDisk, &config.member.wal_dir()).ok();

@@ -126,8 +126,8 @@ pub(super) async fn open(process: &mut Process) -> Result<OpenedMember, StartErr
     Ok(OpenedMember { member_storage, found, node, shared, exits, peers, initial_member })
 }
 
-/// Refuses a member that has lost acknowledged writes, before any of its files is opened for writing. Answers a founder
-/// that still has to hear from a quorum.
+/// Refuses a member that has lost acknowledged writes, before any of its files is opened for
+/// writing. Returns a founder that still has to hear from a quorum.
 async fn check_restart(
     config: &Config,
     disk: &SharedDisk,

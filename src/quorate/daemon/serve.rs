@@ -63,7 +63,7 @@ pub(super) struct Daemon {
     pub(super) services: Vec<Option<ListenerServices>>,
     /// The ports for clients and metrics.
     pub(super) client_ports: Listeners,
-    /// They stay open until the log is closed.
+    /// They stay open until the WAL is closed.
     pub(super) peer_ports: Listeners,
     pub(super) arbiters: Arbiters,
 }
@@ -157,7 +157,7 @@ impl Daemon {
         }
     }
 
-    /// Publishes this member in the cluster, or answers how it ended before.
+    /// Publishes this member in the cluster, or returns how it ended before.
     async fn publish(&mut self) -> Result<(), ExitReason> {
         let published = tokio::select! {
             published = assembly::publish(&self.member, &*self.peers, &self.process.config) => published,
@@ -172,7 +172,7 @@ impl Daemon {
         Err(self.ended(reason.ok().flatten()))
     }
 
-    /// The member has stopped itself. Acknowledged writes are in the log; nothing more is written.
+    /// The member has stopped itself. Acknowledged writes are in the WAL; nothing more is written.
     fn ended(&self, reason: Option<Reason>) -> ExitReason {
         match reason {
             Some(Reason::Removed) => {
@@ -247,7 +247,7 @@ impl Daemon {
         }
         self.witness.finish(&self.checks.dialer).await;
         if let Some(tracer) = self.member.tracer() {
-            // While the log is open: raft would take a closed log for a disk that does not answer.
+            // While the WAL is open: raft would take a closed log for a disk that does not answer.
             tracer.shutdown(request_timeout.min(LAST_SPANS)).await;
         }
         match tokio::time::timeout(request_timeout, self.member.checkpoint()).await {
@@ -263,7 +263,7 @@ impl Daemon {
         if tokio::time::timeout(request_timeout, saved).await.is_err() {
             tracing::warn!("index was not saved in time; the next start takes longer");
         }
-        // A start does not need it, but tools read the commit index in the log.
+        // A start does not need it, but tools read the commit index in the WAL.
         tokio::time::timeout(request_timeout, self.actors.raft.send(SaveCommit)).await.ok();
         if self.wal.send(Close).await.is_err() {
             tracing::warn!("WAL was closed already");

@@ -109,7 +109,7 @@ impl Process {
         }
         directory::create(&data_dir)?;
         let lock = directory::lock(&*disk, &config).await?;
-        // If a port is taken, the log and the engine stay untouched.
+        // If a port is taken, the WAL and the engine stay untouched.
         let sockets: Arc<[Socket]> = ports::bind(&config, inherited.sockets)?.into();
         let dialer = dialer(&config, plan)?;
         let audit = audit_log(&config)?;

@@ -196,7 +196,8 @@ fn refuse(text: &str, code: u8) -> ExitCode {
     ExitCode::from(code)
 }
 
-/// Starts the members and waits for their end. Answers true if a signal has ended them and no member was killed.
+/// Starts the members and waits for their end. Returns true if a signal has ended them and no
+/// member was killed.
 async fn run_cluster(layout: &Layout) -> Result<bool, LocalError> {
     let mut signals = StopSignals::install().map_err(LocalError::Signals)?;
     let mut restarts = signal(SignalKind::user_defined1()).map_err(LocalError::Signals)?;
@@ -252,8 +253,8 @@ fn restart(processes: &mut [Process], start: &dyn Fn(usize) -> Result<Process, L
     }
 }
 
-/// Stops all running members at once. A second interrupt or the end of [`STOP_WITHIN`] kills them. Answers false if a
-/// member had to be killed.
+/// Stops all running members at once. A second interrupt or the end of [`STOP_WITHIN`] kills them.
+/// Returns false if a member had to be killed.
 async fn stop(
     processes: &mut [Process],
     ended: &mut mpsc::UnboundedReceiver<usize>,

@@ -28,8 +28,8 @@ struct LastLogged {
 }
 
 impl DenialLog {
-    /// Counts a refusal at `now`. If the refusal is to be logged, answers how many refusals before it were not
-    /// logged.
+    /// Counts a refusal at `now`. If the refusal is to be logged, returns how many refusals before
+    /// it were not logged.
     pub fn count(&self, from: &'static str, user: &str, now: Instant) -> Option<u64> {
         let mut users = self.0.lock();
         let is_recent = |told: &LastLogged| now.saturating_duration_since(told.at) < PAUSE;

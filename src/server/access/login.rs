@@ -1,4 +1,4 @@
-//! Logins, and passwords on their way into the log.
+//! Logins, and passwords on their way into the raft log.
 
 use std::time::Instant;
 
@@ -18,11 +18,9 @@ use crate::status;
 const NAME_SHOWN_MAX: usize = 128;
 
 impl Access {
-    /// The hash of a new password, in the form for the log. `principal` needs the permission for `asked`, the request that
-    /// sets the password. Hashing is expensive, so a caller without the permission is refused first.
-    ///
-    /// # Errors
-    /// The error that the client gets.
+    /// The hash of a new password, in the form for the raft log. `principal` needs the permission
+    /// for `asked`, the request that sets the password. Hashing is expensive, so a caller without
+    /// the permission is refused first.
     pub async fn hash_password(
         &self,
         clear: String,
@@ -33,10 +31,7 @@ impl Access {
         self.passwords.hash(clear).await
     }
 
-    /// Logs a user in. The login goes through the log, so every member learns the token.
-    ///
-    /// # Errors
-    /// As the client gets them.
+    /// Logs a user in. The login goes through the raft log, so every member learns the token.
     pub async fn log_in(
         &self,
         login: pb::AuthenticateRequest,
@@ -55,7 +50,7 @@ impl Access {
                     return Err(status::auth_failed());
                 }
             };
-            // The password stays out of the log: it has been checked.
+            // The password stays out of the raft log: it has been checked.
             let entry = pb::InternalAuthenticateRequest {
                 name: name.clone(),
                 password: String::new(),

@@ -1,8 +1,9 @@
 //! Access control: lets a client's request in, or refuses it.
 //!
-//! Reads are checked against the same published state that they are read from, so that no change of users or roles
-//! comes in between. Every member checks a command when it applies the command. The check at ingress only refuses a command without
-//! a credential, so that strangers cannot fill the log.
+//! Reads are checked against the same published state that they are read from, so that no change of
+//! users or roles comes in between. Every member checks a command when it applies the command. The
+//! check at ingress only refuses a command without a credential, so that strangers cannot fill the
+//! raft log.
 //!
 //! A method cannot be served unless its request names the place of its check (`AuthorizeAt`). The
 //! check at apply goes by the user name and auth revision in the entry. It is exactly etcd's,
@@ -39,9 +40,6 @@ use crate::metrics::Method;
 use crate::status;
 
 /// Whether `principal` has the permissions of `need` in the state `now`.
-///
-/// # Errors
-/// The [`AuthError`] of the check.
 pub fn check(
     now: &PublishedState,
     principal: &Principal,
@@ -55,9 +53,6 @@ pub fn check(
 
 /// As [`check()`], for a read from `now`. A token may be of a later revision of users and roles than `now`: then this
 /// member does not know yet what its user may read.
-///
-/// # Errors
-/// Any of [`AuthError`] that a check answers.
 pub fn check_read(
     now: &PublishedState,
     principal: &Principal,
@@ -72,9 +67,6 @@ pub fn check_read(
 
 /// Checks that `principal` may read all of `keys`, which are attached to a lease. Another member has sent them. Role root may
 /// read them with a token of any revision.
-///
-/// # Errors
-/// Any of [`AuthError`] that a check answers.
 pub fn check_attached(
     now: &PublishedState,
     principal: &Principal,
@@ -127,7 +119,7 @@ impl Access {
         self.known(credentials)?.user().map(str::to_owned)
     }
 
-    /// Lets a request in and answers who makes it, or refuses it.
+    /// Lets a request in and returns who makes it, or refuses it.
     ///
     /// # Errors
     /// As the client gets them: a fault in the request comes before a missing permission, see [`Authorize::check`].
@@ -196,8 +188,8 @@ impl Access {
         Some(Principal::of(Bearer { revision: found.revision.or(Some(revision)), ..found }))
     }
 
-    /// Waits until this member has applied the login that has given out `token`. Answers false if the token names no
-    /// login, or if the wait fails.
+    /// Waits until this member has applied the login that has given out `token`. Returns false if
+    /// the token names no login, or if the wait fails.
     async fn login_applied(&self, token: &str) -> bool {
         // Another member may have answered the login already. Then the login's entry was committed before this call,
         // so a read index covers it. Waiting for the index that the token names would be wrong: anyone can write down
@@ -215,9 +207,6 @@ impl Access {
 
     /// Refuses a signed token whose password was replaced before this call, even if this member had not applied that
     /// when it let `principal` in. It is for entries that need role root, whose check at apply ignores a token's age.
-    ///
-    /// # Errors
-    /// As the client gets them.
     pub async fn confirm_token(&self, principal: &Principal) -> Result<(), Status> {
         let Some(bearer) = principal.bound_to_password() else { return Ok(()) };
         self.member.read_index().await?;
@@ -226,9 +215,6 @@ impl Access {
     }
 
     /// Checks the permission for a call against the newest state of this member.
-    ///
-    /// # Errors
-    /// As the client gets them.
     pub fn permit(&self, principal: &Principal, asked: AccessRequest<'_>) -> Result<(), Status> {
         let now = self.member.published();
         if now.auth.enabled() {
@@ -238,9 +224,6 @@ impl Access {
     }
 
     /// As [`Access::permit`], after this member has applied everything that was committed before this call.
-    ///
-    /// # Errors
-    /// As the client gets them.
     pub async fn permit_now(
         &self,
         principal: &Principal,
@@ -271,9 +254,6 @@ impl Access {
     ///
     /// Users may have changed since `principal` was let in, above all while a read waited for its index. Then `credentials`
     /// are looked at again: a token may have ended, and authentication may have begun.
-    ///
-    /// # Errors
-    /// As the client gets them.
     pub fn read<'c, T>(
         &self,
         principal: &Principal,

@@ -40,9 +40,6 @@ pub trait Authorize {
     /// the caller first, so that a stranger costs little. The answers have to be etcd's all the same. Therefore this runs
     /// in two places: in [`super::Access::let_in`] for a refused caller, and in the service, after the check of the
     /// quota, for other callers.
-    ///
-    /// # Errors
-    /// As the client gets them.
     fn check(&self, _ops_max: usize) -> Result<(), Status> {
         Ok(())
     }

@@ -334,7 +334,7 @@ fn a_token_of_a_login_that_is_not_applied_here_is_looked_for_once_this_member_is
     });
 }
 
-/// Reads `key` for a caller. Answers the revision of users and roles that it was read at.
+/// Reads `key` for a caller. Returns the revision of users and roles that it was read at.
 fn read(
     access: &Access,
     principal: &Principal,

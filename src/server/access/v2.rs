@@ -44,9 +44,6 @@ impl Access {
     }
 
     /// Whether a request may change users, roles and members.
-    ///
-    /// # Errors
-    /// As [`Access::permit_v2`].
     pub async fn permit_v2_administration(&self, request: &Parts) -> Result<bool, Status> {
         let now = self.member.now();
         let accounts = Accounts(now.v2.tree());

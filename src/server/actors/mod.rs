@@ -18,6 +18,7 @@
 //! leases      applier ── LeaseChanges, LeasesReplaced, Promoted ──► lease
 //!             transport ── Renewals ──► lease ◄── TryRenew, GetTimeToLive, ListLeases ── member
 //!             raft ── LeaderChanged ──► lease ── LeaderProposals ──► raft
+//!             daemon ── AuditExpiries ──► lease
 //! compaction  applier ── Compacted, StoreReplaced ──► compactor
 //!             compactor ── SetCompactionHashes, CompactSlice ──► applier
 //! snapshots   applier ── TakeSnapshot, Installed ──► snapshotter ── SnapshotRecorded ──► applier

@@ -1,8 +1,9 @@
 //! The memory of a request, from its first bytes to its answer.
 //!
-//! A client may send [`STREAM_WINDOW`] bytes on each stream unasked, so these are only charged. A longer request is not
-//! read further until all of its memory is reserved. Reserving as the bytes come would deadlock: a client that interleaves
-//! its streams would fill the pool with halves of requests.
+//! A client may send [`STREAM_WINDOW`] bytes on each stream unasked, so these are only charged. A
+//! larger request is not read further until all of its memory is reserved. Reserving as the bytes
+//! come would deadlock: a client that interleaves its streams would fill the pool with halves of
+//! requests.
 //!
 //! Streams have a small HTTP/2 window and the connection a large one, so requests that wait do not
 //! block those that are admitted. `window_memory.rs` lets the small windows widen while none waits.
@@ -28,12 +29,12 @@ use crate::status;
 pub const STREAM_WINDOW: usize = 64 << 10;
 /// The HTTP/2 window of a connection. Requests that wait must not fill it, or those that are admitted could not arrive.
 pub const CONNECTION_WINDOW: usize = ConnectionLimits::REQUESTS_MAX + (16 << 20);
-/// The memory of a long request that waits: the frame with its length, and a window.
+/// The memory of a large request that waits: the frame with its length, and a window.
 const WAITING_BYTES: usize = (16 << 10) + STREAM_WINDOW;
 /// Shorter requests are neither charged nor refused. The limit on open calls bounds them.
 const TINY: usize = 1 << 10;
-/// A request loses its reservation if no byte comes for so long and others wait. Other requests may keep its connection
-/// from counting as stalled.
+/// A request loses its reservation if no byte comes for this long and others wait. Other requests
+/// may keep its connection from counting as stalled.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// The time between two checks for waiters after that.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

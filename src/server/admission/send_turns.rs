@@ -1,15 +1,16 @@
-//! Keeps long responses out of h2's queue, so that small ones go first.
+//! Keeps large responses out of h2's queue, so that small ones go first.
 //!
-//! h2 sends a frame of each stream in turn, and gives the connection window to whoever asked first. Beside 50 lists, the
-//! three frames of a small reply would wait for megabytes. So a long response hands over one slice in a turn, and the next
-//! turn begins when h2 has written all that it may. A stream whose own window is full therefore delays no other.
+//! h2 sends a frame of each stream in turn, and gives the connection window to whoever asked first.
+//! Beside 50 lists, the three frames of a small reply would wait for megabytes. So a large response
+//! hands over one slice in a turn, and the next turn begins when h2 has written all that it may. A
+//! stream whose own window is full therefore delays no other.
 
 use std::sync::OnceLock;
 use std::task::Waker;
 
 use tokio::sync::Semaphore;
 
-/// The queue of a connection's long responses.
+/// The queue of a connection's large responses.
 pub struct SendTurns {
     /// Has at most one permit.
     next: Semaphore,

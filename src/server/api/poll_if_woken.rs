@@ -31,7 +31,7 @@ impl Default for WakeFlag {
 }
 
 impl WakeFlag {
-    /// Clears the flag, and answers whether it was set. The first call registers the task of `cx`.
+    /// Clears the flag, and returns whether it was set. The first call registers the task of `cx`.
     fn take(&self, cx: &Context<'_>) -> bool {
         if !self.is_set.load(Ordering::Relaxed) {
             return false;

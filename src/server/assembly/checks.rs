@@ -31,7 +31,7 @@ pub struct Checks {
     pub actors: Actors,
     pub dialer: Dialer,
     pub exit: Exit,
-    /// The last index in the log when this member started.
+    /// The last index in the raft log when this member started.
     pub log_end: Index,
 }
 

@@ -15,11 +15,13 @@ use crate::core::cluster_version;
 use crate::core::command::{Command, LoggedCommand};
 use crate::member::Member;
 
-/// The interval at which a joined member checks whether the log has reached the entry that added it.
+/// The interval at which a joined member checks whether the raft log has reached the entry that
+/// added it.
 const KNOWN_POLL: Duration = Duration::from_millis(50);
 /// The pause before the next try to publish, if the last try was refused at once.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(100);
-/// The same while the end of the log is applied again, which mostly takes less than 100 ms. Clients wait for it.
+/// The same while the end of the raft log is applied again, which mostly takes less than 100 ms.
+/// Clients wait for it.
 const APPLIED_POLL: Duration = Duration::from_millis(10);
 
 /// Whether a member older than 3.5 will read the entry that this member publishes. A cluster that has agreed on a
@@ -36,9 +38,9 @@ async fn log_needs_v2(member: &Arc<Member>, peers: &dyn Peers) -> Result<bool, R
     Ok(cluster_version::needs_v2(member.published().members.cluster_version, &servers))
 }
 
-/// Publishes name and client URLs through the log, and returns once the entry is applied: only then is the member
-/// ready. Each try waits for the request timeout, and there is no limit to the tries, as a cluster may be without a
-/// leader for long. Answers false if the member is stopping.
+/// Publishes name and client URLs through the raft log, and returns once the entry is applied: only
+/// then is the member ready. Each try waits for the request timeout, and there is no limit to the
+/// tries, as a cluster may be without a leader for long. Returns false if the member is stopping.
 pub async fn publish(member: &Arc<Member>, peers: &dyn Peers, config: &Config) -> bool {
     let name = &config.member.name;
     let client_urls: Vec<String> =
@@ -50,7 +52,8 @@ pub async fn publish(member: &Arc<Member>, peers: &dyn Peers, config: &Config) -
         member_attributes: Some(membershippb::Attributes { name: name.clone(), client_urls }),
     });
     failpoint!("beforePublishing");
-    // A new member gets the log first, because the form of its entry depends on the other members.
+    // A new member gets the raft log first, because the form of its entry depends on the other
+    // members.
     let mut tell_at = Instant::now() + config.raft.request_timeout();
     while member.now().members.get(member.id()).is_none() {
         if Instant::now() >= tell_at {
@@ -86,7 +89,7 @@ pub async fn publish(member: &Arc<Member>, peers: &dyn Peers, config: &Config) -
                 );
                 return false;
             }
-            // After a crash, the end of the log is applied again. This is no fault.
+            // After a crash, the end of the raft log is applied again. This is no fault.
             Err(RequestError::TooManyRequests) => {
                 if !std::mem::replace(&mut told, true) {
                     tracing::info!("the raft log is applied before the local member is published");

@@ -45,9 +45,9 @@ use crate::storage::install::Installer;
 use crate::storage::snap_dir::SnapDir;
 use crate::storage::wal::WalLog;
 
-/// Bytes of applied entries between two snapshots, whatever `snapshot-count` says. A start reads the log after the
-/// last snapshot, and holds it in memory for a moment. With an engine on disk, a snapshot is a durable commit and a
-/// record.
+/// Bytes of applied entries between two snapshots, whatever `snapshot-count` says. A start reads
+/// the WAL after the last snapshot, and holds it in memory for a moment. With an engine on disk, a
+/// snapshot is a durable commit and a record.
 const SNAPSHOT_BYTES: usize = 256 << 20;
 
 /// The members' network, as the rest of the member knows it.
@@ -66,7 +66,7 @@ pub struct Dependencies {
     pub peers: PeerHandles,
     pub dialer: Dialer,
     pub tokens: Arc<Tokens>,
-    /// The index is saved when a start without it would read so many changes.
+    /// The index is saved when a start without it would read this many changes.
     pub index_changes: u64,
     /// The responses that a watch stream may have in flight.
     pub watch_responses: usize,
@@ -252,13 +252,14 @@ fn member(config: &Config, parts: &Dependencies, to: &Addresses) -> Arc<Member> 
     Member::new(deps, limits)
 }
 
-/// Builds the actors. Each method answers a function that its actor's thread runs: an actor need not be `Send`.
+/// Builds the actors. Each method returns a function that its actor's thread runs: an actor need
+/// not be `Send`.
 struct ActorFactory<'a> {
     config: &'a Config,
     shared: Arc<Shared>,
     exit: Exit,
     to: Addresses,
-    /// The index of the snapshot that the log begins with.
+    /// The index of the snapshot that the WAL begins with.
     start: Index,
     /// Whether the engine outlives the process.
     persistent: bool,

@@ -26,7 +26,7 @@ pub(super) struct Excerpt {
 }
 
 impl Excerpt {
-    /// A copy: the memory of the request is reused for its log entry, or for the next request.
+    /// A copy: the memory of the request is reused for its raft log entry, or for the next request.
     pub(super) fn of(bytes: &[u8]) -> Self {
         let mut start = &bytes[..bytes.len().min(TEXT_MAX)];
         // A text that is cut within a character is still a text.

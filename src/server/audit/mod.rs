@@ -39,10 +39,7 @@ pub struct AuditLog {
 }
 
 impl AuditLog {
-    /// Opens the log of the member with this name, and starts its thread.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Opens the audit log of the member with this name, and starts its thread.
     pub fn open(
         settings: &Audit,
         member: &str,

@@ -12,16 +12,16 @@ use crate::logging::RotatingFile;
 use crate::logging::rate_limit::Seldom;
 
 pub(super) trait Output: Send {
-    /// Appends some of `bytes`, and answers how many.
+    /// Appends some of `bytes`, and returns how many.
     fn append(&mut self, bytes: &[u8]) -> io::Result<usize>;
 
-    /// Called before each attempt to write. Answers whether another program has moved, deleted or emptied the file, so
-    /// that the next bytes begin a line.
+    /// Called before each attempt to write. Returns whether another program has moved, deleted or
+    /// emptied the file, so that the next bytes begin a line.
     fn prepare(&mut self) -> io::Result<bool> {
         Ok(false)
     }
 
-    /// Called between two lines, before so many bytes are appended.
+    /// Called between two lines, before this many bytes are appended.
     fn make_room(&mut self, _bytes: usize) {}
 
     fn sync(&mut self) -> io::Result<()> {
@@ -86,7 +86,7 @@ impl Output for Rotated {
     }
 
     fn make_room(&mut self, bytes: usize) {
-        // A file that is too long is better than a lost line.
+        // A file that is too large is better than a lost line.
         if let Err(error) = self.file.make_room(bytes)
             && self.warnings.is_due()
         {

@@ -8,7 +8,8 @@ use crate::metrics::Metrics;
 
 /// Bytes of unwritten lines above which further lines are dropped.
 pub(super) const BACKLOG_MAX: usize = 16 << 20;
-/// The same for a strict log to refuse requests. The rest is room for the lines of those under way.
+/// The same for a strict log to refuse requests. The rest is capacity for the lines of those under
+/// way.
 const STRICT_BACKLOG_MAX: usize = BACKLOG_MAX / 2;
 /// A strict log also refuses requests while a write has taken longer than this.
 const STRICT_WRITE_MAX: Duration = Duration::from_secs(5);
@@ -88,7 +89,8 @@ impl Queue {
         }
     }
 
-    /// Waits until all lines are on disk, and ends the writer's pauses for good. Answers how many are not written.
+    /// Waits until all lines are on disk, and ends the writer's pauses for good. Returns how many
+    /// are not written.
     pub(super) fn flush(&self, timeout: Duration) -> usize {
         let mut state = self.state.lock();
         state.is_flushing = true;
@@ -112,7 +114,7 @@ impl Queue {
         }
     }
 
-    /// Begins a write: exchanges the empty `batch` for the lines. Answers the gap behind them.
+    /// Begins a write: exchanges the empty `batch` for the lines. Returns the gap behind them.
     pub(super) fn take(&self, batch: &mut Vec<u8>) -> Option<Gap> {
         let mut state = self.state.lock();
         std::mem::swap(&mut state.lines, batch);

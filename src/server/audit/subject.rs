@@ -1,4 +1,5 @@
-//! What a request is about: keys, users, roles, leases, members. Nothing here has room for a value.
+//! What a request is about: keys, users, roles, leases, members. Nothing here has space for a
+//! value.
 
 use bytes::Bytes;
 use serde_json::Value;
@@ -151,7 +152,8 @@ impl Subject {
         self.fields.push((name, flag.into()));
     }
 
-    /// Notes the ID of a lease as etcdctl prints it. As a number, it would be too long for many readers of JSON.
+    /// Notes the ID of a lease as etcdctl prints it. As a number, it would be too large for many
+    /// readers of JSON.
     pub fn lease(&mut self, id: i64) {
         if id != 0 {
             self.text("lease", &format!("{id:016x}"));

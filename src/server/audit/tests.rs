@@ -19,7 +19,7 @@ struct DiskState {
     fails_sync: bool,
 }
 
-/// A disk that takes as many bytes as it has room for.
+/// A disk that takes as many bytes as it has space for.
 #[derive(Clone, Default)]
 struct Disk(Arc<Mutex<DiskState>>);
 
@@ -78,7 +78,7 @@ impl Rig {
         record.admit()
     }
 
-    /// Gives the disk room, and answers all that it gets.
+    /// Gives the disk space, and returns all that it gets.
     fn text(&self) -> String {
         self.disk.0.lock().capacity = usize::MAX;
         assert_eq!(self.log.queue.flush(Duration::from_secs(60)), 0);

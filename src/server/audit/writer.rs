@@ -80,7 +80,7 @@ impl Writer {
         }
     }
 
-    /// Writes whole lines, however long that takes. Answers their number.
+    /// Writes whole lines, however long that takes. Returns their number.
     fn write(&mut self, lines: &[u8]) -> usize {
         let mut written = 0;
         while let Err(error) = self.try_write(lines, &mut written) {
@@ -117,7 +117,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Tells the readers of the log that it is not complete.
+    /// Tells the readers of the audit log that it is not complete.
     fn write_gap(&mut self, Gap { since, dropped, refused }: Gap) {
         let mut line = Line::new(&self.member, "audit", "Gap");
         line.field("since", &rfc3339_nanos(since));
@@ -129,7 +129,7 @@ impl Writer {
         }
     }
 
-    /// Answers whether the last sync has succeeded.
+    /// Returns whether the last sync has succeeded.
     fn sync_if_due(&mut self) -> bool {
         let is_due = self.synced_at.elapsed() >= SYNC_INTERVAL || self.queue.is_flushing();
         if self.unsynced_lines == 0 || !is_due {

@@ -69,7 +69,8 @@ impl Passwords {
         Passwords { inner: Arc::new(inner), threads, cost, decoy, password_cache: Arc::default() }
     }
 
-    /// The hash of a password, in the form for the log. The password itself never enters the log.
+    /// The hash of a password, in the form for the raft log. The password itself never enters the
+    /// raft log.
     ///
     /// # Errors
     /// If the password is too long, or too many jobs wait; the errors of bcrypt.
@@ -78,9 +79,6 @@ impl Passwords {
     }
 
     /// The hash of a password, as etcd stores it.
-    ///
-    /// # Errors
-    /// As [`Passwords::hash`].
     pub async fn hash_stored(&self, clear: String) -> Result<String, Status> {
         Ok(password::stored(&self.hash_parts(clear).await?))
     }
@@ -105,9 +103,6 @@ impl Passwords {
 
     /// [`Passwords::compare`] for clients that show a password with each request. A password that was right for `hash`
     /// needs no bcrypt any more. A wrong password always does.
-    ///
-    /// # Errors
-    /// As there.
     pub async fn compare_again(&self, clear: String, hash: Option<String>) -> Result<bool, Status> {
         let Some(hash) = hash else { return self.compare(clear, None).await };
         let mac = self.password_cache.mac(&clear, &hash);

@@ -73,9 +73,6 @@ pub fn expected_name(config: &Config) -> Option<String> {
 
 /// Registers the member `id`, and waits until all members of the new cluster have registered. `None` if the configuration
 /// names no registry.
-///
-/// # Errors
-/// `Discovery`, `DiscoveredTwice`.
 pub async fn registered(
     config: &Config,
     id: MemberId,
@@ -102,9 +99,6 @@ fn read(cluster: String) -> Result<BTreeMap<String, Vec<Url>>, DiscoveryError> {
 
 /// The peer URLs of the cluster that the configuration names, for a machine that is not a member. With a registry, it
 /// waits until the cluster has all its members.
-///
-/// # Errors
-/// `Srv`, `Discovery`.
 pub async fn peers(config: &Config) -> Result<Vec<Url>, BootstrapError> {
     let discovery = &config.discovery;
     let members = if let Some(location) = registry_location(discovery) {
@@ -118,9 +112,6 @@ pub async fn peers(config: &Config) -> Result<Vec<Url>, BootstrapError> {
 }
 
 /// The peer URLs of the cluster that has turned out to be full.
-///
-/// # Errors
-/// `BadCluster`.
 pub fn full(cluster: &str) -> Result<Vec<Url>, DiscoveryError> {
     Ok(read(cluster.to_owned())?.into_values().flatten().collect())
 }

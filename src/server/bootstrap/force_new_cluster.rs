@@ -29,8 +29,9 @@ fn at_end(
     Ok(members)
 }
 
-/// Puts an empty entry in the place of each removal of `own` behind `commit`, because a removed member can never come
-/// back. Such a removal may have happened or not. Answers the position of the first one.
+/// Puts an empty entry in the place of each removal of `own` behind `commit`, because a removed
+/// member can never come back. Such a removal may have happened or not. Returns the position of the
+/// first one.
 pub(crate) fn drop_removals(
     entries: &mut [raftpb::Entry],
     commit: u64,
@@ -56,10 +57,11 @@ pub(crate) fn drop_removals(
     Ok(first)
 }
 
-/// Changes the entries read from a log so that `own` is the only member at the log's end. All entries count as
-/// committed: clients may have the answers already, because the commit index is written later than the entries. New
-/// entries remove all other members. `membership` is the state at `applied`. Answers the entries from the first new or
-/// changed one on, which the caller appends to the log.
+/// Changes the entries read from a log so that `own` is the only member at the raft log's end. All
+/// entries count as committed: clients may have the answers already, because the commit index is
+/// written later than the entries. New entries remove all other members. `membership` is the state
+/// at `applied`. Returns the entries from the first new or changed one on, which the caller appends
+/// to the WAL.
 ///
 /// # Errors
 /// `RemovedForGood`, `Learner`: no change can make this member a voter. `BadChange`.
@@ -121,10 +123,8 @@ pub fn rewrite(
     Ok(recovered.entries[kept..].to_vec())
 }
 
-/// [`rewrite`]s both the entries that were read and the log itself, so that a later start without force agrees.
-///
-/// # Errors
-/// The errors of [`rewrite`] and of the log.
+/// [`rewrite`]s both the entries that were read and the WAL itself, so that a later start without
+/// force agrees.
 pub fn force(
     log: &mut WalLog,
     recovered: &mut RecoveredWal,

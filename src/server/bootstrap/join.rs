@@ -95,9 +95,6 @@ impl RetryingResolver<'_> {
 
 /// Finds out by the peer URLs which member of `existing` each of our `initial` members is. First it compares the URLs
 /// as texts, so that no host name is looked up without need.
-///
-/// # Errors
-/// [`MatchError`].
 pub fn adopt<'a>(
     initial: &'a BTreeMap<String, Vec<Url>>,
     existing: &RemoteCluster,
@@ -277,7 +274,7 @@ async fn check_versions(
     }
     let mut told = asking.join_all().await;
     told.sort_by_key(|(id, _)| *id);
-    // A member reads its answer through the log, so a single answer is enough.
+    // A member reads its answer through the raft log, so a single answer is enough.
     let mut downgrading = false;
     for (id, urls) in remotes {
         if let Some(answer) = cluster_info::downgrading(dialer, *id, urls).await {

@@ -1,9 +1,9 @@
-//! Decides how a member begins: it founds a cluster, joins a cluster, or continues its log (docs/etcd/operations.md,
-//! "Bootstrap").
+//! Decides how a member begins: it founds a cluster, joins a cluster, or continues its raft log
+//! (docs/etcd/operations.md, "Bootstrap").
 //!
-//! A [`Plan`] follows from the configuration and from the presence of a log. The result of a plan is an [`InitialLog`]:
-//! identities and the first entries of the log. Only the functions that are named for it ask other members or write
-//! files. All other functions decide from values.
+//! A [`Plan`] follows from the configuration and from the presence of a log. The result of a plan
+//! is an [`InitialLog`]: identities and the first entries of the raft log. Only the functions that
+//! are named for it ask other members or write files. All other functions decide from values.
 
 pub mod discover;
 pub mod force_new_cluster;
@@ -129,9 +129,6 @@ impl Plan {
 }
 
 /// Decides what a member without a log begins with. [`check_first_start`] has to pass first. `None` for a restart.
-///
-/// # Errors
-/// [`BootstrapError`].
 pub async fn initial_log(
     config: &Config,
     plan: Plan,

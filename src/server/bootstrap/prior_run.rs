@@ -62,9 +62,6 @@ pub(super) fn has_run_at(running: &RemoteCluster, own_urls: &[Url]) -> Option<Me
 }
 
 /// Asks the peers at `urls`, all at once, before a member without a log gets one. Returns the answers that came.
-///
-/// # Errors
-/// `AlreadyBootstrapped`.
 pub(super) async fn check(
     dialer: &Dialer,
     urls: &[Url],
@@ -85,7 +82,7 @@ pub(super) async fn check(
 pub struct InitialMember {
     cluster_id: ClusterId,
     own: MemberId,
-    /// As the log names them, or a peer that has seen a leader.
+    /// As the raft log names them, or a peer that has seen a leader.
     members: Vec<MemberRecord>,
     is_restored: bool,
     /// The revision of its store; `None` until the engine is open.
@@ -137,9 +134,6 @@ impl InitialMember {
     }
 
     /// Asks the peers once. They need not answer.
-    ///
-    /// # Errors
-    /// `AlreadyBootstrapped`.
     pub async fn check(&mut self, dialer: &Dialer) -> Result<(), BootstrapError> {
         // It cannot judge an answer before it knows its identity.
         if self.is_restored {
@@ -150,9 +144,6 @@ impl InitialMember {
 
     /// Asks until this member and the peers that answer are a quorum. No leader can be elected with fewer, so the wait
     /// costs no availability.
-    ///
-    /// # Errors
-    /// `AlreadyBootstrapped`, `RestoredAlone`, `OtherBackup`.
     pub async fn wait_for_quorum(mut self, dialer: &Dialer) -> Result<(), BootstrapError> {
         let (log, warning) = (Seldom::every(LOG_EVERY), Seldom::every(LOG_EVERY));
         while !self.ask(dialer).await? {
@@ -174,16 +165,13 @@ impl InitialMember {
         Ok(())
     }
 
-    /// Whether the log names no other member.
+    /// Whether the raft log names no other member.
     pub fn is_alone(&self) -> bool {
         self.peers().next().is_none()
     }
 
     /// Gives the members that a single founder has forgotten the time to dial it: three attempts, or three heartbeats
     /// in a slow network.
-    ///
-    /// # Errors
-    /// `AlreadyBootstrapped`.
     pub async fn wait_for_dials(
         self,
         net: &PeerContext,

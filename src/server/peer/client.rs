@@ -198,9 +198,6 @@ pub enum CallError {
 const ANSWER_MAX: usize = 16 * 1024 * 1024;
 
 /// Opens a connection for requests to `url`; it is driven by a task of this thread.
-///
-/// # Errors
-/// `Connect`, `Http`.
 pub async fn open(
     dialer: &Dialer,
     url: &Url,
@@ -214,9 +211,6 @@ pub async fn open(
 }
 
 /// Sends `request` (its URI a path) over an open connection to `url` and reads the whole answer.
-///
-/// # Errors
-/// `Http`, `Body`.
 pub async fn send(
     sender: &mut SendRequest<Full<Bytes>>,
     url: &Url,

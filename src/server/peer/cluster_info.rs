@@ -69,9 +69,6 @@ pub enum AnswerError {
 
 /// Asks the members behind `urls` one after the other for the members of their cluster; the first good answer counts.
 /// The time limit of `dialer` holds for each connection and for each answer. `told`: bad answers are logged.
-///
-/// # Errors
-/// [`RemoteError`].
 pub async fn cluster(
     dialer: &Dialer,
     urls: &[Url],

@@ -68,9 +68,6 @@ impl StreamKind {
 }
 
 /// Decodes a message.
-///
-/// # Errors
-/// `Malformed`, `UnknownType`, `UnknownEntryType`.
 pub fn decode_message(bytes: Bytes) -> Result<Message, CodecError> {
     let message = Message::decode(bytes)?;
     if message.r#type > MESSAGE_TYPE_MAX {

@@ -125,7 +125,7 @@ impl LeaderClient {
             let leader = leader.map_err(|_| NoAnswer::NoLeader)?;
             let now = self.shared.published.load();
             let known = now.members.get(leader);
-            // The URLs come from the log. A URL that does not parse cannot be dialled.
+            // The URLs come from the raft log. A URL that does not parse cannot be dialled.
             let urls: Vec<Url> = known
                 .into_iter()
                 .flat_map(|leader| &leader.peer_urls)

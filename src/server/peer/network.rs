@@ -72,7 +72,8 @@ pub struct Network {
 }
 
 impl Network {
-    /// `initial` are the members that this member learned of when it joined, before it has the log.
+    /// `initial` are the members that this member learned of when it joined, before it has the raft
+    /// log.
     pub fn new(net: Arc<PeerContext>, initial: Vec<(MemberId, Vec<Url>)>) -> Self {
         Network { net, initial, peers: HashMap::new(), remotes: HashSet::new() }
     }

@@ -3,9 +3,9 @@
 //! in:  `Deliver`, `Attach`, `Urls`, `Close` from network.rs, `StreamUp` and `StreamDown` from stream.rs
 //! out: `Step`, `Unreachable`, `SnapshotDone` to actors/raft/mod.rs
 //!
-//! `MsgApp` goes over the msgapp stream, all other messages over the message stream. Without a stream, messages are posted.
-//! A snapshot is posted with its database. A message that finds no room is dropped and reported to raft, which would
-//! otherwise wait for an answer.
+//! `MsgApp` goes over the msgapp stream, all other messages over the message stream. Without a
+//! stream, messages are posted. A snapshot is posted with its database. A message that does not fit
+//! is dropped and reported to raft, which would otherwise wait for an answer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -249,7 +249,7 @@ impl Peer {
         }
     }
 
-    /// Sends `batch`, whose messages are of the same kind. Answers the messages without room.
+    /// Sends `batch`, whose messages are of the same kind. Returns the messages that do not fit.
     fn send_kind(
         &mut self,
         kind: StreamKind,

@@ -62,9 +62,6 @@ pub struct Connection {
 
 impl Connection {
     /// Connects to `url`.
-    ///
-    /// # Errors
-    /// `Connect`, `Http`.
     pub async fn open(net: &PeerContext, url: &Url) -> Result<Self, PostError> {
         let stream = net.dialer.connect(url).await.map_err(PostError::Connect)?;
         let (sender, connection) =
@@ -83,9 +80,6 @@ impl Connection {
     }
 
     /// Sends `request` and waits for the head of the answer, without a limit of time.
-    ///
-    /// # Errors
-    /// `Http`.
     pub async fn ask(&mut self, request: Request<Body>) -> Result<Response<Incoming>, PostError> {
         self.sender.ready().await?;
         let response = self.sender.send_request(request).await?;
@@ -94,9 +88,6 @@ impl Connection {
     }
 
     /// Posts `body` and waits for the answer, without a limit of time.
-    ///
-    /// # Errors
-    /// `Http`, `Refused`, `Removed`.
     pub async fn post(
         &mut self,
         net: &PeerContext,
@@ -142,12 +133,12 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
-    /// The number of messages for which there is room.
+    /// The number of messages for which there is capacity.
     pub fn room(&self) -> usize {
         QUEUE_MAX.saturating_sub(self.queue.len())
     }
 
-    /// Adds a message for which there is room.
+    /// Adds a message for which there is capacity.
     pub fn push(&mut self, message: RaftMessage) {
         self.queue.push_back(message);
     }

@@ -38,7 +38,7 @@ pub struct PeerHandler {
     pub network: Addr<Network>,
 }
 
-/// Answers raft's paths.
+/// Serves raft's paths.
 pub fn router(peer_handler: Arc<PeerHandler>) -> Router {
     let reports = peer_handler.net.witness.clone().map(witness::router);
     Router::new()
@@ -134,8 +134,8 @@ fn learn(peer_handler: &PeerHandler, headers: &HeaderMap) {
     }
 }
 
-/// Checks a POST to raft; answers the ID that the sender gives itself. Any other text is left out, because the answer
-/// becomes a label of metrics.
+/// Checks a POST to raft; returns the ID that the sender gives itself. Any other text is left out,
+/// because the answer becomes a label of metrics.
 fn check_post(
     peer_handler: &PeerHandler,
     request: &Request<Body>,

@@ -1,8 +1,9 @@
 //! Snapshots between members: the message, then the database, in one POST
 //! (docs/etcd/peers.md, "Snapshots").
 //!
-//! No database is ever in memory as a whole. The sender reads it from a file while it sends, or from the engine if its
-//! disk has no room. The receiver writes it to a file while it arrives. Both do so on threads that may block.
+//! No database is ever in memory as a whole. The sender reads it from a file while it sends, or
+//! from the engine if its disk has no space. The receiver writes it to a file while it arrives.
+//! Both do so on threads that may block.
 //!
 //! # The path of a snapshot
 //!
@@ -345,9 +346,6 @@ impl Incoming {
     }
 
     /// The next bytes. `None` at the end.
-    ///
-    /// # Errors
-    /// `Body`, `Silent`.
     pub async fn next(&mut self) -> Result<Option<Bytes>, ReceiveError> {
         if !self.rest.is_empty() {
             return Ok(Some(std::mem::take(&mut self.rest)));
@@ -389,8 +387,8 @@ impl Incoming {
         Ok(decode_message(self.exactly(bytes as usize).await?)?)
     }
 
-    /// Writes the rest into the file for the snapshot at `index`. The file is on disk, under its name, when this returns.
-    /// Answers its length.
+    /// Writes the rest into the file for the snapshot at `index`. The file is on disk, under its
+    /// name, when this returns. Returns its length.
     ///
     /// # Errors
     /// Anything but `TooLarge` and `Codec`. No file is left then.

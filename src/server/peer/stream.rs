@@ -92,7 +92,7 @@ impl StreamWriter {
         self.chunks.is_closed()
     }
 
-    /// Sends as many of `messages` as have room, in order; answers their number and their bytes.
+    /// Sends as many of `messages` as fit, in order; returns their number and their bytes.
     pub fn send<'a>(&mut self, messages: impl Iterator<Item = &'a Message>) -> (usize, usize) {
         let room = QUEUE_MAX.saturating_sub(self.queued.load(Ordering::Relaxed));
         let (mut sent, mut bytes) = (0, 0);
@@ -114,7 +114,7 @@ impl StreamWriter {
         (sent, bytes)
     }
 
-    /// Sends a heartbeat of the link; answers its bytes.
+    /// Sends a heartbeat of the link; returns its bytes.
     pub fn heartbeat(&mut self) -> usize {
         let mut chunk = BytesMut::new();
         self.encoder.heartbeat(&mut chunk);
@@ -369,7 +369,7 @@ impl Reader {
         }
     }
 
-    /// Reads until the stream ends; answers the reason.
+    /// Reads until the stream ends; returns the reason.
     async fn read(&self, open: OpenStream) -> StreamError {
         let OpenStream { mut stream, mut buffer } = open;
         let mut decoder = Decoder::new(self.kind, self.net.local, self.remote);
@@ -450,9 +450,6 @@ pub struct Head {
 
 impl Head {
     /// Reads a head. `None` if the head has not arrived whole.
-    ///
-    /// # Errors
-    /// `NotHttp`.
     pub fn parse(bytes: &[u8]) -> Result<Option<Head>, StreamError> {
         let mut headers = [httparse::EMPTY_HEADER; 64];
         let mut response = httparse::Response::new(&mut headers);
@@ -524,7 +521,7 @@ mod tests {
         assert_eq!(stream_writer.send(many().take(4000)).0, 4000);
         assert_eq!(stream_writer.send(many().take(100)).0, 96);
         assert_eq!(stream_writer.send(many().take(100)), (0, 0));
-        // A heartbeat of the link always finds room: it shows that the stream is there.
+        // A heartbeat of the link always fits: it shows that the stream is there.
         assert!(stream_writer.heartbeat() > 0);
         let mut cx = Context::from_waker(std::task::Waker::noop());
         let polled = hyper::body::Body::poll_frame(Pin::new(&mut stream_body), &mut cx);

@@ -40,7 +40,7 @@ impl SharedUrls {
         }
     }
 
-    /// Takes over the peer's URLs. Answers whether they have changed.
+    /// Takes over the peer's URLs. Returns whether they have changed.
     pub fn set(&self, urls: Vec<Url>) -> bool {
         let mut picker = self.0.borrow_mut();
         let changed = picker.urls != urls;

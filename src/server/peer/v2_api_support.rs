@@ -72,7 +72,7 @@ impl Count {
     }
 }
 
-/// Answers [`PATH`].
+/// Serves [`PATH`].
 pub async fn page(State(member): State<Arc<Member>>, method: Method) -> Response {
     if method != Method::GET {
         return method_not_allowed("GET");

@@ -166,7 +166,7 @@ impl Donor {
         })
     }
 
-    /// Checks a request, and commits its barrier. Answers the URL that the copy goes to.
+    /// Checks a request, and commits its barrier. Returns the URL that the copy goes to.
     async fn prepare(&self, request: CopyRequest) -> Result<Url, DonorError> {
         let url = self.confirm(request).await?;
         let Health::Sound(_) = self.health() else { return Err(DonorError::NotSound) };
@@ -198,7 +198,7 @@ impl Donor {
         Err(DonorError::Unconfirmed(listed.peer_urls))
     }
 
-    /// Sends all that is applied now. Answers the bytes of the database.
+    /// Sends all that is applied now. Returns the bytes of the database.
     async fn send(&self, request: CopyRequest, url: &Url) -> Result<u64, DonorError> {
         let ExportedSnapshot { snapshot, db, .. } =
             snapshot_export::export(&self.shared, &self.actors.applier, &self.dir).await?;

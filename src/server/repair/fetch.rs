@@ -127,7 +127,7 @@ impl Repair {
     }
 }
 
-/// Answers the index of a copy that member `own` can start from.
+/// Returns the index of a copy that member `own` can start from.
 fn check(message: &raftpb::Message, own: u64, need: Need) -> Result<u64, &'static str> {
     let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
     let metadata = metadata.filter(|it| it.index > 0 && (1..=message.term).contains(&it.term));

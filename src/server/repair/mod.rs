@@ -201,7 +201,8 @@ impl Repair {
         Ok(Outcome::Repaired)
     }
 
-    /// Reads the WAL, which a finding about the engine says nothing of. Also answers its end, if it is sound.
+    /// Reads the WAL, which a finding about the engine says nothing of. Also returns its end, if it
+    /// is sound.
     async fn need(&self, finding: &mut Finding) -> Result<(Need, Option<Position>), WalError> {
         if finding.kind != DamageKind::Wal {
             *finding = match self.with_dir(DamagedDir::read_wal).await {

@@ -1,4 +1,5 @@
-//! Makes sure that the disk has room for a repair, if need be at the cost of the files that an earlier repair set aside.
+//! Makes sure that the disk has space for a repair, if need be at the cost of the files that an
+//! earlier repair set aside.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

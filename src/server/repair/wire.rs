@@ -17,7 +17,7 @@ use crate::core::types::MemberId;
 use crate::logging::with_causes;
 use crate::peer::client::{self, Dialer};
 
-/// GET answers a [`PeerState`]. POST takes a [`CopyRequest`].
+/// GET returns a [`PeerState`]. POST takes a [`CopyRequest`].
 pub const PATH: &str = "/quorate/repair";
 /// On the damaged member. GET confirms a token. PUT takes a copy, in the form of raft's snapshots.
 pub const COPY_PATH: &str = "/quorate/repair/copy";

@@ -31,7 +31,7 @@ pub struct Scheduler {
     pub oversize_replies: Pool,
     /// Memory for the responses of watch streams. The rest of their share is for the hub's mailbox.
     pub watch: Pool,
-    /// Admits one revision at a time whose events find no room in `watch`.
+    /// Admits one revision at a time whose events do not fit in `watch`.
     pub oversize_scans: Pool,
     /// The same for the encoding of a response.
     pub oversize_responses: Pool,

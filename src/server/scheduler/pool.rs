@@ -13,7 +13,7 @@ use super::QueueMetrics;
 use crate::core::admission::{FairQueue, Flow, Grant, Ticket};
 use crate::metrics::Metrics;
 
-/// It takes so many connections to fill a pool.
+/// It takes this many connections to fill a pool.
 const FLOWS_TO_FILL: usize = 4;
 
 /// Bytes that flows share fairly. Clones are the same pool.

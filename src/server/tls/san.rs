@@ -46,9 +46,6 @@ fn quoted(names: &[String]) -> String {
 
 impl Sans {
     /// The names in a certificate.
-    ///
-    /// # Errors
-    /// `Unreadable`.
     pub fn of(certificate: &[u8]) -> Result<Self, SanError> {
         let unreadable = |error: &dyn std::fmt::Display| SanError::Unreadable(error.to_string());
         let (_, certificate) =

@@ -15,7 +15,7 @@ use nix::fcntl::{FcntlArg, OFlag, fcntl};
 
 /// Offset, length and buffer address of a write are multiples of this. A disk with larger blocks refuses the write.
 pub const BLOCK: usize = 4096;
-/// The longest write.
+/// The largest write.
 const PIECE_MAX: usize = 2 << 20;
 
 thread_local! {

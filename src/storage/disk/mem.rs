@@ -186,8 +186,9 @@ impl MemDisk {
         })))
     }
 
-    /// Flips a bit in a file below `dir` for good, and answers the file's path. `seed` chooses file and bit. Zeros at
-    /// the end of a file are never chosen. `None` if the files hold nothing, or if `spare` accepts the chosen byte.
+    /// Flips a bit in a file below `dir` for good, and returns the file's path. `seed` chooses file
+    /// and bit. Zeros at the end of a file are never chosen. `None` if the files hold nothing, or
+    /// if `spare` accepts the chosen byte.
     pub fn flip(
         &self,
         dir: &Path,

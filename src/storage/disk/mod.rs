@@ -1,5 +1,6 @@
-//! Files, behind a trait with the operations that the log, the snapshots and the locks need. There is the operating
-//! system's file system, and a file system in memory for tests, which forgets unsynced writes at a crash.
+//! Files, behind a trait with the operations that the WAL, the snapshots and the locks need. There
+//! is the operating system's file system, and a file system in memory for tests, which forgets
+//! unsynced writes at a crash.
 //!
 //! A path is synced in two steps, as on any Unix: the bytes by [`DiskFile::sync_data`], the name by [`Disk::sync_dir`]
 //! on the directory that holds it.
@@ -52,9 +53,6 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     fn open(&self, path: &Path, how: OpenMode) -> io::Result<Box<dyn DiskFile>>;
 
     /// Makes a directory with mode 0700, and the missing directories above it. An existing directory is no error.
-    ///
-    /// # Errors
-    /// Errors of the system.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
 
     /// The names in a directory, ascending in byte order; names that are not UTF-8 are left out.
@@ -64,9 +62,6 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
 
     /// Whether there is a file or directory of this name.
-    ///
-    /// # Errors
-    /// Errors of the system.
     fn exists(&self, path: &Path) -> io::Result<bool>;
 
     /// Where `path` leads now, or `None` if nothing is there. The default suits a disk without mounts.
@@ -75,36 +70,21 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Gives a file or directory another name, replacing a file or empty directory of that name.
-    ///
-    /// # Errors
-    /// The system's.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Removes a file's name.
-    ///
-    /// # Errors
-    /// The system's.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
 
     /// Removes a directory and all below it.
-    ///
-    /// # Errors
-    /// The system's.
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
 
     /// Makes durable which names the directory holds.
-    ///
-    /// # Errors
-    /// The system's.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 }
 
 /// An open file. Closing it, by dropping, gives up its locks.
 pub trait DiskFile: fmt::Debug + Send + Sync {
     /// The length in bytes.
-    ///
-    /// # Errors
-    /// The system's.
     fn size(&self) -> io::Result<u64>;
 
     /// A number that tells this file from its copies, if the file system has one.
@@ -113,40 +93,25 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     }
 
     /// A place from which the file has only zeros, as far as that is known without a read.
-    ///
-    /// # Errors
-    /// The system's.
     fn data_end(&self) -> io::Result<u64> {
         self.size()
     }
 
     /// Reads bytes from `at` on into `buffer`. If there are fewer bytes than `buffer` holds, the file has ended.
-    ///
-    /// # Errors
-    /// Errors of the system.
     fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<usize>;
 
     /// Writes all of `bytes` at `at`. After an error any part of them may have been written.
-    ///
-    /// # Errors
-    /// The system's.
     fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()>;
 
     /// Writes `bytes` at `at`, and then `zeros` zeros, to a file that is not read again soon. The file has no gap before
     /// `at`, and only zeros behind it. It may get up to 4 KiB of further zeros.
     ///
     /// This may wait for the disk. Only a sync makes the bytes durable all the same.
-    ///
-    /// # Errors
-    /// As [`DiskFile::write_at`].
     fn append_at(&self, bytes: &[u8], at: u64, zeros: u64) -> io::Result<()> {
         append_cached(self, bytes, at, zeros)
     }
 
     /// Cuts the file, or lengthens it with zeros that take no space.
-    ///
-    /// # Errors
-    /// The system's.
     fn set_size(&self, bytes: u64) -> io::Result<()>;
 
     /// Takes space for `bytes` from the beginning, lengthening the file with zeros if it is shorter;
@@ -163,18 +128,12 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     fn sync_data(&self) -> io::Result<()>;
 
     /// [`DiskFile::sync_data`], and every attribute.
-    ///
-    /// # Errors
-    /// As there.
     fn sync_all(&self) -> io::Result<()>;
 
     /// Lets the system drop what it keeps of the file in memory, as far as the disk has it. Only a hint.
     fn forget(&self);
 
     /// Takes the exclusive lock of this kind on the whole file; false if another open file has it.
-    ///
-    /// # Errors
-    /// The system's.
     fn try_lock(&self, kind: LockKind) -> io::Result<bool>;
 }
 
@@ -191,9 +150,6 @@ pub enum LockKind {
 pub type SharedDisk = Arc<dyn Disk>;
 
 /// [`DiskFile::append_at`] through the system's cache, which does not wait for the disk.
-///
-/// # Errors
-/// The disk's.
 pub fn append_cached(
     file: &(impl DiskFile + ?Sized),
     bytes: &[u8],
@@ -216,9 +172,6 @@ pub fn append_cached(
 }
 
 /// Reads a whole file.
-///
-/// # Errors
-/// The disk's.
 pub fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
     let file = disk.open(path, OpenMode::Read)?;
     let size = usize::try_from(file.size()?).map_err(|_| io::ErrorKind::FileTooLarge)?;

@@ -107,7 +107,7 @@ impl Disk for OsDisk {
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        // Segments of a log and received databases are long.
+        // Segments of a log and received databases are large.
         deferred_delete::remove(path)
     }
 
@@ -121,9 +121,6 @@ impl Disk for OsDisk {
 }
 
 /// The next bytes from `at` on that are no hole, in a file of `size` bytes.
-///
-/// # Errors
-/// The system's.
 pub fn data_from(file: &File, at: u64, size: u64) -> io::Result<Option<(u64, u64)>> {
     if at >= size {
         return Ok(None);

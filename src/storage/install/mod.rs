@@ -11,8 +11,9 @@
 //! If an engine shares its directory with other files, only its own file changes places: the new file is renamed over
 //! the old file.
 //!
-//! A crash at any point leaves the old engine or the new engine. If it leaves the old engine, the log says that this
-//! engine is behind. The received database is still there, and the start installs it again.
+//! A crash at any point leaves the old engine or the new engine. If it leaves the old engine, the
+//! WAL says that this engine is behind. The received database is still there, and the start
+//! installs it again.
 
 use std::ops::{Bound, ControlFlow};
 use std::path::{Path, PathBuf};
@@ -119,27 +120,18 @@ impl Installer {
 
     /// Opens the engine as it is. Call [`Installer::clean`] before, which removes the rest of an interrupted
     /// installation.
-    ///
-    /// # Errors
-    /// `Engine`.
     pub fn open(&self) -> Result<Arc<dyn Engine>, InstallError> {
         let dir = self.home.as_ref().map_or(Path::new(""), |home| &home.dir);
         Ok((self.open)(dir)?)
     }
 
     /// The path at which the engine's files are missing. `None` if they are there, or if the engine has no files.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn missing(&self) -> Result<Option<PathBuf>, InstallError> {
         let Some(path) = self.home.as_ref().map(Home::path) else { return Ok(None) };
         Ok((!self.exists(&path)?).then_some(path))
     }
 
     /// Undoes an installation that a crash has interrupted. The engine must not be open.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn clean(&self) -> Result<(), InstallError> {
         let Some(home) = &self.home else { return Ok(()) };
         let old = home.replaced();
@@ -170,9 +162,6 @@ impl Installer {
     }
 
     /// Whether the database for the snapshot at `index` has been received and is still there.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn has_received(&self, index: u64) -> Result<bool, InstallError> {
         Ok(self.snaps.received_db(index)?.is_some())
     }
@@ -181,17 +170,11 @@ impl Installer {
     /// keep the old engine until they are done. The call blocks for as long as the disk takes.
     ///
     /// From now on, the old engine must get no writes, and must not give space back.
-    ///
-    /// # Errors
-    /// [`InstallError`].
     pub fn install(&self, snapshot: &raftpb::Snapshot) -> Result<Arc<dyn Engine>, InstallError> {
         self.install_with(&self.open, snapshot)
     }
 
     /// As [`Installer::install`], at the full speed of the disk. For a start, which has no WAL syncs to hold up.
-    ///
-    /// # Errors
-    /// [`InstallError`].
     pub fn install_alone(
         &self,
         snapshot: &raftpb::Snapshot,

@@ -102,7 +102,7 @@ fn stored(engine: &dyn Engine) -> StoredState {
     StoredState::read(&*engine.view().unwrap(), blank).unwrap()
 }
 
-/// A bbolt file has no room for such a key.
+/// A bbolt file has no space for such a key.
 #[test]
 fn a_name_of_any_length_comes_with_a_snapshot() {
     let dir = tempfile::tempdir().unwrap();

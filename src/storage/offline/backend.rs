@@ -30,8 +30,6 @@ pub struct NamedEngine {
 }
 
 impl NamedEngine {
-    /// # Errors
-    /// `Engine`.
     pub fn open(built_in: &BuiltIn, dir: PathBuf, options: &Options) -> Result<Self, OfflineError> {
         let name = built_in.name();
         match built_in.open(&dir, options) {
@@ -44,23 +42,18 @@ impl NamedEngine {
         OfflineError::Engine { engine: self.name, dir: self.dir.clone(), source }
     }
 
-    /// # Errors
-    /// `Engine`.
     pub fn view(&self) -> Result<Box<dyn View + '_>, OfflineError> {
         self.engine.view().map_err(|error| self.failed(error))
     }
 
     /// Copies the rows that `scan` visits into this engine, which is empty. They are durable when this returns. While a
     /// thread commits a batch of rows, the calling thread reads the next batch.
-    ///
-    /// # Errors
-    /// `Engine`, `Interrupted`; the errors of `scan`.
     pub fn fill(
         &self,
         scan: &mut dyn FnMut(Table, &mut Visit<'_>) -> Result<(), OfflineError>,
         job: &Job<'_>,
     ) -> Result<(), OfflineError> {
-        // It has no room, so at most two batches are in memory.
+        // It has no capacity, so at most two batches are in memory.
         let (sender, batches) = mpsc::sync_channel::<(Batch, Durability)>(0);
         let (scanned, committed) = std::thread::scope(|scope| {
             let committing = scope.spawn(move || -> Result<(), OfflineError> {
@@ -124,9 +117,6 @@ pub fn engine_of(data_dir: &Path) -> Result<&'static BuiltIn, OfflineError> {
 
 impl LockedEngine {
     /// Opens the engine of a data directory. Waits for a member that uses it.
-    ///
-    /// # Errors
-    /// As [`engine_of`]; `Lock`, `Engine`.
     pub fn open(data_dir: &Path, job: &Job<'_>) -> Result<Self, OfflineError> {
         let built_in = engine_of(data_dir)?;
         let home = built_in.home(data_dir).expect("its files are there");
@@ -192,9 +182,6 @@ pub struct Database {
 
 impl Database {
     /// Opens a file to read it. Waits for a server that writes it. If it has page checksums, all are verified first.
-    ///
-    /// # Errors
-    /// `File`, `Refused`, `Database`, `Rows`.
     pub fn open(path: &Path, job: &Job<'_>) -> Result<Self, OfflineError> {
         let file = open_locked(path, job)?;
         let path = path.to_path_buf();
@@ -213,9 +200,6 @@ impl Database {
 }
 
 /// Opens a file that a server may write to, when no server does.
-///
-/// # Errors
-/// `File`, `Refused`.
 pub fn open_locked(path: &Path, job: &Job<'_>) -> Result<LockedFile, OfflineError> {
     let file = File::open(path).map_err(FileError::at("open", path))?;
     if file.metadata().is_ok_and(|found| found.is_dir()) {
@@ -250,9 +234,6 @@ pub enum Backend {
 
 impl Backend {
     /// Opens a database file, or the engine of a data directory.
-    ///
-    /// # Errors
-    /// The errors of [`Database::open`] and [`LockedEngine::open`].
     pub fn open(path: &Path, job: &Job<'_>) -> Result<Self, OfflineError> {
         let found = fs::metadata(path).map_err(FileError::at("open", path))?;
         if !found.is_dir() {
@@ -277,9 +258,6 @@ impl Backend {
     }
 
     /// All tables.
-    ///
-    /// # Errors
-    /// `Engine`.
     pub fn view(&self) -> Result<Box<dyn View + '_>, OfflineError> {
         match self {
             Backend::File(database) => Ok(Box::new(LONG_KEYS.view(database.reader.clone()))),
@@ -311,7 +289,7 @@ mod tests {
     #[test]
     fn the_first_error_of_either_thread_ends_a_fill() {
         let job = Job::silent();
-        // Fills an engine that fails at a commit with numbers; answers how many were read.
+        // Fills an engine that fails at a commit with numbers; returns how many were read.
         let fill = |failing_at, numbers: u64, end: Result<(), OfflineError>| {
             let engine = Arc::new(Failing::new(Memory::new(), failing_at));
             let new = NamedEngine { engine, name: "failing", dir: PathBuf::new() };

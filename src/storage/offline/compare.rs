@@ -53,11 +53,8 @@ impl Chunk {
     }
 }
 
-/// Reads a table of source and copy whole, and answers the first row in which they differ. `read` gets the number of
-/// bytes that were compared, and answers whether to go on.
-///
-/// # Errors
-/// Errors of the views.
+/// Reads a table of source and copy whole, and returns the first row in which they differ. `read`
+/// gets the number of bytes that were compared, and returns whether to go on.
 pub fn first_difference(
     source: &dyn View,
     copy: &dyn View,

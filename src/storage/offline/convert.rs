@@ -50,7 +50,7 @@ const LOOK_BYTES: u64 = 8 << 20;
 pub struct Plan {
     /// The data directory to read.
     pub from: PathBuf,
-    /// Its log, if that is not `member/wal`.
+    /// Its WAL, if that is not `member/wal`.
     pub from_wal: Option<PathBuf>,
     /// Settings that its engine is opened with, beside the defaults.
     pub from_options: BTreeMap<String, String>,
@@ -75,8 +75,8 @@ pub struct Converted {
     pub hash: u32,
     pub revision: i64,
     pub compact_revision: i64,
-    /// Entries of the log that the engine has not applied yet, as a crash leaves them: the member does it when it
-    /// starts.
+    /// Entries of the WAL that the engine has not applied yet, as a crash leaves them: the member
+    /// does it when it starts.
     pub log_entries: u64,
     /// The corrected members, which an older etcd keeps wrong.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -224,9 +224,9 @@ fn count(old: &NamedEngine, view: &dyn View, job: &Job<'_>) -> Result<(u64, u64)
     Ok((rows, bytes))
 }
 
-/// Refuses a directory on which no member would start. Gives `old`, which is a copy, the members that snapshot and log
-/// make. Answers how many entries of the log it has not applied, and a text about corrected members. `snap` has the
-/// copies of the snapshots.
+/// Refuses a directory on which no member would start. Gives `old`, which is a copy, the members
+/// that snapshot and log make. Returns how many entries of the WAL it has not applied, and a text
+/// about corrected members. `snap` has the copies of the snapshots.
 fn settle(
     source: &Source,
     old: &NamedEngine,

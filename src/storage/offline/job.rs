@@ -6,9 +6,9 @@ use crate::offline::error::OfflineError;
 
 /// Hears how a job goes.
 pub trait Progress: Sync {
-    /// A step over so many bytes begins.
+    /// A step over this many bytes begins.
     fn step(&self, name: &'static str, bytes: u64);
-    /// So many more bytes of the step are done.
+    /// This many more bytes of the step are done.
     fn add(&self, bytes: u64);
     /// The job goes on, but the operator should know this.
     fn warn(&self, warning: String);
@@ -18,23 +18,18 @@ pub trait Progress: Sync {
 #[derive(Clone, Copy)]
 pub struct Job<'a> {
     pub progress: &'a dyn Progress,
-    /// The job gives up soon after this answers true.
+    /// The job gives up soon after this returns true.
     pub interrupted: &'a (dyn Fn() -> bool + Sync),
     /// How long to wait for a process that uses the files; zero waits for ever.
     pub lock_timeout: Duration,
 }
 
 impl Job<'_> {
-    /// # Errors
-    /// `Interrupted`.
     pub fn check(&self) -> Result<(), OfflineError> {
         if (self.interrupted)() { Err(OfflineError::Interrupted) } else { Ok(()) }
     }
 
     /// Repeats `attempt` until it has the lock. `None` after the timeout.
-    ///
-    /// # Errors
-    /// `Interrupted`; the errors of `attempt`.
     pub fn wait_for_lock<T>(
         &self,
         mut attempt: impl FnMut() -> Result<Option<T>, OfflineError>,

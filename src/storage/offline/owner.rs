@@ -45,7 +45,7 @@ impl Drop for AsOwner {
     }
 }
 
-/// Answers the previous IDs.
+/// Returns the previous IDs.
 fn switch_to((uid, gid): (Uid, Gid)) -> (Uid, Gid) {
     let rights = capabilities(None);
     let before = (setfsuid(uid), setfsgid(gid));

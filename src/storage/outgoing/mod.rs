@@ -1,7 +1,8 @@
 //! The database of a snapshot on its way to a member or a client.
 //!
-//! It is [spooled](crate::spool) if the disk has room, so that a slow receiver keeps no view of the engine open.
-//! Otherwise it is streamed from the view. The receiver cannot tell the difference.
+//! It is [spooled](crate::spool) if the disk has space, so that a slow receiver keeps no view of
+//! the engine open. Otherwise it is streamed from the view. The receiver cannot tell the
+//! difference.
 
 mod stream;
 #[cfg(test)]
@@ -108,7 +109,7 @@ impl Producer<'_> {
         let free = (self.free_bytes)();
         if free.is_none_or(|free| free >= needed) {
             match spool(view, self.target, self.dir, self.free_bytes, self.is_wanted) {
-                // The estimate was too low, or something else has taken the room.
+                // The estimate was too low, or something else has taken the space.
                 Err(WriteError::Io(error))
                     if matches!(
                         error.kind(),

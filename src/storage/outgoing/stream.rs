@@ -126,7 +126,7 @@ impl Write for Chunks<'_, '_> {
 pub(super) struct Reader {
     chunk: Bytes,
     chunks: Receiver<Bytes>,
-    /// Woken when the queue has room: std's channel has no send with a timeout.
+    /// Woken when the queue has capacity: std's channel has no send with a timeout.
     writer: Thread,
     /// Beside the queue, which may be full when the writer gives up.
     failure: Arc<OnceLock<String>>,

@@ -26,9 +26,6 @@ impl Marks {
     }
 
     /// Sets the mark of `finding` durably.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn record(&self, finding: &Finding) -> Result<(), FileError> {
         crate::create_dir_durably(&*self.disk, &self.dir)?;
         let (path, text) = (self.path(finding.kind), format!("{finding}\n"));
@@ -44,9 +41,6 @@ impl Marks {
     }
 
     /// The worst finding that is marked.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn read(&self) -> Result<Option<Finding>, FileError> {
         Ok(self.read_all()?.pop())
     }

@@ -56,8 +56,6 @@ impl DamagedDir {
     /// Puts `copy` in the place of what `finding` is about. For a WAL, the copy must hold a barrier, or be the one
     /// that an operator has accepted. Otherwise it must not be older than the WAL's newest snapshot.
     ///
-    /// # Errors
-    /// [`ReplaceError`].
     /// # Panics
     /// If the snapshot has no position or no configuration.
     pub fn replace(
@@ -223,9 +221,6 @@ impl DamagedDir {
 
     /// Marks a directory without WAL and engine. Otherwise wiped members could found an empty cluster, once the peer that
     /// knows of their past is down.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn mark_if_wiped(&self, finding: &Finding) -> Result<(), ReplaceError> {
         if !self.has_engine()?
             && !wal::has_log(&*self.disk, &self.wal_dir)?
@@ -259,9 +254,6 @@ impl DamagedDir {
 
     /// Replaces the mark of a damaged engine by a check: without its saved index, each start reads all rows. So the
     /// member starts again once the disk answers, or the operator has put sound files back.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn recheck_engine(&self) -> Result<(), FileError> {
         if !exists(&*self.disk, &self.marks().path(DamageKind::Engine))? {
             return Ok(());

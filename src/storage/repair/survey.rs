@@ -42,9 +42,6 @@ impl Survey {
 
 impl DamagedDir {
     /// Reads the WAL as a start does, without a change.
-    ///
-    /// # Errors
-    /// As [`wal::read`].
     pub fn read_wal(&self) -> Result<RecoveredWal, WalError> {
         wal::read_near(&*self.disk, &self.wal_dir, self.newest_snapshot().index(), wal::newest)
     }

@@ -27,13 +27,14 @@ use quorate_core::snap::{
 };
 use quorate_telemetry::metrics::Metrics;
 
-/// Longer data goes to the disk piece by piece, past the system's cache. Otherwise its sync would write all of it at once,
-/// and each sync of the log would wait for that.
+/// Larger data goes to the disk piece by piece, past the system's cache. Otherwise its sync would
+/// write all of it at once, and each sync of the WAL would wait for that.
 const CACHED_MAX: u64 = 1 << 20;
 /// The bytes in such a piece, of data that is in memory.
 const PIECE: usize = 256 << 10;
 
-/// Longer data gets no copy, which would double the work of a snapshot. Only keys of the v2 API make it so long.
+/// Larger data gets no copy, which would double the work of a snapshot. Only keys of the v2 API
+/// make it this large.
 const COPIED_MAX: u64 = 1 << 20;
 
 /// Why snapshots cannot be kept or read.
@@ -94,9 +95,6 @@ pub struct LoadedSnapshot {
 impl SnapDir {
     /// The snapshots in `dir`, which is made if it does not exist; half-made files of an earlier
     /// process are removed.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn open(disk: SharedDisk, dir: &Path) -> Result<Self, SnapError> {
         disk.create_dir_all(dir).map_err(FileError::at("create", dir))?;
         for name in disk.list(dir).map_err(FileError::at("list", dir))? {
@@ -127,9 +125,6 @@ impl SnapDir {
     }
 
     /// As [`SnapDir::save`], without the data in memory as a whole. It has about `length` bytes.
-    ///
-    /// # Errors
-    /// The errors of [`SnapDir::save`].
     pub fn save_data(
         &self,
         metadata: &raftpb::SnapshotMetadata,
@@ -184,18 +179,12 @@ impl SnapDir {
         }
     }
 
-    /// The snapshot that the log's `record` is about, if its file is sound.
-    ///
-    /// # Errors
-    /// `Io`.
+    /// The snapshot that the WAL's `record` is about, if its file is sound.
     pub fn load(&self, record: &walpb::Snapshot) -> Result<Option<raftpb::Snapshot>, SnapError> {
         self.load_from(&self.path_of(record), record)
     }
 
     /// As [`SnapDir::load`], from the copy.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn load_copy(
         &self,
         record: &walpb::Snapshot,
@@ -215,7 +204,7 @@ impl SnapDir {
         }
     }
 
-    /// The file of the snapshot that the log's `record` is about.
+    /// The file of the snapshot that the WAL's `record` is about.
     pub fn path_of(&self, record: &walpb::Snapshot) -> PathBuf {
         self.dir.join(SnapName { term: record.term(), index: record.index() }.to_string())
     }
@@ -225,11 +214,8 @@ impl SnapDir {
         self.dir.with_extension("copy")
     }
 
-    /// The snapshot that the log's `record` is about, without its data, and the data in its file. `None` if there is no
-    /// sound file: [`SnapDir::of_record`] looks further.
-    ///
-    /// # Errors
-    /// `Io`.
+    /// The snapshot that the WAL's `record` is about, without its data, and the data in its file.
+    /// `None` if there is no sound file: [`SnapDir::of_record`] looks further.
     pub fn open_record(
         &self,
         record: &walpb::Snapshot,
@@ -245,18 +231,13 @@ impl SnapDir {
         Ok(found.map(|(snapshot, place)| (snapshot, SavedData { name, file, place })))
     }
 
-    /// The name of the newest file, which may be damaged, or have no record in the log.
-    ///
-    /// # Errors
-    /// `Io`.
+    /// The name of the newest file, which may be damaged, or have no record in the WAL.
     pub fn newest_name(&self) -> Result<Option<SnapName>, SnapError> {
         Ok(self.names(".snap")?.iter().rev().find_map(|name| SnapName::parse(name)))
     }
 
-    /// The data in the newest file. Nothing is checked: the file may be damaged, or have no record in the log.
-    ///
-    /// # Errors
-    /// `Io`.
+    /// The data in the newest file. Nothing is checked: the file may be damaged, or have no record
+    /// in the WAL.
     pub fn open_newest_unchecked(&self) -> Result<Option<SavedData>, SnapError> {
         let Some(name) = self.newest_name()? else { return Ok(None) };
         let path = self.dir.join(name.to_string());
@@ -297,11 +278,8 @@ impl SnapDir {
         Ok(loaded)
     }
 
-    /// The snapshot that the log's `record` is about: its file, or the record itself where that file is not sound.
-    /// `valid` are all records that may be started from.
-    ///
-    /// # Errors
-    /// As [`SnapDir::load_newest`].
+    /// The snapshot that the WAL's `record` is about: its file, or the record itself where that
+    /// file is not sound. `valid` are all records that may be started from.
     pub fn of_record(
         &self,
         record: &walpb::Snapshot,
@@ -323,9 +301,6 @@ impl SnapDir {
     }
 
     /// Begins to receive the backend for the snapshot at `index`.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn receive_db(&self, index: u64) -> Result<DbReceiver, SnapError> {
         let aside = self.dir.join(format!("tmp.{}", db_name(index)));
         let file =
@@ -335,9 +310,6 @@ impl SnapDir {
     }
 
     /// The path of the database received for the snapshot at `index`, if it is there.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn received_db(&self, index: u64) -> Result<Option<PathBuf>, SnapError> {
         let path = self.dir.join(db_name(index));
         let there = self.disk.exists(&path).map_err(FileError::at("examine", &path))?;
@@ -345,9 +317,6 @@ impl SnapDir {
     }
 
     /// Removes received databases for snapshots below `index`, and their checksums. Returns the databases.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn release_dbs(&self, index: u64) -> Result<Vec<PathBuf>, SnapError> {
         let mut removed = Vec::new();
         for name in self.disk.list(&self.dir).map_err(FileError::at("list", &self.dir))? {
@@ -361,12 +330,10 @@ impl SnapDir {
         Ok(removed)
     }
 
-    /// Removes the oldest snapshots until `keep` remain, and the oldest received databases in the same way; 0 keeps
-    /// all. `recorded` is the index of the newest snapshot in the log. This snapshot always stays, as do its database and
-    /// all later files, which do not count. Returns the removed files.
-    ///
-    /// # Errors
-    /// `Io`.
+    /// Removes the oldest snapshots until `keep` remain, and the oldest received databases in the
+    /// same way; 0 keeps all. `recorded` is the index of the newest snapshot in the WAL. This
+    /// snapshot always stays, as do its database and all later files, which do not count. Returns
+    /// the removed files.
     pub fn purge(&self, keep: usize, recorded: u64) -> Result<Vec<PathBuf>, SnapError> {
         // A start does not use a later file, because its record is missing.
         let known = |name: &str| SnapName::parse(name).is_some_and(|of| of.index <= recorded);
@@ -465,9 +432,6 @@ pub struct DbReceiver {
 
 impl DbReceiver {
     /// Takes the next bytes.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), SnapError> {
         self.file.write_at(bytes, self.at).map_err(FileError::at("write", &self.aside))?;
         self.crc = crc32c::crc32c_append(self.crc, bytes);
@@ -484,9 +448,6 @@ impl DbReceiver {
     }
 
     /// Makes the backend durable under its name, with its checksum.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn finish(mut self) -> Result<PathBuf, SnapError> {
         let (metrics, syncing) = (Metrics::global(), Instant::now());
         self.file.sync_all().map_err(FileError::at("sync", &self.aside))?;

@@ -28,9 +28,6 @@ pub fn checksum_index(name: &str) -> Option<u64> {
 impl SnapDir {
     /// Whether the database for `index` is as it was received. One that etcd or an earlier release has received has no
     /// checksum, and passes.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn db_is_intact(&self, index: u64, pace: &mut Pace<'_>) -> Result<bool, FileError> {
         let path = self.dir.join(db_name(index));
         let file = self.disk.open(&path, OpenMode::Read).map_err(FileError::at("open", &path))?;
@@ -63,8 +60,9 @@ impl SnapDir {
         })
     }
 
-    /// Reads the snapshot files from the disk, and answers the damaged ones by their indexes. With the index of the
-    /// newest `recorded` snapshot, its file has to be there, and later files do not count.
+    /// Reads the snapshot files from the disk, and returns the damaged ones by their indexes. With
+    /// the index of the newest `recorded` snapshot, its file has to be there, and later files do
+    /// not count.
     ///
     /// # Errors
     /// `Io`, unless it means damage.
@@ -98,7 +96,7 @@ impl SnapDir {
         Ok(damaged)
     }
 
-    /// Answers the length of the file, or what is wrong with it.
+    /// Returns the length of the file, or what is wrong with it.
     fn verify(&self, path: &Path, name: SnapName) -> std::io::Result<Result<u64, String>> {
         let file = self.disk.open(path, OpenMode::Read)?;
         file.forget();
@@ -115,9 +113,6 @@ impl SnapDir {
     }
 
     /// Moves the snapshot file for `index` aside. A later snapshot has to be on record.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn discard(&self, index: u64) -> Result<(), SnapError> {
         for name in self.snapshot_names()?.iter().filter(|name| name.index == index) {
             let path = self.dir.join(name.to_string());

@@ -4,15 +4,15 @@
 //! for the disk, once for all appended records. Records that a returned sync covers survive any crash. Other records
 //! may survive in part, never with a hole.
 //!
-//! Segments are allocated whole before they are used. A thread of the log fills them with zeros: a write into such a
-//! file changes no metadata, which saves the sync a journal commit.
-//! The first segment, and a segment that an earlier process
-//! began, are not filled in advance. The segment after them gets zeros only for what this process writes. Where zeros
-//! are missing, they are written some way ahead of the data. A long sync gets no zeros, because they would take the
-//! disk as long as its data.
+//! Segments are allocated whole before they are used. A thread of the WAL fills them with zeros: a
+//! write into such a file changes no metadata, which saves the sync a journal commit. The first
+//! segment, and a segment that an earlier process began, are not filled in advance. The segment
+//! after them gets zeros only for what this process writes. Where zeros are missing, they are
+//! written some way ahead of the data. A large sync gets no zeros, because they would take the disk
+//! as long as its data.
 //!
-//! After any I/O error the log is poisoned, because the state of the tail is unknown. Each further call returns the
-//! first error. Opening the log again finds everything that was synced.
+//! After any I/O error the WAL is poisoned, because the state of the tail is unknown. Each further
+//! call returns the first error. Opening the WAL again finds everything that was synced.
 
 mod open;
 mod preallocate;
@@ -52,7 +52,8 @@ const BUFFER_BYTES: usize = 1 << 20;
 /// Bytes in a sync from which zeros cost more than they save. A buffer that is written before the sync has more.
 const LONG_SYNC_BYTES: u64 = 256 << 10;
 
-/// Why the log cannot be used. Each of these errors concerns this member alone, which stops serving.
+/// Why the WAL cannot be used. Each of these errors concerns this member alone, which stops
+/// serving.
 #[derive(thiserror::Error, Clone, Debug)]
 pub enum WalError {
     #[error(transparent)]
@@ -150,8 +151,8 @@ pub struct WalLog {
     unsynced: u64,
     /// The time that the disk has taken for the writes of the next sync.
     waited: Duration,
-    /// Bytes of the tail that an earlier process wrote, or that were written in long syncs. The next segment gets no
-    /// zeros for them.
+    /// Bytes of the tail that an earlier process wrote, or that were written in large syncs. The
+    /// next segment gets no zeros for them.
     unmatched: u64,
     /// Whether an append since the last sync has to be durable before it is acknowledged.
     sync_needed: bool,
@@ -216,11 +217,8 @@ impl WalLog {
         self.keep(outcome)
     }
 
-    /// Makes all appended records durable, with a write and a sync. Does nothing if there are no new records. Answers
-    /// how long the disk took for the records: their writes and the sync.
-    ///
-    /// # Errors
-    /// `Io`, as [`WalLog::append`].
+    /// Makes all appended records durable, with a write and a sync. Does nothing if there are no
+    /// new records. Returns how long the disk took for the records: their writes and the sync.
     pub fn sync(&mut self) -> Result<Duration, WalError> {
         self.check()?;
         let outcome = self.sync_tail();
@@ -230,8 +228,6 @@ impl WalLog {
     /// Records that the snapshot file for `snapshot` is on disk, durably. The last index becomes at
     /// least that of the snapshot.
     ///
-    /// # Errors
-    /// `Io`, as [`WalLog::append`].
     /// # Panics
     /// If the index is above 0 and the configuration is missing: etcd refuses to read that.
     pub fn save_snapshot(&mut self, snapshot: &walpb::Snapshot) -> Result<Duration, WalError> {
@@ -250,8 +246,6 @@ impl WalLog {
     /// snapshot record above the commit index does not count, so a crash leaves either the snapshot or the old log.
     /// As after [`WalLog::append`], the caller has to sync.
     ///
-    /// # Errors
-    /// `Io`, as [`WalLog::append`].
     /// # Panics
     /// If the record has no configuration, because etcd refuses to read such a record.
     pub fn replace(&mut self, snapshot: &walpb::Snapshot) -> Result<(), WalError> {
@@ -276,9 +270,6 @@ impl WalLog {
     }
 
     /// Writes the appended records, and says what the files hold then.
-    ///
-    /// # Errors
-    /// `Io`, as [`WalLog::append`].
     pub fn extent(&mut self) -> Result<Extent, WalError> {
         self.check()?;
         let outcome = self.flush();
@@ -288,9 +279,6 @@ impl WalLog {
     }
 
     /// Begins a new segment if the damaged segment `seq` is still the tail.
-    ///
-    /// # Errors
-    /// `Io`, as [`WalLog::append`].
     pub fn close_segment(&mut self, seq: u64) -> Result<(), WalError> {
         self.check()?;
         if self.tail().name.seq != seq {
@@ -302,24 +290,18 @@ impl WalLog {
         self.keep(outcome)
     }
 
-    /// Gives up the segment that is made ahead of time, before the log is closed.
+    /// Gives up the segment that is made ahead of time, before the WAL is closed.
     pub fn stop_preparing(&mut self) {
         self.preallocator = None;
     }
 
     /// Makes all records and their sync mark durable, at an orderly stop.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn sync_with_mark(&mut self) -> Result<(), WalError> {
         self.sync()?;
         Ok(self.mark.sync()?)
     }
 
     /// Writes and syncs the rest of the buffer, and gives up the locks.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn close(mut self) -> Result<(), WalError> {
         self.sync_with_mark()
     }
@@ -340,7 +322,7 @@ impl WalLog {
         self.last_index
     }
 
-    /// Bytes of records appended since the log was opened, with their frames.
+    /// Bytes of records appended since the WAL was opened, with their frames.
     pub fn written_bytes(&self) -> u64 {
         self.written_bytes + self.buffer.len() as u64
     }
@@ -374,9 +356,6 @@ impl WalLog {
     }
 
     /// Writes the appended records without a sync. They then survive the end of this process, but no loss of power.
-    ///
-    /// # Errors
-    /// `Io`, as [`WalLog::append`].
     pub fn flush(&mut self) -> Result<(), WalError> {
         if self.buffer.is_empty() {
             return Ok(());
@@ -489,11 +468,9 @@ pub fn is_part(name: &str) -> bool {
 
 /// Removes the oldest segments that no log holds locked, until `keep` remain; 0 keeps all. Returns the removed files.
 ///
-/// `recorded` is the index of a snapshot whose record is on disk. The segments that a start reads from there on stay in
-/// any case. Locks alone do not protect them, because a member that stops closes its log while other threads still run.
-///
-/// # Errors
-/// `Io`.
+/// `recorded` is the index of a snapshot whose record is on disk. The segments that a start reads
+/// from there on stay in any case. Locks alone do not protect them, because a member that stops
+/// closes its WAL while other threads still run.
 pub fn purge(
     disk: &dyn Disk,
     dir: &Path,

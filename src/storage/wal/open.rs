@@ -31,9 +31,6 @@ impl WalLog {
     }
 
     /// [`WalLog::create`] with other than the usual options.
-    ///
-    /// # Errors
-    /// As there.
     pub fn create_with(
         disk: SharedDisk,
         dir: &Path,
@@ -43,11 +40,9 @@ impl WalLog {
         Self::create_holding(disk, dir, metadata, &[], &raftpb::HardState::default(), options)
     }
 
-    /// As [`WalLog::create_with`], for a log that begins with `entries`, from index 1 on, and `hard_state`. All of it
-    /// is on disk when this returns. After a crash, the log is there whole or not at all.
-    ///
-    /// # Errors
-    /// The errors of [`WalLog::create_with`].
+    /// As [`WalLog::create_with`], for a log that begins with `entries`, from index 1 on, and
+    /// `hard_state`. All of it is on disk when this returns. After a crash, the WAL is there whole
+    /// or not at all.
     pub fn create_holding(
         disk: SharedDisk,
         dir: &Path,
@@ -64,7 +59,7 @@ impl WalLog {
         create_dir_durably(&*disk, dir)?;
         let PreallocatedSegment { path, file, .. } =
             prepare(&*disk, &dir.join(SPARES[0]), options.segment_bytes)?;
-        // Another process may have finished its log before this one had the lock.
+        // Another process may have finished its WAL before this one had the lock.
         refuse_existing()?;
         let mark = MarkFile::create(&*disk, dir)?;
 
@@ -122,9 +117,9 @@ pub struct InspectedWal {
 }
 
 impl InspectedWal {
-    /// Locks and reads the log in `dir`. `choose` gets the snapshot records that the member may start from, in the order
-    /// of the log. It answers the record to start from (docs/etcd/formats.md, "Starting point"), or the default value
-    /// for the beginning.
+    /// Locks and reads the WAL in `dir`. `choose` gets the snapshot records that the member may
+    /// start from, in the order of the WAL. It returns the record to start from
+    /// (docs/etcd/formats.md, "Starting point"), or the default value for the beginning.
     ///
     /// The newest snapshot record is expected at the index `near`. Older segments are not read: `choose` does not get
     /// their records, and their damage is not found. All segments are read if `near` is 0, or if the newest record needs
@@ -148,15 +143,13 @@ impl InspectedWal {
         Ok(InspectedWal { disk, dir: dir.to_path_buf(), segments, reading })
     }
 
-    /// The content of the log.
+    /// The content of the WAL.
     pub fn recovered(&self) -> &RecoveredWal {
         &self.reading.recovered
     }
 
-    /// Cuts a torn tail off, and makes the log ready for more. The torn record is copied to `<name>.broken` first.
-    ///
-    /// # Errors
-    /// `Io`.
+    /// Cuts a torn tail off, and makes the WAL ready for more. The torn record is copied to
+    /// `<name>.broken` first.
     pub fn open(self, options: WalOptions) -> Result<(WalLog, RecoveredWal), WalError> {
         let InspectedWal { disk, ref dir, segments, mut reading } = self;
         let tail = segments.last().expect("a log has a segment");

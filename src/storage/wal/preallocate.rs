@@ -16,14 +16,17 @@ use crate::disk::{Disk, DiskFile, LockKind, OpenMode, SharedDisk};
 /// etcd's names for a segment that is not complete yet.
 pub(super) const SPARES: [&str; 2] = ["0.tmp", "1.tmp"];
 
-/// Zeros mostly go in slices of this size, because a sync of the log waits for the slice that the disk is writing.
+/// Zeros mostly go in slices of this size, because a sync of the WAL waits for the slice that the
+/// disk is writing.
 const SLICE_BYTES: u64 = 256 << 10;
 
-/// Zeros are synced after so many bytes. Where they go through the cache, the disk gets them only then.
+/// Zeros are synced after this many bytes. Where they go through the cache, the disk gets them only
+/// then.
 const SYNC_BYTES: u64 = 4 * SLICE_BYTES;
 
-/// If the log takes at least so many writes for [`SLICE_BYTES`], slices have [`SYNC_BYTES`]. About one sync in a thousand then
-/// waits for zeros. With short slices, such syncs would be a large part of the slowest hundredth.
+/// If the WAL takes at least this many writes for [`SLICE_BYTES`], slices have [`SYNC_BYTES`].
+/// About one sync in a thousand then waits for zeros. With short slices, such syncs would be a
+/// large part of the slowest 1% (p99).
 const SMALL_WRITES: u64 = 256;
 
 /// A segment to be: empty, allocated, locked, under a temporary name.
@@ -60,7 +63,7 @@ pub(super) struct Preallocator {
     go: Option<SyncSender<()>>,
     shared: Arc<PreallocatorShared>,
     thread: Option<JoinHandle<()>>,
-    /// The writes of the log since it last passed a multiple of [`SLICE_BYTES`].
+    /// The writes of the WAL since it last passed a multiple of [`SLICE_BYTES`].
     writes: u64,
 }
 
@@ -72,16 +75,18 @@ struct PreallocatorShared {
     /// The used bytes of the segment before it, without `WalLog::unmatched`: zeros are written no faster than they are
     /// needed, and no more of them.
     used: AtomicU64,
-    /// What the same number was at the end of the segment before that; `u64::MAX` if this process has ended none. After a
-    /// segment of long syncs, few zeros are written ahead, because more long syncs are likely.
+    /// What the same number was at the end of the segment before that; `u64::MAX` if this process
+    /// has ended none. After a segment of large syncs, few zeros are written ahead, because more
+    /// large syncs are likely.
     used_before: AtomicU64,
     /// See [`SMALL_WRITES`].
     has_small_writes: AtomicBool,
     stop: AtomicBool,
 }
 
-/// How much further the next segment is filled with zeros than the current segment with data. If the whole segment were
-/// zeroed at once, the disk would be busy while the log waits for it, and an idle log would use the disk for nothing.
+/// How much further the next segment is filled with zeros than the current segment with data. If
+/// the whole segment were zeroed at once, the disk would be busy while the WAL waits for it, and an
+/// idle log would use the disk for nothing.
 const PREPARE_AHEAD_BYTES: u64 = 4 << 20;
 
 impl PreallocatorShared {
@@ -135,7 +140,8 @@ impl Preallocator {
 
     /// Asks for another segment.
     pub(super) fn proceed(&mut self) {
-        // The worker is idle and its queue of one message is empty. If the worker has gone, `take` answers `None`.
+        // The worker is idle and its queue of one message is empty. If the worker has gone, `take`
+        // returns `None`.
         if let Some(go) = &self.go
             && go.try_send(()).is_err()
         {
@@ -216,8 +222,8 @@ impl Worker {
         while go.recv().is_ok() {
             // The file before may not have got its final name yet, so two names take turns.
             let path = self.dir.join(SPARES[(count % 2) as usize]);
-            // The log can do without this segment. It makes the segment itself when it needs it, and reports any
-            // error then.
+            // The WAL can do without this segment. It makes the segment itself when it needs it,
+            // and reports any error then.
             let prepared = self.make(&path, count).ok();
             if prepared.is_none() {
                 // On a disk that is nearly full, the file may have taken the last space before the failure.

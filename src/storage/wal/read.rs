@@ -16,7 +16,7 @@ use quorate_core::wal::{
     Damage, Decoder, RecordKind, Replay, SegmentName, SnapshotScan, Step, SyncMark, first_segment,
 };
 
-/// Bytes in a single read while the log is opened.
+/// Bytes in a single read while the WAL is opened.
 const READ_BYTES: usize = 256 << 10;
 
 /// The content of a log at its opening.
@@ -24,15 +24,15 @@ const READ_BYTES: usize = 256 << 10;
 pub struct RecoveredWal {
     /// The identities of member and cluster.
     pub metadata: walpb::Metadata,
-    /// The last hard state in the log, or all zero if there is none. Its commit index can be behind the engine's
-    /// applied index, because it is synced only together with other records.
+    /// The last hard state in the WAL, or all zero if there is none. Its commit index can be behind
+    /// the engine's applied index, because it is synced only together with other records.
     pub hard_state: raftpb::HardState,
-    /// The last entry of `start`, if the log holds it.
+    /// The last entry of `start`, if the WAL holds it.
     pub start_entry: Option<raftpb::Entry>,
     /// The entries after `start`, without holes, committed or not.
     pub entries: Vec<raftpb::Entry>,
-    /// Snapshot records that may be started from, in the order of the log. Older ones may be missing after
-    /// [`InspectedWal::read`](super::InspectedWal::read).
+    /// Snapshot records that may be started from, in the order of the WAL. Older ones may be
+    /// missing after [`InspectedWal::read`](super::InspectedWal::read).
     pub snapshots: Vec<walpb::Snapshot>,
     /// The chosen snapshot record.
     pub start: walpb::Snapshot,
@@ -50,25 +50,23 @@ impl RecoveredWal {
     }
 }
 
-/// A record cut short by a crash, at the end of the log.
+/// A record cut short by a crash, at the end of the WAL.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TornWrite {
     pub segment: PathBuf,
     /// The end of the last sound record, in bytes from the beginning of the segment.
     pub at: u64,
-    /// The copy of the torn end. `None` if the log was opened only to be read, or if the disk was full.
+    /// The copy of the torn end. `None` if the WAL was opened only to be read, or if the disk was
+    /// full.
     pub copy: Option<PathBuf>,
 }
 
-/// The record to start from: the log before it may have been replaced.
+/// The record to start from: the WAL before it may have been replaced.
 pub fn newest(valid: &[walpb::Snapshot]) -> walpb::Snapshot {
     valid.iter().max_by_key(|record| record.index()).cloned().unwrap_or_default()
 }
 
 /// Whether `dir` holds a segment.
-///
-/// # Errors
-/// `Io`.
 pub fn has_log(disk: &dyn Disk, dir: &Path) -> Result<bool, WalError> {
     Ok(!segment_names(disk, dir)?.is_empty())
 }
@@ -87,9 +85,6 @@ pub fn read(
 }
 
 /// As [`read`], with `near` as for [`InspectedWal::read`](super::InspectedWal::read).
-///
-/// # Errors
-/// As [`read`].
 pub fn read_near(
     disk: &dyn Disk,
     dir: &Path,
@@ -110,16 +105,14 @@ pub fn indexes(disk: &dyn Disk, dir: &Path) -> Result<RangeInclusive<u64>, WalEr
     read_unmarked(disk, dir).map(|log| log.start.index()..=log.last_index)
 }
 
-/// Reads the log behind its newest snapshot, and ignores the sync mark.
+/// Reads the WAL behind its newest snapshot, and ignores the sync mark.
 pub fn read_unmarked(disk: &dyn Disk, dir: &Path) -> Result<RecoveredWal, WalError> {
     let segments = open_segments(disk, dir, OpenMode::Read)?;
     Ok(read_segments(dir, &segments, None, 0, Box::new(newest))?.recovered)
 }
 
-/// Reads only the last segment, as [`read`] does, and checks that it reaches the sync mark. Answers its last hard state.
-///
-/// # Errors
-/// As [`read`].
+/// Reads only the last segment, as [`read`] does, and checks that it reaches the sync mark. Returns
+/// its last hard state.
 pub fn verify_tail(disk: &dyn Disk, dir: &Path) -> Result<raftpb::HardState, WalError> {
     let synced = sync_mark::read(disk, dir)?;
     let last = open_segments(disk, dir, OpenMode::Read)?.pop().expect("a log has a segment");
@@ -139,8 +132,8 @@ pub fn verify_tail(disk: &dyn Disk, dir: &Path) -> Result<raftpb::HardState, Wal
     Ok(state)
 }
 
-/// Whether the log ends before its sync mark as the copy of a running member does: the mark is a
-/// copy, and nothing follows the record at which the log ends. Behind a hole there is more.
+/// Whether the WAL ends before its sync mark as the copy of a running member does: the mark is a
+/// copy, and nothing follows the record at which the WAL ends. Behind a hole there is more.
 pub fn is_live_copy(disk: &dyn Disk, dir: &Path) -> bool {
     let ends_there = || {
         let Err(WalError::Truncated { at, .. }) = verify_tail(disk, dir) else { return None };
@@ -169,15 +162,12 @@ pub struct Record<'a> {
     pub at: u64,
     pub kind: RecordKind,
     pub data: &'a [u8],
-    /// The checksum of the log up to here.
+    /// The checksum of the WAL up to here.
     pub crc: u32,
 }
 
-/// Shows every record of a log in order, the first to last segment that exists; for tools. Answers
-/// where the log ends in a record cut short, if it does.
-///
-/// # Errors
-/// As [`read`].
+/// Shows every record of a log in order, the first to last segment that exists; for tools. Returns
+/// where the WAL ends in a record cut short, if it does.
 pub fn dump(
     disk: &dyn Disk,
     dir: &Path,
@@ -331,7 +321,7 @@ pub(super) struct ReadResult {
     pub(super) tail_at: u64,
 }
 
-/// The snapshot records in `segments` that may be started from, and the end of the log.
+/// The snapshot records in `segments` that may be started from, and the end of the WAL.
 fn scan(segments: &[Segment]) -> Result<(Vec<walpb::Snapshot>, Tail), WalError> {
     let mut scan = SnapshotScan::default();
     let tail =
@@ -342,8 +332,8 @@ fn scan(segments: &[Segment]) -> Result<(Vec<walpb::Snapshot>, Tail), WalError> 
 /// As [`scan`], but without the segments before the one at `from` if the newest record does not need them.
 fn scan_from(segments: &[Segment], from: usize) -> Result<(Vec<walpb::Snapshot>, Tail), WalError> {
     let (snapshots, tail) = scan(&segments[from..])?;
-    // A segment is named after the index that follows the log before it, snapshots included. So an earlier segment has no
-    // valid record that is newer than this one.
+    // A segment is named after the index that follows the WAL before it, snapshots included. So an
+    // earlier segment has no valid record that is newer than this one.
     let is_enough = snapshots.iter().any(|record| record.index() >= segments[from].name.index);
     if is_enough || from == 0 { Ok((snapshots, tail)) } else { scan(segments) }
 }
@@ -397,9 +387,9 @@ pub(super) fn read_segments(
     })
 }
 
-/// Keeps a copy of the torn end, and cuts the segment back to its sound part. Answers the path of the copy. On a full
-/// disk there is no copy, because the member has to start there, too. That takes a sync mark: without one, nothing says
-/// that the end was never acknowledged.
+/// Keeps a copy of the torn end, and cuts the segment back to its sound part. Returns the path of
+/// the copy. On a full disk there is no copy, because the member has to start there, too. That
+/// takes a sync mark: without one, nothing says that the end was never acknowledged.
 pub(super) fn repair(
     disk: &dyn Disk,
     dir: &Path,
@@ -444,7 +434,7 @@ fn copy_end(disk: &dyn Disk, tail: &Segment, at: u64, path: &Path) -> Result<(),
     copy.sync_all().map_err(FileError::at("sync", path))
 }
 
-/// Gives the last segment room up to the usual size. The segment is on the disk when this returns.
+/// Gives the last segment space up to the usual size. The segment is on the disk when this returns.
 pub(super) fn allocate_tail(tail: &Segment, segment_bytes: u64) -> Result<(), WalError> {
     let size = tail.file.size().map_err(FileError::at("examine", &tail.path))?;
     if size < segment_bytes {

@@ -25,7 +25,7 @@ pub struct Extent {
     pub needed: Vec<SegmentName>,
     /// The end of the records in the tail.
     pub offset: u64,
-    /// The checksum of the log up to there.
+    /// The checksum of the WAL up to there.
     pub crc: u32,
 }
 
@@ -37,8 +37,9 @@ impl Extent {
     }
 }
 
-/// Reads the segments from the disk, and answers the damaged ones by their numbers, newest first. Without an `extent`,
-/// the last segment may be torn. A segment that is purged meanwhile counts as missing: see [`drop_purged`].
+/// Reads the segments from the disk, and returns the damaged ones by their numbers, newest first.
+/// Without an `extent`, the last segment may be torn. A segment that is purged meanwhile counts as
+/// missing: see [`drop_purged`].
 ///
 /// # Errors
 /// `Io`, unless it means damage.
@@ -90,7 +91,7 @@ struct End {
     may_be_torn: bool,
 }
 
-/// Answers the checksum that the segment begins with.
+/// Returns the checksum that the segment begins with.
 fn verify_file(
     disk: &dyn Disk,
     dir: &Path,
@@ -143,9 +144,6 @@ fn verify_records(
 }
 
 /// Drops the findings about segments that were purged. `extent` was taken after the scrub.
-///
-/// # Errors
-/// `Io`.
 pub fn drop_purged(
     disk: &dyn Disk,
     dir: &Path,
@@ -158,9 +156,6 @@ pub fn drop_purged(
 }
 
 /// Moves the released segment `seq` aside. All older segments are removed first, because etcd refuses a gap.
-///
-/// # Errors
-/// `Io`.
 pub fn discard_through(disk: &dyn Disk, dir: &Path, seq: u64) -> Result<(), WalError> {
     for name in segment_names(disk, dir)?.into_iter().take_while(|name| name.seq <= seq) {
         let path = dir.join(name.to_string());

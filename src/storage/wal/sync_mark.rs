@@ -1,8 +1,8 @@
 //! The file beside the segments that holds their [`SyncMark`].
 //!
-//! The mark is written after each sync of the log, before anything is acknowledged, but only into the page cache. So it
-//! costs no second sync, and it is never ahead of the log. It is exact after the end of the process. After a power
-//! loss it is as old as the kernel's last writeback.
+//! The mark is written after each sync of the WAL, before anything is acknowledged, but only into
+//! the page cache. So it costs no second sync, and it is never ahead of the WAL. It is exact after
+//! the end of the process. After a power loss it is as old as the kernel's last writeback.
 //!
 //! The mark tells a hole in the WAL from a torn tail. The bytes alone cannot, because the sectors
 //! of an unsynced write reach the disk in any order. A start checks the mark before it opens any
@@ -21,7 +21,7 @@ use quorate_core::wal::SyncMark;
 /// The name of the file. etcd warns of any file in this directory that is no segment, unless it ends in `.tmp`.
 pub const SYNC_MARK: &str = "synced.tmp";
 
-/// The mark of the log in `dir`. `None` if there is no sound mark, as in a directory of etcd.
+/// The mark of the WAL in `dir`. `None` if there is no sound mark, as in a directory of etcd.
 pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<SyncMark>, FileError> {
     let path = dir.join(SYNC_MARK);
     let mut bytes = [0; SyncMark::BYTES];
@@ -41,7 +41,7 @@ pub(super) fn is_copied(disk: &dyn Disk, dir: &Path) -> bool {
     stored == stamp(original) && file.fingerprint().is_some_and(|own| own != original)
 }
 
-/// Removes the mark in `dir`, so that the log counts as far as it is sound.
+/// Removes the mark in `dir`, so that the WAL counts as far as it is sound.
 pub fn remove_mark(disk: &dyn Disk, dir: &Path) -> Result<(), FileError> {
     crate::remove(disk, &dir.join(SYNC_MARK))
 }
@@ -55,11 +55,12 @@ fn stamp(fingerprint: u64) -> [u8; STAMP_BYTES] {
     [&number[..], &crc].concat().try_into().expect("8 and 4 bytes")
 }
 
-/// Writes the mark. A full disk is no error here: an older mark is still true, and the log has its space already.
+/// Writes the mark. A full disk is no error here: an older mark is still true, and the WAL has its
+/// space already.
 #[derive(Debug)]
 pub(super) struct MarkFile {
     path: PathBuf,
-    /// `None` if the disk had no room for it.
+    /// `None` if the disk had no space for it.
     file: Option<Box<dyn DiskFile>>,
 }
 

@@ -9,7 +9,8 @@ use quorate_config::LogLevel;
 
 /// The socket on which the journal receives entries.
 pub(super) const SOCKET: &str = "/run/systemd/journal/socket";
-/// The journal refuses a datagram that is too long for the socket. The line is then cut to this many bytes.
+/// The journal refuses a datagram that is too large for the socket. The line is then cut to this
+/// many bytes.
 const BYTES_MAX: usize = 48 * 1024;
 
 /// A connection to the journal.
@@ -21,9 +22,6 @@ pub(super) struct Journal {
 
 impl Journal {
     /// Connects to the journal's socket.
-    ///
-    /// # Errors
-    /// The system's.
     pub(super) fn connect(path: &Path) -> io::Result<Self> {
         let socket = UnixDatagram::unbound()?;
         socket.connect(path)?;

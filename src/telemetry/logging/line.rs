@@ -31,8 +31,8 @@ pub(super) struct Buffers {
 impl Buffers {
     /// Makes room for the next event.
     pub(super) fn clear(&mut self) {
-        /// Most bytes that an empty buffer keeps. A longer buffer is cut, so that a long line does not hold its
-        /// memory.
+        /// Most bytes that an empty buffer keeps. A larger buffer is cut, so that a long line does
+        /// not hold its memory.
         const KEPT_BYTES_MAX: usize = 64 * 1024;
         for buffer in [&mut self.line, &mut self.message, &mut self.fields] {
             buffer.clear();

@@ -81,9 +81,6 @@ impl Logging {
 
     /// Does the same as [`install`](Self::install), but lines that go to a terminal are written for people. `greeting`
     /// stands above them.
-    ///
-    /// # Errors
-    /// As for [`install`](Self::install).
     pub fn install_for_people(config: &Log, greeting: &str) -> Result<Self, LogError> {
         Self::install_to(config, sink::open(config, sink::Terminals::ForPeople { greeting })?)
     }

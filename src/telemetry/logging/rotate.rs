@@ -33,9 +33,6 @@ struct RotatingState {
 
 impl RotatingFile {
     /// Opens the file, and sees to the old files beside it. Of a symlink, the target is rotated.
-    ///
-    /// # Errors
-    /// The system's.
     pub fn open(path: &Path, rotation: &Rotation) -> io::Result<Self> {
         let path = follow_links(path)?;
         let (file, bytes) = Self::open_file(&path)?;
@@ -50,11 +47,9 @@ impl RotatingFile {
         Ok(rotating)
     }
 
-    /// Catches up with other programs: opens a new file if this one was moved or deleted. Answers whether the bytes
-    /// that were written last are no longer at the end of the file, which a truncation causes too.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Catches up with other programs: opens a new file if this one was moved or deleted. Returns
+    /// whether the bytes that were written last are no longer at the end of the file, which a
+    /// truncation causes too.
     pub fn follow_path(&self) -> io::Result<bool> {
         let mut state = self.state.lock();
         let open = state.file.metadata()?;
@@ -70,7 +65,7 @@ impl RotatingFile {
         Ok(true)
     }
 
-    /// Syncs and rotates the file, unless it has room for `bytes`.
+    /// Syncs and rotates the file, unless it has space for `bytes`.
     ///
     /// # Errors
     /// The system's. The file can still be written then.
@@ -83,10 +78,8 @@ impl RotatingFile {
         self.rotate(&mut state, SystemTime::now()).and(synced)
     }
 
-    /// Appends as many of `bytes` as a single system call takes, and answers their number. It never rotates.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Appends as many of `bytes` as a single system call takes, and returns their number. It never
+    /// rotates.
     pub fn append(&self, bytes: &[u8]) -> io::Result<usize> {
         let mut state = self.state.lock();
         let written = state.file.write(bytes)?;
@@ -95,9 +88,6 @@ impl RotatingFile {
     }
 
     /// Waits until the file's data is on disk.
-    ///
-    /// # Errors
-    /// The system's.
     pub fn sync(&self) -> io::Result<()> {
         self.state.lock().file.sync_data()?;
         self.moved_error.lock().take().map_or(Ok(()), Err)
@@ -174,8 +164,8 @@ impl Sink for RotatingFile {
         let bytes = line.text.len() as u64;
         let mut state = self.state.lock();
         let full = self.is_full(&state, bytes);
-        // If the file cannot be renamed, the line still goes into it: a file that is too long is better than a lost
-        // line.
+        // If the file cannot be renamed, the line still goes into it: a file that is too large is
+        // better than a lost line.
         let rotated = if full { self.rotate(&mut state, SystemTime::now()) } else { Ok(()) };
         state.file.write_all(line.text.as_bytes())?;
         state.bytes += bytes;

@@ -32,7 +32,7 @@ impl Sampler {
         Sampler { counters: LogLevel::ALL.iter().map(level).collect() }
     }
 
-    /// Counts a line, and answers whether it is written.
+    /// Counts a line, and returns whether it is written.
     pub(super) fn passes(&self, level: LogLevel, message: &str, now: SystemTime) -> bool {
         // FNV-1a.
         let hash = message

@@ -156,7 +156,7 @@ impl<M: Deref<Target = Metrics>> GrpcCall<M> {
         self.sent_many(1, bytes);
     }
 
-    /// Counts so many messages to the client, which have so many bytes in all.
+    /// Counts this many messages to the client, which have this many bytes in all.
     pub fn sent_many(&self, messages: usize, bytes: usize) {
         if !self.counted {
             return;

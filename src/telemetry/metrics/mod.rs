@@ -712,8 +712,8 @@ impl KindTable {
 
 macro_rules! request_kinds {
     ($($kind:ident)*) => {
-        /// The kind of a request or log entry. The names are those of the fields in `InternalRaftRequest`, and of a few
-        /// kinds that are not in the log.
+        /// The kind of a request or log entry. The names are those of the fields in
+        /// `InternalRaftRequest`, and of a few kinds that are not in the raft log.
         #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
         pub enum RequestKind {
             $($kind,)*
@@ -723,7 +723,7 @@ macro_rules! request_kinds {
             /// Every kind, in the order of declaration.
             pub const ALL: &[RequestKind] = &[$(RequestKind::$kind,)*];
 
-            /// The kind of the log entry whose request has this name.
+            /// The kind of the raft log entry whose request has this name.
             pub fn of(name: &str) -> Self {
                 match name {
                     $(stringify!($kind) => RequestKind::$kind,)*

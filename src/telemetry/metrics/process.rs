@@ -20,9 +20,6 @@ pub struct OpenFiles {
 
 impl OpenFiles {
     /// Counts now.
-    ///
-    /// # Errors
-    /// If /proc cannot be read.
     pub fn count() -> std::io::Result<OpenFiles> {
         // The listing itself keeps another file open.
         let used = (fs::read_dir("/proc/self/fd")?.count() as u64).saturating_sub(1);

@@ -349,7 +349,7 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// Adds a family and answers its handle.
+    /// Adds a family and returns its handle.
     ///
     /// # Panics
     /// If the name is taken.

@@ -134,7 +134,7 @@ mod tests {
         name: &'static str,
         quota: Quota,
         reclaim: Reclaim,
-        /// Physical and live GiB after so many hours.
+        /// Physical and live GiB after this many hours.
         sizes: fn(f64) -> (f64, f64),
         fires: &'static [&'static str],
     }

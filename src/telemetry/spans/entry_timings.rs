@@ -1,4 +1,4 @@
-//! When the log entries of traced calls passed the actors.
+//! When the raft log entries of traced calls passed the actors.
 //!
 //! The raft actor and the applier tell of all entries that they handle. It is kept only while a traced call waits for an
 //! entry.
@@ -21,7 +21,7 @@ const BATCHES_MAX: usize = 1024;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EntryTiming {
     pub index: Index,
-    /// It was given to the log.
+    /// It was given to the WAL.
     pub appended: Option<Instant>,
     /// It was on this member's disk.
     pub persisted: Option<Instant>,
@@ -30,7 +30,7 @@ pub struct EntryTiming {
     pub applied: Instant,
 }
 
-/// Entries that the log was given together.
+/// Entries that the WAL was given together.
 struct Batch {
     /// The raft node's number for it.
     number: u64,
@@ -86,7 +86,7 @@ impl EntryTimings {
         }
     }
 
-    /// The log is given entries up to `last`.
+    /// The WAL is given entries up to `last`.
     pub fn appended(&self, number: u64, last: Index) {
         let appended = Instant::now();
         self.note(|inner| {

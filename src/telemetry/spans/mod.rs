@@ -7,7 +7,7 @@
 //! ```text
 //! etcdserverpb.KV/Put            the call, from its headers to its status      api/grpc/call.rs
 //! └─ put                         the request, with etcd's name and attributes  api/grpc/traced.rs
-//!    ├─ raft                     until the entry is given to the log           member/propose.rs
+//!    ├─ raft                     until the entry is given to the WAL           member/propose.rs
 //!    ├─ log                      until it is on this member's disk
 //!    ├─ commit                   until a majority has it
 //!    ├─ apply                    until it is applied
@@ -114,7 +114,7 @@ impl Tracer {
         call.is_recording().then(|| Arc::new(Trace::new(self.scopes.clone(), call)))
     }
 
-    /// Follows the proposal `id` on its way through the log, if the current call is traced.
+    /// Follows the proposal `id` on its way through the raft log, if the current call is traced.
     pub fn follow(&self, id: u64) -> Option<TracedProposal<'_>> {
         let trace = current()?;
         self.entry_timings.follow(id);

@@ -61,9 +61,6 @@ pub struct ScanArgs {
 }
 
 /// Runs a command. Waits for a member that uses the files.
-///
-/// # Errors
-/// The errors of [`Backend::open`]; `Refused`, `Output`.
 pub fn run(command: &DbCommand, job: &Job<'_>) -> Result<(), UtlError> {
     match command {
         DbCommand::ListBucket(args) => list(&Backend::open(&args.path, job)?),

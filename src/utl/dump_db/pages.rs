@@ -16,7 +16,7 @@ use quorate_storage::offline::job::Job;
 
 use super::row;
 
-/// Bytes of the longest page that is read: no value is longer.
+/// Bytes of the largest page that is read: no value is larger.
 const PAGE_BYTES_MAX: u64 = 1 << 31;
 
 /// Page size and number of pages. They are guessed if the first page is damaged.
@@ -51,7 +51,7 @@ pub fn scan(path: &Path, from: i64, job: &Job<'_>) -> Result<(), UtlError> {
         }
         let length = 1 + u64::from(overflow);
         if found != id || length > pages - id || length * page_bytes > PAGE_BYTES_MAX {
-            // A page that was never used, or a part of a longer page that is no longer used.
+            // A page that was never used, or a part of a larger page that is no longer used.
             if found != 0 {
                 tell(format_args!(
                     "Reading page {id} failed: it says that it is page {found}. Continuing..."

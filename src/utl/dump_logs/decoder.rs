@@ -15,9 +15,6 @@ pub struct Decoder {
 
 impl Decoder {
     /// Starts the program. `command` may have arguments behind the program's name.
-    ///
-    /// # Errors
-    /// `Refused`.
     pub fn start(command: &str) -> Result<Self, UtlError> {
         let mut words = command.split_whitespace();
         let program = words.next().unwrap_or_default();

@@ -18,12 +18,12 @@ pub struct Content {
     pub entries: Vec<raftpb::Entry>,
     /// The last record, if a crash has cut it short.
     pub torn: Option<TornWrite>,
-    /// Why the log ends here.
+    /// Why the WAL ends here.
     pub damage: Option<WalError>,
 }
 
 impl Content {
-    /// Reads the log in `dir`.
+    /// Reads the WAL in `dir`.
     pub fn read(dir: &Path) -> Self {
         let mut content = Content::default();
         let read = wal::dump(&OsDisk, dir, |record| match record.kind {
@@ -47,7 +47,8 @@ impl Content {
         content
     }
 
-    /// An entry replaces all entries from its index on. Behind a snapshot that a leader sent, the log begins anew.
+    /// An entry replaces all entries from its index on. Behind a snapshot that a leader sent, the
+    /// WAL begins anew.
     fn take(&mut self, entry: raftpb::Entry) {
         let first = self.entries.first().map_or(entry.index, |first| first.index);
         let place =

@@ -25,7 +25,7 @@ use kind::is_filter;
 use message::Messages;
 use quorate_storage::offline::check::snapshot_names;
 
-/// The type of a request in the log.
+/// The type of a request in the raft log.
 const REQUEST: &str = ".etcdserverpb.InternalRaftRequest";
 
 #[derive(Args, Debug)]
@@ -85,7 +85,7 @@ fn snapshot(dir: &Path, name: Option<&str>) -> Result<Option<raftpb::Snapshot>, 
     Ok(None)
 }
 
-/// Shows the log, as lines for people or as JSON lines.
+/// Shows the WAL, as lines for people or as JSON lines.
 ///
 /// # Errors
 /// The damage, after all entries before it were shown; `File`, `Refused`, `Output`.

@@ -57,10 +57,8 @@ fn line(record: &Record<'_>, from: u64) -> Option<String> {
     })
 }
 
-/// Shows the records of the log in `dir`, and leaves out those that are about an index below `from`.
-///
-/// # Errors
-/// `Wal`, `Output`.
+/// Shows the records of the WAL in `dir`, and leaves out those that are about an index below
+/// `from`.
 pub fn run(dir: &Path, from: u64) -> Result<(), UtlError> {
     let mut text = String::new();
     let mut printed = Ok(());

@@ -18,8 +18,6 @@ use crate::arguments::{MemberArgs, RestoreArgs};
 use crate::error::UtlError;
 use quorate_storage::offline::restore::{Plan, Restored};
 
-/// # Errors
-/// `Arguments`, `Refused`.
 pub fn plan(args: RestoreArgs) -> Result<Plan, UtlError> {
     let [from] = &args.files[..] else {
         return Err(UtlError::Arguments(
@@ -38,9 +36,6 @@ pub fn plan(args: RestoreArgs) -> Result<Plan, UtlError> {
 }
 
 /// The plan for a member, whatever it is restored from.
-///
-/// # Errors
-/// `Refused`.
 pub fn member_plan(
     from: PathBuf,
     args: &MemberArgs,

@@ -51,8 +51,8 @@ pub async fn shortest<T: Clone>(items: Vec<T>, mut fails: impl AsyncFnMut(&[T]) 
     left
 }
 
-/// Takes the same steps anew, as far as they were kept: on new members, at the revisions that these have.
-/// Answers the steps as they were taken now, if there is a difference again.
+/// Takes the same steps anew, as far as they were kept: on new members, at the revisions that these
+/// have. Returns the steps as they were taken now, if there is a difference again.
 async fn repeat(pair: &mut Pair, kept: &[Taken]) -> Option<(Vec<Step>, Difference)> {
     let mut taken: Vec<Step> = Vec::new();
     // The revision before each kept step, then and now.

@@ -42,7 +42,7 @@ fn number(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is no number")))
 }
 
-/// Takes the steps of a seed; answers all of them with the first difference.
+/// Takes the steps of a seed; returns all of them with the first difference.
 async fn run(
     setting: Setting,
     seed: u64,

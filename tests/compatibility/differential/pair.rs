@@ -112,7 +112,8 @@ impl Pair {
         if self.world.secured { step.who } else { Who::Nobody }
     }
 
-    /// Sends steps that are calls to both, and compares the answers; answers the replies that both gave.
+    /// Sends steps that are calls to both, and compares the answers; returns the replies that both
+    /// gave.
     async fn compare(&mut self, steps: &[Step]) -> Result<Vec<Option<Reply>>, Difference> {
         let other = self.setting.kinds[1];
         let calls = steps.iter().map(|step| match &step.act {

@@ -29,8 +29,8 @@ pub enum Rule {
     Neither(fn(&Step, &World) -> bool),
     /// Only the program under test gets the call. This is the expected answer.
     Alone(fn(&Step, &World) -> Option<Answer>),
-    /// Both members get the call. The function turns etcd's answer into that of the program under test, and answers
-    /// whether it changed anything.
+    /// Both members get the call. The function turns etcd's answer into that of the program under
+    /// test, and returns whether it changed anything.
     Mend(fn(&Step, &World, &mut Answer) -> bool),
 }
 

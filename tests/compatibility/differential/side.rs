@@ -150,7 +150,7 @@ impl Side {
                 }
                 reply.alarms.sort_by_key(|alarm| (alarm.member_id, alarm.alarm));
             }
-            // Sizes and positions in the log are each program's own.
+            // Sizes and positions in the raft log are each program's own.
             Reply::Status(reply) => {
                 let own = format!("memberID:{} ", self.own_id);
                 let errors = reply.errors.iter().map(|error| error.replace(&own, "memberID:1 "));
@@ -211,7 +211,7 @@ impl Side {
         members.sort_by_key(|member| member.id);
     }
 
-    /// Waits for the changes up to `revision` and answers them.
+    /// Waits for the changes up to `revision` and returns them.
     pub async fn changes(&mut self, revision: i64) -> Result<Vec<pb::WatchResponse>, String> {
         let reached = |stream: &Stream| {
             stream.events(0).next_back().is_some_and(|event| event_revision(event) >= revision)
@@ -220,7 +220,7 @@ impl Side {
         Ok(std::mem::take(self.history.told.entry(0).or_default()))
     }
 
-    /// Waits until a watcher has got `count` events, and answers its responses.
+    /// Waits until a watcher has got `count` events, and returns its responses.
     pub async fn watched(
         &mut self,
         stream: usize,
@@ -232,7 +232,7 @@ impl Side {
         Ok(std::mem::take(stream.told.entry(id).or_default()))
     }
 
-    /// Waits for a response without events, and answers it.
+    /// Waits for a response without events, and returns it.
     pub async fn reply(
         &mut self,
         stream: usize,
@@ -270,7 +270,7 @@ fn shape(token: &str) -> String {
         other => other,
     };
     let mut shape: Vec<char> = token.chars().map(class).collect();
-    // The index in the log has as many digits as it needs.
+    // The index in the raft log has as many digits as it needs.
     let digits = shape.iter().rev().take_while(|c| **c == '0').count();
     shape.truncate(shape.len() + 1 - digits.max(1));
     shape.into_iter().collect()

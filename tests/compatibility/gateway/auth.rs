@@ -16,7 +16,7 @@ async fn ask(member: &Member, path: &str, token: Option<&str>, body: Value) -> A
     send(member, request.body(Full::from(body.to_string())).unwrap()).await
 }
 
-/// Turns authentication on; answers root's token.
+/// Turns authentication on; returns root's token.
 async fn guarded(member: &Member) -> String {
     for (path, body) in [
         ("/v3/auth/user/add", json!({"name": "root", "password": "pw"})),

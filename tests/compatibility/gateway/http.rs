@@ -53,7 +53,7 @@ impl Drop for Connection {
 }
 
 impl Open {
-    /// Sends a request and answers with the beginning of the answer.
+    /// Sends a request and returns the beginning of the answer.
     pub async fn send<B>(member: &Member, request: Request<B>) -> Open
     where
         B: Body<Data = Bytes> + Send + 'static,

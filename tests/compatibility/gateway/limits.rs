@@ -22,7 +22,7 @@ fn put_of(bytes: usize) -> String {
 async fn a_request_may_be_as_large_as_over_grpc_and_no_larger() {
     for kind in and_etcd(&[Kind::Redb]) {
         let member = Member::start(kind).await;
-        // 1.5 MiB with what goes into the log beside the value; in base64 that is 2 MiB.
+        // 1.5 MiB with what goes into the raft log beside the value; in base64 that is 2 MiB.
         let fits = post(&member, "/v3/kv/put", put_of((3 << 19) - 100)).await;
         assert_eq!(fits.status, 200, "{kind:?} {}", fits.body);
         let back = post(&member, "/v3/kv/range", r#"{"key":"YQ=="}"#).await.json();
@@ -108,7 +108,7 @@ async fn nesting_is_refused_before_it_is_too_deep_for_anyone() {
         }
     }
     assert_eq!(accepted, 50, "the deepest that protobuf's reader takes");
-    // The log has every accepted request, and the member reads it back.
+    // The WAL has every accepted request, and the member reads it back.
     member.crash().await;
     let answer = post(&member, "/v3/kv/txn", nested_json(50)).await;
     assert_eq!(answer.status, 200, "{}", answer.body);

@@ -43,7 +43,7 @@ fn whole_directories_are_in_order_and_damage_is_found() {
         without_room.env("TMPDIR", setup.temp.path().join("missing"));
         assert!(super::written(&without_room.output().unwrap()).ends_with(&end));
 
-        // A record of the log.
+        // A record of the WAL.
         let copy = setup.temp.path().join("log");
         copy_dir(&setup.data, &copy);
         let segment = "0000000000000000-0000000000000000.wal";
@@ -51,7 +51,7 @@ fn whole_directories_are_in_order_and_damage_is_found() {
         change(&path, 20_000, b"damage");
         damaged(&copy, &[segment, "is corrupt at byte ", "remove this member from its cluster"]);
 
-        // An engine that is ahead of the log: the log is another member's, or older.
+        // An engine that is ahead of the WAL: the WAL is another member's, or older.
         let copy = setup.temp.path().join("older");
         copy_dir(&setup.data, &copy);
         let young = super::with_engine(engine.name());
@@ -87,7 +87,8 @@ fn a_mark_is_damage_and_missing_checksums_are_named() {
     damaged(&setup.data, &["damaged.wal says: rolled back", "repairs itself", "checksums yet"]);
 }
 
-/// `CHECK_FAULTS=100` with `--nocapture` prints a table of so many faults for each engine and kind.
+/// `CHECK_FAULTS=100` with `--nocapture` prints a table of this many faults for each engine and
+/// kind.
 #[test]
 fn random_faults_in_an_engine_are_reported_or_change_nothing() {
     const BLOCK: usize = 4096;

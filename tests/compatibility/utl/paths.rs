@@ -20,7 +20,7 @@ fn tree(path: &Path) -> Vec<PathBuf> {
     below.chain([path.to_path_buf()]).collect()
 }
 
-/// Answers false if this user may not.
+/// Returns false if this user may not.
 fn give_away(path: &Path) -> bool {
     let given = tree(path).iter().all(|path| chown(path, Some(OWNER.0), Some(OWNER.1)).is_ok());
     if !given {

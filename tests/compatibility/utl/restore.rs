@@ -200,7 +200,7 @@ fn another_engine_needs_space_for_the_live_rows_alone() {
     daemon.stop();
     let disk = setup.temp.path().join("disk");
     let Some(_tmpfs) = Tmpfs::mount(&disk, 32) else { return };
-    // The log would need more than that.
+    // The WAL would need more than that.
     let wal = setup.temp.path().join("wal");
     let (to, args) = (disk.join("to"), ["snapshot", "restore", str(&setup.data), "--wal-dir"]);
     let args = [&args[..], &[str(&wal), "--data-dir", str(&to), "--engine"]].concat();
@@ -236,7 +236,7 @@ fn a_log_elsewhere_that_a_killed_restore_has_left_is_made_again() {
     let daemon = member.start();
     runtime().block_on(async { assert_eq!(daemon.client().count().await.unwrap(), KEYS) });
     daemon.stop();
-    // Now the log is a member's.
+    // Now the WAL is a member's.
     fs::rename(member.member_dir(), member.data.join(RESTORING)).unwrap();
     let args = [str(&backup), "--data-dir", str(&member.data), "--wal-dir", str(&wal)];
     refused(&args, member.temp.path(), &["wal-dir", "exists"]);

@@ -38,7 +38,8 @@ fn followers(leader: &Member) -> String {
     stats["followers"].as_object().unwrap().values().map(shape).collect::<Json>().to_string()
 }
 
-/// A cluster loses one member by a removal, and another by a crash. Answers what its leader says on the way.
+/// A cluster loses one member by a removal, and another by a crash. Returns what its leader says on
+/// the way.
 fn life(program: Program) -> Vec<String> {
     let dir = tempfile::tempdir().unwrap();
     let mut members = cluster([(); 3].map(|()| program.clone()), dir.path());

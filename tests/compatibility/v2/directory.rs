@@ -157,7 +157,7 @@ fn keys_are_kept_while_the_api_is_switched_off() {
         assert!(reply.body.contains("--enable-v2"), "{reply:?}");
         Ok(())
     });
-    // So many that there are snapshots, and the log before them is not needed.
+    // Enough that there are snapshots, and the raft log before them is not needed.
     for n in 0..60 {
         etcdctl(&member, &["put", "other", &n.to_string()]);
     }
@@ -194,7 +194,7 @@ fn keys_outlive_the_loss_of_snapshot_files() {
     member.wait_ready();
     check(&member, &before);
     member.stop();
-    // The log of this member reaches back to its beginning.
+    // The WAL of this member reaches back to its beginning.
     snapshots(&member).iter().for_each(|file| std::fs::remove_file(file).unwrap());
     member.run();
     member.wait_ready();

@@ -5,7 +5,7 @@ use std::process::Command;
 use super::member::{Call, Member, Program};
 use crate::kit::process::BINARY;
 
-/// Runs `quorate ctl downgrade`. Answers whether it succeeded, and all its output.
+/// Runs `quorate ctl downgrade`. Returns whether it succeeded, and all its output.
 fn downgrade(member: &Member, args: &[&str]) -> (bool, String) {
     let endpoint = format!("--endpoints={}", member.client);
     let output = Command::new(BINARY).args(["ctl", &endpoint, "downgrade"]).args(args).output();

@@ -131,7 +131,7 @@ pub fn whole(from: &mut BufReader<TcpStream>) -> std::io::Result<Reply> {
     Ok(reply)
 }
 
-/// Adds a chunk to `body`, and answers its length.
+/// Adds a chunk to `body`, and returns its length.
 fn read_chunk(from: &mut BufReader<TcpStream>, body: &mut Vec<u8>) -> std::io::Result<u64> {
     let mut line = String::new();
     from.read_line(&mut line)?;

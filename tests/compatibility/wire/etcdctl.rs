@@ -366,7 +366,7 @@ async fn health_and_defragmentation() {
     }
 }
 
-/// Runs a watch until it has printed `lines` lines; answers its output.
+/// Runs a watch until it has printed `lines` lines; returns its output.
 fn watch(member: &Member, args: &[&str], lines: usize) -> Vec<String> {
     watch_at(&member.endpoint(), member, args, lines)
 }

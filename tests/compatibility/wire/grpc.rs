@@ -645,7 +645,8 @@ async fn http_1_on_the_same_port() {
         let deadline = Instant::now() + PATIENCE;
         let (status, body) = loop {
             let (status, _, body) = http_1(&member, "GET /version");
-            // The cluster's version is decided through the log, shortly after the start. etcd's storage version follows later.
+            // The cluster's version is decided through the raft log, shortly after the start.
+            // etcd's storage version follows later.
             if body == version || Instant::now() > deadline {
                 break (status, body);
             }

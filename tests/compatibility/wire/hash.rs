@@ -7,7 +7,7 @@ use tonic::Code;
 
 use crate::kit::server::{Api, Kind, Member, PATIENCE, and_etcd, error, op, subjects};
 
-/// A history with all kinds of changes, the same for every server. Answers the last revision.
+/// A history with all kinds of changes, the same for every server. Returns the last revision.
 async fn fill(api: &mut Api) -> i64 {
     api.grant(1000, 7).await.unwrap();
     for round in 0..4 {
@@ -99,8 +99,8 @@ async fn equal_to_etcds_at_every_revision() {
             let mut api = member.api();
             let again = hashes(&mut api, newer..=newer).await;
             assert_eq!(again, expected, "{:?}, orderly: {orderly}", member.kind);
-            // The remembered hashes are not stored. An engine without files is filled from the log, so its compactions
-            // run again, and their hashes are remembered again in time.
+            // The remembered hashes are not stored. An engine without files is filled from the WAL,
+            // so its compactions run again, and their hashes are remembered again in time.
             let refilled = member.kind == Kind::Memory;
             let expected = if refilled { remembered[3] } else { compacted };
             let deadline = Instant::now() + PATIENCE;

@@ -51,7 +51,7 @@ impl Clients {
         self.lock.lock(request).await.map(Response::into_inner).map_err(said)
     }
 
-    /// A call that will wait; answers when its key is in the queue.
+    /// A call that will wait; returns when its key is in the queue.
     async fn waiting(&mut self, name: &str, lease: i64) -> JoinHandle<Result<LockResponse, Said>> {
         let mut this = self.clone();
         let called = name.to_string();

@@ -606,7 +606,7 @@ async fn membership() {
     }
 }
 
-/// The log's limit speaks first, the transport's from half a mebibyte above it.
+/// The raft log's limit speaks first, the transport's from half a mebibyte above it.
 #[tokio::test]
 async fn sizes() {
     for kind in subjects() {

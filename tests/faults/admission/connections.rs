@@ -1,4 +1,4 @@
-//! Long requests and responses beside small ones, and clients that stall.
+//! Large requests and responses beside small ones, and clients that stall.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! Lists that are longer than the memory for replies.
+//! Lists that are larger than the memory for replies.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -39,7 +39,7 @@ fn compact(server: &Server, revision: i64, physical: bool) {
     assert_eq!(reply.code, 0, "{}", reply.message);
 }
 
-/// Deletes all keys, and puts two. Answers the last revision.
+/// Deletes all keys, and puts two. Returns the last revision.
 fn replace_keys(server: &Server) -> i64 {
     let delete = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
     assert_eq!(server.call("/etcdserverpb.KV/DeleteRange", &delete).code, 0);

@@ -67,7 +67,8 @@ impl Write {
     }
 }
 
-/// Writes through all members for `time`, and kills them. Answers the clients' record and the moment of the kill.
+/// Writes through all members for `time`, and kills them. Returns the clients' record and the
+/// moment of the kill.
 async fn load_and_kill(
     cluster: &mut Cluster,
     rate: u64,

@@ -134,7 +134,7 @@ impl Store {
         said
     }
 
-    /// Makes a private key in the file `name`, and answers the public key.
+    /// Makes a private key in the file `name`, and returns the public key.
     fn keygen(&self, name: &str) -> String {
         let mut command = Command::new(&self.program);
         command.args(["utl", "backup", "keygen", name]);
@@ -145,7 +145,7 @@ impl Store {
         self.json("list", &[])["histories"].as_array().unwrap().clone()
     }
 
-    /// Waits until `list` shows a history that is `wanted`, and answers it.
+    /// Waits until `list` shows a history that is `wanted`, and returns it.
     async fn wait_for_history(&self, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
         wait_for(what, || async {
             let output = self.tool("list", &["-w", "json"]);
@@ -160,7 +160,7 @@ impl Store {
         .await
     }
 
-    /// Waits until `revision` or a later one can be restored, and answers its history.
+    /// Waits until `revision` or a later one can be restored, and returns its history.
     async fn wait_for(&self, revision: i64) -> Value {
         self.wait_for_history(&format!("revision {revision} in the backup"), |history| {
             !history["first"].is_null() && number(&history["last"]["revision"]) >= revision
@@ -192,8 +192,8 @@ impl Store {
         assert_has(&self.ok("verify", &[]), &["the backup is sound"]);
     }
 
-    /// Restores the first member of `cluster`, and the others by the commands that this prints. Answers the revision in
-    /// the backup that it names.
+    /// Restores the first member of `cluster`, and the others by the commands that this prints.
+    /// Returns the revision in the backup that it names.
     fn restore(&self, cluster: &Cluster, args: &[&str]) -> i64 {
         let first = &cluster.members[0];
         let flags = [
@@ -247,7 +247,7 @@ async fn keys(client: &Client, revision: i64) -> Vec<KeyValue> {
     client.range(all).await.unwrap().kvs.iter().map(kv).collect()
 }
 
-/// Makes `count` revisions that add, change and delete keys. Answers the last.
+/// Makes `count` revisions that add, change and delete keys. Returns the last.
 async fn write(client: &Client, count: usize) -> i64 {
     let mut revision = client.revision().await.unwrap();
     for _ in 0..count {

@@ -6,7 +6,7 @@ use crate::kit::rig::wait_for;
 use crate::kit::s3::{self, Fault, S3Proxy, S3Server};
 use crate::kit::scenario::{fill, metric, page, with_own_cluster};
 
-/// Waits until the metric `quorate_backup_NAME` is `wanted`, and answers it.
+/// Waits until the metric `quorate_backup_NAME` is `wanted`, and returns it.
 pub async fn wait_until(cluster: &Cluster, name: &str, wanted: impl Fn(f64) -> bool) -> f64 {
     let name = &format!("quorate_backup_{name}");
     wait_for(name, || async {

@@ -249,7 +249,7 @@ fn a_restored_cluster_gets_new_member_ids_unless_it_is_given_the_old_token() {
         let members = format!("--initial-cluster=a={},b=http://127.0.0.1:1", old.peer_url);
         let url = format!("--initial-advertise-peer-urls={}", old.peer_url);
         let own = ["--name=a", url.as_str()];
-        // Answers the printed command, and all other lines.
+        // Returns the printed command, and all other lines.
         let restore = |flags: &[&str]| {
             let output = store.tool("restore", &[&[&*members][..], flags].concat());
             (succeeded(&output), super::text(&output.stderr))

@@ -10,7 +10,7 @@ use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::wait_for;
 use crate::kit::scenario::{metric, with_own_cluster};
 
-/// Writes until the backup has merged segments. Answers the last revision.
+/// Writes until the backup has merged segments. Returns the last revision.
 pub async fn write_until_merged(store: &Store, client: &Client) -> i64 {
     let merged = store.root().join(id(&store.histories()[0])).join("merged");
     wait_for("a merge", || async {

@@ -60,8 +60,8 @@ pub fn engine_of(cluster: &Cluster, node: Node) -> Arc<dyn Engine> {
     redb.open(&dir, &engine_api::Options::defaults(redb.about)).unwrap()
 }
 
-/// Changes the newest value of [`KEY`] in the engine of a member that does not run to `value`, and nothing else.
-/// Answers the previous value.
+/// Changes the newest value of [`KEY`] in the engine of a member that does not run to `value`, and
+/// nothing else. Returns the previous value.
 fn store(cluster: &Cluster, node: Node, value: &[u8]) -> Vec<u8> {
     let engine = engine_of(cluster, node);
     let mut newest = None;
@@ -83,7 +83,7 @@ fn store(cluster: &Cluster, node: Node, value: &[u8]) -> Vec<u8> {
     stored.value.to_vec()
 }
 
-/// Restarts a member with another value stored; answers the value that was there.
+/// Restarts a member with another value stored; returns the value that was there.
 pub async fn restart_with(cluster: &mut Cluster, node: Node, value: &[u8]) -> Vec<u8> {
     cluster.terminate(node).await;
     let before = store(cluster, node, value);
@@ -163,7 +163,7 @@ pub fn logged(cluster: &Cluster, node: Node, text: &str) -> usize {
     cluster.members[node].log_text().matches(text).count()
 }
 
-/// Waits until `node` has logged `text` so many times more.
+/// Waits until `node` has logged `text` this many times more.
 pub async fn logs_again(cluster: &Cluster, node: Node, text: &str, times: usize) {
     let enough = logged(cluster, node, text) + times;
     wait_for(text, || async {
@@ -395,7 +395,7 @@ fn members_over_different_engines_are_found_equal() {
         for node in 0..3 {
             load.spawn(busy(cluster.client_within(node, Duration::from_secs(2)), node));
         }
-        // Each member leads for a while, and each restarts from its engine and its log.
+        // Each member leads for a while, and each restarts from its engine and its WAL.
         for next in 0..3 {
             let id = cluster.id(next).await;
             wait_for("the lead", || async {

@@ -22,7 +22,7 @@ fn members_over_different_engines_are_equal() {
     let own_args = engines.iter().map(|engine| vec![format!("--engine={engine}")]).collect();
     let options = Options { own_args, ..Options::brisk() };
     under_load_of(Load::default(), options, async |cluster, recorder| {
-        // Each member leads for a while, and each restarts from its engine and its log.
+        // Each member leads for a while, and each restarts from its engine and its WAL.
         for _ in 0..3 {
             let leader = cluster.leader().await;
             cluster.kill(leader);
@@ -44,7 +44,7 @@ fn members_over_different_engines_are_equal() {
     });
 }
 
-/// Options that keep the log so short that a new member needs a snapshot.
+/// Options that keep the raft log so short that a new member needs a snapshot.
 fn short_log() -> Options {
     Options::brisk().with(&["--snapshot-count=100", "--snapshot-catchup-entries=20"])
 }
@@ -124,7 +124,7 @@ fn members_are_converted_one_by_one() {
             if step % 2 == 0 {
                 cluster.terminate(node).await;
             } else {
-                // The log has the changes that have not reached the engine.
+                // The WAL has the changes that have not reached the engine.
                 cluster.kill(node);
             }
             convert(cluster, node, engine).await;

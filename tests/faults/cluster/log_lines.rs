@@ -12,7 +12,7 @@ const OTHER_MEMBER: &str = "ignored streaming request; ID mismatch";
 const OTHER_CLUSTER: &str = r#""error":"cluster ID mismatch""#;
 const FATAL: &str = r#""level":"fatal""#;
 
-/// Starts member 2, and ends it when it has logged `text`. Answers the log of this run.
+/// Starts member 2, and ends it when it has logged `text`. Returns the log of this run.
 async fn run_until(cluster: &mut Cluster, text: &str) -> String {
     let before = cluster.members[2].log_text().len();
     cluster.run(2);

@@ -187,7 +187,7 @@ fn all_metrics_move() {
             "--snapshot-count=100",
             "--snapshot-catchup-entries=20",
             "--warning-apply-duration=100us",
-            // So that watchers and writes soon run out of room.
+            // So that watchers and writes soon run out of capacity.
             "--memory-budget-bytes=67108864",
             // Otherwise a member can be added only when all connections are 5 s old.
             "--strict-reconfig-check=false",

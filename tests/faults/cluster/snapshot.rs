@@ -1,4 +1,5 @@
-//! A follower that was away for so long that the log no longer has its next entries: it gets a snapshot.
+//! A follower that was away for so long that the raft log no longer has its next entries: it gets a
+//! snapshot.
 
 use std::time::Instant;
 
@@ -48,7 +49,8 @@ async fn catches_up(cluster: &mut Cluster, recorder: &Recorder, node: Node) {
     recorder.progress(30).await;
 }
 
-/// Lets a follower miss this many entries; answers the number of snapshots that it gets when it comes back.
+/// Lets a follower miss this many entries; returns the number of snapshots that it gets when it
+/// comes back.
 async fn snapshots_after(cluster: &mut Cluster, entries: usize) -> f64 {
     let away = cluster.follower().await;
     cluster.kill(away);
@@ -81,7 +83,7 @@ fn only_to_who_lacks_more_than_is_kept() {
     });
 }
 
-/// A single-node cluster keeps little of its log.
+/// A single-node cluster keeps little of its raft log.
 #[test]
 fn to_the_second_member_of_a_cluster() {
     for is_learner in [false, true] {

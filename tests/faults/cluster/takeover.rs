@@ -79,7 +79,7 @@ async fn exchange_converted(
     engine: &'static BuiltIn,
     binary: Option<&Path>,
 ) {
-    // The log has the changes that have not reached the database.
+    // The WAL has the changes that have not reached the database.
     cluster.kill(node);
     convert(cluster, node, engine).await;
     cluster.members[node].args.clear();

@@ -16,7 +16,8 @@ use crate::kit::rig::program::Program;
 use crate::kit::rig::{PATIENCE, Pauses, wait_for};
 use crate::kit::scenario::{measured, metric, others, outage_max, page};
 
-/// The time that a single sync of the log hangs. The test needs a few seconds of it, and a busy machine may pause.
+/// The time that a single sync of the WAL hangs. The test needs a few seconds of it, and a busy
+/// machine may pause.
 const HANGS: Duration = Duration::from_secs(10);
 
 async fn hang(cluster: &Cluster, node: Node) -> Instant {

@@ -90,11 +90,12 @@ fn options() -> Options {
     ])
 }
 
-/// Puts more than the log of the leader keeps, while member `away` does not run.
+/// Puts more than the raft log of the leader keeps, while member `away` does not run.
 async fn outgrow_the_log(cluster: &Cluster, away: Node) {
     let rest = others(away);
     let last = cluster.leader_among(&rest).await;
-    // A member that has sent a snapshot lately keeps its log, in case it must send another. A new leader does not.
+    // A member that has sent a snapshot lately keeps its raft log, in case it must send another. A
+    // new leader does not.
     let leader = rest[usize::from(rest[0] == last)];
     let id = cluster.id(leader).await;
     let client = cluster.client_within(last, Duration::from_secs(2));

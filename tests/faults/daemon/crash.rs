@@ -251,7 +251,7 @@ struct Crashes {
     rounds: u64,
     value_bytes: usize,
     args: &'static [&'static str],
-    /// Whether the log still holds everything at the end.
+    /// Whether the WAL still holds everything at the end.
     replay: bool,
 }
 
@@ -324,8 +324,8 @@ fn crash_again_and_again(crashes: &Crashes) {
     daemon.stop();
 }
 
-/// Compares all acknowledged writes with the data of a server; answers its revision and the revision up to which it is
-/// compacted.
+/// Compares all acknowledged writes with the data of a server; returns its revision and the
+/// revision up to which it is compacted.
 async fn check_all(
     client: &Client,
     writers: &[Arc<Mutex<Option<Writer>>>],
@@ -386,7 +386,7 @@ fn nothing_acknowledged_is_lost_by_a_kill_when_snapshots_are_frequent() {
         value_bytes: 200,
         // Batches of a few writes, so that kills fall between the many steps of a snapshot.
         args: &["--snapshot-count=20", "--backend-batch-limit=3", "--max-snapshots=2"],
-        // The whole history fits into a single segment of the log, snapshots or not.
+        // The whole history fits into a single segment of the WAL, snapshots or not.
         replay: true,
     });
 }
@@ -431,7 +431,7 @@ fn a_restart_works_from_a_snapshot_when_the_log_before_it_is_gone() {
     drop(runtime);
     daemon.stop();
 
-    // The log has lost its beginning, so no other engine can replace this one.
+    // The WAL has lost its beginning, so no other engine can replace this one.
     let copy = setup.temp.path().join("copy");
     copy_dir(&setup.wal_dir(), &copy.join("member").join("wal"));
     let said = Setup::on(copy.clone(), &[]).refused();

@@ -42,9 +42,10 @@ fn serves_all(setup: &Setup) {
     daemon.stop();
 }
 
-/// The files that a refused start must leave as they were, byte by byte. Some files are left out: the lock, which names
-/// its last owner; the spare segment of the log, which is empty; half-written snapshots of killed processes; and the
-/// engine's own file, which notes each opening. [`serves_all`] checks that the engine has lost no data.
+/// The files that a refused start must leave as they were, byte by byte. Some files are left out:
+/// the lock, which names its last owner; the spare segment of the WAL, which is empty; half-written
+/// snapshots of killed processes; and the engine's own file, which notes each opening.
+/// [`serves_all`] checks that the engine has lost no data.
 fn kept(data: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut kept = files(data);
     kept.retain(|name, _| {
@@ -144,7 +145,7 @@ fn a_log_that_ends_before_what_the_engine_has_applied_is_refused() {
     let setup = filled(&[]);
     let path = setup.wal_dir().join(SEGMENT);
     let sound = std::fs::read(&path).unwrap();
-    // An older copy of the log, as from a backup: half of it.
+    // An older copy of the WAL, as from a backup: half of it.
     let (mut at, half) = (0, used(&sound) / 2);
     while at < half {
         let frame = u64::from_le_bytes(sound[at..at + 8].try_into().unwrap());

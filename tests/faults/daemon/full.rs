@@ -3,7 +3,8 @@
 use crate::kit::process::{Setup, runtime};
 use crate::kit::tmpfs::Tmpfs;
 
-/// Puts until a put is not acknowledged, or `max` puts are done. Answers the number of acknowledged puts.
+/// Puts until a put is not acknowledged, or `max` puts are done. Returns the number of acknowledged
+/// puts.
 fn fill(setup: &Setup, max: usize, value: &[u8]) -> (usize, String) {
     let mut daemon = setup.start();
     let (acknowledged, error) = runtime().block_on(async {
@@ -48,7 +49,7 @@ fn recovers(setup: &Setup, acknowledged: usize, value: &[u8]) {
 #[test]
 fn a_full_disk_stops_the_member_and_loses_nothing() {
     let setup = Setup::new(&[]);
-    // One segment of the log has 64 MB.
+    // One segment of the WAL has 64 MB.
     let Some(tmpfs) = Tmpfs::mount(&setup.data, 96) else { return };
     let value = vec![b'v'; 200_000];
     let (acknowledged, error) = fill(&setup, 1000, &value);

@@ -41,7 +41,7 @@ fn a_start_reads_the_changes_after_the_saved_index_and_then_the_engine_ahead() {
         let client = daemon.client();
         put_keys(&client, CHANGES_MIN - LATER..CHANGES_MIN + LATER).await;
         client.delete("key000007").await.unwrap();
-        // This makes the engine durable. Otherwise the changes would come back from the log.
+        // This makes the engine durable. Otherwise the changes would come back from the WAL.
         client.maintenance.clone().hash(pb::HashRequest {}).await.unwrap();
         client.hash_kv(0).await.unwrap()
     });

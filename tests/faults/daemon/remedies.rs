@@ -180,7 +180,7 @@ fn check_and_start_agree_about_a_lost_snapshot_file() {
         assert!(is_sound && report.contains(note), "{report}");
         assert_eq!(served(&setup), 30);
     }
-    // Now the log looks as if its first segment was purged.
+    // Now the WAL looks as if its first segment was purged.
     let segment = |name: &str| setup.wal_dir().join(format!("{name:0>16}-{name:0>16}.wal"));
     fs::rename(segment("0"), segment("1")).unwrap();
     damage(false);

@@ -172,7 +172,7 @@ fn who_lifts_the_alarm_can_write_before_anything_is_compacted() {
     assert!(line["advice"].as_str().unwrap().starts_with("compact first"), "{line}");
     daemon.kill();
 
-    // A restart does not take the room away.
+    // A restart does not take the headroom away.
     let daemon = setup.start();
     runtime().block_on(async {
         let client = daemon.client();

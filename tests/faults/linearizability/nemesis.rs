@@ -135,7 +135,7 @@ impl Nemesis {
         cluster.go_on(node);
     }
 
-    /// Makes a sync of the log take several election timeouts.
+    /// Makes a sync of the WAL take several election timeouts.
     async fn hang(&mut self, cluster: &Cluster, node: Node) {
         let hangs = cluster.options.election() * 3 + Duration::from_millis(self.random.below(1500));
         cluster.fail(node, SYNC, &format!("1*sleep({})", hangs.as_millis())).await;

@@ -296,7 +296,8 @@ impl Case {
     }
 }
 
-/// Reads until the member is repaired, or so many further scrubs have found nothing. Answers false if it ends.
+/// Reads until the member is repaired, or this many further scrubs have found nothing. Returns
+/// false if it ends.
 async fn settles(subject: &mut Subject, scrubs: usize) -> bool {
     let scrubs = subject.log().matches(SCRUBBED).count() + scrubs;
     let is_clean = |log: String| !log.contains(DAMAGED) && log.matches(SCRUBBED).count() >= scrubs;

@@ -177,7 +177,7 @@ fn utl(member: &Member, args: &[&str]) -> (Option<i32>, String) {
     )
 }
 
-/// Runs `quorate ctl` against a member. Answers its output, or its error.
+/// Runs `quorate ctl` against a member. Returns its output, or its error.
 fn ctl(member: &Member, args: &[&str]) -> Result<String, String> {
     let endpoint = format!("--endpoints=127.0.0.1:{}", member.client_port);
     let output = Command::new(binary()).args(["ctl", &endpoint]).args(args).output().unwrap();
@@ -192,7 +192,7 @@ async fn restart_with(cluster: &mut Cluster, node: Node, fault: impl FnOnce(&Mem
     cluster.run(node);
 }
 
-/// Waits until the member gives up because of `why`, and answers its last words.
+/// Waits until the member gives up because of `why`, and returns its last words.
 async fn gives_up(cluster: &mut Cluster, node: Node, why: &str) -> String {
     assert_eq!(cluster.wait_end(node).await.code(), Some(1));
     let log = cluster.members[node].log_text();

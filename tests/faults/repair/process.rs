@@ -38,7 +38,8 @@ fn link_as_etcd(member: &mut Member) -> PathBuf {
     member.binary.insert(link).clone()
 }
 
-/// The leader B meets `fault` in its mapped file, on a thread of low priority. Answers its log from then on.
+/// The leader B meets `fault` in its mapped file, on a thread of low priority. Returns its log from
+/// then on.
 async fn leader_restarts_in_place(fault: fn(&Member)) -> String {
     let options = Options { args: options("lmdb").args, ..Options::calm() };
     let mut cluster = filled(3, options).await;

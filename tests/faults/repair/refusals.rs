@@ -16,7 +16,7 @@ use crate::kit::rig::wait_for;
 use crate::kit::scenario::{metric, with_own_cluster};
 use crate::kit::tmpfs::Tmpfs;
 
-/// Runs the command in `said` that begins with `start`, against member A. Answers its output.
+/// Runs the command in `said` that begins with `start`, against member A. Returns its output.
 async fn follow(cluster: &Cluster, said: &str, start: &str) -> String {
     let line = said.split('`').find(|part| part.starts_with(start));
     let line = line.unwrap_or_else(|| panic!("no `{start}` in: {said}"));

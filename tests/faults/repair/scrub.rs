@@ -40,7 +40,8 @@ fn snapshot(setup: &Setup) -> PathBuf {
     faults::named(&setup.member_dir().join("snap"), "snap").pop().unwrap()
 }
 
-/// Damages an idle member in each way, and kills it after each repair. Answers the number of its keys.
+/// Damages an idle member in each way, and kills it after each repair. Returns the number of its
+/// keys.
 fn survive_each_fault(setup: &Setup) -> usize {
     let all: [fn(&Setup); 6] = [
         |setup| faults::flip(&tail(setup), 40),

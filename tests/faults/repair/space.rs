@@ -1,4 +1,4 @@
-//! Snapshots and repairs on disks with little room.
+//! Snapshots and repairs on disks with little space.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;

@@ -26,7 +26,7 @@ pub trait Row: Display + Sync {
     async fn cluster(engine: &str) -> Cluster;
     fn applies_to(&self, engine: &str) -> bool;
     fn is_sampled(&self, engine: &str) -> bool;
-    /// Answers the text of the cell, and leaves all members running.
+    /// Returns the text of the cell, and leaves all members running.
     async fn run(&self, subject: &mut Subject) -> String;
 }
 
@@ -98,7 +98,7 @@ impl Subject {
         ctl(self.victim(), &["defrag", "--command-timeout=30s"])
     }
 
-    /// Reads from B until `is_done`. No answer may be wrong. Answers false if the process ends.
+    /// Reads from B until `is_done`. No answer may be wrong. Returns false if the process ends.
     pub async fn read_until(&mut self, is_done: impl Fn(&Self) -> bool) -> bool {
         let (client, began) =
             (self.cluster.client_within(B, Duration::from_millis(500)), Instant::now());

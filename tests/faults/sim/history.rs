@@ -90,7 +90,7 @@ pub struct History {
     pub refused: BTreeSet<Bytes>,
 }
 
-/// How often the whole state is compared: after every so many entries.
+/// How often the whole state is compared: once in this many entries.
 const STATE_EVERY: u64 = 16;
 
 /// What a member has shown before.
@@ -101,10 +101,7 @@ pub struct Seen {
 }
 
 impl History {
-    /// Compares a state that a member has just published; answers what it is up to.
-    ///
-    /// # Errors
-    /// What is wrong with it.
+    /// Compares a state that a member has just published; returns what it is up to.
     pub fn look(
         &mut self,
         shared: &Shared,
@@ -229,9 +226,6 @@ impl History {
 
     /// Compares the whole state of a member with the states that others had after the same entry, and all of its keys
     /// with those that the history makes.
-    ///
-    /// # Errors
-    /// What differs.
     pub fn compare_whole(&mut self, shared: &Shared, now: &PublishedState) -> Result<(), String> {
         self.compare_state(shared, now)?;
         let revision = now.store.revision();

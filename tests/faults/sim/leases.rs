@@ -1,4 +1,4 @@
-//! Leases with checkpoints, which the leader writes into the log where the feature is on.
+//! Leases with checkpoints, which the leader writes into the raft log where the feature is on.
 
 use std::time::Duration;
 

@@ -65,9 +65,6 @@ impl Default for Options {
 }
 
 /// Runs one seed on a thread of its own, so that nothing is left of the run before.
-///
-/// # Errors
-/// The first thing that is wrong.
 pub fn run(seed: u64, options: &Options) -> Result<Report, Violation> {
     let options = *options;
     let kind = options.power_lost_at.map(|_| Kind::Faults).or(options.kind);

@@ -191,8 +191,9 @@ async fn leave_alone(world: &World, at: usize, random: &mut fastrand::Rng) {
     world.count("member left alone");
 }
 
-/// Asks a member that is alone for two more voters at the same moment. It may let in only one of them: with the other
-/// one, it would need the votes of members that have never run. Answers the place of the one that it has let in.
+/// Asks a member that is alone for two more voters at the same moment. It may let in only one of
+/// them: with the other one, it would need the votes of members that have never run. Returns the
+/// place of the one that it has let in.
 async fn add_both(world: &World, joining: &[(usize, String)]) -> Option<usize> {
     let alone = world.running().first().copied()?;
     let urls: Vec<String> = joining.iter().map(|(_, name)| peer_url_of(name)).collect();
@@ -271,7 +272,7 @@ fn is_final(status: &tonic::Status) -> bool {
         || status.message().contains("unhealthy cluster")
 }
 
-/// Adds a member of this name; answers the names of all.
+/// Adds a member of this name; returns the names of all.
 pub(crate) async fn add(world: &World, at: usize, name: &str, is_learner: bool) -> Vec<String> {
     let url = peer_url_of(name);
     loop {

@@ -24,7 +24,7 @@ use crate::{Options, backup, damage, leases, members, panics, users, v2};
 
 /// Within this a cluster without faults has to serve everybody again.
 const RECOVERS_WITHIN: Duration = Duration::from_secs(60);
-/// However many things have to recover, a run is over so long after its faults.
+/// However many things have to recover, a run is over this long after its faults.
 const ENDS_WITHIN: Duration = Duration::from_secs(600);
 /// A lease that nobody renews ends this long after its time at the latest, while all is well.
 const LEASE_ENDS_WITHIN: Duration = Duration::from_secs(20);
@@ -69,9 +69,6 @@ pub fn age() -> Duration {
 }
 
 /// Runs one seed.
-///
-/// # Errors
-/// The first thing that is wrong.
 pub fn run(seed: u64, options: &Options) -> Result<Report, Violation> {
     simulate(seed, options.life, || {
         let mut random = fastrand::Rng::with_seed(seed);
@@ -149,7 +146,7 @@ pub(crate) fn simulate<F: Future<Output = ()>>(
     })
 }
 
-/// Answers whether the cluster serves at the end. Damage may keep it out for good.
+/// Returns whether the cluster serves at the end. Damage may keep it out for good.
 async fn life(world: Rc<World>, mut random: fastrand::Rng, options: Options) -> bool {
     let size = world.machines.borrow().len();
     if let Some(change) = options.power_lost_at {

@@ -184,9 +184,6 @@ impl World {
     }
 
     /// Lets the member on a machine work on a call, on its own thread.
-    ///
-    /// # Errors
-    /// The member's errors; `Lost`.
     pub async fn call<T, F>(
         &self,
         at: usize,
@@ -377,9 +374,6 @@ impl World {
     }
 
     /// Runs all machines until `scenario` ends or a violation is found.
-    ///
-    /// # Errors
-    /// The violation.
     pub async fn run(self: &Rc<Self>, scenario: impl Future<Output = ()>) -> Result<(), String> {
         let outside = LocalSet::new();
         outside.spawn_local(self.network.clone().run());

@@ -16,7 +16,7 @@ use crate::kit::process::{Daemon, Setup};
 use crate::kit::server::{Api, get, op, put_of};
 use crate::kit::tmpfs::Tmpfs;
 
-/// Makes so many lines of some 48 KiB.
+/// Makes this many lines of some 48 KiB.
 async fn write_long_lines(api: &mut Api, lines: usize) {
     let deletes = vec![op::delete(&"\0".repeat(1000), "", false); 8];
     for _ in 0..lines {
@@ -24,7 +24,7 @@ async fn write_long_lines(api: &mut Api, lines: usize) {
     }
 }
 
-/// Puts until the member refuses. Answers the number of puts before.
+/// Puts until the member refuses. Returns the number of puts before.
 async fn put_until_refused(api: &mut Api) -> usize {
     let started = std::time::Instant::now();
     for puts in 0.. {

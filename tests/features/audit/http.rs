@@ -15,7 +15,7 @@ use super::{Log, api};
 use crate::kit::login::{login, secure};
 use crate::kit::process::{Setup, http};
 
-/// Answers the status.
+/// Returns the status.
 pub(super) async fn send(setup: &Setup, request: &str, authorization: &str, body: &str) -> u16 {
     let stream = TokioIo::new(TcpStream::connect(setup.client).await.unwrap());
     let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();

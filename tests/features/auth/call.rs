@@ -69,7 +69,7 @@ async fn drain<T>(mut stream: Streaming<T>) -> Result<(), tonic::Status> {
 }
 
 impl Session {
-    /// Makes the call, and answers its outcome.
+    /// Makes the call, and returns its outcome.
     pub async fn call(&self, call: &Call) -> Result<(), Said> {
         match tokio::time::timeout(PATIENCE, self.called(call.clone())).await {
             Ok(outcome) => outcome,

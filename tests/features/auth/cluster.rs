@@ -271,7 +271,8 @@ fn members_that_die_come_back_with_their_users() {
     });
 }
 
-/// A member that was away for so long that the log it needs is gone takes its users from a snapshot.
+/// A member that was away for so long that the raft log it needs is gone takes its users from a
+/// snapshot.
 #[test]
 fn a_snapshot_brings_users_and_roles() {
     run(async {
@@ -317,7 +318,8 @@ fn a_snapshot_brings_users_and_roles() {
             assert_eq!(user.put("x", "w").await, Err(denied()));
             assert_eq!(login(&api(&cluster, away), "gone", &password("gone")).await, Err(failed()));
             session_with(&cluster, away, "changed", &secret).await;
-            // Checked only once, because a leader that has just sent a snapshot may keep more of its log.
+            // Checked only once, because a leader that has just sent a snapshot may keep more of
+            // its raft log.
             if !restarted {
                 received_a_snapshot(&cluster, away).await;
             }

@@ -427,7 +427,7 @@ async fn options_that_are_refused() {
     }
 }
 
-/// Starts a member that must refuse `option`; answers its exit code and its output.
+/// Starts a member that must refuse `option`; returns its exit code and its output.
 fn refused(kind: Kind, option: &str) -> (Option<i32>, String) {
     let dir = TempDir::new().unwrap();
     let mut command = Command::new(kind.program());

@@ -39,7 +39,7 @@ async fn a_token_is_letters_and_an_index() {
             tokens.push(token);
         }
         assert!(indexes.is_sorted_by(|a, b| a < b), "{kind:?}: {indexes:?}");
-        // The index is one of the log's, and no key has changed.
+        // The index is one of the raft log's, and no key has changed.
         let status = root.api.maintenance.clone().status(root.ask(pb::StatusRequest {})).await;
         let status = status.unwrap().into_inner();
         assert!(*indexes.last().unwrap() <= status.raft_index, "{kind:?}: {indexes:?}");
@@ -163,7 +163,8 @@ async fn tokens_that_are_none() {
             let told = bad(token).call(&Call::AuthStatus).await;
             assert_eq!(told, Err(invalid()), "{kind:?}: {token:?}");
         }
-        // The member waits for the log entry of a token whose index is far ahead. The token is never valid.
+        // The member waits for the raft log entry of a token whose index is far ahead. The token is
+        // never valid.
         let mut request = bad("abcdefghijklmnop.999999999").ask(get("k"));
         request.set_timeout(Duration::from_millis(300));
         let told = member.api().kv.range(request).await;
@@ -199,7 +200,7 @@ async fn a_token_that_is_not_used_expires() {
             let told = used.get("k").await;
             longest_pause = longest_pause.max(last_use.elapsed());
             last_use = asked;
-            // If the machine stood still for so long, the test proves nothing.
+            // If the machine stood still for this long, the test proves nothing.
             if longest_pause < TTL {
                 assert_eq!(told, Ok(None), "{kind:?}: used {:?} long", first_use.elapsed());
             }
@@ -289,7 +290,7 @@ async fn a_restart_ends_tokens() {
         let user = Session::of(member.api(), "user").await;
         for crash in [true, false] {
             let token = login(&member.api(), "user", &password("user")).await.unwrap();
-            // An engine commit that is behind the login: else the log tells of it again.
+            // An engine commit that is behind the login: else the raft log tells of it again.
             let root = Session::of(member.api(), "root").await;
             root.put("k", "v").await.unwrap();
             if crash {
@@ -303,7 +304,7 @@ async fn a_restart_ends_tokens() {
                 Err(crate::features::auth::access::user_empty()),
                 "{kind:?}"
             );
-            // After a crash the log may tell of it again all the same.
+            // After a crash the raft log may tell of it again all the same.
             if !crash {
                 let old = Session::with_token(member.api(), &token);
                 assert_eq!(old.get("k").await, Err(invalid()), "{kind:?}");

@@ -224,7 +224,7 @@ impl Browser {
         }
     }
 
-    /// Creates a key, and answers its revision.
+    /// Creates a key, and returns its revision.
     pub async fn create(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> i64 {
         let put = json!({ "key": b64(key), "value": b64(value), "modRevision": 0 });
         self.ok("put", put).await["revision"].as_i64().unwrap()
@@ -258,7 +258,7 @@ impl Socket {
         self.stream.send(Message::text(command.to_string())).await.unwrap();
     }
 
-    /// Watches a prefix, and answers the first message.
+    /// Watches a prefix, and returns the first message.
     pub async fn watch(&mut self, id: u64, prefix: &str, from: i64) -> Value {
         let (key, token) = (b64(prefix), self.token.clone());
         let watch = json!({ "type": "watch", "id": id, "key": key, "prefix": true, "from": from, "token": token });

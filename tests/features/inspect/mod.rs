@@ -99,7 +99,7 @@ impl User {
         assert!(errors.contains(words), "{line}: {errors}");
     }
 
-    /// Puts keys, `per_txn` in each revision. Answers the last revision.
+    /// Puts keys, `per_txn` in each revision. Returns the last revision.
     async fn put_all(&self, pairs: &[(Bytes, Bytes)], per_txn: usize) -> i64 {
         let mut revision = 0;
         for pairs in pairs.chunks(per_txn) {

@@ -35,7 +35,7 @@ async fn accept(listener: &TcpListener) -> TcpStream {
     timeout(PATIENCE, accepted).await.expect("a connection")
 }
 
-/// Answers what it reads when the client has ended its side, with its own name before.
+/// Returns what it reads when the client has ended its side, with its own name before.
 async fn echo(name: &'static str, on: SocketAddr) -> (SocketAddr, JoinHandle<()>) {
     let listener = TcpListener::bind(on).await.unwrap();
     let address = listener.local_addr().unwrap();

@@ -290,7 +290,7 @@ async fn a_range_is_streamed_from_a_namespace() {
         let (mut api, mut outside) = (front.api(), member.api());
         outside.put("a", "").await;
         outside.put("o", "").await;
-        // Several replies, each longer than a frame of HTTP/2.
+        // Several replies, each larger than a frame of HTTP/2.
         for n in 0..30 {
             api.put(&format!("k{n:02}"), &"v".repeat(70_000)).await;
         }

@@ -70,7 +70,7 @@ fn check(root: &Command, names: &[&str], flag: &Arg) {
     }
 }
 
-/// Checks the flags of `command` and its subcommands. Answers their number.
+/// Checks the flags of `command` and its subcommands. Returns their number.
 fn walk(root: &Command, names: &[&str], command: &Command) -> usize {
     // A group cannot run, so its flags are given to its first command.
     let below = std::iter::successors(Some(command), |group| group.get_subcommands().next());

@@ -9,7 +9,7 @@ use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
 use crate::kit::rig::{run, wait_for};
 
-/// Adds a learner to the members `to` and runs it; answers its id, too.
+/// Adds a learner to the members `to` and runs it; returns its id, too.
 pub async fn run_learner(cluster: &mut Cluster, to: &[Node]) -> (Node, u64) {
     let learner = cluster.place_joining(to);
     let url = cluster.members[learner].peer_url.clone();

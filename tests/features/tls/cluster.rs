@@ -82,9 +82,10 @@ fn members_and_etcd_that_made_their_certificates_trust_each_other() {
     survives(Options { own_programs, ..auto_tls() });
 }
 
-/// Starts a member that runs `program` with `args`, and a Quorate member that wants to join. With the arguments
-/// `newcomers`, which replace the cluster's, the newcomer must stay out. Without them it must get in. Answers the logs
-/// of the newcomer and of the member from the time before it got in.
+/// Starts a member that runs `program` with `args`, and a Quorate member that wants to join. With
+/// the arguments `newcomers`, which replace the cluster's, the newcomer must stay out. Without them
+/// it must get in. Returns the logs of the newcomer and of the member from the time before it got
+/// in.
 fn kept_out(
     deck: &Deck,
     program: Program,

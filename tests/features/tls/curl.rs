@@ -165,7 +165,8 @@ fn a_slow_reader_gets_long_replies_of_the_v2_api_whole() {
             let args = [&plain[..], &["-XPUT", "--data", &form]].concat();
             assert_eq!(curl(&deck, port, &format!("/v2/keys/d/{name}"), &args).1, "1.1 201");
         }
-        // The listing is longer than the buffers of both sockets. The file follows on the same connection.
+        // The listing is larger than the buffers of both sockets. The file follows on the same
+        // connection.
         let told = "\n%{http_code} after %{num_connects} connects";
         let listing = format!("https://127.0.0.1:{port}/v2/keys/d");
         let args = [&plain[..], &["--limit-rate", "8M", "--write-out", told, &listing]].concat();

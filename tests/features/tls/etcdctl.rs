@@ -57,9 +57,8 @@ struct Case {
     served: bool,
 }
 
-/// Runs every case against both programs, each a member with `args`; both must decide alike, by exit
-/// code and words, and as the case says. Answers what ours and
-/// theirs have logged.
+/// Runs every case against both programs, each a member with `args`; both must decide alike, by
+/// exit code and words, and as the case says. Returns what ours and theirs have logged.
 fn compare(args: &[String], connector: &Connector, cases: &[Case]) -> [String; 2] {
     let endpoint =
         |cluster: &Cluster| format!("https://127.0.0.1:{}", cluster.members[0].client_port);

@@ -148,8 +148,8 @@ impl Load {
     }
 }
 
-/// A handshake and a request without the client library, so that a test can check a port at any time. Answers the
-/// certificate that the port shows, if it responds.
+/// A handshake and a request without the client library, so that a test can check a port at any
+/// time. Returns the certificate that the port shows, if it responds.
 async fn probe(port: u16, config: &Arc<ClientConfig>) -> io::Result<CertificateDer<'static>> {
     let mut http1 = (**config).clone();
     http1.alpn_protocols = vec![b"http/1.1".to_vec()];

@@ -29,7 +29,7 @@ fn convert(from: &Path, to: &Path, engine: &str) -> Command {
     quorate(&[&["utl", "-w", "json", "engine", "convert"], &args[..]].concat())
 }
 
-/// Converts a directory, and checks that the source is unchanged; answers the result.
+/// Converts a directory, and checks that the source is unchanged; returns the result.
 fn converted(from: &Path, to: &Path, engine: &BuiltIn) -> Value {
     let before = files(from);
     let output = convert(from, to, engine.name()).output().unwrap();
@@ -160,7 +160,7 @@ fn a_member_that_was_killed_is_converted_with_all_it_acknowledged() {
         daemon.kill();
         let to = setup.temp.path().join("to");
         converted(&setup.data, &to, DEFAULT);
-        // The log has the changes that the engine lacked.
+        // The WAL has the changes that the engine lacked.
         for setup in [on(to, DEFAULT), setup] {
             let daemon = setup.start();
             runtime().block_on(async {
@@ -444,7 +444,7 @@ fn a_full_disk_is_told_and_leaves_the_target_as_it_was() {
         let filler = disk.join("filler");
         let said = wait_for("a conversion on a disk that becomes full", || {
             let mut running = Process::start(&mut convert(&setup.data, &to, engine.name()));
-            // When the new engine is there, the room was found to be enough.
+            // When the new engine is there, the space was found to be enough.
             while running.ended().is_none() && !home.exists().unwrap() {
                 std::thread::yield_now();
             }
@@ -476,7 +476,7 @@ fn a_full_disk_is_told_and_leaves_the_target_as_it_was() {
         assert!(said.to_lowercase().contains("no space left on device"), "{said}");
         assert!(said.contains(to.to_str().unwrap()), "{said}");
         assert!(!to.exists(), "something was left");
-        // With room again it works.
+        // With space again it works.
         converted(&setup.data, &to, engine);
         std::fs::remove_dir_all(&to).unwrap();
     }

@@ -28,7 +28,7 @@ fn engine() -> Option<&'static BuiltIn> {
     engine
 }
 
-/// A directory that etcd has filled, some snapshots of its log ago, and its hash.
+/// A directory that etcd has filled, some snapshots of its raft log ago, and its hash.
 fn filled(data: &Path) -> u64 {
     let etcd = Etcd::start(data, &["--snapshot-count=100"]);
     runtime().block_on(async {

@@ -25,7 +25,8 @@ fn compare_and_swap(mod_revision: i64, write: Request) -> Command {
     })
 }
 
-/// Applies a request over an engine without values, so that any read of one fails. Answers the number of changes.
+/// Applies a request over an engine without values, so that any read of one fails. Returns the
+/// number of changes.
 fn apply_without_values(rig: &mut Rig, command: Command, answered: bool) -> Option<usize> {
     rig.flush();
     rig.engine = Arc::new(Memory::new());

@@ -270,8 +270,8 @@ impl Run {
         }
     }
 
-    /// Crashes, loses the uncommitted changes and up to `lost` commits, and replays the log. The interrupted
-    /// compactions go on meanwhile.
+    /// Crashes, loses the uncommitted changes and up to `lost` commits, and replays the raft log.
+    /// The interrupted compactions go on meanwhile.
     fn restart(&mut self) {
         let lost = if self.rng.one_in(2) { self.rng.below(4) as usize } else { 0 };
         self.restarts += 1;

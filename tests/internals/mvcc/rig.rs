@@ -50,7 +50,7 @@ pub struct Due {
     hash: Option<(ScheduledCompaction, Option<KvHasher>)>,
 }
 
-/// The state machine of a member, with its log and its engine.
+/// The state machine of a member, with its raft log and its engine.
 pub struct Rig {
     pub machine: StateMachine,
     pub log: Vec<raftpb::Entry>,
@@ -92,7 +92,7 @@ impl Rig {
         }
     }
 
-    /// Appends a request to the log and applies it.
+    /// Appends a request to the raft log and applies it.
     pub fn apply(
         &mut self,
         command: Command,
@@ -103,7 +103,7 @@ impl Rig {
         self.apply_entry(&entry, answered)
     }
 
-    /// Appends a request of a user to the log and applies it.
+    /// Appends a request of a user to the raft log and applies it.
     pub fn apply_as(
         &mut self,
         caller: &Caller,
@@ -177,7 +177,8 @@ impl Rig {
         self.commit();
     }
 
-    /// Hashes about `entries` more entries for the current compaction; answers false if there is nothing to hash.
+    /// Hashes about `entries` more entries for the current compaction; returns false if there is
+    /// nothing to hash.
     pub fn hash_compaction(&mut self, entries: usize) -> bool {
         let Some(due) = self.compactions.first_mut() else { return false };
         let Some((ScheduledCompaction { at, previous }, begun)) = due.hash.take() else {

@@ -1,9 +1,9 @@
 //! Scripts in tests/fixtures/scripts/mvcc. A line `> command` is followed by its answer. `REWRITE_SCRIPTS=1` writes the answers
 //! anew. A line `# --- title` begins with an empty store.
 //!
-//! A request first passes the checks that a client's request passes. It goes through the log unless it only reads.
-//! `force` skips the checks, like an entry that another server accepted. `silent` applies the entry without a waiting
-//! caller.
+//! A request first passes the checks that a client's request passes. It goes through the raft log
+//! unless it only reads. `force` skips the checks, like an entry that another server accepted.
+//! `silent` applies the entry without a waiting caller.
 
 use std::fmt::Write as _;
 use std::ops::ControlFlow;
@@ -361,7 +361,7 @@ impl Script {
         }
     }
 
-    /// The answer of a read that does not go through the log.
+    /// The answer of a read that does not go through the raft log.
     fn read(&self, request: &Command) -> Option<Result<Reply, String>> {
         let now = self.rig.machine.store.now();
         let values = ValueReader::new(&*self.rig.engine);

@@ -356,7 +356,7 @@ impl Twin {
         Ok(())
     }
 
-    /// Executes a request; answers its reply and how many changes it made.
+    /// Executes a request; returns its reply and how many changes it made.
     pub fn apply(&mut self, request: &Command) -> (Result<Reply, Refusal>, usize) {
         let mut work =
             Work { state: self.now().clone(), main: self.revision() + 1, changes: Vec::new() };

@@ -159,7 +159,7 @@ fn what_waits_for_a_disk_is_bounded() {
     assert_eq!(node.propose(Bytes::new()), Ok(()));
 }
 
-/// The engine may be on another disk than the log. If that disk hangs, the log goes on.
+/// The engine may be on another disk than the WAL. If that disk hangs, the WAL goes on.
 #[test]
 fn what_waits_for_the_applier_is_bounded() {
     let large = Bytes::from(vec![0; 32 << 20]);

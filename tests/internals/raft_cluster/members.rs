@@ -78,7 +78,8 @@ fn a_second_conf_change_waits_for_the_first() {
     assert_eq!(cluster.node(leader).propose_conf_change(&change), Ok(()));
 }
 
-/// A follower of etcd's forwards its server's conf change with etcd's numbers; the bytes must reach the log as they are.
+/// A follower of etcd's forwards its server's conf change with etcd's numbers; the bytes must reach
+/// the raft log as they are.
 #[test]
 fn a_forwarded_conf_change_keeps_its_bytes() {
     // Zero fields written out, as etcd up to 3.6 does: type UpdateNode, then AddLearnerNode with an unknown field 9.

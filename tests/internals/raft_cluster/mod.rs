@@ -575,7 +575,8 @@ fn chaos(seed: u64, steps: usize) -> (u64, usize) {
             }
             92 if !runs => cluster.start(id),
             93 if runs => {
-                // The state machine and the snapshot reach the disk, and the log before the snapshot is dropped.
+                // The state machine and the snapshot reach the disk, and the raft log before the
+                // snapshot is dropped.
                 let member = cluster.member(id);
                 let applied = member.node().last_applied().0;
                 if applied > 0 && member.writes.is_empty() {
@@ -670,7 +671,8 @@ fn nothing_committed_is_lost_whatever_goes_wrong() {
     assert!(committed > 3000, "{committed} entries were committed");
 }
 
-/// Members come and go, so that the cluster has one to three voters. Answers how often a member decided alone.
+/// Members come and go, so that the cluster has one to three voters. Returns how often a member
+/// decided alone.
 fn grow_and_shrink(seed: u64) -> usize {
     let mut cluster = Cluster::new(1, seed);
     (cluster.loss, cluster.double) = (5, 5);

@@ -187,7 +187,7 @@ fn a_paused_leader_that_was_replaced_answers_no_read() {
     assert!(!cluster.answered(old, read));
 }
 
-/// Begins a read at `asker`. Answers it, and the types of the messages that the leader then sends.
+/// Begins a read at `asker`. Returns it, and the types of the messages that the leader then sends.
 fn forward_read(cluster: &mut Cluster, asker: u64, leader: u64) -> (u64, BTreeSet<u32>) {
     let read = cluster.read(asker);
     cluster.drain(asker);

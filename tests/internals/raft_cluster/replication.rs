@@ -78,7 +78,8 @@ fn a_write_takes_three_messages_for_each_follower() {
     }
 }
 
-/// Otherwise each commit would wake the log's thread, and fill the driver's queue while the disk is busy.
+/// Otherwise each commit would wake the WAL's thread, and fill the driver's queue while the disk is
+/// busy.
 #[test]
 fn a_new_commit_index_alone_is_no_write() {
     let mut cluster = Cluster::new(3, 1);

@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Member 1 in `term`. Its log ends in the entries 4 to 6 of term 2, which are not known as committed.
+/// Member 1 in `term`. Its raft log ends in the entries 4 to 6 of term 2, which are not known as
+/// committed.
 fn follower(term: u64) -> Node {
     let mut entries = bootstrapped(3).entries;
     entries.extend((4..=6).map(|index| Entry { term: 2, index, ..Default::default() }));
@@ -52,7 +53,7 @@ fn a_member_that_starts_from_a_copy_is_sent_no_snapshot() {
         let leader = cluster.elect();
         let repaired = if leader == 1 { 2 } else { 1 };
         cluster.crash(repaired, 0);
-        // So long that the leader knows that the member is down.
+        // Long enough that the leader knows that the member is down.
         cluster.tick(25);
         (0..20).for_each(|_| cluster.put(leader, "a"));
         let SnapshotMetadata { index, term, .. } = cluster.position(leader);

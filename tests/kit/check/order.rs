@@ -226,8 +226,8 @@ fn real_time(operations: &[Operation], known: &Known) -> Vec<Violation> {
     violations
 }
 
-/// Finds an unknown operation for every revision without an acknowledged operation. Each operation explains at most one
-/// revision. Answers the operations.
+/// Finds an unknown operation for every revision without an acknowledged operation. Each operation
+/// explains at most one revision. Returns the operations.
 fn unacknowledged(
     operations: &[Operation],
     history: &History,
@@ -329,8 +329,8 @@ fn could_be(
     Ok(())
 }
 
-/// Gives every revision an operation of its own (augmenting paths); otherwise answers the first revision that gets
-/// none.
+/// Gives every revision an operation of its own (augmenting paths); otherwise returns the first
+/// revision that gets none.
 fn match_all(
     revisions: &[Revision],
     candidates: &[usize],

@@ -14,7 +14,7 @@ use super::{Answer, Call, Guard, Key, Operation, Outcome, Step, Time, Value, Vio
 /// Placements tried before the search is given up: far more than there are operations.
 const STEPS_MAX: u64 = 5_000_000;
 
-/// Every key group by itself; answers how many steps it took.
+/// Every key group by itself; returns how many steps it took.
 ///
 /// # Errors
 /// The groups without an order.

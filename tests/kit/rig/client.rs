@@ -135,7 +135,7 @@ impl Client {
         self.within(self.maintenance.clone().move_leader(request)).await.map(|_| ())
     }
 
-    /// Validates, enables or cancels a downgrade; answers the cluster's version.
+    /// Validates, enables or cancels a downgrade; returns the cluster's version.
     pub async fn downgrade(
         &self,
         action: pb::downgrade_request::DowngradeAction,
@@ -151,7 +151,7 @@ impl Client {
         self.alarm(pb::alarm_request::AlarmAction::Get, pb::AlarmMember::default()).await
     }
 
-    /// Clears an alarm; answers it if it was in force.
+    /// Clears an alarm; returns it if it was in force.
     pub async fn disarm(&self, alarm: pb::AlarmMember) -> Result<Vec<pb::AlarmMember>, Status> {
         self.alarm(pb::alarm_request::AlarmAction::Deactivate, alarm).await
     }

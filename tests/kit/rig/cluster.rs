@@ -269,7 +269,7 @@ impl Cluster {
         self.members[node].process = Some(process);
     }
 
-    /// Starts member `node`, which must not be able to run; answers its exit status and its output.
+    /// Starts member `node`, which must not be able to run; returns its exit status and its output.
     pub async fn refused(&mut self, node: Node) -> (ExitStatus, String) {
         let before = self.members[node].log_text().len();
         self.run(node);
@@ -505,7 +505,8 @@ impl Cluster {
         }
     }
 
-    /// Waits until all of `nodes` have applied `revision`, and answers what hash they all have there.
+    /// Waits until all of `nodes` have applied `revision`, and returns what hash they all have
+    /// there.
     ///
     /// # Panics
     /// If two differ.

@@ -92,7 +92,7 @@ impl Net {
         Net { state, runtime: handle, stop: Some(stop), thread: Some(thread) }
     }
 
-    /// Puts a proxy in front of `target`, member `node`'s peer port; answers where it listens.
+    /// Puts a proxy in front of `target`, member `node`'s peer port; returns where it listens.
     pub fn proxy(&self, node: Node, target: SocketAddr) -> SocketAddr {
         let listener = crate::kit::ports::free_listener();
         listener.set_nonblocking(true).unwrap();

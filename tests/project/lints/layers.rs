@@ -81,7 +81,8 @@ fn module_of(file: &Path) -> Vec<String> {
     parts.filter(|part| !["mod", "lib", "main"].contains(part)).map(str::to_owned).collect()
 }
 
-/// Reads a path, or a group of paths such as `a::{b, c::d}`, from the beginning of `text`. Answers the rest of the text.
+/// Reads a path, or a group of paths such as `a::{b, c::d}`, from the beginning of `text`. Returns
+/// the rest of the text.
 fn read_paths<'a>(text: &'a str, base: &[String], found: &mut Vec<Vec<String>>) -> &'a str {
     let end = text.find(|c: char| !(c.is_alphanumeric() || c == '_' || c == ':'));
     let (path, rest) = text.split_at(end.unwrap_or(text.len()));

@@ -65,9 +65,6 @@ const BUFFERED: &str = "buffered, durable every 10 s and at the end";
 const DURABLE: &str = "each batch durable";
 
 /// Runs all workloads and verifies; `tell` is given all events but the last.
-///
-/// # Errors
-/// The first thing that went wrong.
 pub fn run(job: &Job, tell: &mut dyn FnMut(Event)) -> Result<VerifyStats, WorkloadError> {
     let built_in = engine_built_in::find(&job.engine)
         .ok_or_else(|| WorkloadError::NoEngine(job.engine.clone()))?;
@@ -160,7 +157,7 @@ impl Bench<'_> {
         }));
     }
 
-    /// Answers `Buffered`, or `Durable` if a durable commit is due.
+    /// Returns `Buffered`, or `Durable` if a durable commit is due.
     fn due(&mut self, durability: Durability) -> Durability {
         if durability == Durability::Buffered && self.last_durable.elapsed() < DURABLE_AFTER {
             return Durability::Buffered;

@@ -258,8 +258,8 @@ impl Question {
         }
     }
 
-    /// The log entry for the question; `None` if the question does not go through the log, or needs another permission
-    /// there.
+    /// The raft log entry for the question; `None` if the question does not go through the raft
+    /// log, or needs another permission there.
     fn entry(&self) -> Option<Command> {
         Some(match self.clone() {
             Question::Range(range) => Command::Range(range),

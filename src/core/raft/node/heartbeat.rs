@@ -7,7 +7,8 @@ use super::Node;
 use crate::raft::{MSG_APP, StepError};
 
 impl Node {
-    /// Adjusts a message of this member's leader before the raft crate takes it. Answers its type from here on.
+    /// Adjusts a message of this member's leader before the raft crate takes it. Returns its type
+    /// from here on.
     pub(super) fn adjust_to_log(
         &mut self,
         message: &mut raftpb::Message,

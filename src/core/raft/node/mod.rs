@@ -61,9 +61,10 @@ pub struct Node {
     reads_leader: u64,
     /// The index of the last received snapshot; 0 if there is none.
     received: u64,
-    /// The index of the snapshot that the log began with at the start.
+    /// The index of the snapshot that the raft log began with at the start.
     start_index: u64,
-    /// For so many more ticks under a leader, a heartbeat below `start_index` gets an append response.
+    /// For this many more ticks under a leader, a heartbeat below `start_index` gets an append
+    /// response.
     announce_ticks: usize,
     /// A term, and the last index that this member has acknowledged in it, as far as heartbeats show.
     acknowledged: (u64, u64),
@@ -225,7 +226,7 @@ impl Node {
     /// Begins an election now, if this member may stand in one.
     pub fn campaign(&mut self) {
         if self.may_campaign() {
-            // The crate answers an error to proposals only.
+            // The crate returns an error for proposals only.
             let _ = self.raw.campaign();
             self.settle();
         }
@@ -351,8 +352,8 @@ impl Node {
     /// A leader that is no longer a voter steps down.
     ///
     /// # Errors
-    /// The log holds a change that no etcd member would apply either. The members stay as they are, and this member
-    /// cannot go on.
+    /// The raft log holds a change that no etcd member would apply either. The members stay as they
+    /// are, and this member cannot go on.
     pub fn apply_conf_change(
         &mut self,
         index: Index,
@@ -508,7 +509,7 @@ impl Node {
         if first_commit {
             self.committed_term = term;
             for message in std::mem::take(&mut self.forwarded_reads) {
-                // The crate answers an error to proposals only.
+                // The crate returns an error for proposals only.
                 let _ = self.raw.raft.step(message);
             }
         }

@@ -158,8 +158,8 @@ impl Node {
         }
     }
 
-    /// Asks the disk for an answer although there is nothing to persist; answers the number for [`Node::persisted`].
-    /// `None` if the disk has a write to answer anyway.
+    /// Asks the disk for an answer although there is nothing to persist; returns the number for
+    /// [`Node::persisted`]. `None` if the disk has a write to answer anyway.
     pub fn probe_disk(&mut self) -> Option<u64> {
         if !self.pending.is_empty() || self.last_number == 0 {
             return None;
@@ -179,8 +179,8 @@ impl Node {
     /// The bytes of the entries that wait for the disk or the applier, and on a leader for a quorum.
     pub fn backlog_bytes(&self) -> usize {
         let log = &self.raw.raft.raft_log;
-        // A follower that has applied what it can has to take entries, however long its log is: it may need them to
-        // learn of the next commit.
+        // A follower that has applied what it can has to take entries, however long its raft log
+        // is: it may need them to learn of the next commit.
         let may_apply = log.applied < log.committed.min(log.persisted);
         let done = if may_apply || self.is_leader() { log.applied } else { log.persisted };
         self.raw.store().bytes_after(done) + log.unstable().entries_size

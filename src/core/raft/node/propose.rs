@@ -1,4 +1,4 @@
-//! Proposals: entries and conf changes for the log.
+//! Proposals: entries and conf changes for the raft log.
 
 use bytes::Bytes;
 use quorate_proto::raftpb;
@@ -50,7 +50,7 @@ impl Node {
             && !self.disk.lags()
     }
 
-    /// Proposes a conf change, written into the log in etcd's numbering.
+    /// Proposes a conf change, written into the raft log in etcd's numbering.
     ///
     /// A follower cannot know whether the leader has another conf change pending. In this case the new change becomes
     /// an empty entry on the leader, and its proposer gets no answer.

@@ -41,7 +41,7 @@ impl Node {
         }
         let data = self.question(&context.to_be_bytes());
         let entry = eraftpb::Entry { data, ..Default::default() };
-        // The crate answers an error to proposals only.
+        // The crate returns an error for proposals only.
         let _ = self.raw.raft.step(asked(self.id, MessageType::MsgReadIndex, vec![entry]));
     }
 

@@ -132,7 +132,7 @@ impl Node {
         Index(self.raw.raft.raft_log.last_index())
     }
 
-    /// The term of the entry at `index`; `None` if the log in memory does not hold the entry.
+    /// The term of the entry at `index`; `None` if the raft log in memory does not hold the entry.
     pub fn term_at(&self, index: Index) -> Option<Term> {
         let log = &self.raw.raft.raft_log;
         let held = index.0 >= log.first_index() - 1 && index.0 <= log.last_index();

@@ -33,7 +33,7 @@ struct Etcd {
 }
 
 impl Etcd {
-    /// Starts etcd 3.4. Answers `None`, and records a skip, if the machine does not have it.
+    /// Starts etcd 3.4. Returns `None`, and records a skip, if the machine does not have it.
     fn start() -> Option<Self> {
         if !needs::Need::Etcd34.is_met() {
             return None;
@@ -79,7 +79,7 @@ impl Etcd {
     /// The store in the newest snapshot, once it is at `index`.
     fn snapshot(&self, index: u64) -> Vec<u8> {
         for _ in 0..100 {
-            // Reads through the log make etcd take a snapshot, and change nothing.
+            // Reads through the raft log make etcd take a snapshot, and change nothing.
             for _ in 0..45 {
                 self.call("GET", "/v2/keys/?quorum=true");
             }

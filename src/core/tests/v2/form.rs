@@ -1,4 +1,5 @@
-//! A call of `/v2/keys` as the request that etcd puts into the log for it, and numbers that follow from a seed.
+//! A call of `/v2/keys` as the request that etcd puts into the raft log for it, and numbers that
+//! follow from a seed.
 
 use fastrand::Rng;
 use quorate_core::command::V2Request;

@@ -47,7 +47,7 @@ pub(crate) struct Leasing {
 }
 
 impl Leasing {
-    /// Answers also what is to be done without being asked.
+    /// Also returns what is to be done without being asked.
     pub(super) fn new(
         names: Names,
         namespace: Namespace,

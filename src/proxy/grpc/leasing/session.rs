@@ -26,7 +26,8 @@ use crate::grpc::caller::Caller;
 use crate::grpc::upstream::Upstreams;
 use crate::web::status::{code, is_transient};
 
-/// Seconds that the lease lives without a renewal, as in etcd. Writers wait so long for a proxy that has died.
+/// Seconds that the lease lives without a renewal, as in etcd. Writers wait this long for a proxy
+/// that has died.
 const TTL: i64 = 60;
 /// Pause between two attempts to reach a member.
 const RETRY: Duration = Duration::from_secs(1);
@@ -35,7 +36,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Longest wait for the answer of a single member.
 const ANSWER: Duration = Duration::from_secs(5);
 const SWEEP: Duration = Duration::from_secs(5);
-/// Pause between two looks whether members answer everybody. Who loses a permission can read for so long from memory.
+/// Pause between two looks whether members answer everybody. Who loses a permission can read for
+/// this long from memory.
 const LOOK: Duration = Duration::from_secs(1);
 /// Leasing keys that are deleted together. A transaction can have 128 operations.
 const TOGETHER: usize = 32;
@@ -263,7 +265,7 @@ impl Leasing {
         }
     }
 
-    /// Handles the change of a leasing key. Answers its revision.
+    /// Handles the change of a leasing key. Returns its revision.
     fn heard(&self, event: &Event, lease: i64) -> i64 {
         let Some(Ok(leasing)) = event.kv.as_ref().map(|kv| kv.parse()) else { return 0 };
         let revision = leasing.mod_revision;

@@ -1,8 +1,9 @@
 //! Knows which keys this proxy owns, and their values.
 //!
-//! **Invariant**: a value that [`Table::known`] answers is the newest value of the store. Nobody else writes an owned key.
-//! While the proxy itself writes the key, the value is not known. When the outcome of a write is unknown, the proxy gives
-//! the key up: the write may still be executed, but not after the key has an owner again, because then its guard fails.
+//! **Invariant**: a value that [`Table::known`] returns is the newest value of the store. Nobody
+//! else writes an owned key. While the proxy itself writes the key, the value is not known. When
+//! the outcome of a write is unknown, the proxy gives the key up: the write may still be executed,
+//! but not after the key has an owner again, because then its guard fails.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,8 @@ use rustc_hash::FxHashMap;
 
 /// How long the proxy does not ask to own a key that it has lost, or that another proxy owns.
 const REST: Duration = Duration::from_secs(2);
-/// A key that nobody has read for so long is given up. Its next writer does not have to wait for this proxy.
+/// A key that nobody has read for this long is given up. Its next writer does not have to wait for
+/// this proxy.
 const IDLE: Duration = Duration::from_secs(600);
 /// Keys and their bytes that the proxy owns at most.
 const KEYS_MAX: usize = 100_000;
@@ -117,7 +119,7 @@ impl Table {
         }
     }
 
-    /// From now on the proxy owns nothing. Answers the lease, which may still be alive.
+    /// From now on the proxy owns nothing. Returns the lease, which may still be alive.
     pub fn end_session(&mut self) -> Option<i64> {
         self.keys.clear();
         (self.owned, self.bytes) = (0, 0);
@@ -200,8 +202,9 @@ impl Table {
         matches!(self.keys.get(key), Some(State::Owned(owned)) if owned.since == since)
     }
 
-    /// A write of this proxy begins. Answers the create revision of the proxy's own leasing key, or 0: the write may be
-    /// executed only while there is no newer leasing key. Every write ends with [`Table::end_write`].
+    /// A write of this proxy begins. Returns the create revision of the proxy's own leasing key, or
+    /// 0: the write may be executed only while there is no newer leasing key. Every write ends with
+    /// [`Table::end_write`].
     pub fn begin_write(&mut self, key: &Bytes) -> i64 {
         let Some(State::Owned(owned)) = self.keys.get_mut(key) else { return 0 };
         owned.is_unclear |= owned.writes > 0;

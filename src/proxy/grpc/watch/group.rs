@@ -190,7 +190,7 @@ impl Group {
         }
     }
 
-    /// Waits for a client while there is none. Answers whether the group has ended.
+    /// Waits for a client while there is none. Returns whether the group has ended.
     async fn rests(&mut self) -> bool {
         match timeout(LINGER, self.inputs.recv()).await {
             Ok(Some(input)) => {

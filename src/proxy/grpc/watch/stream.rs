@@ -27,7 +27,8 @@ use crate::web::status::{GRPC, Status, code};
 
 /// Bytes that wait for a client before its watchers leave their feeds.
 const HELD_MAX: usize = 4 << 20;
-/// Responses of a watcher that asks for parts are at most so long. etcd's limit is `max-request-bytes` and 512 KiB.
+/// Responses of a watcher that asks for parts are at most this large. etcd's limit is
+/// `max-request-bytes` and 512 KiB.
 const PART_MAX: usize = 2 << 20;
 
 /// A message from a group to a client.
@@ -59,7 +60,7 @@ impl Backlog {
 }
 
 impl Outbox {
-    /// Answers true if from now on too much waits for the client.
+    /// Returns true if from now on too much waits for the client.
     pub(super) fn send(&self, sent: OutboxMessage) -> bool {
         let cost = match &sent {
             OutboxMessage::Reply(reply) => reply.cost(),
@@ -92,7 +93,7 @@ pub(crate) struct WatchStream {
 }
 
 impl Watches {
-    /// Answers the call `Watch`.
+    /// Handles the call `Watch`.
     pub(crate) fn watch(
         self: &Arc<Self>,
         headers: &HeaderMap,

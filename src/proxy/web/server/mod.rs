@@ -40,7 +40,7 @@ pub(crate) struct Origin {
     pub(crate) thread: usize,
 }
 
-/// Answers requests.
+/// Handles requests.
 pub(crate) trait Service: Clone + Send + Sync + 'static {
     fn answer(
         &self,
@@ -79,7 +79,7 @@ impl ServerOptions {
     }
 }
 
-/// Accepts connections for ever, as long as there is room. Listeners may share it.
+/// Accepts connections for ever, as long as there is capacity. Listeners may share it.
 pub(crate) async fn serve(
     listener: TcpListener,
     threads: Threads,
@@ -145,7 +145,7 @@ async fn accept_tls(
     None
 }
 
-/// Answers the requests of a connection until it ends.
+/// Handles the requests of a connection until it ends.
 async fn serve_connection(
     stream: Box<dyn Io>,
     server_options: &ServerOptions,

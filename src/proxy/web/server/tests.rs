@@ -55,7 +55,7 @@ async fn a_page_has_its_length_and_a_date() {
     }
 }
 
-/// Answers each call with a long message.
+/// Answers each call with a large message.
 #[derive(Clone)]
 struct Long;
 

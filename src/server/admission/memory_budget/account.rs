@@ -106,12 +106,12 @@ impl Account {
         Held { requests: self.requests.get(), replies: self.replies.get() }
     }
 
-    /// Whether there is room for a small reply.
+    /// Whether there is capacity for a small reply.
     pub fn has_capacity(&self) -> bool {
         self.budget.limits.may_reply(self.own(), self.budget.held())
     }
 
-    /// Whether there is room for requests that their service does not ask for yet.
+    /// Whether there is capacity for requests that their service does not ask for yet.
     pub fn may_read_ahead(&self) -> bool {
         self.budget.limits.may_read_ahead(self.own(), self.budget.held())
     }
@@ -121,10 +121,11 @@ impl Account {
         ConnectionLimits::refuses(self.own(), self.budget.held(), self.assured)
     }
 
-    /// Waits in order until there is room for a small reply. This reserves nothing, so build the reply at once.
+    /// Waits in order until there is capacity for a small reply. This reserves nothing, so build
+    /// the reply at once.
     pub async fn wait_for_capacity(&self) {
         if self.replies.get() > HELD_LITTLE {
-            // Boxed, because every call would have room for it.
+            // Boxed, because every call would reserve space for it.
             Box::pin(self.queue_for_capacity()).await;
         }
     }
@@ -150,18 +151,20 @@ impl Account {
         Charge::new(self.clone(), Account::add_requests, bytes)
     }
 
-    /// Waits for the memory of a long request. Its user is not known yet, so connections share the pool.
+    /// Waits for the memory of a large request. Its user is not known yet, so connections share the
+    /// pool.
     pub async fn reserve_request(self: Arc<Self>, bytes: usize) -> Reservation {
         self.has_long_request.store(true, Ordering::Relaxed);
         self.budget.long_requests.reserve(Flow { user: 0, connection: self.id }, bytes).await
     }
 
-    /// Whether a long request has asked for memory since the last call.
+    /// Whether a large request has asked for memory since the last call.
     pub fn take_long_request(&self) -> bool {
         self.has_long_request.swap(false, Ordering::Relaxed)
     }
 
-    /// Whether long requests are admitted at once, and there is room for bytes that come before they are read.
+    /// Whether large requests are admitted at once, and there is capacity for bytes that come
+    /// before they are read.
     pub fn has_room_for_requests(&self) -> bool {
         let budget = &self.budget;
         budget.requests.get() <= budget.limits.requests && !budget.long_requests.has_waiters()

@@ -23,7 +23,7 @@ pub(super) struct BatchedCounter<const GRAIN: usize> {
 }
 
 impl<const GRAIN: usize> BatchedCounter<GRAIN> {
-    /// Changes the count. Answers the new count, and by how much `total` has changed.
+    /// Changes the count. Returns the new count, and by how much `total` has changed.
     pub(super) fn add(&self, by: isize, total: &Total) -> (usize, isize) {
         let now = self.now.fetch_add(by, Relaxed) + by;
         let unreported = now.abs_diff(self.reported.load(Relaxed));
@@ -31,7 +31,7 @@ impl<const GRAIN: usize> BatchedCounter<GRAIN> {
         (now as usize, if is_due { self.report(total) } else { 0 })
     }
 
-    /// Brings `total` up to date. Answers by how much it has changed.
+    /// Brings `total` up to date. Returns by how much it has changed.
     pub(super) fn report(&self, total: &Total) -> isize {
         let now = self.now.load(Relaxed);
         let change = now - self.reported.swap(now, Relaxed);

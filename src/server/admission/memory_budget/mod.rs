@@ -46,7 +46,7 @@ const RELIEF_INTERVAL: Duration = Duration::from_millis(20);
 const SILENT: Duration = Duration::from_secs(1);
 /// Silence after which a connection with earlier calls may be closed to make room for another.
 const IDLE: Duration = Duration::from_secs(5);
-/// A request waits so long before a client that still makes progress is disconnected for it.
+/// A request waits this long before a client that still makes progress is disconnected for it.
 const STARVED: Duration = Duration::from_secs(3);
 
 /// The memory that all connections of a port may tie up.
@@ -60,7 +60,7 @@ pub struct Budget {
     response_pools: Vec<Pool>,
     /// The limit for the overdrafts of all pools. It is locked while one of them grows.
     overdraft_max: Mutex<usize>,
-    /// Bounds the connections that may send a long request unasked.
+    /// Bounds the connections that may send a large request unasked.
     wide_windows: Arc<Semaphore>,
     used: Gauge,
     calls: Total,
@@ -191,7 +191,7 @@ impl Budget {
                 .is_ok()
     }
 
-    /// Closes the connection with most open calls; answers whether a connection had too many.
+    /// Closes the connection with most open calls; returns whether a connection had too many.
     fn shed_calls(&self) -> bool {
         if !self.may_look(self.now()) {
             return self.blames.load(Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Charges the chunks of a response, and cuts long ones into slices.
+//! Charges the chunks of a response, and cuts large ones into slices.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::core::admission::Cost;
 
 /// Responses up to this size are not charged: every call has as much in flight.
 const TINY: usize = 1 << 10;
-/// Longer chunks take turns on their connection.
+/// Larger chunks take turns on their connection.
 const SMALL: usize = Cost::SMALL.bytes as usize;
 /// The bytes of a turn. With their frame headers, they fill the connection's write buffer twice.
 const SLICE: usize = 127 << 10;

@@ -115,7 +115,7 @@ impl JsonValues {
     /// As [`JsonValues::next`], for a message that is not read yet: see [`decoded`].
     ///
     /// # Errors
-    /// If the body has no JSON value, or one that is too long.
+    /// If the body has no JSON value, or one that is too large.
     pub async fn next_text(&mut self) -> Result<Option<Bytes>, Status> {
         poll_fn(|cx| self.poll_text(cx)).await
     }
@@ -185,7 +185,7 @@ impl JsonValues {
         Poll::Ready(Ok(None))
     }
 
-    /// Reads on in the body; answers the bytes of a value if the value ends in the current part.
+    /// Reads on in the body; returns the bytes of a value if the value ends in the current part.
     fn poll_step(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         if self.part.is_empty() {
             let polled = match &mut self.charge {

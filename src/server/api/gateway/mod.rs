@@ -45,7 +45,7 @@ impl Gateway {
         Gateway { services }
     }
 
-    /// Answers everything below `/v3/`.
+    /// Serves everything below `/v3/`.
     pub fn router(self) -> Router {
         Router::new()
             .route("/v3", any(moved))

@@ -122,7 +122,7 @@ pub fn text<'s, T: Json + Message + 'static>(
     })
 }
 
-/// The response with a reply that may be long. After an error in its middle, the body is aborted.
+/// The response with a reply that may be large. After an error in its middle, the body is aborted.
 pub async fn long<T: Json + Message + 'static>(
     services: &TonicRoutes,
     origin: RequestContext<'_>,

@@ -79,7 +79,7 @@ fn authorization(headers: &HeaderMap) -> Option<HeaderValue> {
     HeaderValue::from_str(&format!("Bearer {}", token?)).ok()
 }
 
-/// Answers a handshake, and runs the call over the bytes behind it.
+/// Handles a handshake, and runs the call over the bytes behind it.
 pub fn upgrade(gateway: Arc<Gateway>, mut request: Request) -> Response {
     let headers = request.headers();
     let version = headers.get(SEC_WEBSOCKET_VERSION).is_some_and(|version| version == "13");
@@ -248,7 +248,7 @@ impl PartialMessage {
         PartialMessage { charge: account.map(RequestCharge::new), come: 0, bytes_max }
     }
 
-    /// Polls `read`, which answers a number of bytes, once the text has its memory.
+    /// Polls `read`, which returns a number of bytes, once the text has its memory.
     fn poll_read(
         &mut self,
         cx: &mut Context<'_>,

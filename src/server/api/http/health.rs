@@ -1,8 +1,8 @@
 //! `/health`, `/livez` and `/readyz`: three questions, each with an answer that its caller can act on.
 //!
 //! - `/livez`: would a restart help? It fails only when this process cannot read its own state, and does not repair it.
-//! - `/readyz`: should clients be sent here? It fails when committed data cannot be read here, and when nothing can be
-//!   written because the disk under the log does not answer.
+//! - `/readyz`: should clients be sent here? It fails when committed data cannot be read here, and
+//!   when nothing can be written because the disk under the WAL does not answer.
 //! - `/health`: does an operator have to look? It fails for any alarm as well. With `serializable=true` it checks the
 //!   same as `/livez`, and alarms.
 //!

@@ -75,8 +75,9 @@ pub(super) struct Subject {
     pub(super) metrics: &'static Metrics,
 }
 
-/// Answers `/version`, `/debug/vars` and the pages of [`metrics_router`]. Other paths get 404. To be merged with the
-/// other routes of a client port, then wrapped by [`super::rules::ClientRules::guard`].
+/// Serves `/version`, `/debug/vars` and the pages of [`metrics_router`]. Other paths get 404. To be
+/// merged with the other routes of a client port, then wrapped by
+/// [`super::rules::ClientRules::guard`].
 pub fn client_router(member: Arc<dyn PageSource>, metrics: &'static Metrics) -> Router {
     let subject = Subject { member: member.clone(), metrics };
     Router::new()
@@ -86,8 +87,8 @@ pub fn client_router(member: Arc<dyn PageSource>, metrics: &'static Metrics) -> 
         .merge(metrics_router(member, metrics))
 }
 
-/// Answers the pages of a port of listen-metrics-urls: `/metrics`, `/health`, `/livez`, `/readyz`. Other paths get
-/// 404.
+/// Serves the pages of a port of listen-metrics-urls: `/metrics`, `/health`, `/livez`, `/readyz`.
+/// Other paths get 404.
 pub fn metrics_router(member: Arc<dyn PageSource>, metrics: &'static Metrics) -> Router {
     let router = Router::new().route("/metrics", any(scrape)).merge(health::routes());
     router.fallback(not_found).with_state(Subject { member, metrics })

@@ -94,7 +94,7 @@ async fn cmdline() -> Response {
     plain(StatusCode::OK, args.join("\0"))
 }
 
-/// Answers the functions at the addresses asked for, which stand between plus signs.
+/// Returns the functions at the addresses asked for, which stand between plus signs.
 async fn symbol(request: Request) -> Response {
     let query = request.uri().query().unwrap_or_default().to_string();
     let Ok(body) = Limited::new(request.into_body(), QUESTION_MAX).collect().await else {

@@ -24,7 +24,7 @@ pub struct Fake {
     pub auth: bool,
     pub local_error: Option<String>,
     pub remote_error: Option<String>,
-    /// Why the disk under the log does not answer.
+    /// Why the disk under the WAL does not answer.
     pub disk_error: Option<String>,
     /// A value for each read: whether it was serializable.
     pub reads: Mutex<Vec<bool>>,

@@ -58,9 +58,6 @@ pub enum BindError {
 }
 
 /// Binds the socket of a URL. A stale unix socket is removed first.
-///
-/// # Errors
-/// Naming the URL.
 pub fn bind(url: &Url, options: &Options) -> Result<BoundSocket, BindError> {
     let failed = |source| BindError::Io { url: url.to_string(), source };
     match url.scheme() {

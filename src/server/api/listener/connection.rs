@@ -51,8 +51,9 @@ impl<F: Future + 'static> hyper::rt::Executor<F> for LocalExecutor {
     }
 }
 
-/// Polls hyper's connection until it ends. All that a poll has written leaves in one system call. `unsent` is the charge
-/// for the bytes that the socket has not taken. If the connection would take more, a long response gets its turn.
+/// Polls hyper's connection until it ends. All that a poll has written leaves in one system call.
+/// `unsent` is the charge for the bytes that the socket has not taken. If the connection would take
+/// more, a large response gets its turn.
 async fn drive<C: Future>(
     mut connection: Pin<&mut C>,
     flush_handle: &FlushHandle<Stream>,
@@ -133,8 +134,9 @@ async fn after(time: Option<Duration>) {
     }
 }
 
-/// Waits until a connection is to end: it is old, has to make room for another, or `stop` turns true. Answers the time
-/// for its last calls, which may be without a limit, or `None` if the connection ends at once.
+/// Waits until a connection is to end: it is old, has to make room for another, or `stop` turns
+/// true. Returns the time for its last calls, which may be without a limit, or `None` if the
+/// connection ends at once.
 fn end_is_due(
     options: &Options,
     account: &Account,

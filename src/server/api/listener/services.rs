@@ -40,7 +40,7 @@ impl Services {
         &self.all
     }
 
-    /// Answers a gRPC request. `connection` has what the services may know about its connection.
+    /// Handles a gRPC request. `connection` has what the services may know about its connection.
     pub(in crate::api) async fn call(
         &self,
         request: Request<metered_body::MeteredRequest>,
@@ -65,7 +65,7 @@ impl Services {
         answered.unwrap_or_else(|status| in_etcds_words(status.into_http()).map(GrpcBody::Tonic))
     }
 
-    /// Answers a call with a single request message.
+    /// Handles a call with a single request message.
     async fn call_single(
         &self,
         method: Method,
@@ -89,7 +89,7 @@ impl Services {
         Ok(self.call_tonic(method, request).await)
     }
 
-    /// Answers a call with a stream of request messages.
+    /// Handles a call with a stream of request messages.
     async fn call_streaming(
         &self,
         method: Method,
@@ -109,7 +109,7 @@ impl Services {
     }
 
     async fn call_tonic(&self, method: Method, request: Request<Body>) -> Response<GrpcBody> {
-        // Boxed, because all calls have as much room as the largest of them needs.
+        // Boxed, because all calls take as much memory as the largest of them needs.
         in_etcds_words(Box::pin(self.all.call(method, request)).await).map(GrpcBody::Tonic)
     }
 

@@ -114,7 +114,7 @@ fn has_patterns(permissions: &Permissions) -> bool {
     kv.read.iter().chain(&kv.write).any(|patterns| !patterns.is_empty())
 }
 
-/// Answers a request whose path behind `/v2/auth` is `rest`.
+/// Handles a request whose path behind `/v2/auth` is `rest`.
 pub async fn serve(access: &Arc<Access>, request: Request, rest: &[u8]) -> Response {
     let rest = String::from_utf8_lossy(rest).into_owned();
     let parts: Vec<&str> = rest.split('/').skip(1).collect();

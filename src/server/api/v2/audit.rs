@@ -12,7 +12,7 @@ use crate::api::http::audit::method_name;
 use crate::audit::{Action, AuditLog, Class, KeyOp, Notes, Outcome, Record, Subject};
 use crate::status;
 
-/// Answers a request, and writes its line.
+/// Handles a request, and writes its line.
 pub(super) async fn audited(log: Arc<AuditLog>, api: Api, mut request: Request) -> Response {
     let (class, subject) = describe(&request);
     let op = ("v2", method_name(request.method()));

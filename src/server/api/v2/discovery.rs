@@ -39,8 +39,8 @@ struct Service {
     v2: Router,
 }
 
-/// Answers `/new` and the paths of tokens. `url` is the address of the service for the members of other clusters, and
-/// `v2` answers the paths of the v2 API.
+/// Serves `/new` and the paths of tokens. `url` is the address of the service for the members of
+/// other clusters, and `v2` answers the paths of the v2 API.
 pub fn router(url: &str, v2: Router) -> Router {
     Router::new()
         .route("/new", any(create))

@@ -44,7 +44,7 @@ static GETS: LazyLock<Counter> = LazyLock::new(|| Metrics::global().store_reads.
 #[derive(Clone, Copy, Debug)]
 pub struct SuppressEvents;
 
-/// Answers a request whose path behind `/v2/keys` is `key`.
+/// Handles a request whose path behind `/v2/keys` is `key`.
 pub async fn serve(access: &Arc<Access>, request: Request, key: &[u8]) -> Response {
     let (head, body) = request.into_parts();
     let response = respond(access, &head, body, key).await;

@@ -1,4 +1,4 @@
-//! Sends a directory. A long one is written on reader threads, as fast as its client reads.
+//! Sends a directory. A large one is written on reader threads, as fast as its client reads.
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -25,7 +25,7 @@ use crate::member::{ChangeError, Member};
 /// Far more than the URLs of a member need.
 const BODY_MAX: usize = 1 << 20;
 
-/// Answers `/v2/machines`: the client URLs of all members.
+/// Serves `/v2/machines`: the client URLs of all members.
 pub fn machines(member: &Member, method: &Method) -> Response {
     if !matches!(*method, Method::GET | Method::HEAD) {
         return method_not_allowed("GET,HEAD");
@@ -37,7 +37,7 @@ pub fn machines(member: &Member, method: &Method) -> Response {
     page(StatusCode::OK, PLAIN_TEXT, urls.join(", "))
 }
 
-/// Answers a request whose path behind `/v2/members` is `rest`.
+/// Handles a request whose path behind `/v2/members` is `rest`.
 pub async fn serve(access: &Arc<Access>, request: Request, rest: &[u8]) -> Response {
     let member = &access.member;
     let (head, body) = request.into_parts();

@@ -1,9 +1,9 @@
 //! The v2 API: a tree of keys over plain HTTP, with members, statistics, users and roles of its own
 //! (docs/etcd/v2.md).
 //!
-//! A request for keys becomes a `Call`. Gets read this member's published tree, watches ask the applier for
-//! a watcher, and everything else goes through the log. Statuses, headers and texts are etcd's, byte by byte: its
-//! clients match on them.
+//! A request for keys becomes a `Call`. Gets read this member's published tree, watches ask the
+//! applier for a watcher, and everything else goes through the raft log. Statuses, headers and
+//! texts are etcd's, byte by byte: its clients match on them.
 
 mod accounts;
 mod audit;
@@ -36,9 +36,6 @@ use crate::core::v2::{Code, Error};
 /// Says whether the cluster may use the API.
 pub trait Admission: Send + Sync {
     /// Ends at once as soon as all members have agreed.
-    ///
-    /// # Errors
-    /// With the reason.
     fn check(&self) -> BoxFuture<'_, Result<(), String>>;
 
     /// Whether [`Admission::check`] would end at once, without a refusal.
@@ -51,13 +48,13 @@ struct Api {
     admission: Arc<dyn Admission>,
 }
 
-/// Answers everything below `/v2/`.
+/// Serves everything below `/v2/`.
 pub fn router(access: Arc<Access>, admission: Arc<dyn Admission>) -> Router {
     let api = Api { access, admission };
     routes(Router::new(), |router, path| router.route(path, any(serve))).with_state(api)
 }
 
-/// Answers everything below `/v2/` where the API is switched off.
+/// Serves everything below `/v2/` where the API is switched off.
 pub fn switched_off() -> Router {
     let refuse = || async {
         let how =
@@ -97,7 +94,7 @@ fn unavailable(reason: &tonic::Status) -> Response {
 async fn serve(State(api): State<Api>, request: Request) -> Response {
     match api.access.audit().cloned() {
         None => respond(api, request).await,
-        // Boxed, because all requests have as much room as the largest of them needs.
+        // Boxed, because all requests take as much memory as the largest of them needs.
         Some(log) => Box::pin(audit::audited(log, api, request)).await,
     }
 }

@@ -27,7 +27,7 @@ pub enum Operation {
     Get { with_quorum: bool },
     /// By a watcher; `since` is 0 for the next event.
     Watch { since: u64, is_stream: bool },
-    /// Through the log.
+    /// Through the raft log.
     Write(V2Request),
 }
 
@@ -120,7 +120,7 @@ impl Call {
     }
 }
 
-/// The request for the log that a write without parameters makes.
+/// The request for the raft log that a write without parameters makes.
 fn write(method: &Method, path: &Path, form: &Form<'_>) -> V2Request {
     let (path, value) = (path.to_bytes().into(), Bytes::copy_from_slice(form.value("value")));
     V2Request { method: method.as_str().to_owned(), path, value, ..V2Request::default() }
@@ -221,7 +221,7 @@ mod tests {
         }
     }
 
-    /// The request for the log that a PUT makes.
+    /// The request for the raft log that a PUT makes.
     fn put(query: &str) -> V2Request {
         match parse("PUT", query).unwrap().operation {
             Operation::Write(request) => request,

@@ -68,7 +68,7 @@ pub fn with_cluster(member: &Member, mut response: Response) -> Response {
     response
 }
 
-/// The refusal of a request for keys that went through the log.
+/// The refusal of a request for keys that went through the raft log.
 pub fn of_request(error: RequestError) -> Error {
     let cause = match error {
         RequestError::Apply(ApplyError::V2(error)) => return error,

@@ -13,7 +13,7 @@ use crate::core::types::MemberId;
 use crate::core::v2::{Deadline, Timestamp};
 use crate::member::Member;
 
-/// Answers `/v2/stats/store`.
+/// Serves `/v2/stats/store`.
 pub async fn of_store(member: &Member, method: &Method) -> Response {
     if method != Method::GET {
         return method_not_allowed("GET");
@@ -24,7 +24,7 @@ pub async fn of_store(member: &Member, method: &Method) -> Response {
     }
 }
 
-/// Answers `/v2/stats/self`.
+/// Serves `/v2/stats/self`.
 pub async fn of_member(member: &Arc<Member>, method: &Method) -> Response {
     if method != Method::GET {
         return method_not_allowed("GET");
@@ -59,7 +59,7 @@ fn time(start: Timestamp, after: Duration) -> String {
     Deadline::new(start.0.saturating_add(nanos)).map(|at| at.to_string()).unwrap_or_default()
 }
 
-/// Answers `/v2/stats/leader`: the followers, which only the leader knows.
+/// Serves `/v2/stats/leader`: the followers, which only the leader knows.
 pub async fn of_leader(member: &Arc<Member>, method: &Method) -> Response {
     if method != Method::GET {
         return method_not_allowed("GET");

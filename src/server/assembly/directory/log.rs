@@ -1,4 +1,4 @@
-//! The log of a data directory: where it begins, and whether it fits the engine.
+//! The WAL of a data directory: where it begins, and whether it fits the engine.
 
 use quorate_proto::{raftpb, walpb};
 
@@ -12,8 +12,8 @@ use crate::storage::snap_dir::SavedData;
 use crate::storage::snap_fallback::{self, Fallback};
 use crate::storage::wal::{self, InspectedWal, RecoveredWal, WalLog, newest};
 
-/// Refuses a log that begins behind a snapshot if the engine's files are gone. Without a snapshot, the log fills a new
-/// engine. With a snapshot that a leader has sent, its database does.
+/// Refuses a log that begins behind a snapshot if the engine's files are gone. Without a snapshot,
+/// the WAL fills a new engine. With a snapshot that a leader has sent, its database does.
 pub(super) fn check_engine_is_there(
     config: &Config,
     member_storage: &MemberStorage,
@@ -35,7 +35,7 @@ pub(super) fn check_engine_is_there(
     Ok(())
 }
 
-/// Writes the log of a new member.
+/// Writes the WAL of a new member.
 pub(super) fn create(
     config: &Config,
     member_storage: &MemberStorage,
@@ -59,7 +59,7 @@ pub(super) fn create(
     Ok(())
 }
 
-/// The log from a snapshot on.
+/// The WAL from a snapshot on.
 pub(super) struct OpenedWal {
     pub(super) log: WalLog,
     pub(super) recovered: RecoveredWal,
@@ -68,7 +68,7 @@ pub(super) struct OpenedWal {
     pub(super) data: Option<SavedData>,
 }
 
-/// Reads the log from the newest snapshot on, or from its [`Fallback`].
+/// Reads the WAL from the newest snapshot on, or from its [`Fallback`].
 pub(super) fn open(
     config: &Config,
     member_storage: &MemberStorage,
@@ -121,7 +121,8 @@ pub(super) fn open(
     Ok(OpenedWal { log, recovered, snapshot, data })
 }
 
-/// Reads the log behind the newest snapshot, if its database is there. Older segments and their records may be left out.
+/// Reads the WAL behind the newest snapshot, if its database is there. Older segments and their
+/// records may be left out.
 fn inspect_newest(
     config: &Config,
     member_storage: &MemberStorage,
@@ -131,7 +132,7 @@ fn inspect_newest(
     let near = snapshots.newest_name()?.map_or(0, |name| name.index);
     Ok(InspectedWal::read(disk.clone(), &config.member.wal_dir(), near, |valid| {
         let newest = newest(valid);
-        // An engine in memory always begins where the log begins.
+        // An engine in memory always begins where the WAL begins.
         let received = installer.is_persistent()
             || newest.index() <= applied.0
             || !matches!(installer.has_received(newest.index()), Ok(false));
@@ -139,9 +140,9 @@ fn inspect_newest(
     })?)
 }
 
-/// Refuses a log that ends before the last entry that the engine has applied. Each such entry was on disk in the
-/// log before, so this log is damaged, older, or another member's. New entries would get numbers that the engine
-/// skips.
+/// Refuses a log that ends before the last entry that the engine has applied. Each such entry was
+/// on disk in the WAL before, so this log is damaged, older, or another member's. New entries would
+/// get numbers that the engine skips.
 pub(super) fn check_length(
     config: &Config,
     applied: Index,

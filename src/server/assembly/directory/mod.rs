@@ -1,8 +1,9 @@
-//! Reads a data directory: the member's identity, its state, and the log to continue.
+//! Reads a data directory: the member's identity, its state, and the WAL to continue.
 //!
-//! Engine and log are written separately, so a crash or a restored backup leaves the engine or the log ahead of the
-//! other. If the engine is behind, entries of the log are applied again, or a database that came with a snapshot takes
-//! the engine's place. An engine that is ahead of the log is refused.
+//! Engine and log are written separately, so a crash or a restored backup leaves the engine or the
+//! WAL ahead of the other. If the engine is behind, entries of the WAL are applied again, or a
+//! database that came with a snapshot takes the engine's place. An engine that is ahead of the WAL
+//! is refused.
 //!
 //! The newest `.snap` file is read while the WAL is. The result is used only if the WAL then names
 //! this file, and its checksum is right.
@@ -155,7 +156,7 @@ pub struct RecoveredMember {
     pub unfinished: Option<i64>,
     /// The saved index that spared reading the whole engine.
     pub saved_index: Option<SavePoint>,
-    /// Members that joined before this one, while the log does not name them yet.
+    /// Members that joined before this one, while the raft log does not name them yet.
     pub remotes: Vec<(MemberId, Vec<Url>)>,
     /// The entries of `recovered`, once raft has taken them. The backup may lack the last ones.
     pub log_tail: Vec<raftpb::Entry>,
@@ -184,7 +185,7 @@ pub fn installer(
         .with_open_alone(Arc::new(move |dir| engine.open(dir, &alone))))
 }
 
-/// Reads the data directory. `initial_log` makes the log of a member that has none.
+/// Reads the data directory. `initial_log` makes the WAL of a member that has none.
 ///
 /// # Errors
 /// [`DirectoryError`]; the content of the directory is as it was.
@@ -430,8 +431,8 @@ impl State {
         Ok(state)
     }
 
-    /// Gives the engine the members that snapshot and log make of the cluster, if it has others: the votes of this
-    /// member must follow the log.
+    /// Gives the engine the members that snapshot and log make of the cluster, if it has others:
+    /// the votes of this member must follow the raft log.
     fn repair_members(
         &mut self,
         config: &Config,

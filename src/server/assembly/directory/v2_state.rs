@@ -1,4 +1,5 @@
-//! The state of the v2 API in a data directory. Only the snapshot and the log behind it hold this state.
+//! The state of the v2 API in a data directory. Only the snapshot and the WAL behind it hold this
+//! state.
 
 use quorate_proto::raftpb;
 
@@ -17,8 +18,8 @@ pub(super) struct UncheckedState {
     store: Store,
 }
 
-/// Reads the newest file, before the log has said which file counts. It is nearly always this one. A failure is told by
-/// [`read`], if it matters.
+/// Reads the newest file, before the WAL has said which file counts. It is nearly always this one.
+/// A failure is told by [`read`], if it matters.
 pub(super) fn read_ahead(member_storage: &MemberStorage) -> Option<UncheckedState> {
     let data = member_storage.snapshots.open_newest_unchecked().ok()??;
     Some(UncheckedState { name: data.name, store: Store::recover_from(&data).ok()? })
@@ -58,7 +59,8 @@ pub(super) fn read(
     }
 }
 
-/// The state at the entry that the engine has applied. `store` is the state at the beginning of the log.
+/// The state at the entry that the engine has applied. `store` is the state at the beginning of the
+/// WAL.
 pub(super) fn replay(
     config: &Config,
     machine: &StateMachine,

@@ -194,9 +194,6 @@ impl<'a> File<'a> {
 
 impl Jwt {
     /// Reads the keys.
-    ///
-    /// # Errors
-    /// [`KeyError`].
     pub fn open(options: &JwtOptions) -> Result<Self, KeyError> {
         let method = options.sign_method.as_str();
         let missing = |needs| KeyError::Missing { method: method.into(), needs };
@@ -260,9 +257,6 @@ impl Jwt {
     }
 
     /// Signs a token for `user`.
-    ///
-    /// # Errors
-    /// `VerifyOnly`, `Failed`.
     pub fn sign(
         &self,
         user: &str,
@@ -311,8 +305,8 @@ impl Jwt {
 /// The options that a pair of keys needs at least.
 const EITHER: &str = "priv-key, or pub-key to verify only";
 
-/// The keys of an algorithm with a private and a public key. `None` if neither key is given. `read` reads the private
-/// key and answers its public part, too.
+/// The keys of an algorithm with a private and a public key. `None` if neither key is given. `read`
+/// reads the private key and returns its public part, too.
 fn pair(
     private: Option<File<'_>>,
     public: Option<File<'_>>,

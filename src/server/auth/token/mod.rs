@@ -221,7 +221,8 @@ impl Tokens {
         }
     }
 
-    /// The log index that `token` ends with, if it is a simple token: that of its login, or the one before.
+    /// The raft log index that `token` ends with, if it is a simple token: that of its login, or
+    /// the one before.
     pub fn named_index(&self, token: &str) -> Option<Index> {
         match &self.provider {
             Provider::Simple(_) => simple::index(token),
@@ -230,9 +231,6 @@ impl Tokens {
     }
 
     /// A token for `user`, whose password with `stamp` was right at auth revision `revision`.
-    ///
-    /// # Errors
-    /// [`IssueError`].
     pub fn issue(&self, user: &str, revision: u64, stamp: Stamp) -> Result<Issue, IssueError> {
         match &self.provider {
             Provider::None => Err(IssueError::NoProvider),

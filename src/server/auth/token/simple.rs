@@ -50,7 +50,7 @@ pub(super) fn prefix() -> Result<String, IssueError> {
     Ok(prefix)
 }
 
-/// The log index at the end of a token. `None` if the text is no simple token.
+/// The raft log index at the end of a token. `None` if the text is no simple token.
 pub(super) fn index(token: &str) -> Option<Index> {
     let (_, index) = token.split_once('.')?;
     // With a plus sign, two texts would name the same index.
@@ -77,7 +77,7 @@ impl SimpleTokens {
         self.shard(token).read().tokens.get(token).cloned()
     }
 
-    /// Renews the life of a token; answers false if the token has expired.
+    /// Renews the life of a token; returns false if the token has expired.
     pub fn renew(&self, stored: &TokenEntry, now: Uptime) -> bool {
         let ends = now.0 + self.ttl_ms;
         let renewed = stored.ends.fetch_update(Ordering::AcqRel, Ordering::Acquire, |was| {
@@ -99,7 +99,7 @@ impl SimpleTokens {
         }
     }
 
-    /// Takes in a token from the log.
+    /// Takes in a token from the raft log.
     pub fn assign(&self, user: &str, token: &str, now: Uptime) {
         // A member with another provider logs users in without a prefix. Such a token could be guessed.
         if token.split_once('.').is_none_or(|(prefix, _)| prefix.len() < PREFIX_LETTERS) {

@@ -161,7 +161,7 @@ fn noting(has_path: bool) -> (Serving, Paths, Arc<Member>) {
     (leader, paths, follower)
 }
 
-/// Renews these leases in the same turn, and answers their TTLs.
+/// Renews these leases in the same turn, and returns their TTLs.
 async fn renewed(follower: &Arc<Member>, ids: &[i64]) -> Vec<i64> {
     let all = ids.iter().map(|id| follower.keep_alive(LeaseId(*id)));
     futures_util::future::try_join_all(all).await.unwrap()

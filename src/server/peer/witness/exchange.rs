@@ -35,7 +35,7 @@ const DELAY_MAX: Duration = Duration::from_millis(500);
 /// The pause for a peer without this path. After an upgrade, the peer begins the exchange itself.
 const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(600);
 
-/// Answers the exchanges that other members begin.
+/// Handles the exchanges that other members begin.
 pub fn router(witness: Arc<Witness>) -> Router {
     Router::new()
         .route(PATH, post(answer).layer(DefaultBodyLimit::max(BODY_MAX)))

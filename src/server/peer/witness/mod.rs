@@ -1,8 +1,9 @@
 //! Detects that this member's data directory was rolled back, and lets other members detect it of theirs.
 //!
-//! Members exchange [`Report`]s of their last applied entries (`exchange.rs`), and keep them on disk. Each stream and
-//! each POST of raft carries the receiver's last report in a header. So the receiver checks its log before it takes
-//! the first message of a witness, without a round trip.
+//! Members exchange [`Report`]s of their last applied entries (`exchange.rs`), and keep them on
+//! disk. Each stream and each POST of raft carries the receiver's last report in a header. So the
+//! receiver checks its raft log before it takes the first message of a witness, without a round
+//! trip.
 //!
 //! They also carry the sender's lineage, because a member from before a restore is no witness. `joined.rs` examines the
 //! peers that name none, and `core::repair::trust` decides.
@@ -52,7 +53,8 @@ pub struct Witness {
     joined: Joined,
     mounts: Mounts,
     run: u64,
-    /// The end of the log at the start. The present end would hide a loss once a leader has sent a few entries.
+    /// The end of the raft log at the start. The present end would hide a loss once a leader has
+    /// sent a few entries.
     log_end: Position,
     /// Without fsync, a member may lose applied entries, so it reports none.
     syncs: bool,
@@ -113,8 +115,9 @@ impl Witness {
             Verdict::Refuse(distrust) => return Err(self.refuse(from, distrust)),
             Verdict::RolledBack(finding) => finding,
         };
-        // The operator may want this log. A founder's own check decides about a restore, and a forced new cluster
-        // removes its witnesses when its log is applied. Any other witness comes again.
+        // The operator may want this log. A founder's own check decides about a restore, and a
+        // forced new cluster removes its witnesses when its raft log is applied. Any other witness
+        // comes again.
         let now = self.shared.published.load();
         let may_be_wanted = self.is_quarantined()
             || now.applied < self.shared.committed_at_start

@@ -248,8 +248,8 @@ fn check_start(dir: &Path, wal: &Path, start: &walpb::Snapshot, applied: u64, re
     }
 }
 
-/// The number of the first segment that a start reads, if the newest snapshot file in `snap` and the log behind it are
-/// sound.
+/// The number of the first segment that a start reads, if the newest snapshot file in `snap` and
+/// the WAL behind it are sound.
 fn first_needed(wal: &Path, snap: &Path) -> Option<u64> {
     let near = snapshot_names(snap).ok()?.last()?.index;
     let start = wal::read_near(&OsDisk, wal, near, newest).ok()?.start;
@@ -258,7 +258,7 @@ fn first_needed(wal: &Path, snap: &Path) -> Option<u64> {
     Some(names[first_segment(&names, start.index()).ok()?].seq)
 }
 
-/// Reads the whole log; answers its newest snapshot record if all of it is sound.
+/// Reads the whole log; returns its newest snapshot record if all of it is sound.
 fn check_log(
     wal: &Path,
     dir: &Path,

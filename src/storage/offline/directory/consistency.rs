@@ -26,19 +26,20 @@ pub struct DataDir<'a> {
 pub struct Consistency {
     /// The last entry that the engine has applied.
     pub applied: u64,
-    /// Entries of the log that the engine has not applied yet.
+    /// Entries of the WAL that the engine has not applied yet.
     pub waiting: u64,
-    /// The facts in the snapshot and the log that the engine lacks.
+    /// The facts in the snapshot and the WAL that the engine lacks.
     pub changes: Batch,
     /// The votes in the engine and those that snapshot and log make, where they differ.
     pub mended: Option<(Votes, Votes)>,
 }
 
-/// Finds the snapshot for a record of the log; the second argument are all records that may be started from.
+/// Finds the snapshot for a record of the WAL; the second argument are all records that may be
+/// started from.
 pub type FindSnapshot<'f> =
     dyn Fn(&walpb::Snapshot, &[walpb::Snapshot]) -> Result<raftpb::Snapshot, OfflineError> + 'f;
 
-/// Compares the tables that `view` shows with the log and the snapshots of `place`.
+/// Compares the tables that `view` shows with the WAL and the snapshots of `place`.
 ///
 /// # Errors
 /// If no member would start on the directory: `Refused`, `Wal`, `Members`, `Engine`.

@@ -96,9 +96,6 @@ impl Tree {
 
     /// Makes the directories and copies the files. With `kept`, all of them are on disk when this returns, except for
     /// the names of the topmost directories.
-    ///
-    /// # Errors
-    /// The system's; `Interrupted`.
     pub fn copy(&self, kept: bool, job: &Job<'_>) -> Result<(), OfflineError> {
         for dir in &self.dirs {
             create_dir(dir)?;
@@ -120,9 +117,6 @@ impl Tree {
 
 /// Copies the first bytes of a file, which has as many, and does `next` when the copy is there. Meanwhile a thread lets
 /// the disk write the copy: the system holds up whoever gives a busy disk more to do. The copy is durable after a sync.
-///
-/// # Errors
-/// The system's; `Interrupted`; the errors of `next`.
 pub fn copy_part<T>(
     from: &Path,
     to: &Path,
@@ -220,26 +214,17 @@ fn copy_file(
 }
 
 /// Makes a directory, and the missing directories above it.
-///
-/// # Errors
-/// Errors of the system.
 pub fn create_dir(dir: &Path) -> Result<(), FileError> {
     let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
     made.map_err(FileError::at("create", dir))
 }
 
 /// Makes durable which names a directory holds.
-///
-/// # Errors
-/// The system's.
 pub fn sync_dir(dir: &Path) -> Result<(), FileError> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(FileError::at("sync", dir))
 }
 
 /// Makes durable the names in all directories below `dir`, and in `dir`.
-///
-/// # Errors
-/// The system's.
 pub fn sync_below(dir: &Path) -> Result<(), FileError> {
     for entry in fs::read_dir(dir).map_err(FileError::at("list", dir))? {
         let path = entry.map_err(FileError::at("list", dir))?.path();
@@ -250,10 +235,8 @@ pub fn sync_below(dir: &Path) -> Result<(), FileError> {
     sync_dir(dir)
 }
 
-/// Refuses an operation that the disk has no room for. `what` names the operation, which needs so many bytes in `dir`.
-///
-/// # Errors
-/// `Refused`, `File`.
+/// Refuses an operation that the disk has no space for. `what` names the operation, which needs
+/// this many bytes in `dir`.
 pub fn check_free_space(dir: &Path, needed: u64, what: &str) -> Result<(), OfflineError> {
     let found = statvfs(dir).map_err(|errno| FileError::at("examine", dir)(errno.into()))?;
     let free = found.blocks_available() as u64 * found.fragment_size() as u64;
@@ -269,9 +252,6 @@ pub fn check_free_space(dir: &Path, needed: u64, what: &str) -> Result<(), Offli
 }
 
 /// Removes the file or directory at `path`, if it exists.
-///
-/// # Errors
-/// Errors of the system.
 pub fn remove(path: &Path) -> Result<(), FileError> {
     let removed = match fs::symlink_metadata(path) {
         Ok(found) if found.is_dir() => fs::remove_dir_all(path),
@@ -287,9 +267,6 @@ pub fn remove(path: &Path) -> Result<(), FileError> {
 }
 
 /// Gives all that is at `path` to an owner.
-///
-/// # Errors
-/// The system's.
 pub fn give(path: &Path, uid: u32, gid: u32) -> Result<(), FileError> {
     std::os::unix::fs::lchown(path, Some(uid), Some(gid))
         .map_err(FileError::at("give away", path))?;

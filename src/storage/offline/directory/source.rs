@@ -34,7 +34,7 @@ pub struct Source {
 }
 
 impl Source {
-    /// Finds the log and the engine in `dir`, and keeps members off. Waits for a member that runs.
+    /// Finds the WAL and the engine in `dir`, and keeps members off. Waits for a member that runs.
     ///
     /// # Errors
     /// `Refused` if `dir` is not a data directory, or its engine is not built in; `Locked`; `File`.
@@ -94,9 +94,6 @@ impl Source {
     }
 
     /// The engine's files, to be copied to its home below `to`.
-    ///
-    /// # Errors
-    /// As [`Tree::add`].
     pub fn engine_files(&self, to: &Path) -> Result<Tree, OfflineError> {
         let mut tree = Tree::default();
         let home = self.engine.home_in(to).expect("it has files");
@@ -118,9 +115,6 @@ impl Source {
     }
 
     /// All other files that a member needs, to be copied to a member's directory.
-    ///
-    /// # Errors
-    /// As [`Tree::add`].
     pub fn other_files(&self, to: &Path) -> Result<Tree, OfflineError> {
         let mut tree = Tree::default();
         // A member makes the other files anew: unfinished segments and databases.
@@ -142,9 +136,6 @@ impl Source {
 }
 
 /// Keeps members off `dir` as long as the answer lives. Waits for a member that runs.
-///
-/// # Errors
-/// `Lock`, `File`, `Interrupted`.
 pub fn lock_shared(dir: &Path, wal: &Path, job: &Job<'_>) -> Result<Vec<File>, OfflineError> {
     let mut held = None;
     let locks = job.wait_for_lock(|| match lock(dir, &dir.join("member"), wal) {
@@ -175,7 +166,7 @@ fn lock(dir: &Path, member: &Path, wal: &Path) -> Result<Vec<File>, OfflineError
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(FileError::at("open", &own)(error).into()),
     }
-    // Whoever reads the log reports a directory that is missing.
+    // Whoever reads the WAL reports a directory that is missing.
     for entry in fs::read_dir(wal).into_iter().flatten() {
         let path = entry.map_err(FileError::at("list", wal))?.path();
         if path.file_name().and_then(|name| SegmentName::parse(name.to_str()?)).is_none() {
@@ -199,7 +190,8 @@ fn lock(dir: &Path, member: &Path, wal: &Path) -> Result<Vec<File>, OfflineError
     Ok(locks)
 }
 
-/// Takes a shared lock of the kind that the log's segments have. Answers false if another process has locked the file.
+/// Takes a shared lock of the kind that the WAL's segments have. Returns false if another process
+/// has locked the file.
 fn lock_range(file: &File) -> io::Result<bool> {
     // The lock reaches from byte 0 to the end, wherever the end will be. Type and whence are narrower in the
     // structure than as constants.

@@ -54,9 +54,6 @@ pub struct Target<'a> {
 impl<'a> Target<'a> {
     /// Makes `to`, or takes an empty directory. Removes the rest of an interrupted run. `source` may neither be in `to`
     /// nor around it. `wal` is a WAL directory without links, which may be in `to` already.
-    ///
-    /// # Errors
-    /// `Refused`, `File`.
     pub fn begin(
         kind: &'static JobKind,
         source: &Path,
@@ -156,9 +153,6 @@ impl<'a> Target<'a> {
     }
 
     /// Turns the target into a data directory. Its files have to be on disk.
-    ///
-    /// # Errors
-    /// `File`.
     pub fn finish(mut self) -> Result<(), OfflineError> {
         let (work, member) = (self.work(), self.dir.join("member"));
         remove(&work.join(NOTE))?;

@@ -5,8 +5,8 @@
 //! ```text
 //! DIR/member.restoring/snap/db      a copy of the backup, for the engine `bbolt`
 //!                      engine-X/    the rows of the backup, for another engine
-//!                      snap/        the snapshot that the log begins with
-//!                      wal/         the log, unless `--wal-dir` names another place
+//!                      snap/        the snapshot that the WAL begins with
+//!                      wal/         the WAL, unless `--wal-dir` names another place
 //! DIR/member                         the new name of member.restoring
 //! ```
 //!
@@ -51,7 +51,7 @@ pub struct Plan {
     /// The one of `members` whose directory this becomes.
     pub member: MemberId,
     pub data_dir: PathBuf,
-    /// The directory of the log, if it is not to be in the data directory.
+    /// The directory of the WAL, if it is not to be in the data directory.
     pub wal_dir: Option<PathBuf>,
     /// How far the revision is raised; 0 leaves it. All revisions up to the new one become compacted.
     pub bump_revision: u64,
@@ -229,7 +229,7 @@ fn is_of_the_disk(error: &OfflineError) -> bool {
 }
 
 fn check_digest(path: &Path, interrupted: &(dyn Fn() -> bool + Sync)) -> Result<(), OfflineError> {
-    /// Reads a file until `interrupted` answers true.
+    /// Reads a file until `interrupted` returns true.
     struct InterruptibleFile<'a> {
         file: File,
         interrupted: &'a (dyn Fn() -> bool + Sync),

@@ -52,9 +52,6 @@ pub struct Rewritten {
 
 impl<'a> Checked<'a> {
     /// Makes the directory. `source` may neither be in it nor around it.
-    ///
-    /// # Errors
-    /// `Refused`, `File`.
     pub fn begin(self, source: &Path, job: &Job<'a>) -> Result<Staging<'a>, OfflineError> {
         let (plan, wal) = (self.plan, self.wal.as_deref());
         // Directories that were prepared for the member say who it runs as.
@@ -72,8 +69,6 @@ impl<'a> Checked<'a> {
 }
 
 impl<'a> Staging<'a> {
-    /// # Errors
-    /// `Refused`, `File`.
     pub fn check(plan: &'a Plan) -> Result<Checked<'a>, OfflineError> {
         let mut born = initial_log(&plan.members, plan.member);
         // As etcdutl writes it: the first member's vote.
@@ -101,9 +96,6 @@ impl<'a> Staging<'a> {
     }
 
     /// Turns the rows of `engine` into those of the new member, durably, and raises the revision by `bump`.
-    ///
-    /// # Errors
-    /// `Engine`, `Refused`, `Interrupted`.
     pub fn rewrite(
         &self,
         engine: &NamedEngine,
@@ -139,9 +131,6 @@ impl<'a> Staging<'a> {
     }
 
     /// Writes the WAL, and gives the directory its name. The engine is closed. `v2` is the state of the v2 API, as JSON.
-    ///
-    /// # Errors
-    /// `File`, `Wal`, `Snapshots`, `Interrupted`.
     pub fn finish(
         self,
         Rewritten { revision, reuses_ids }: Rewritten,
@@ -184,7 +173,8 @@ impl<'a> Staging<'a> {
     }
 }
 
-/// Adds the rows that raise revision `newest` by `bump`, and mark all below as compacted. Answers the new revision.
+/// Adds the rows that raise revision `newest` by `bump`, and mark all below as compacted. Returns
+/// the new revision.
 ///
 /// # Errors
 /// `Refused` if there is no such revision.
@@ -203,7 +193,7 @@ pub fn raise_revision(batch: &mut Batch, newest: i64, bump: u64) -> Result<i64, 
     Ok(raised)
 }
 
-/// Refuses the WAL directory of a member. Answers the path without links.
+/// Refuses the WAL directory of a member. Returns the path without links.
 fn check_wal_dir(wal: &Path, born: &InitialLog, is_resumed: bool) -> Result<PathBuf, OfflineError> {
     let (dir, _) = place(wal)?;
     if wal::has_log(&OsDisk, &dir)? && !(is_resumed && is_left(&dir, born)) {
@@ -216,7 +206,8 @@ fn check_wal_dir(wal: &Path, born: &InitialLog, is_resumed: bool) -> Result<Path
     Ok(dir)
 }
 
-/// Whether the log at `wal` is the one that this restore writes. A restore that was killed can leave it.
+/// Whether the WAL at `wal` is the one that this restore writes. A restore that was killed can
+/// leave it.
 fn is_left(wal: &Path, born: &InitialLog) -> bool {
     wal::read(&OsDisk, wal, |_| walpb::Snapshot::default()).is_ok_and(|log| {
         log.metadata == born.metadata()

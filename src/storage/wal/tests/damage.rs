@@ -13,7 +13,7 @@ fn killed(entries: impl IntoIterator<Item = raftpb::Entry>) -> (MemDisk, PathBuf
     (mem, log.tail().path.clone(), log.tail_at)
 }
 
-/// Every reader refuses the log, and none changes it.
+/// Every reader refuses the WAL, and none changes it.
 fn refused(mem: &MemDisk) -> WalError {
     let changes = mem.changes();
     assert!(read(mem, dir(), beginning).is_err_and(|error| error.is_damage()));

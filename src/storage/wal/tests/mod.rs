@@ -177,14 +177,14 @@ fn a_received_snapshot_replaces_the_log_wherever_it_is_cut_short() {
     log.append(few, Some(&state(2, 25))).unwrap();
     log.flush().unwrap();
     crash(&mem);
-    // So many that a segment is cut among them.
+    // Enough that a segment is cut among them.
     log.append(rest, None).unwrap();
     log.flush().unwrap();
     crash(&mem);
     assert_eq!((log.last_index(), log.hard_state()), (80, state(2, 25)));
     assert!(outcomes[0] > 0 && outcomes[1] > 100, "{outcomes:?}");
     log.sync().unwrap();
-    // The log goes on, is compacted and cut, and still begins with the snapshot.
+    // The WAL goes on, is compacted and cut, and still begins with the snapshot.
     let (mut log, found) = open_log(Arc::new(mem.crash(0)), dir(), SMALL, newest).unwrap();
     assert_eq!((found.start.index(), found.last_index), (20, 80));
     assert_eq!(found.entries, new);
@@ -436,7 +436,7 @@ fn a_torn_tail_is_cut_off_on_a_full_disk_too() {
     log.sync().unwrap();
     let torn_at = log.tail_at - 300;
     for full in 0..2 {
-        // There may be room for the name of a copy, but not for its content.
+        // There may be space for the name of a copy, but not for its content.
         mem.fail_from(mem.changes() + full, Fault::NoSpace);
         assert_eq!(repair(&mem, dir(), log.tail(), torn_at).unwrap(), None);
         mem.heal();
@@ -606,7 +606,7 @@ fn run(disk: SharedDisk, seed: u64, steps: usize) -> Run {
     run
 }
 
-/// Every synced entry is there, and the log holds only entries that were appended.
+/// Every synced entry is there, and the WAL holds only entries that were appended.
 fn check(disk: &MemDisk, run: &Run, what: &str) {
     let opened = match reopen(disk) {
         Ok(opened) => opened,
@@ -693,7 +693,7 @@ fn a_full_disk_poisons_the_log_and_leaves_what_was_synced() {
         assert!(text.contains("/m/wal") && text.contains("No space left"), "{text}");
         mem.heal();
         check(&mem.crash(n), &run, &format!("change {n}"));
-        // Without a crash as well, once there is room again.
+        // Without a crash as well, once there is space again.
         check(&mem, &run, &format!("change {n}, no crash"));
     }
 }
@@ -702,7 +702,7 @@ fn a_full_disk_poisons_the_log_and_leaves_what_was_synced() {
 #[test]
 fn a_segment_without_room_gives_its_space_back() {
     let (mem, disk) = mem();
-    // There is room for the name, but not for the zeros.
+    // There is space for the name, but not for the zeros.
     mem.fail_from(mem.changes() + 1, Fault::NoSpace);
     let options = WalOptions { prepare_ahead: true, ..SMALL };
     let mut preallocator = Preallocator::start(&disk, Path::new("/m"), &options).unwrap().unwrap();
@@ -759,7 +759,7 @@ fn long_syncs_get_no_zeros() {
     let (at, zeroed) = append(1000, true);
     assert!(zeroed >= at + AHEAD);
     assert_eq!(append(400_000, true).1, zeroed);
-    // The second of two writes makes the sync a long one.
+    // The second of two writes makes the sync a large one.
     let (at, zeroed) = append(150_000, false);
     assert!(zeroed >= at + AHEAD);
     assert_eq!(append(150_000, true).1, zeroed);
@@ -788,7 +788,7 @@ fn small_writes_get_their_zeros_in_longer_runs() {
     assert_eq!(runs, [2, 1]);
 }
 
-/// Zeros for all that an earlier process wrote would keep the disk busy while the log waits for it.
+/// Zeros for all that an earlier process wrote would keep the disk busy while the WAL waits for it.
 #[test]
 fn the_next_segment_gets_no_zeros_for_what_an_opened_log_holds() {
     let (mem, disk) = mem();

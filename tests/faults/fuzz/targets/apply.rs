@@ -1,4 +1,4 @@
-//! The log's entries, applied to the state machine.
+//! The raft log's entries, applied to the state machine.
 
 use bytes::Bytes;
 use engine_api::{Durability, Engine, View};

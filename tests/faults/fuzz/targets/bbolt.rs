@@ -70,7 +70,7 @@ impl ReadAt for Counted<'_> {
 /// again.
 pub fn bbolt(data: &[u8]) {
     let file = sound_metas(data);
-    // Whatever it answers: the digest of a file that was changed is wrong.
+    // Whatever it returns: the digest of a file that was changed is wrong.
     drop(verify_digest(&&file[..]));
     let read = Cell::new(0);
     let content = bounded(&file, 16, || content(&Counted { bytes: &file, read: &read }, &read));
@@ -137,7 +137,7 @@ pub fn bbolt_engine(data: &[u8]) {
     let mut batch = Batch::default();
     let mut expected = before.clone().unwrap_or_default();
     for (table, rows) in &mut expected {
-        // Deletions join pages, long rows split them.
+        // Deletions join pages, large rows split them.
         for key in rows.keys().step_by(2) {
             batch.delete(*table, key.clone());
         }

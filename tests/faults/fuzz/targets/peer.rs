@@ -47,7 +47,7 @@ fn read(kind: StreamKind, bytes: &Bytes, step: usize) -> Read {
 /// Messages that a member could have sent come back as they were.
 fn written_again(kind: StreamKind, mut messages: Vec<Message>) {
     if kind == StreamKind::MsgApp {
-        // The short form has no room for more than an append's own fields, of entries that follow.
+        // The short form has no space for more than an append's own fields, of entries that follow.
         for message in &mut messages {
             let index = message.index.min(u64::MAX >> 1);
             let mut entries = std::mem::take(&mut message.entries);

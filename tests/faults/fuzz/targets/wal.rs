@@ -95,7 +95,7 @@ fn newest(valid: &[walpb::Snapshot]) -> walpb::Snapshot {
     valid.last().cloned().unwrap_or_default()
 }
 
-/// Opens a log of these segments. If this succeeds, the log must accept further entries.
+/// Opens a log of these segments. If this succeeds, the WAL must accept further entries.
 fn open(segments: &[(SegmentName, Vec<u8>)]) {
     let disk = MemDisk::new();
     let dir = Path::new(DIR);
@@ -139,7 +139,7 @@ fn sum(
     (metadata, hard_state, entries, snapshots, *last_index, torn.is_some())
 }
 
-/// A member takes up the log, or says why it cannot.
+/// A member takes up the WAL, or says why it cannot.
 fn go_on_with_raft(found: &RecoveredWal) {
     let restored = RestoredState {
         hard_state: found.hard_state,

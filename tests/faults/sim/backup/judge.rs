@@ -20,7 +20,7 @@ use crate::client::{Client, SUPERVISOR};
 
 /// Within this after the last fault, the backup has to have the cluster's state.
 const SHIPS_WITHIN: Duration = Duration::from_secs(60);
-/// So many past revisions of each history are restored.
+/// This many past revisions of each history are restored.
 const PAST_REVISIONS: usize = 2;
 
 struct Silent;
@@ -64,7 +64,7 @@ pub async fn judge(bucket: &Bucket, serves: bool) {
     }
 }
 
-/// Waits until the store ends with the last entry of the cluster, and answers the state after it.
+/// Waits until the store ends with the last entry of the cluster, and returns the state after it.
 async fn caught_up(bucket: &Bucket) -> Result<Arc<PublishedState>, String> {
     let (world, end) = (&bucket.world, Instant::now() + SHIPS_WITHIN);
     let mut client = Client::new(world, SUPERVISOR + 2);

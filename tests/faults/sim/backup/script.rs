@@ -24,7 +24,7 @@ pub const REQUEST: &str = "backup: request";
 /// Counts the deaths at requests that change nothing.
 pub const AT_A_READ: &str = "fault: killed at a read of the store";
 
-/// The puts end once retention has deleted a snapshot, and after so many at the latest.
+/// The puts end once retention has deleted a snapshot, and after this many at the latest.
 const PUTS_MAX: usize = 60;
 const PUT_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -58,9 +58,6 @@ pub(super) fn step(call: &Call) -> &'static str {
 }
 
 /// Lives of one seed are the same up to the kill. Nothing in them excuses a second history.
-///
-/// # Errors
-/// The first thing that is wrong.
 pub fn run(seed: u64, kill: Option<Kill>) -> Result<Report, Violation> {
     let set_up = move || {
         let names = ["a", "b", "c"].map(String::from);

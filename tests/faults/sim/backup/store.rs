@@ -24,7 +24,7 @@ use crate::world::World;
 
 #[derive(Clone, Copy)]
 pub(super) enum Faults {
-    /// So many of the requests before `end` meet a fault.
+    /// This many of the requests before `end` meet a fault.
     Random {
         percent: u32,
         end: Instant,

@@ -138,7 +138,7 @@ impl Client {
         }
     }
 
-    /// Puts a new value; answers whether that is acknowledged.
+    /// Puts a new value; returns whether that is acknowledged.
     pub async fn put_at(&mut self, at: usize) -> bool {
         let (key, value, before) = (self.key(), self.value(), self.before());
         let user = self.user;

@@ -26,7 +26,7 @@ const TOGETHER: usize = 20;
 const FAMILIES: &str = "9876543210";
 const FIRST_FAMILY: char = 'A';
 
-/// A leaf of the index has room for three such keys, even if they are deleted.
+/// A leaf of the index has space for three such keys, even if they are deleted.
 fn long_key(family: char, n: usize) -> Bytes {
     format!("{family}{n:04}{}", "x".repeat(585)).into()
 }
@@ -65,7 +65,7 @@ impl Client {
         }
     }
 
-    /// Puts some keys of a family, in ascending order. Answers whether that is acknowledged.
+    /// Puts some keys of a family, in ascending order. Returns whether that is acknowledged.
     async fn put_keys(&mut self, family: char, from: usize) -> bool {
         let before = self.before();
         let mut changes = Vec::new();
@@ -92,7 +92,7 @@ impl Client {
         }
     }
 
-    /// Deletes all keys below `end`. Answers the revision.
+    /// Deletes all keys below `end`. Returns the revision.
     async fn delete_below(&mut self, end: Bytes) -> Option<i64> {
         let (at, user, before) = (self.machine(), self.user, self.before());
         let key = Bytes::from_static(b"\0");

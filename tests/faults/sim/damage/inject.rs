@@ -144,7 +144,7 @@ enum FileFault {
 }
 
 impl FileFault {
-    /// Damages the data of a file before `end`, and answers where.
+    /// Damages the data of a file before `end`, and returns where.
     fn strike(self, disk: &MemDisk, random: &mut Rng, path: &Path, end: usize) -> Option<usize> {
         let content = read_file(disk, path).ok()?;
         let last = content.iter().take(end).rposition(|byte| *byte != 0)?;

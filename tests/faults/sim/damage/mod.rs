@@ -21,9 +21,9 @@ use crate::world::World;
 
 const SCRUB_INTERVAL: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(100);
-/// A cluster that cannot be repaired is watched for so long.
+/// A cluster that cannot be repaired is watched for this long.
 const STAYS_OUT: Duration = Duration::from_secs(6);
-/// A repair and the start after it make about so many changes to the disk.
+/// A repair and the start after it make about this many changes to the disk.
 pub(crate) const REPAIR_CHANGES: u64 = 110;
 
 /// Lets the members scrub often, and follows their scrubs. No member runs yet.
@@ -116,7 +116,8 @@ async fn disturb_repairs(world: Rc<World>, is_unlimited: bool) {
     }
 }
 
-/// Waits until all members are sound again, after the last fault. Answers false if some have a reason to stay out.
+/// Waits until all members are sound again, after the last fault. Returns false if some have a
+/// reason to stay out.
 pub async fn settle(world: &World) -> bool {
     let is_sound = || world.machines.borrow().iter().all(|machine| machine.damage.worst.is_none());
     let settled = async {

@@ -31,9 +31,6 @@ pub struct Script {
 }
 
 /// Runs `steps` in a cluster that has some keys. Then the faults end, and all members have to serve again.
-///
-/// # Errors
-/// The first thing that is wrong.
 pub fn run(
     seed: u64,
     witnesses: Witnesses,
@@ -88,7 +85,7 @@ impl Script {
         elect(&self.world, at).await;
     }
 
-    /// Has so many puts acknowledged by a member.
+    /// Has this many puts acknowledged by a member.
     pub async fn put(&mut self, at: usize, count: usize) {
         for _ in 0..count {
             while !self.client.put_at(at).await {

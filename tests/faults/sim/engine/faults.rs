@@ -12,7 +12,7 @@ use engine_checked::is_hidden;
 
 use super::Rows;
 
-/// So many puts are remembered, to bring them back as stale rows.
+/// This many puts are remembered, to bring them back as stale rows.
 const PAST_PUTS: usize = 300;
 const INFALLIBLE: &str = "engines in memory do not fail";
 

@@ -11,9 +11,6 @@ const STEP_BYTES: u64 = 400;
 struct SlowMigration(Checked);
 
 /// Wraps `engine` as the built-in engines are wrapped.
-///
-/// # Errors
-/// As [`Checked::open`].
 pub fn checked(engine: Arc<dyn Engine>) -> Result<Arc<dyn Engine>, EngineError> {
     Ok(Arc::new(SlowMigration(Checked::open(engine)?)))
 }

@@ -110,9 +110,6 @@ pub struct Shelf {
 
 impl Shelf {
     /// Opens the engine in `dir` of `disk`; a new one if there is none.
-    ///
-    /// # Errors
-    /// The errors of the disk.
     pub fn open(&self, disk: &SharedDisk, dir: &Path) -> Result<Arc<dyn Engine>, EngineError> {
         let failed = |source| EngineError::Io { what: format!("open {}", dir.display()), source };
         let name = dir.join(NAME);
@@ -150,7 +147,7 @@ impl Shelf {
         Simulated { rows, ballast: self.ballast.clone() }
     }
 
-    /// Lets the engine occupy so many bytes beyond its rows.
+    /// Lets the engine occupy this many bytes beyond its rows.
     pub fn load(&self, bytes: u64) {
         self.ballast.store(bytes, Ordering::Relaxed);
     }

@@ -38,7 +38,7 @@ use crate::network::{Port, Wire};
 
 /// The index is saved after so few changes that a short life has starts with it and without it.
 const INDEX_CHANGES: u64 = 20;
-/// So few that slow watchers fall behind within a short life, and read history.
+/// Few enough that slow watchers fall behind within a short life, and read history.
 const WATCH_RESPONSES: usize = 32;
 
 impl Start {

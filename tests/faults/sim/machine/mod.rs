@@ -94,9 +94,9 @@ pub struct Process {
     /// The state that the member's actors publish.
     pub shared: Arc<Shared>,
     pub actors: Actors,
-    /// Whether it has published itself through the log.
+    /// Whether it has published itself through the raft log.
     pub is_ready: Rc<Cell<bool>>,
-    /// The end of its log, and its term and vote, at the start.
+    /// The end of its raft log, and its term and vote, at the start.
     pub log_end: Position,
     pub hard_state: raftpb::HardState,
     /// The state that was looked at last.
@@ -227,7 +227,7 @@ impl Machine {
         }
     }
 
-    /// Whether the log gets checkpoints of leases.
+    /// Whether the raft log gets checkpoints of leases.
     pub fn has_checkpoints(&self) -> bool {
         self.config.gates.enabled(Gate::LeaseCheckpoint)
     }
@@ -269,7 +269,7 @@ impl Machine {
         assembly::read_directory(&self.config, &storage, None)
     }
 
-    /// Lets the engine occupy so many bytes beyond its rows.
+    /// Lets the engine occupy this many bytes beyond its rows.
     pub fn load(&self, bytes: u64) {
         self.engines.load(bytes);
     }
@@ -279,7 +279,7 @@ impl Machine {
         self.engines.buffered_since()
     }
 
-    /// Lets the clock that its raft counts by go at so many percent of the world's.
+    /// Lets the clock that its raft counts by go at this many percent of the world's.
     pub fn drift(&mut self, percent: u64) {
         self.config.raft.heartbeat_ms = self.config.raft.heartbeat_ms * 100 / percent;
     }

@@ -36,7 +36,7 @@ const RESTART: Duration = Duration::from_millis(300);
 /// How a cluster came about.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Layout {
-    /// So many members have founded it.
+    /// This many members have founded it.
     Founded(usize),
     /// It has grown from its first member to three, as with kubeadm. Further machines wait.
     Grown { spares: usize },
@@ -161,7 +161,7 @@ impl Operator {
         Client::new(&self.world, self.clients.replace(self.clients.get() + 1))
     }
 
-    /// Has so many puts acknowledged by a member.
+    /// Has this many puts acknowledged by a member.
     pub async fn put(&self, at: usize, count: usize) {
         let mut client = self.client();
         let puts = async {

@@ -51,9 +51,6 @@ impl Operator {
     }
 
     /// Runs the command on machine `at`, with `--from` the member of `source`. The history is not told.
-    ///
-    /// # Errors
-    /// The command's.
     pub async fn run_accept_rollback(&self, at: usize, source: usize) -> Result<(), AcceptError> {
         // Decisions are ordered by the clock, to within a second.
         sleep(Duration::from_secs(1)).await;

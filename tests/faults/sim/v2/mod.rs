@@ -25,7 +25,7 @@ const TTL: Duration = Duration::from_secs(2);
 
 /// The key for which two clients compete.
 const CONTESTED: &str = "/1/contested";
-/// A watcher goes to another member after so long without an event.
+/// A watcher goes to another member after this long without an event.
 const WATCHER_WAITS: Duration = Duration::from_millis(500);
 
 /// What the writer knows of its keys.
@@ -38,7 +38,8 @@ pub struct Known {
     unanswered: Vec<String>,
 }
 
-/// Lets a writer, two clients that read and swap, and a watcher work until `end`. Answers what the writer knows.
+/// Lets a writer, two clients that read and swap, and a watcher work until `end`. Returns what the
+/// writer knows.
 pub async fn run(world: Rc<World>, mut random: Rng, end: Instant) -> Known {
     let record = RefCell::default();
     let mut client = || Client { world: &world, record: &record, random: random.fork(), end };
@@ -58,7 +59,7 @@ fn request(method: &str, path: &str, value: String) -> V2Request {
 }
 
 impl Client<'_> {
-    /// Waits for up to so many milliseconds. Answers whether there is time for another call.
+    /// Waits for up to this many milliseconds. Returns whether there is time for another call.
     async fn goes_on(&mut self, pause: u64) -> bool {
         sleep(Duration::from_millis(self.random.u64(1..pause))).await;
         Instant::now() < self.end
@@ -125,7 +126,7 @@ impl Client<'_> {
         known
     }
 
-    /// A get with a quorum. Answers the modified index of the node.
+    /// A get with a quorum. Returns the modified index of the node.
     async fn get(&mut self, path: &str) -> Result<Option<u64>, Failure> {
         let (seen, path) = (self.record.borrow().seen, Path::new(path));
         let read = self.world.call(self.machine(), |access| async move {

@@ -79,7 +79,7 @@ impl Pair {
         [&self.ours, &self.theirs].map(|cluster| cluster.members[0].client_port)
     }
 
-    /// Runs a command on both members, and checks that the results are equal; answers the result.
+    /// Runs a command on both members, and checks that the results are equal; returns the result.
     fn same(&self, credentials: &[String], words: &[&str]) -> Said {
         let [ours, theirs] = self.ports().map(|port| call(port, credentials, words));
         assert_eq!(ours, theirs, "{credentials:?} {words:?}");

@@ -52,7 +52,7 @@ pub struct WatchSpec {
     /// 0: from now on.
     pub start: i64,
     pub progress: bool,
-    /// Responses are split into parts of so many bytes; 0: never.
+    /// Responses are split into parts of this many bytes; 0: never.
     pub part_max: usize,
 }
 
@@ -181,7 +181,7 @@ impl Coalescer {
         }
     }
 
-    /// All clients have gone, or were sent away. Answers their streams.
+    /// All clients have gone, or were sent away. Returns their streams.
     pub fn close_all(&mut self) -> Vec<StreamId> {
         let all: Vec<StreamId> = self.streams.keys().copied().collect();
         all.iter().for_each(|stream| self.close(*stream));

@@ -83,7 +83,7 @@ pub struct CallRecord(Record);
 
 impl CallRecord {
     /// # Errors
-    /// If the log is strict and cannot be written.
+    /// If the audit log is strict and cannot be written.
     pub fn check_writable(&mut self) -> Result<(), Status> {
         if self.0.admit() { Ok(()) } else { Err(status::audit_log_stalled()) }
     }
@@ -153,7 +153,7 @@ pub async fn let_in<Q: Authorize + 'static>(
     let Some(auditor) = auditor else { return access.let_in(credentials, request).await };
     let mut record = auditor.clone().begin(access, method, credentials, request);
     record.check_writable()?;
-    // Boxed, because every keep-alive has as much room as this needs.
+    // Boxed, because every keep-alive takes as much memory as this needs.
     let principal = Box::pin(access.let_in(credentials, request)).await;
     let principal = principal.inspect_err(|status| record.fail(status))?;
     record.run(access, &principal);
@@ -179,7 +179,7 @@ fn is_denial(status: &Status) -> bool {
         || denials.iter().any(|denial| status.message().ends_with(denial().message()))
 }
 
-/// Whether the request may have reached the log, though its caller gets an error.
+/// Whether the request may have reached the raft log, though its caller gets an error.
 fn is_in_doubt(status: &Status) -> bool {
     let doubts = [status::timeout, status::stopped, status::leader_changed, status::canceled];
     matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled | Code::Unavailable)

@@ -180,7 +180,7 @@ fn of_cluster(it: &mut Subject, request: &dyn Any) {
     }
 }
 
-/// Adds what only the reply tells. Answers its revision, if it is about keys.
+/// Adds what only the reply tells. Returns its revision, if it is about keys.
 pub(super) fn note_reply(record: &mut Record, reply: &dyn Any) -> Option<i64> {
     let it = &mut record.subject;
     let header = by_type! { reply,

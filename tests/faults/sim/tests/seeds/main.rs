@@ -15,16 +15,16 @@ use quorate_sim::operator::{self, Layout, Operator};
 use quorate_sim::report::{Counts, Report, Violation};
 use quorate_sim::{Kind, Options, run};
 
-/// At most so many. `SIM_SEEDS` overrides it, `SIM_FROM` the first one.
+/// At most this many. `SIM_SEEDS` overrides it, `SIM_FROM` the first one.
 const SEEDS: u64 = 300;
 
-/// After so many, no more are run if all has happened that is expected.
+/// After this many, no more are run if all has happened that is expected.
 const SEEDS_AT_A_TIME: u64 = 50;
 
 /// Short lives, so that there are many; `SIM_LIFE` gives them more seconds.
 const LIFE_SECONDS: u64 = 3;
 
-/// What has to happen among so many seeds, or the simulator has gone quiet.
+/// What has to happen among this many seeds, or the simulator has gone quiet.
 const EXPECTED: &[&str] = &[
     "alarm lifted by hand",
     "all feature gates off",
@@ -142,7 +142,7 @@ fn log_if_asked() {
     }
 }
 
-/// Runs many seeds, on all CPUs, and answers what happened in them.
+/// Runs many seeds, on all CPUs, and returns what happened in them.
 fn run_all(seeds: &[u64], options: impl Fn(u64) -> Options + Sync) -> Counts {
     live_all(seeds, |seed| {
         let options = options(seed);
@@ -150,7 +150,7 @@ fn run_all(seeds: &[u64], options: impl Fn(u64) -> Options + Sync) -> Counts {
     })
 }
 
-/// Runs a life for each number, on all CPUs, and answers what happened in them.
+/// Runs a life for each number, on all CPUs, and returns what happened in them.
 fn live_all(seeds: &[u64], life: impl Fn(u64) -> Result<Report, Violation> + Sync) -> Counts {
     log_if_asked();
     let (next, total) = (AtomicUsize::new(0), Mutex::new(Counts::default()));
@@ -260,14 +260,15 @@ const CRASH_POINTS: u64 = 300;
 /// The first changes are all tried, and every fifth of the others. An even step could miss one of two that alternate.
 const ALL_TRIED: u64 = 60;
 
-/// Also in the middle of making the log, of a snapshot and of a new segment. `SIM_CRASH_POINTS` tries all of so many.
+/// Also in the middle of making the WAL, of a snapshot and of a new segment. `SIM_CRASH_POINTS`
+/// tries all of this many.
 #[test]
 fn simulated_power_may_be_lost_at_every_change_of_a_disk() {
     let (from, asked) = (number("SIM_FROM", 0), asked("SIM_CRASH_POINTS"));
     let is_tried = |point: &u64| asked.is_some() || *point < ALL_TRIED || point.is_multiple_of(5);
     let points = from..from + asked.unwrap_or(CRASH_POINTS);
     let points: Vec<u64> = points.filter(is_tried).collect();
-    // So long that the disk has been changed so often.
+    // Long enough that the disk has been changed this often.
     let life = |point| Duration::from_secs(2 + point / 100);
     let options = |point| Options { kind: None, life: life(point), power_lost_at: Some(point) };
     let total = run_all(&points, options);
