@@ -44,14 +44,15 @@ pub struct KvHasher {
     hash: u32,
 }
 
-/// A scan of the key index for the revisions that are not superseded.
+/// A resumable scan of the key index that finds, for each key, the revision at or below `at` that a
+/// compaction at `at` would keep.
 #[derive(Debug)]
 struct KeepScan {
     keep: Keep,
     at: i64,
     /// The last key that was looked at.
     after: Option<Key>,
-    /// Whether any key had a revision that is not superseded.
+    /// Whether any key had such a revision.
     any: bool,
 }
 

@@ -1,7 +1,7 @@
 //! The batch committer: the only writer to the engine.
 //!
-//! - in: `Commit` from actors/applier/mod.rs, one at a time
-//! - out: `BatchCommitted` to actors/applier/mod.rs
+//! - in: `Commit` from the applier (`applier/batches.rs`), one at a time
+//! - out: `BatchCommitted` to the applier
 //!
 //! The committer has its own thread, because an engine commit blocks. Between commits, it adds
 //! checksums to an engine that lacks them.

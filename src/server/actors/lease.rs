@@ -2,8 +2,12 @@
 //!
 //! - in: `LeaseChanges`, `LeasesReplaced` and `Promoted` from the applier; `LeaderChanged` from
 //!   raft; `Renewals` from the transport actors; `TryRenew`, `GetTimeToLive` and `ListLeases` from
-//!   `member/`
+//!   `member/`; `AuditExpiries` from the daemon
 //! - out: `LeaderProposals` (revokes, checkpoints) to raft
+//!
+//! On the leader, `Member::keep_alive` (`member/lease.rs`) sends `Renew` to its thread's transport
+//! actor, which batches it into `Renewals`. This actor renews the lease and replies directly to the
+//! call, which then checks that this member is still the leader.
 //!
 //! A keep-alive never enters the raft log. The applier sends each grant and revoke here before it
 //! replies, so a keep-alive always finds the changes that were acknowledged before it. With the

@@ -46,7 +46,7 @@ impl Expiry {
         Expiry { record: Box::new(record), key_count }
     }
 
-    /// `result` is `None` if the proposal got no answer.
+    /// `result` is `None` if the proposal got no reply.
     pub(super) async fn end(self, result: Option<ProposalResult>) {
         if self.key_count <= INLINE_KEYS_MAX {
             self.write(result.as_ref());

@@ -20,20 +20,25 @@
 //!             raft ── LeaderChanged ──► lease ── LeaderProposals ──► raft
 //!             daemon ── AuditExpiries ──► lease
 //! compaction  applier ── Compacted, StoreReplaced ──► compactor
-//!             compactor ── SetCompactionHashes, CompactSlice ──► applier
+//!             compactor ── SetCompactionHashes, CompactSlice, Checkpoint ──► applier
+//!             compactor ◄── AwaitCompaction ── member ── Checkpoint ──► applier
 //! snapshots   applier ── TakeSnapshot, Installed ──► snapshotter ── SnapshotRecorded ──► applier
 //!             snapshotter ── SaveSnapshot, Release ──► wal      peer, backup ── Flush ──► applier
-//! cluster     member ── ChangeConf, TransferLeader, AwaitApplied ──► raft
-//!             applier ── Members ──► peer ── StateAt, SetDiverged ──► applier
+//! cluster     member ── ChangeConf, TransferLeader, AwaitApplied, GetStatus ──► raft
+//!             applier ── Members ──► peer ── SetDiverged ──► applier ◄── StateAt ── member
 //!             member, applier ── QuotaExceeded ──► monitor
-//!             monitor, downgrade, integrity, compactor, scrubber ── Requests ──► raft
+//!             applier, monitor, downgrade, integrity, compactor, scrubber ── Requests ──► raft
+//! repair      donor ── HoldLog ──► raft
 //! scrubs      scrubber ── GetExtent, CloseSegment ──► wal
 //!             snapshotter ◄── GetRecorded ── scrubber ── RecordSnapshot ──► applier
 //! times       member ── GetTimes, SampleTimes, SaveTimes ──► timekeeper ── Requests ──► raft
-//! v2          member ── Watch, Unwatch, GetStats ──► applier
-//! start, stop daemon ── EndQuarantine, SaveCommit, DropWaiters ──► raft
-//!             backup ◄── ShipRest ── daemon ── SaveIndex ──► applier
+//! v2          raft ◄── GetAppends ── member ── Watch, Unwatch, GetStats ──► applier
+//! start, stop daemon ── AdvanceTicks, EndQuarantine, SaveCommit ──► raft
+//!             daemon, member ── DropWaiters ──► raft ── DropWaiters ──► applier
+//!             backup ◄── ShipRest ── daemon ── SaveIndex ──► applier      daemon ── Close ──► wal
 //! ```
+//!
+//! The map omits the messages that an actor sends to itself, and those inside `peer/`.
 //!
 //! [`shared`] lists what is not a message. These invariants must always hold:
 //!

@@ -40,7 +40,7 @@ pub struct GetTimes {
     pub times: Vec<UnixMs>,
 }
 
-/// The answers to [`GetTimes`], in its order.
+/// The results of [`GetTimes`], in request order.
 pub struct FoundTimes {
     pub times: Vec<Result<UnixMs, Unknown>>,
     pub revisions: Vec<Result<RevisionAt, Unknown>>,

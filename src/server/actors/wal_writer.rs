@@ -1,8 +1,8 @@
 //! The WAL writer: appends raft's entries to the WAL, with group commit.
 //!
-//! - in: `Append`, `SyncCommit` from actors/raft/mod.rs; `SaveSnapshot`, `Release` from
-//!   actors/snapshotter.rs; `GetExtent`, `CloseSegment` from actors/scrubber/mod.rs
-//! - out: `Persisted` to actors/raft/mod.rs
+//! - in: `Append`, `SyncCommit` from raft; `SaveSnapshot`, `Release` from the snapshotter;
+//!   `GetExtent`, `CloseSegment` from the scrubber; `Close` from the daemon
+//! - out: `Persisted` to raft
 //!
 //! The writer has its own thread, because it blocks in fdatasync. All entries that arrive during a
 //! sync share the next one, with no limit on their number.

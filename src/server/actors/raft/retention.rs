@@ -1,8 +1,8 @@
 //! Decides how much of the raft log stays in memory for slow followers. A follower that needs older
 //! entries gets a snapshot.
 //!
-//! While a follower receives or installs a snapshot or a repair copy, the log is *held*: a higher
-//! limit applies, so that the follower can catch up afterwards.
+//! While a follower receives or installs a snapshot or a repair copy, the raft log is *held*: a
+//! higher limit applies, so that the follower can catch up afterwards.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -30,7 +30,7 @@ const LOG_BYTES_ALONE: usize = 64 << 10;
 /// follow its snapshot, the receiver would need another one. A larger store takes longer to
 /// transfer, so its size is the limit instead. The memory budget caps both.
 const LOG_BYTES_HELD: usize = 512 << 20;
-/// How long the log is held after a follower received a snapshot, or was found to need one.
+/// How long the raft log is held after a follower received a snapshot, or was found to need one.
 const HOLD_AFTER_SNAPSHOT: Duration = Duration::from_secs(30);
 /// The longest hold while a member installs a snapshot or a repair copy, and catches up.
 const HOLD_AFTER_COPY: Duration = Duration::from_secs(300);
@@ -114,7 +114,7 @@ impl RaftActor {
         HOLD_AFTER_COPY + Duration::from_secs(self.deps.shared.sizes().live / INSTALL_BYTES_PER_S)
     }
 
-    /// Drops expired holds, and returns whether a follower still needs the log held.
+    /// Drops expired holds, and returns whether a follower still needs the raft log held.
     fn log_is_held(&mut self) -> bool {
         let (shared, node) = (&self.deps.shared, &self.node);
         let by_count = node.last_applied().0.saturating_sub(self.options.catch_up_entries);

@@ -1,16 +1,17 @@
 //! The state that threads share. Everything else travels in messages (`actors/mod.rs`).
 //!
-//! State is shared only for reads, which pass no mailbox, and for checks that have to answer while
-//! an actor hangs. The names are fields of [`Shared`]; its other fields are constant.
+//! State is shared only for reads, which pass no mailbox, and for checks that have to work while an
+//! actor hangs. The names in backticks are fields of [`Shared`].
 //!
 //! | state | writers | why it is not a message |
 //! | --- | --- | --- |
 //! | `published`, its value cache | applier; readers and committer | Reads use it directly |
-//! | `pins` | long reads, watch hub | A read pins its revision before it begins |
+//! | `pins` | long reads, watch hub, applier, compactor | A read pins before it begins |
 //! | `scheduler`, auth tokens | transport, watch hub, applier | Each read is admitted by them |
-//! | `sizes`, `measured`, `lifted_live` | committer, applier, monitor | Quota checks never wait |
-//! | `raft` | raft | Health and leader checks answer while raft or the WAL hangs |
-//! | `reachable`, `witnessed`, `same_restore` | peer connections | So do peer handshakes |
+//! | `sizes`, `measured` | committer, applier, monitor, defragmentation | Quota checks never wait |
+//! | `lifted_live` | applier, monitor | Quota checks never wait |
+//! | `raft` | raft | Health and leader checks work while raft or the WAL hangs |
+//! | `reachable`, `witnessed`, `same_restore` | peer connections | Handshakes never wait for raft |
 //! | `reclaiming` | defragmentation, applier, committer | It guards files during blocking work |
 //! | `exit` | any part that fails | It overtakes all mailboxes, so nothing more is acknowledged |
 //!

@@ -59,7 +59,8 @@ pub(super) struct Unencoded {
 #[derive(Clone)]
 pub(super) enum Prepared {
     Encoded(Arc<Encoded>),
-    /// A reader thread tries to encode it in a single slice.
+    /// A reader thread is encoding the payload. Yields `Err` if one encoder step does not finish
+    /// it; each stream then encodes the events itself.
     Started(future::Shared<BoxFuture<'static, Result<Arc<Encoded>, Unencoded>>>),
     Unencoded(Unencoded),
 }

@@ -1,6 +1,6 @@
 //! The watch hub actor: receives events, and sends responses to the matching streams.
 //!
-//! - in: `Events` from actors/applier/mod.rs; `StreamRequest`, `Close`
+//! - in: `Events` from the applier; `StreamRequest`, `Close`
 //!   from member/watch.rs; `Open`, `Delivered` from `outbox.rs`
 //! - out: responses to each stream's [`Outbox`]; history scans and large encodings to the reader
 //!   threads (`jobs.rs`)
@@ -72,8 +72,8 @@ struct Open {
     responses: outbox::Sender,
 }
 
-/// A client's request on a watch stream. For backpressure, the caller must wait on `room` before it
-/// reads the stream's next request.
+/// A client's request on a watch stream. For backpressure, the caller must wait for the reply on
+/// the `room` channel before it reads the stream's next request.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct StreamRequest {
@@ -189,7 +189,7 @@ impl WatchHub {
         self.overhead.resize(self.hub.overhead());
         self.wait_out_overdraft(ctx);
         self.set_timers(ctx);
-        // Update the metrics now: a timer would wake this thread twice more.
+        // Update the metrics while this thread is awake. A timer would cost extra wake-ups.
         self.show_stats();
     }
 

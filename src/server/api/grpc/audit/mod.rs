@@ -1,5 +1,6 @@
-//! The audit records of v3 calls. `call.rs` makes one for each call, so a new method needs nothing here: it gets a line
-//! always, unless [`class_of`] knows it as a read. `subject.rs` adds the keys and names of the messages that it knows.
+//! The audit records of v3 calls. `call.rs` creates one for each call, so a new method needs no
+//! code here: it is always logged, unless [`class_of`] classifies it as a read or as routine.
+//! `subject.rs` adds the keys and names from the message types that it lists.
 
 mod revoked;
 mod subject;
@@ -48,7 +49,7 @@ impl Auditor {
     ) -> Box<CallRecord> {
         let subject = subject::of_request(access, request);
         let class = match class_of(method, request, &subject) {
-            // The line of the lock or the election says it all.
+            // The outer lock or election call has its own audit line.
             Class::Read if self.is_internal => Class::Routine,
             class => class,
         };
@@ -88,7 +89,7 @@ impl CallRecord {
         if self.0.admit() { Ok(()) } else { Err(status::audit_log_stalled()) }
     }
 
-    /// The caller is let in, and the request runs from now on.
+    /// Records that the caller is authorized, and that the request starts to run.
     pub fn run(&mut self, access: &Access, principal: &Principal) {
         // This member may have learned of the token only meanwhile.
         if self.0.user.is_none() {
@@ -120,11 +121,12 @@ impl CallRecord {
         self.0.finish(outcome);
     }
 
-    /// Writes a line now, and another when the stream of `call` ends: its permission may be checked only as it reads.
+    /// Writes a line now, and another when the stream of `call` ends, because some streams check
+    /// permissions only while they read.
     pub fn follow(mut self: Box<Self>, access: &Access, call: &mut GrpcCall) {
         self.0.revision_before = None;
         self.0.start_stream();
-        // The code for a missing user is the code for many faults.
+        // `InvalidArgument` reports a missing user, but also many other errors.
         let is_anonymous = self.0.user.is_none() && access.member.published().auth.enabled();
         call.when_done(Box::new(move |code| {
             let outcome = match code {
@@ -139,10 +141,11 @@ impl CallRecord {
     }
 }
 
-/// As [`Access::let_in`], for one of the many requests of a stream, which is complete once it is let in.
+/// Authorizes one request of a stream with [`Access::let_in`]. Its audit record ends with that
+/// decision.
 ///
 /// # Errors
-/// As there, and as [`CallRecord::check_writable`].
+/// Those of [`Access::let_in`] and [`CallRecord::check_writable`].
 pub async fn let_in<Q: Authorize + 'static>(
     access: &Access,
     auditor: Option<&Auditor>,
@@ -153,7 +156,7 @@ pub async fn let_in<Q: Authorize + 'static>(
     let Some(auditor) = auditor else { return access.let_in(credentials, request).await };
     let mut record = auditor.clone().begin(access, method, credentials, request);
     record.check_writable()?;
-    // Boxed, because every keep-alive takes as much memory as this needs.
+    // Boxed, so that auditing does not enlarge the future of every keep-alive.
     let principal = Box::pin(access.let_in(credentials, request)).await;
     let principal = principal.inspect_err(|status| record.fail(status))?;
     record.run(access, &principal);
@@ -165,7 +168,7 @@ fn revision(access: &Access) -> i64 {
     access.member.published().store.revision()
 }
 
-/// By its text, because locks and elections lose the code.
+/// Compares the message text, because locks and elections do not preserve the status code.
 fn is_denial(status: &Status) -> bool {
     let denials = [
         status::permission_denied,

@@ -1,4 +1,4 @@
-//! The fields of requests and replies that the audit log shows. A field that is not named here never gets there.
+//! The fields of requests and replies that the audit log shows. No other field is logged.
 
 use std::any::Any;
 

@@ -132,7 +132,8 @@ impl<P: Page + Send + 'static> Scan for KeyScan<P> {
     }
 }
 
-/// Reads the versions of a key, newest first. One slice fills the whole page.
+/// Reads one page of a key's versions, newest first. It finishes in a single `step`, bounded by
+/// `limit` and `page::BYTES_MAX` instead of [`Cost::SLICE`].
 pub(super) struct VersionScan {
     key: Bytes,
     limit: usize,

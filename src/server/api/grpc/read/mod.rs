@@ -13,8 +13,8 @@
 //!    value cache, a reader thread repeats steps 4 and 5. It opens its engine view *after* it has
 //!    loaded the snapshot.
 //!
-//! If a compaction removes the value in between, the read restarts from the newest snapshot. A
-//! small read from memory waits for no mailbox and no lock.
+//! If a compaction removes the value in between, the read restarts from the newest snapshot. From
+//! step 4 on, a small read from memory waits for no mailbox and no lock.
 //!
 //! A read that exceeds `Cost::SMALL` starts again in slices (`cursor.rs`). `size_pass.rs` measures
 //! the response, `bulk.rs` delivers its rows, and `answer.rs` encodes them with the help of
