@@ -29,7 +29,7 @@ export function cluster(check: Check): void {
 
   check(
     "without a quorum, keys come from a member's copy, and the login says why it fails",
-    async ({ tab, cluster }) => {
+    async ({ tab, cluster, etcd }) => {
       await until("a leader", () => cluster.get("/outage/k").catch(() => null));
       await tab.logIn("root");
       await tab.sees("is the leader");
@@ -42,7 +42,9 @@ export function cluster(check: Check): void {
 
       const stranger = await tab.page.context().newPage();
       await stranger.goto(tab.base);
-      await stranger.getByText("The cluster has no leader").waitFor({ timeout: PATIENCE_MS });
+      // etcd tells its status to a certificate without a name, so its visitor gets the overview.
+      const cause = etcd ? "The cluster has no quorum, or no leader" : "A login needs a quorum";
+      await stranger.getByText(cause).waitFor({ timeout: PATIENCE_MS });
       await stranger.close();
 
       // A console that has ended is an error, not stale data.
