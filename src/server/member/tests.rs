@@ -204,7 +204,8 @@ fn a_second_voter_is_not_proposed_before_the_cluster_has_a_version() {
     actix::System::new().block_on(async {
         tokio::time::pause();
         // Without raft's mailbox, whatever is proposed fails with `Stopped`.
-        let member = silent(Duration::from_secs(7)).member;
+        let mut member = silent(Duration::from_secs(7)).member;
+        Arc::get_mut(&mut member).unwrap().limits.strict_reconfig = false;
         let add = || member.add_member(vec!["http://b:2380".to_owned()], false);
         assert!(matches!(add().await, Err(ChangeError::Request(RequestError::TimedOut))));
         let mut decided = PublishedState::clone(&member.now());
