@@ -3,13 +3,11 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use quorate::core::repair::policy::{Need, repair_bytes};
-
 use super::faults::{files_in, flip_value};
 use super::{A, B, C, all_agree, ctl, direct, fill, gives_up, is_repaired, restart_with};
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::program::Program;
-use crate::kit::scenario::{self, metric, with_own_cluster};
+use crate::kit::scenario::{self, with_own_cluster};
 use crate::kit::tmpfs::Tmpfs;
 
 const STREAMING: &str = "streaming a snapshot, because";
@@ -87,8 +85,10 @@ fn a_second_repair_takes_the_room_of_the_files_that_the_first_set_aside() {
         assert!(!said.contains("`rm "), "{said}");
         assert!(!cluster.members[B].log_text().contains(DELETED));
 
-        let live = metric(&cluster, A, "quorate_db_live_bytes").await as u64;
-        disk.resize(used_mib(place.path()) + (repair_bytes(Need::AtLeast(0), live) >> 20) - 3);
+        // From the refusal, because the donor's size metrics may be older than its data.
+        let (before, _) = said.split_once(" bytes of disk space").unwrap();
+        let needed: u64 = before.rsplit(' ').next().unwrap().parse().unwrap();
+        disk.resize(used_mib(place.path()) + (needed >> 20) - 3);
         cluster.run(B);
         is_repaired(&mut cluster, B, 2).await;
         assert!(cluster.members[B].log_text().contains(DELETED));
