@@ -419,6 +419,14 @@ quorate:
   # Risk: do not set it on a member that is meant to stay a learner.
   auto-promote: false
 
+  # Replace a dead leader at once, move the leadership off a slow disk, and send clients elsewhere while cut off
+  # (docs/failover.md). Risk: with false on any voter, every election waits for election-timeout.
+  fast-failover: true
+
+  # A leader hands over to a voter with a higher number. It may be negative.
+  # Risk: a leader that was chosen with move-leader hands over too.
+  leader-priority: 0
+
   # Where the continuous backup goes (docs/backup.md): file:///DIR, or s3://BUCKET/PREFIX?region=REGION. The same for all
   # members. Empty: no backup. Risk: whoever reads the store reads all keys, unless backup-public-key is set.
   backup-to: ""

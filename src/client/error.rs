@@ -28,9 +28,10 @@ const OLDER_USERS: &str = "etcdserver: revision of auth store is old";
 const TOKEN_REFUSED: [&str; 3] =
     ["etcdserver: invalid auth token", OLDER_USERS, "etcdserver: user name is empty"];
 
-/// A server's answers to a request that it has not looked at: it has no leader, is a learner, or does not know yet what
-/// the whole cluster can do.
-const UNREAD: [&str; 3] = [
+/// A server's answers to a request that it has not looked at: it is cut off or damaged, has no
+/// leader, is a learner, or does not know yet what the whole cluster can do.
+const UNREAD: [&str; 4] = [
+    "there is no connection available",
     "etcdserver: no leader",
     "etcdserver: rpc not supported for learner",
     "etcdserver: not capable",

@@ -40,6 +40,10 @@ pub struct Extra {
     #[doc(hidden)]
     pub auto_promote: bool,
     #[doc(hidden)]
+    pub fast_failover: bool,
+    #[doc(hidden)]
+    pub leader_priority: i64,
+    #[doc(hidden)]
     pub backup: Backup,
     pub(crate) memory_budget_bytes: u64,
     /// The memory of the cgroup or the machine. The daemon sets it.
@@ -65,6 +69,8 @@ impl Default for Extra {
             scrub_interval: Duration::from_hours(24),
             compare_interval: Duration::from_hours(1),
             auto_promote: false,
+            fast_failover: true,
+            leader_priority: 0,
             backup: Backup::default(),
             memory_budget_bytes: 0,
             memory_limit: u64::MAX,

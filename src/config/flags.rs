@@ -342,6 +342,8 @@ pub const FLAGS: &[Flag] = &[
     flag("scrub-interval", Group::Own, Key::Same, |c| Slot::Duration(&mut c.extra_mut().scrub_interval), "Time between background scrubs, which verify engine, WAL and snapshots; 0 never scrubs."),
     flag("compare-interval", Group::Own, Key::Same, |c| Slot::Duration(&mut c.extra_mut().compare_interval), "Time between comparisons of keys, leases, users and members with the peers, which raise no alarm; 0 never compares."),
     flag("auto-promote", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().auto_promote), "As a learner, ask to become a voter once this member has caught up."),
+    flag("fast-failover", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().fast_failover), "Replace a dead leader at once, move the leadership off a slow disk, and send clients elsewhere while cut off."),
+    flag("leader-priority", Group::Own, Key::Same, |c| Slot::Int(&mut c.extra_mut().leader_priority), "A leader hands over to a voter with a higher number. It may be negative; members that run etcd count as 0."),
     flag("backup-to", Group::Own, Key::Same, |c| Slot::Text(&mut c.extra_mut().backup.to), "URL for continuous backup, the same on all members: file:///DIR, s3://BUCKET/PREFIX?region=REGION or az://CONTAINER/PREFIX. Empty: no backup."),
     flag("backup-interval", Group::Own, Key::Same, |c| Slot::Text(&mut c.extra_mut().backup.interval_text), "Shortest time between two segments of the backup, from 10ms to 1h. A disaster loses the writes of this time and of one upload."),
     flag("backup-retention", Group::Own, Key::Same, |c| Slot::Text(&mut c.extra_mut().backup.retention_text), "How far back the backup can be restored, such as 36h, 7d, 4w or 1y; 0 deletes nothing."),

@@ -42,7 +42,7 @@ pub struct Error {
 }
 
 /// Parts of the servers' messages. A watch and a login tell no gRPC code, and etcd's codes for these differ by release.
-const KNOWN: [(&str, Code, &str); 13] = [
+const KNOWN: [(&str, Code, &str); 14] = [
     ("user name is empty", Code::Login, "Log in."),
     ("invalid auth token", Code::Login, "The session has expired. Log in again."),
     ("revision of auth store is old", Code::Login, "Users or roles have changed. Log in again."),
@@ -54,6 +54,7 @@ const KNOWN: [(&str, Code, &str); 13] = [
     ("lease not found", Code::NotFound, "The lease has expired or was revoked."),
     ("database space exceeded", Code::Failed, "Delete keys, compact, and defragment."),
     ("no leader", Code::Unavailable, "Start members until a majority runs."),
+    ("no connection available", Code::Unavailable, "Nothing was written. Use another member."),
     ("not supported for learner", Code::Unavailable, "Connect to a voting member."),
     ("too many requests", Code::Unavailable, "The member is overloaded. Try again."),
 ];

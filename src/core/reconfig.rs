@@ -176,21 +176,6 @@ pub fn timeout_cause(
     if lost { TimeoutCause::ConnectionLost } else { TimeoutCause::Slow }
 }
 
-/// Voters other than this member to which leadership can be handed, the longest connected first: it is
-/// the most likely to be up to date.
-pub fn transferees<T: Ord>(
-    members: &Membership,
-    since: impl Fn(MemberId) -> Option<T>,
-) -> Vec<MemberId> {
-    let mut reached: Vec<(T, MemberId)> = voters(members)
-        .map(|member| MemberId(member.id))
-        .filter(|id| *id != members.local)
-        .filter_map(|id| Some((since(id)?, id)))
-        .collect();
-    reached.sort_unstable();
-    reached.into_iter().map(|(_, id)| id).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -337,13 +322,5 @@ mod tests {
         assert_eq!(timeout_cause(&three, now, 11_000, 1000, late), TimeoutCause::ConnectionLost);
         let alone = led(1, elected, None);
         assert_eq!(timeout_cause(&members("s"), alone, 11_000, 1000, never), TimeoutCause::Slow);
-    }
-
-    #[test]
-    fn leadership_goes_to_the_voter_connected_longest() {
-        let since = |id: MemberId| [None, Some(30), Some(10), Some(5), None][id.0 as usize - 1];
-        let order = transferees(&members("sssls"), since);
-        assert_eq!(order, [MemberId(3), MemberId(2)]);
-        assert_eq!(transferees(&members("s"), |_| Some(1)), []);
     }
 }

@@ -123,18 +123,30 @@ statuses! {
     canceled = Cancelled "etcdserver: request canceled";
     deadline_exceeded = DeadlineExceeded "context deadline exceeded";
     unknown_method = Unknown "etcdserver: unknown method";
-    not_primary = Unknown "not a primary lessor";
     proposal_dropped = Unknown "raft proposal dropped";
+}
+
+/// Whether `status` stands for [`RequestError::NotServing`].
+pub fn is_not_serving(status: &Status) -> bool {
+    let source = std::error::Error::source(status).and_then(|source| source.downcast_ref());
+    matches!(source, Some(RequestError::NotServing))
 }
 
 /// The answer of a damaged member to a call that it has not begun.
 pub fn damaged_before(method: Method) -> Status {
+    retried_elsewhere(method, damaged())
+}
+
+pub fn no_connection() -> Status {
+    Status::unavailable("there is no connection available")
+}
+
+/// Words an `Unavailable` refusal so that clients repeat the call. It must have had no effect.
+pub fn retried_elsewhere(method: Method, refusal: Status) -> Status {
     match method {
         // Only with this text does etcd's Go client repeat a write at its next endpoint.
-        Method::Put | Method::DeleteRange | Method::Txn | Method::Compact => {
-            Status::unavailable("there is no connection available")
-        }
-        _ => damaged(),
+        Method::Put | Method::DeleteRange | Method::Txn | Method::Compact => no_connection(),
+        _ => refusal,
     }
 }
 
@@ -326,10 +338,12 @@ impl From<RequestError> for Status {
             RequestError::Reconfig(error) => error.into_status(),
             RequestError::OverQuota => no_space(),
             RequestError::Transferring => proposal_dropped(),
-            RequestError::LeaderChanged => leader_changed(),
             RequestError::NoLeader => deadline_exceeded(),
-            // Nothing was proposed: clients turn to another member, as they do when this one knows no leader.
-            RequestError::Fenced => no_leader(),
+            RequestError::NotServing => {
+                let mut status = no_leader();
+                status.set_source(std::sync::Arc::new(error));
+                status
+            }
             RequestError::TimedOut => timeout(),
             RequestError::LeaderFailed => timeout_due_to_leader_fail(),
             RequestError::ConnectionLost => timeout_due_to_connection_lost(),

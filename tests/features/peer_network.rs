@@ -12,14 +12,15 @@ use actix::prelude::*;
 use futures_util::StreamExt;
 use quorate::actors::exit::{Exit, Reason};
 use quorate::actors::peer_messages::{Liveness, Members, Send};
-use quorate::actors::raft::{SnapshotDone, Step, Unreachable};
+use quorate::actors::raft::{Link, SnapshotDone, Step, Unreachable};
 use quorate::actors::spawn::{Mailbox, arbiter};
 use quorate::api::listener::{self, BoundSocket, ListenerServices, Workers};
 use quorate::config::Url;
 use quorate::core::bbolt::Reader;
 use quorate::core::command::{Command, LoggedCommand};
 use quorate::core::membership::{MemberRecord, Membership};
-use quorate::core::raft::{MSG_APP, MSG_HEARTBEAT, MSG_SNAP};
+use quorate::core::raft::failover::Announcement;
+use quorate::core::raft::{MSG_APP, MSG_HEARTBEAT, MSG_PROP, MSG_SNAP};
 use quorate::core::types::{ClusterId, MemberId};
 use quorate::metrics::Metrics;
 use quorate::peer::client::Dialer;
@@ -43,6 +44,8 @@ use tonic::transport::{Channel, Endpoint};
 /// Within this long whatever a test waits for must have happened.
 const PATIENCE: Duration = Duration::from_secs(20);
 const CLUSTER: ClusterId = ClusterId(0xc1);
+/// The node with this ID announces no stamped proposals.
+const WITHOUT_STAMPS: u64 = 0xe7cd;
 const OPTIONS: Options = Options { read_timeout: Duration::from_secs(5) };
 
 /// The messages for raft.
@@ -54,7 +57,7 @@ enum Told {
 }
 
 /// Takes the place of the raft actor and passes on its messages.
-struct Raft(mpsc::UnboundedSender<Told>);
+struct Raft(mpsc::UnboundedSender<Told>, watch::Sender<Vec<Link>>);
 
 impl Actor for Raft {
     type Context = Context<Self>;
@@ -65,6 +68,14 @@ impl Handler<Step> for Raft {
 
     fn handle(&mut self, Step(messages): Step, _: &mut Self::Context) {
         self.0.send(Told::Step(messages)).ok();
+    }
+}
+
+impl Handler<Link> for Raft {
+    type Result = ();
+
+    fn handle(&mut self, link: Link, _: &mut Self::Context) {
+        self.1.send_modify(|links| links.push(link));
     }
 }
 
@@ -127,6 +138,7 @@ struct Node {
     network: Addr<Network>,
     liveness: Arc<Liveness>,
     told: mpsc::UnboundedReceiver<Told>,
+    reported: watch::Receiver<Vec<Link>>,
     exits: mpsc::UnboundedReceiver<Reason>,
     metrics: &'static Metrics,
     dir: TempDir,
@@ -183,7 +195,8 @@ impl Node {
         let id = members.local;
         let url = format!("http://{}", listener.local_addr().unwrap());
         let (tell, told) = mpsc::unbounded_channel();
-        let raft = Raft(tell).start();
+        let (link, reported) = watch::channel(Vec::new());
+        let raft = Raft(tell, link).start();
         let (exit, exits) = Exit::new();
         let liveness = Arc::<Liveness>::default();
         let dir = TempDir::new().unwrap();
@@ -193,7 +206,12 @@ impl Node {
             local: id,
             own_urls: vec![Url::parse(&url).unwrap()],
             dialer: Dialer::clear(Duration::from_secs(2)),
+            announcement: Announcement {
+                stamped_proposals: id.0 != WITHOUT_STAMPS,
+                ..Announcement::default()
+            },
             raft: RaftHandle {
+                link: raft.clone().recipient(),
                 step: raft.clone().recipient(),
                 unreachable: raft.clone().recipient(),
                 snapshot_done: raft.recipient(),
@@ -240,7 +258,19 @@ impl Node {
             stop.subscribe(),
         );
         actix::spawn(async move { accepting.await.unwrap() });
-        Node { id, url, network, liveness, told, exits, metrics, dir, _stop: stop, arbiter }
+        Node {
+            id,
+            url,
+            network,
+            liveness,
+            told,
+            reported,
+            exits,
+            metrics,
+            dir,
+            _stop: stop,
+            arbiter,
+        }
     }
 
     fn send(&self, messages: Vec<RaftMessage>) {
@@ -365,6 +395,46 @@ fn thousands_of_messages_arrive_in_order() {
         assert_eq!(a.metric("etcd_network_active_peers{Local=\"1\",Remote=\"2\"}"), 1.0);
         assert_eq!(a.metric("etcd_network_peer_sent_failures_total{To=\"2\"}"), 0.0);
         assert!(a.metric("etcd_network_peer_sent_bytes_total{To=\"2\"}") > 100_000.0);
+    });
+}
+
+#[test]
+fn a_stamped_proposal_travels_only_to_a_peer_that_has_announced_support() {
+    run(async {
+        for (id, streams) in
+            [(2, true), (2, false), (WITHOUT_STAMPS, true), (WITHOUT_STAMPS, false)]
+        {
+            let ((a, url_a), (b, url_b)) = (listening(), listening());
+            let both = [(id, &*url_b), (1, &*url_a)];
+            let mut a = Node::start(a, membership(CLUSTER, 1, &both, &[]));
+            // A node dials only the members that it knows. Others have to post.
+            let known = if streams { &both[..] } else { &both[..1] };
+            let mut b = Node::start(b, membership(CLUSTER, id, known, &[]));
+            if streams {
+                a.joined(id).await;
+            }
+            let stamped = RaftMessage { r#type: MSG_PROP, ..append(1, id, 0) };
+            a.send(vec![stamped.clone()]);
+            tokio::select! {
+                told = a.told() => assert_eq!(told, Told::Unreachable(MemberId(WITHOUT_STAMPS))),
+                got = b.messages(1) => assert_eq!((id, got), (2, vec![stamped]), "a stamp has arrived"),
+            }
+        }
+    });
+}
+
+#[test]
+fn raft_learns_what_a_peer_announces_and_when_its_link_is_down() {
+    run(async {
+        let (a, b) = pair();
+        a.joined(2).await;
+        let down = Link::Down(b.id);
+        assert!(!a.reported.borrow().contains(&down));
+        drop(b);
+        until("the link is down", async || a.reported.borrow().contains(&down)).await;
+        assert!(
+            matches!(a.reported.borrow()[0], Link::Up(MemberId(2), it) if it.stamped_proposals)
+        );
     });
 }
 

@@ -498,9 +498,11 @@ async fn a_write_that_may_have_been_executed_is_not_repeated() {
 
 #[tokio::test]
 async fn a_write_that_a_server_has_refused_to_look_at_goes_to_another() {
-    for (code, text) in
-        [(14, "etcdserver: no leader"), (9, "etcdserver: rpc not supported for learner")]
-    {
+    for (code, text) in [
+        (14, "there is no connection available"),
+        (14, "etcdserver: no leader"),
+        (9, "etcdserver: rpc not supported for learner"),
+    ] {
         let refusing = Server::start(None, move |_| Answer::Status(code, text)).await;
         let able = Server::start(None, |_| message(&pb::PutResponse::default())).await;
         let client = client(Options::default(), &[&refusing, &able]);

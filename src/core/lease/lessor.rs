@@ -94,6 +94,8 @@ struct LeaseTimers {
     noted: bool,
     /// Whether other members may know of a checkpoint that this member has forgotten.
     is_unsure: bool,
+    /// Until then, the previous leader may renew it too.
+    overlap_ends: Uptime,
     expiry: Uptime,
     /// Never later than `expiry`, except while a revoke is under way: then when to ask again.
     alarm: Uptime,
@@ -108,6 +110,7 @@ impl LeaseTimers {
             remaining,
             noted: false,
             is_unsure: false,
+            overlap_ends: Uptime(0),
             expiry: never,
             alarm: never,
             checkpoint: None,
@@ -208,7 +211,7 @@ impl Lessor {
             return Renewal::Checkpointed;
         }
         let ttl = lease.ttl;
-        lease.expiry = plus_seconds(now, ttl);
+        lease.expiry = plus_seconds(now.max(lease.overlap_ends), ttl);
         // A deadline that a new leader had put off comes forward again.
         if lease.expiry < lease.alarm {
             lease.alarm = lease.expiry;
@@ -242,7 +245,7 @@ impl Lessor {
     }
 
     /// Leadership begins. Every lease restarts at its TTL, or at the remaining time from a checkpoint, plus `extend_ms`
-    /// (the election timeout), because its last renewal is unknown. If there are very many leases, some run longer, so
+    /// (one or two election timeouts), because its last renewal is unknown. If there are very many leases, some run longer, so
     /// that no more than 750 end in the same second.
     pub fn promote(&mut self, now: Uptime, extend_ms: u64) {
         self.demote();
@@ -255,6 +258,12 @@ impl Lessor {
         if ids.len() >= SPREAD_FROM {
             self.spread();
         }
+    }
+
+    /// The previous leader may renew the current leases `until` then. A client can reach it after
+    /// this leader, so a renewal here must not take the extension back.
+    pub fn expect_overlap(&mut self, until: Uptime) {
+        self.leases.values_mut().for_each(|lease| lease.overlap_ends = until);
     }
 
     /// Spreads the deadlines: no more than [`SPREAD_PER_WINDOW`] leases end within a window.

@@ -6,7 +6,8 @@ use super::confchange::ConfChangeError;
 use super::validate::StepError;
 use crate::types::{Index, MemberId, Term};
 
-/// The settings of a member. They are the same on all members, except `id` and `seed`.
+/// The settings of a member. They are the same on all members, except `id`, `seed` and
+/// `leader_priority`.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// This member's ID; not 0.
@@ -24,10 +25,15 @@ pub struct Config {
     pub max_inflight: usize,
     /// Source of the election timeouts; members may share it.
     pub seed: u64,
+    /// Enables fast elections, the detection of isolation, and moves away from a slow disk.
+    pub fast_failover: bool,
+    /// A leader hands over to a voter with a higher one.
+    pub leader_priority: i64,
+    pub ticks_per_minute: usize,
 }
 
 impl Config {
-    /// etcd's defaults for member `id`.
+    /// The defaults for member `id`.
     pub fn new(id: MemberId, seed: u64) -> Config {
         Config {
             id,
@@ -37,6 +43,9 @@ impl Config {
             max_message_bytes: 1024 * 1024,
             max_inflight: 512,
             seed,
+            fast_failover: true,
+            leader_priority: 0,
+            ticks_per_minute: 600,
         }
     }
 

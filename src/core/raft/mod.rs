@@ -20,6 +20,7 @@ mod coalesce;
 pub mod confchange;
 mod convert;
 mod disk_stall;
+pub mod failover;
 mod interface;
 mod log;
 mod node;
@@ -44,3 +45,9 @@ pub const MSG_SNAP: u32 = 7;
 pub const MSG_HEARTBEAT: u32 = 8;
 /// The answer to a [`MSG_HEARTBEAT`].
 pub const MSG_HEARTBEAT_RESP: u32 = 9;
+
+/// Whether `message` is a proposal that is bound to a term. etcd can crash on one, so it may only go
+/// to a peer that has announced support: see [`failover::PendingProposals`].
+pub fn is_stamped_proposal(message: &quorate_proto::raftpb::Message) -> bool {
+    message.r#type == MSG_PROP && message.term != 0
+}

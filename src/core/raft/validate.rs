@@ -110,7 +110,8 @@ pub(super) fn well_formed(message: &Message, id: u64) -> Result<MessageType, Ste
     if message.from == 0 || (message.from == id && !forwarded) {
         return Err(StepError::BadSender { kind, from: message.from });
     }
-    if (message.term == 0) != forwarded || message.term > NUMBER_MAX {
+    let may_be_stamped = checked == MsgPropose;
+    if ((message.term == 0) != forwarded && !may_be_stamped) || message.term > NUMBER_MAX {
         return Err(StepError::BadTerm { kind, term: message.term });
     }
     for (what, value) in [
@@ -246,6 +247,8 @@ pub(super) fn admit(
     let current = message.term == facts.term;
     let followed = message.term > facts.term || (current && !facts.leading);
     match kind {
+        // Its sender retries a stamped proposal once the term is over, so no later term may have it.
+        MsgPropose if message.term != 0 && !(current && facts.leading) => Ok(Verdict::Drop),
         MsgHeartbeat if followed && message.commit > facts.last => {
             Err(StepError::CommitBeyondLog { commit: message.commit, last: facts.last })
         }

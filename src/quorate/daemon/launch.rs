@@ -194,7 +194,9 @@ fn peer_deps(
         local: shared.member_id,
         own_urls: config.cluster.advertise_peer_urls.clone(),
         dialer,
+        announcement: assembly::announcement(config),
         raft: RaftHandle {
+            link: actors.raft.clone().recipient(),
             step: actors.raft.clone().recipient(),
             unreachable: actors.raft.clone().recipient(),
             snapshot_done: actors.raft.clone().recipient(),

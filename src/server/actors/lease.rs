@@ -42,6 +42,7 @@ use crate::core::lease::{
     CHECKPOINT_BATCH, EXPIRY_TICK_MS, LeaseTable, Lessor, LessorError, LessorOptions, Renewal,
     RevokeWindow,
 };
+use crate::core::raft::failover::lease_extension_ms;
 use crate::core::types::{LeaseId, MemberId, Term};
 use crate::metrics::{Metrics, RequestKind};
 
@@ -107,6 +108,7 @@ pub struct LeaseManager {
     shared: Arc<Shared>,
     raft: Addr<RaftActor>,
     election: Duration,
+    fast_elections: bool,
     /// How long to wait for a proposal. The lessor retries a revoke after the same time.
     retry: Duration,
     metrics: &'static Metrics,
@@ -132,6 +134,7 @@ impl LeaseManager {
         raft: Addr<RaftActor>,
         options: LessorOptions,
         election: Duration,
+        fast_elections: bool,
     ) -> Self {
         let retry = Duration::from_millis(options.retry_ms);
         let lessor = restore(options, &shared.published.load().leases);
@@ -141,6 +144,7 @@ impl LeaseManager {
             shared,
             raft,
             election,
+            fast_elections,
             retry,
             metrics: Metrics::global(),
             revokes: RevokeWindow::default(),
@@ -353,7 +357,14 @@ impl Handler<Promoted> for LeaseManager {
     fn handle(&mut self, Promoted(term): Promoted, ctx: &mut Self::Context) {
         let current = self.shared.term() == term;
         if current && self.shared.is_leading() {
-            self.lessor.promote(self.shared.now(), self.election.as_millis() as u64);
+            let has_peers = self.shared.published.load().members.voters().len() > 1;
+            let election_ms = self.election.as_millis() as u64;
+            let extension = lease_extension_ms(election_ms, self.fast_elections && has_peers);
+            let now = self.shared.now();
+            self.lessor.promote(now, extension);
+            if has_peers {
+                self.lessor.expect_overlap(now.plus_ms(extension));
+            }
             self.schedule(ctx);
         }
     }
@@ -432,7 +443,7 @@ mod tests {
             shared.raft.term.store(2, Ordering::Release);
             let raft = Mailbox::<RaftActor>::new(16).addr();
             let (options, election) = (LessorOptions::default(), Duration::from_secs(1));
-            let manager = LeaseManager::new(shared.clone(), raft, options, election).start();
+            let manager = LeaseManager::new(shared.clone(), raft, options, election, false).start();
             let id = LeaseId(1);
             manager.do_send(LeaseChanges(vec![LeaseChange::Granted { id, ttl: 60, remaining: 0 }]));
             let keeps = async || manager.send(GetTimeToLive(id)).await.expect("it runs").is_ok();
@@ -487,7 +498,8 @@ mod tests {
             let raft = Mailbox::<RaftActor>::new(1024);
             let options = LessorOptions { retry_ms: 50, ..LessorOptions::default() };
             let election = Duration::from_millis(1);
-            let manager = LeaseManager::new(shared.clone(), raft.addr(), options, election).start();
+            let manager =
+                LeaseManager::new(shared.clone(), raft.addr(), options, election, false).start();
             let id = LeaseId(1);
             let granted = LeaseChange::Granted { id, ttl: 1000, remaining: 999 };
             manager.do_send(LeaseChanges(vec![granted]));
@@ -517,7 +529,8 @@ mod tests {
             let raft = Mailbox::<RaftActor>::new(1024);
             let options = LessorOptions { retry_ms: 50, ..LessorOptions::default() };
             let election = Duration::from_millis(1);
-            let manager = LeaseManager::new(shared.clone(), raft.addr(), options, election).start();
+            let manager =
+                LeaseManager::new(shared.clone(), raft.addr(), options, election, false).start();
             let leases = 2 * REVOKES_IN_FLIGHT as i64;
             let granted = |id| LeaseChange::Granted { id: LeaseId(id), ttl: 1, remaining: 0 };
             manager.do_send(LeaseChanges((1..=leases).map(granted).collect()));

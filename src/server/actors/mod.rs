@@ -5,7 +5,7 @@
 //! ```text
 //! a call ── Propose, Read, Renew ──► transport ── Requests ──► raft
 //! raft ── Append, SyncCommit ──► wal ── Persisted ──► raft
-//! raft ── Send ──► peer ── Step, Unreachable, SnapshotDone ──► raft
+//! raft ── Send ──► peer ── Step, Link, Unreachable, SnapshotDone ──► raft
 //! raft ── Apply ──► applier ── ConfChanged, VersionLowered, Applied ──► raft
 //! applier ── Replies ──► transport
 //! applier ── Commit ──► committer ── BatchCommitted ──► applier

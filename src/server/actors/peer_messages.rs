@@ -2,7 +2,7 @@
 //! module: one actor that knows all members, and one for each peer.
 //!
 //! - raft to network: `Send`
-//! - network to raft: `Step`, `Unreachable`, `SnapshotDone`
+//! - network to raft: `Step`, `Link`, `Unreachable`, `SnapshotDone`
 //! - applier to network: `Members`
 
 use std::collections::HashMap;

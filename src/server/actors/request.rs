@@ -38,8 +38,6 @@ pub enum RequestError {
     OverQuota,
     #[error("a leader transfer is in progress")]
     Transferring,
-    #[error("the leader changed while the read index was asked for")]
-    LeaderChanged,
     #[error("no leader is known")]
     NoLeader,
     #[error("request took longer than the request timeout")]
@@ -48,8 +46,10 @@ pub enum RequestError {
     LeaderFailed,
     #[error("request took longer than the request timeout, in which the leader was out of reach")]
     ConnectionLost,
-    #[error("this member's disk does not answer")]
-    Fenced,
+    /// See `Shared::is_serving`. Clients repeat the call elsewhere, so this must never be the
+    /// result of a proposal that can still commit.
+    #[error("this member is cut off from its peers, or its disk does not answer")]
+    NotServing,
     #[error("what was committed took too long to apply")]
     NotApplied,
     #[error("too many entries are committed but not applied")]
@@ -73,22 +73,16 @@ impl From<&ProposeError> for RequestError {
     }
 }
 
-/// Why a read-index round failed. All reads that share the round get the same error.
+/// Why a read got no index: see [`RequestError::NotServing`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum NoReadIndex {
-    LeaderChanged,
-    Fenced,
-}
+pub struct NotServing;
 
-impl From<NoReadIndex> for RequestError {
-    fn from(why: NoReadIndex) -> Self {
-        match why {
-            NoReadIndex::LeaderChanged => RequestError::LeaderChanged,
-            NoReadIndex::Fenced => RequestError::Fenced,
-        }
+impl From<NotServing> for RequestError {
+    fn from(_: NotServing) -> Self {
+        RequestError::NotServing
     }
 }
 
 /// Gets its reply once this member has applied all entries that were committed before the request.
 /// A transport actor sends one waiter for all reads of a batch.
-pub type ReadWaiter = oneshot::Sender<Result<(), NoReadIndex>>;
+pub type ReadWaiter = oneshot::Sender<Result<(), NotServing>>;

@@ -164,9 +164,14 @@ impl Rig {
         let hub = Hub::new(HubOptions::default(), revision, 1);
         let watch = WatchHub::new(hub, shared.clone(), exit.clone()).start();
         let election = Duration::from_secs(1);
-        let leases =
-            LeaseManager::new(shared.clone(), raft.clone(), LessorOptions::default(), election)
-                .start();
+        let leases = LeaseManager::new(
+            shared.clone(),
+            raft.clone(),
+            LessorOptions::default(),
+            election,
+            true,
+        )
+        .start();
         let compaction = compactor::Options {
             hashed_bytes_max: 1 << 20,
             batch_limit: 1000,

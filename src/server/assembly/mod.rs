@@ -17,4 +17,4 @@ pub use directory::{
 };
 pub use paths::watch_paths;
 pub use publish::publish;
-pub use start::{Dependencies, PeerHandles, StartedMember, start};
+pub use start::{Dependencies, PeerHandles, StartedMember, announcement, start};

@@ -34,6 +34,7 @@ use crate::core::backup::backlog::Backlog;
 use crate::core::lease::LessorOptions;
 use crate::core::mvcc::saved_index::SavePoint;
 use crate::core::raft::Node;
+use crate::core::raft::failover::Announcement;
 use crate::core::types::Index;
 use crate::core::watch::{Hub, HubOptions};
 use crate::member::{self, Actors, Member, RequestLimits};
@@ -244,12 +245,23 @@ fn member(config: &Config, parts: &Dependencies, to: &Addresses) -> Arc<Member> 
         election: Duration::from_millis(config.raft.election_ms),
         heartbeat: Duration::from_millis(config.raft.heartbeat_ms),
         strict_reconfig: config.cluster.strict_reconfig_check,
+        fast_failover: config.extra().fast_failover,
         fast_keep_alive: config.gates.enabled(Gate::FastLeaseKeepAlive),
         priority_revoke: config.gates.enabled(Gate::PriorityRequest),
         warning_unary: config.observe.warning_unary_request_duration,
         warning_apply: config.observe.warning_apply_duration,
     };
     Member::new(deps, limits)
+}
+
+/// Returns what a member with this configuration announces to its peers.
+pub fn announcement(config: &Config) -> Announcement {
+    Announcement {
+        stamped_proposals: true,
+        // Without pre-votes, one broken link would depose the leader.
+        fast_elections: config.extra().fast_failover && config.raft.pre_vote,
+        leader_priority: config.extra().leader_priority,
+    }
 }
 
 /// Builds the actors. Each method returns a function that its actor's thread runs: an actor need
@@ -399,7 +411,8 @@ impl ActorFactory<'_> {
         };
         let election = Duration::from_millis(self.config.raft.election_ms);
         let (shared, raft) = (self.shared.clone(), self.to.raft.clone());
-        move || LeaseManager::new(shared, raft, options, election)
+        let fast_elections = announcement(self.config).fast_elections;
+        move || LeaseManager::new(shared, raft, options, election, fast_elections)
     }
 
     fn compactor(&self, unfinished: Option<i64>) -> impl FnOnce() -> Compactor + Send + use<> {

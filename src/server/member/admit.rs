@@ -21,7 +21,7 @@ impl Member {
     /// Waits until a write may be proposed. Keep the reservation until the write has its result.
     ///
     /// # Errors
-    /// The wait fails if the member stops, is fenced, or applies nothing for a whole request
+    /// The wait fails if the member fails, stops serving, or applies nothing for a whole request
     /// timeout.
     pub async fn admit_write(&self, flow: Flow, cost: Cost) -> Result<Reservation, RequestError> {
         let pool = self.scheduler().writes(cost.lane());
@@ -49,10 +49,10 @@ impl Member {
         });
         let (mut applied, mut since) = (self.published().applied, Instant::now());
         loop {
-            if self.is_stopping() {
+            if self.has_failed() {
                 return Err(RequestError::Stopped);
-            } else if self.is_fenced() {
-                return Err(RequestError::Fenced);
+            } else if !self.is_serving() {
+                return Err(RequestError::NotServing);
             } else if self.published().applied != applied {
                 (applied, since) = (self.published().applied, Instant::now());
             } else if since.elapsed() >= self.limits.request_timeout {

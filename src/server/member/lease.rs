@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::{Member, RETRY};
+use super::{LeaderFuture, Member, RETRY};
 use crate::actors::lease::{GetTimeToLive, ListLeases, RenewResult, TryRenew};
 use crate::actors::request::RequestError;
 use crate::actors::shared::PublishedState;
@@ -23,6 +23,15 @@ use crate::status;
 /// entry of its term.
 #[derive(Clone, Copy, Debug)]
 pub struct NotPrimary;
+
+/// The leadership is changing. Both calls are idempotent, so they are repeated until the deadline.
+async fn pause_before_retry(deadline: Instant) -> Result<(), Status> {
+    if Instant::now() + RETRY >= deadline {
+        return Err(status::no_leader());
+    }
+    tokio::time::sleep(RETRY).await;
+    Ok(())
+}
 
 impl Member {
     /// Returns the deadline for a request to the leader that starts now.
@@ -58,7 +67,7 @@ impl Member {
 
     /// Checked after a renewal: the process may have been paused, and another leader elected,
     /// while the keep-alive was in the lease manager's mailbox.
-    fn still_leads(&self) -> bool {
+    pub(super) fn still_leads(&self) -> bool {
         self.is_leading() && self.shared.ticks(self.limits.heartbeat)
     }
 
@@ -66,25 +75,35 @@ impl Member {
     pub async fn keep_alive(self: &Arc<Self>, id: LeaseId) -> Result<i64, Status> {
         let deadline = self.deadline();
         loop {
-            if self.is_leading() {
-                if !self.leads().await {
-                    return Err(status::not_primary());
-                }
+            if self.leads().await {
                 match self.renew_here(id).await? {
                     RenewResult::Ttl(ttl) => return Ok(ttl),
                     RenewResult::Gone => return Ok(0),
-                    RenewResult::NotPrimary if Instant::now() + RETRY >= deadline => {
-                        return Err(status::no_leader());
+                    RenewResult::NotPrimary => {}
+                }
+            } else {
+                match self.unless_isolated(self.leader.renew(id, deadline)).await {
+                    Ok(Some(ttl)) => return Ok(ttl),
+                    Ok(None) => {}
+                    // After `no leader`, etcd's Go client would give up leases that require one.
+                    Err(error) if status::is_not_serving(&error) => {
+                        tokio::time::sleep(self.limits.heartbeat).await;
+                        return Err(status::no_connection());
                     }
-                    RenewResult::NotPrimary => {
-                        tokio::time::sleep(RETRY).await;
-                        continue;
-                    }
+                    Err(error) => return Err(error),
                 }
             }
-            if let Some(ttl) = self.leader.renew(id, deadline).await? {
-                return Ok(ttl);
-            }
+            pause_before_retry(deadline).await?;
+        }
+    }
+
+    /// Waits for the leader's answer, or until this member finds that it is cut off.
+    async fn unless_isolated<T>(&self, answer: LeaderFuture<'_, T>) -> Result<Option<T>, Status> {
+        let isolated = self.shared.leader_or_none_that(|_| self.shared.is_isolated());
+        tokio::select! {
+            biased;
+            answer = answer => Ok(answer?),
+            _ = isolated => Err(RequestError::NotServing.into()),
         }
     }
 
@@ -113,26 +132,18 @@ impl Member {
     ) -> Result<Option<pb::LeaseTimeToLiveResponse>, Status> {
         let deadline = self.deadline();
         loop {
-            if self.is_leading() {
-                if !self.leads().await {
-                    return Err(status::not_primary());
-                }
+            if self.leads().await {
                 self.wait_applied().await?;
-                match self.time_to_live_here(request).await? {
-                    Ok(left) => return Ok(left),
-                    Err(NotPrimary) if !self.is_leading() => return Err(status::leader_changed()),
-                    Err(NotPrimary) if Instant::now() + RETRY >= deadline => {
-                        return Err(status::no_leader());
-                    }
-                    Err(NotPrimary) => {
-                        tokio::time::sleep(RETRY).await;
-                        continue;
-                    }
+                if let Ok(left) = self.time_to_live_here(request).await? {
+                    return Ok(left);
+                }
+            } else {
+                let forwarded = self.leader.time_to_live(request, deadline);
+                if let Some(left) = self.unless_isolated(forwarded).await? {
+                    return Ok(left);
                 }
             }
-            if let Some(left) = self.leader.time_to_live(request, deadline).await? {
-                return Ok(left);
-            }
+            pause_before_retry(deadline).await?;
         }
     }
 

@@ -73,6 +73,8 @@ pub struct RequestLimits {
     pub heartbeat: Duration,
     /// Whether to reject membership changes that would break the quorum.
     pub strict_reconfig: bool,
+    /// Whether refusals are made so that clients retry on another member.
+    pub fast_failover: bool,
     /// Whether to renew a known lease without waiting for committed entries to be applied.
     pub fast_keep_alive: bool,
     /// Whether lease revokes are still accepted when the apply lag rejects other proposals.
@@ -116,7 +118,7 @@ pub struct Member {
     transports: Transports,
     leader: Box<dyn Leader>,
     exit: Exit,
-    /// True when the member stops: streams end, new requests are refused.
+    /// True when the member stops: see [`Member::stop`].
     stopping: tokio::sync::watch::Sender<bool>,
     /// The ID of the next watch stream.
     next_stream: AtomicU64,
@@ -260,12 +262,12 @@ impl Member {
     /// Whether this member is the leader. If raft has not ticked recently, another leader may have
     /// been elected, so it confirms with a read-index round.
     pub async fn leads(self: &Arc<Self>) -> bool {
-        self.is_leading()
-            && (self.shared.ticks(self.limits.heartbeat)
-                || (self.read_index().await.is_ok() && self.is_leading()))
+        self.still_leads()
+            || (self.is_leading() && self.read_index().await.is_ok() && self.is_leading())
     }
 
-    /// Ends all streams and refuses new requests from now on.
+    /// Ends all streams and refuses new ones. Unary calls are served until the connections have
+    /// drained, because a client may have sent them before it saw the GOAWAY.
     pub fn stop(&self) {
         self.stopping.send_replace(true);
     }
@@ -285,6 +287,11 @@ impl Member {
     /// Whether the member has found corruption, and has stopped serving.
     pub fn is_damaged(&self) -> bool {
         self.exit.is_damaged()
+    }
+
+    /// Whether an actor has failed, so that no call can be served.
+    pub fn has_failed(&self) -> bool {
+        self.exit.failed()
     }
 
     /// Whether the member is shutting down or has failed.

@@ -141,8 +141,8 @@ impl Member {
         request: Command,
         encode: impl FnOnce(LoggedCommand) -> Bytes,
     ) -> Result<Submitted<'_>, RequestError> {
-        if self.shared.is_fenced() {
-            return Err(RequestError::Fenced);
+        if !self.is_serving() {
+            return Err(RequestError::NotServing);
         }
         let first = self.limits.priority_revoke && matches!(request, Command::LeaseRevoke(_));
         if self.shared.apply_lag() > if first { PRIORITY_LAG_MAX } else { APPLY_LAG_MAX } {
@@ -205,8 +205,8 @@ impl Member {
     /// Waits until this member has applied all that the cluster committed before this call. A read
     /// that follows is linearizable.
     pub async fn read_index(self: &Arc<Self>) -> Result<(), RequestError> {
-        if self.shared.is_fenced() {
-            return Err(RequestError::Fenced);
+        if !self.is_serving() {
+            return Err(RequestError::NotServing);
         }
         let _step = spans::step(self.shared.tracer.as_ref(), "read_index");
         if self.shared.is_current() {

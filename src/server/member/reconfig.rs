@@ -285,8 +285,8 @@ impl Member {
         allowed: ConfChangeCheck,
     ) -> Result<(), RequestError> {
         allowed()?;
-        if self.shared.is_fenced() {
-            return Err(RequestError::Fenced);
+        if !self.is_serving() {
+            return Err(RequestError::NotServing);
         }
         change.id = self.shared.next_id();
         let (kind, node) = (change.r#type(), MemberId(change.node_id));
@@ -345,8 +345,10 @@ impl Member {
             );
         }
         let deadline = tokio::time::Instant::now() + self.limits.request_timeout;
+        let status = tokio::time::timeout_at(deadline, self.raft_status()).await;
+        let successors = status.into_iter().flatten().flat_map(|status| status.successors);
         // Raft aborts a transfer after an election timeout. Then the next voter is tried.
-        for to in reconfig::transferees(&members, |id| shared.reachable.since(id)) {
+        for to in successors.filter(|id| shared.reachable.since(*id).is_some()) {
             let until = deadline.min(tokio::time::Instant::now() + self.limits.election);
             tokio::select! {
                 moved = self.transfer_leader(to) => match moved {

@@ -118,6 +118,19 @@ impl Member {
         self.shared.is_fenced()
     }
 
+    /// False while this member is fenced, or cut off from a quorum.
+    pub fn is_serving(&self) -> bool {
+        self.shared.is_serving()
+    }
+
+    /// How much longer a call that requires a leader may wait for one. Every leadership transfer
+    /// leaves a short gap, so a member has one election timeout to find its next leader.
+    pub fn leader_grace(&self) -> Duration {
+        let grace_ms = self.limits.election.as_millis() as u64;
+        let until = self.shared.leadership().lost_ms.map_or(0, |lost| lost + grace_ms);
+        Duration::from_millis(until).saturating_sub(self.uptime())
+    }
+
     /// The term of the raft node. The last applied entry may be of an earlier term.
     pub fn raft_term(&self) -> Term {
         self.shared.term()

@@ -118,6 +118,7 @@ pub fn silent_beside(
         election: Duration::from_millis(50),
         heartbeat: Duration::from_secs(60),
         strict_reconfig: true,
+        fast_failover: true,
         fast_keep_alive: true,
         priority_revoke: true,
         warning_unary: Duration::from_secs(1),
@@ -171,10 +172,10 @@ fn a_fenced_member_refuses_what_it_could_not_answer() {
         let member = &silent.member;
         member.shared.raft.leader.store(1, Ordering::Release);
         assert!(member.shared.set_fenced(true) && !member.shared.set_fenced(true));
-        assert!(matches!(member.propose_own(put(1)).await, Err(RequestError::Fenced)));
-        assert!(matches!(member.read_index().await, Err(RequestError::Fenced)));
+        assert!(matches!(member.propose_own(put(1)).await, Err(RequestError::NotServing)));
+        assert!(matches!(member.read_index().await, Err(RequestError::NotServing)));
         let change = member.change_conf(raftpb::ConfChange::default(), Box::new(|| Ok(()))).await;
-        assert!(matches!(change, Err(RequestError::Fenced)));
+        assert!(matches!(change, Err(RequestError::NotServing)));
         assert!(silent.requests.take().await.is_empty());
         // The member accepts requests again as soon as the disk recovers.
         member.shared.set_fenced(false);

@@ -12,15 +12,16 @@ use tokio::sync::mpsc;
 
 use super::client::Dialer;
 use super::snapshot::Snapshots;
-use super::v2_api_support;
 use super::witness::Witness;
+use super::{announcement, headers, v2_api_support};
 use crate::actors::exit::Exit;
 use crate::actors::peer_messages::Liveness;
-use crate::actors::raft::{SnapshotDone, Step, Unreachable};
+use crate::actors::raft::{Link, SnapshotDone, Step, Unreachable};
 use crate::config::{Url, url};
 use crate::core::membership::ETCD_VERSION;
 use crate::core::membership::Membership;
 use crate::core::raft::MSG_PROP;
+use crate::core::raft::failover::Announcement;
 use crate::core::repair::lineage::Claim;
 use crate::core::repair::trust::Distrust;
 use crate::core::repair::witness::Report;
@@ -50,6 +51,7 @@ pub struct Options {
 #[derive(Clone)]
 pub struct RaftHandle {
     pub step: Recipient<Step>,
+    pub link: Recipient<Link>,
     pub unreachable: Recipient<Unreachable>,
     pub snapshot_done: Recipient<SnapshotDone>,
 }
@@ -96,6 +98,7 @@ impl RaftHandle {
 pub struct PeerContext {
     pub cluster_id: ClusterId,
     pub local: MemberId,
+    pub announcement: Announcement,
     pub options: Options,
     pub dialer: Dialer,
     pub raft: RaftHandle,
@@ -122,6 +125,7 @@ pub struct PeerContext {
 pub struct Dependencies {
     pub cluster_id: ClusterId,
     pub local: MemberId,
+    pub announcement: Announcement,
     /// The advertised peer URLs.
     pub own_urls: Vec<Url>,
     pub dialer: Dialer,
@@ -146,6 +150,7 @@ impl PeerContext {
             ("X-Etcd-Cluster-ID", deps.cluster_id.to_string()),
             ("X-PeerURLs", url::join(&deps.own_urls)),
             (v2_api_support::HEADER, "true".to_string()),
+            (announcement::HEADER, headers::text(&deps.announcement)),
         ];
         let lines = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n"));
         let head_lines = lines.collect();
@@ -155,6 +160,7 @@ impl PeerContext {
         Arc::new(PeerContext {
             cluster_id: deps.cluster_id,
             local: deps.local,
+            announcement: deps.announcement,
             options,
             dialer: deps.dialer,
             raft: deps.raft,

@@ -15,6 +15,7 @@
 //! A full queue or a broken connection drops messages, and raft is informed. A follower's *answers*
 //! wait for its disk. Its questions and proposals for the leader do not.
 
+mod announcement;
 pub mod auto_promote;
 pub mod client;
 pub mod cluster_info;

@@ -1,7 +1,7 @@
 //! Another member of the cluster: the way that messages take to it, and whether it can be reached.
 //!
 //! in:  `Deliver`, `Attach`, `Urls`, `Close` from network.rs, `StreamUp` and `StreamDown` from stream.rs
-//! out: `Step`, `Unreachable`, `SnapshotDone` to actors/raft/mod.rs
+//! out: `Step`, `Link`, `Unreachable`, `SnapshotDone` to actors/raft/mod.rs
 //!
 //! `MsgApp` goes over the msgapp stream, all other messages over the message stream. Without a
 //! stream, messages are posted. A snapshot is posted with its database. A message that does not fit
@@ -16,16 +16,16 @@ use tokio::sync::mpsc;
 
 use super::codec::StreamKind;
 use super::context::PeerContext;
-use super::pipeline::Pipeline;
+use super::pipeline::{Pipeline, PostError};
 use super::prober::{self, Prober};
 use super::snapshot::Backoff;
 use super::stream::{Reader, StreamError, StreamWriter};
 use super::urls::SharedUrls;
 use super::v2_api_support;
-use crate::actors::raft::{SnapshotDone, Unreachable};
+use crate::actors::raft::{Link, SnapshotDone, Unreachable};
 use crate::actors::spawn::task;
 use crate::config::Url;
-use crate::core::raft::{MSG_APP, MSG_SNAP};
+use crate::core::raft::{MSG_APP, MSG_SNAP, is_stamped_proposal};
 use crate::core::types::MemberId;
 use crate::metrics::PeerMetrics;
 
@@ -146,6 +146,8 @@ pub struct Peer {
     message: StreamPair,
     msgapp: StreamPair,
     active: bool,
+    /// Whether raft was sent `Link::Down` since a stream was last connected.
+    is_reported_down: bool,
     tasks: Vec<Task>,
 }
 
@@ -165,6 +167,7 @@ impl Peer {
             message: StreamPair::default(),
             msgapp: StreamPair::default(),
             active: false,
+            is_reported_down: true,
             tasks: Vec::new(),
         }
     }
@@ -257,7 +260,12 @@ impl Peer {
         ctx: &mut Context<Self>,
     ) -> Vec<RaftMessage> {
         if let Some(stream_writer) = self.stream_writer(kind) {
-            if !stream_writer.applies_v2 {
+            let applies_v2 = stream_writer.applies_v2;
+            if !stream_writer.announced.stamped_proposals {
+                let stamped: Vec<_> = batch.extract_if(.., |it| is_stamped_proposal(it)).collect();
+                self.lost(&stamped, &PostError::NoStamps);
+            }
+            if !applies_v2 {
                 let held = v2_api_support::take_requests(&mut batch);
                 self.hold_back(&held);
             }
@@ -390,6 +398,7 @@ impl Handler<Attach> for Peer {
 
     fn handle(&mut self, Attach(stream_writer): Attach, _: &mut Self::Context) {
         let kind = stream_writer.kind;
+        self.net.raft.link.do_send(Link::Up(self.id, stream_writer.announced));
         if self.side(kind).stream_writer.replace(stream_writer).is_some() {
             tracing::warn!(
                 "stream-writer-type" = kind.label(),
@@ -446,6 +455,7 @@ impl Handler<StreamUp> for Peer {
             "remote-peer-id" = %self.id,
             "established TCP streaming connection with remote peer"
         );
+        self.is_reported_down = false;
         self.reached();
     }
 }
@@ -457,7 +467,8 @@ impl Handler<StreamDown> for Peer {
         let (local, remote) = (self.net.local, self.id);
         let error = crate::logging::with_causes(&error);
         let side = self.side(kind);
-        if std::mem::take(&mut side.up) {
+        let was_up = std::mem::take(&mut side.up);
+        if was_up {
             tracing::warn!(
                 "stream-reader-type" = kind.label(),
                 "local-member-id" = %local,
@@ -478,6 +489,9 @@ impl Handler<StreamDown> for Peer {
         }
         if !self.message.up && !self.msgapp.up {
             self.unreached(&error);
+            if !was_up && !std::mem::replace(&mut self.is_reported_down, true) {
+                self.net.raft.link.do_send(Link::Down(self.id));
+            }
         }
     }
 }

@@ -15,11 +15,12 @@ use hyper_util::rt::TokioIo;
 use prost::Message as _;
 use quorate_proto::raftpb::Message as RaftMessage;
 
-use super::client;
 use super::context::PeerContext;
 use super::peer::{Peer, Task};
 use super::v2_api_support;
+use super::{announcement, client};
 use crate::config::Url;
+use crate::core::raft::is_stamped_proposal;
 use crate::core::types::MemberId;
 
 /// Messages that wait for their turn.
@@ -49,6 +50,8 @@ pub enum PostError {
     Removed { url: String, text: String },
     #[error("{}", v2_api_support::WHY_HELD_BACK)]
     HeldBack,
+    #[error("the peer takes no stamped proposals; it was replaced by etcd or an earlier release")]
+    NoStamps,
 }
 
 /// A kept connection.
@@ -58,6 +61,8 @@ pub struct Connection {
     used: Instant,
     /// Whether the process at the other end applies requests of the v2 API; `None` until it was asked.
     pub(super) applies_v2: Option<bool>,
+    /// Whether that process has announced stamped proposals on this connection.
+    pub(super) takes_stamps: bool,
 }
 
 impl Connection {
@@ -71,7 +76,13 @@ impl Connection {
                 tracing::debug!(%error, "connection to a peer ended");
             }
         });
-        Ok(Connection { sender, _driver: driver, used: Instant::now(), applies_v2: None })
+        Ok(Connection {
+            sender,
+            _driver: driver,
+            used: Instant::now(),
+            applies_v2: None,
+            takes_stamps: false,
+        })
     }
 
     /// Whether the connection can be used again.
@@ -85,6 +96,21 @@ impl Connection {
         let response = self.sender.send_request(request).await?;
         self.used = Instant::now();
         Ok(response)
+    }
+
+    /// Returns the status and the body of `path`, without a limit of time.
+    pub(super) async fn get(
+        &mut self,
+        net: &PeerContext,
+        url: &Url,
+        path: &str,
+    ) -> Result<(StatusCode, Bytes), PostError> {
+        let request = net.introduce(Request::get(path));
+        let request = request.header(header::HOST, client::host_header(url)).body(Body::empty());
+        let response = self.ask(request.expect("the headers of a member are valid")).await?;
+        let status = response.status();
+        let body = Limited::new(response.into_body(), ANSWER_MAX).collect().await;
+        Ok((status, body.map(|body| body.to_bytes()).unwrap_or_default()))
     }
 
     /// Posts `body` and waits for the answer, without a limit of time.
@@ -172,6 +198,9 @@ async fn post(
         };
         if v2_api_support::has_requests(&message) {
             v2_api_support::check(&mut connection, &net, &url).await?;
+        }
+        if is_stamped_proposal(&message) {
+            announcement::check_stamps(&mut connection, &net, MemberId(message.to), &url).await?;
         }
         let body = Body::from(body);
         connection

@@ -9,7 +9,7 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::any;
+use axum::routing::{any, get};
 use http_body_util::{BodyExt, Limited};
 use prost::Message as _;
 
@@ -18,7 +18,7 @@ use super::context::{MIN_CLUSTER_VERSION, PeerContext};
 use super::network::{AddRemote, Attach, AttachResult, Network};
 use super::snapshot::Incoming;
 use super::stream::stream_writer;
-use super::{headers, v2_api_support, witness};
+use super::{announcement, headers, v2_api_support, witness};
 use crate::api::http::response::{method_not_allowed, text_error};
 use crate::config::duration::GoDuration;
 use crate::core::membership::ETCD_VERSION;
@@ -41,7 +41,9 @@ pub struct PeerHandler {
 /// Serves raft's paths.
 pub fn router(peer_handler: Arc<PeerHandler>) -> Router {
     let reports = peer_handler.net.witness.clone().map(witness::router);
+    let announced = headers::text(&peer_handler.net.announcement);
     Router::new()
+        .route(announcement::PATH, get(announced))
         .route("/raft", any(message))
         .route("/raft/snapshot", any(snapshot))
         .route("/raft/stream/{kind}/{from}", any(stream))
@@ -361,6 +363,7 @@ async fn stream(
     let for_us = to == net.local.to_string();
     let (mut stream_writer, stream_body) = stream_writer(kind);
     stream_writer.applies_v2 = v2_api_support::applies(&headers);
+    stream_writer.announced = headers::get(&headers, announcement::HEADER).unwrap_or_default();
     let applies_v2 = stream_writer.applies_v2;
     match peer_handler.network.send(Attach { from, for_us, stream_writer }).await {
         Ok(AttachResult::NotUs) => {
@@ -381,6 +384,7 @@ async fn stream(
             }
             let mut response = Response::new(Body::new(stream_body));
             net.add_witnessed(from, response.headers_mut());
+            headers::insert(response.headers_mut(), announcement::HEADER, &net.announcement);
             introduced(with_cluster(net, response))
         }
         Ok(AttachResult::Unknown) => {

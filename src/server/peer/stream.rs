@@ -22,9 +22,11 @@ use super::codec::{CodecError, Decoder, Encoder, StreamKind};
 use super::context::PeerContext;
 use super::peer::{Peer, StreamDown, StreamUp};
 use super::urls::SharedUrls;
-use super::{headers, raft_routes, witness};
+use super::{announcement, headers, raft_routes, witness};
+use crate::actors::raft::Link;
 use crate::config::Url;
 use crate::core::raft::MSG_SNAP;
+use crate::core::raft::failover::Announcement;
 use crate::core::repair::lineage::Claim;
 use crate::core::repair::trust::Distrust;
 use crate::core::repair::witness::Report;
@@ -60,6 +62,7 @@ pub struct StreamWriter {
     pub kind: StreamKind,
     /// Whether the other side applies requests of the v2 API, as it said when it dialled.
     pub applies_v2: bool,
+    pub announced: Announcement,
     encoder: Encoder,
     chunks: mpsc::UnboundedSender<Chunk>,
     queued: Arc<AtomicUsize>,
@@ -79,6 +82,7 @@ pub fn stream_writer(kind: StreamKind) -> (StreamWriter, StreamBody) {
     let stream_writer = StreamWriter {
         kind,
         applies_v2: true,
+        announced: Announcement::default(),
         encoder: Encoder::new(kind),
         chunks: sender,
         queued: queued.clone(),
@@ -344,6 +348,7 @@ impl Reader {
                     return Err(StreamError::NotStream("it is not chunked"));
                 }
                 self.net.check_sender(self.remote, head.claim, head.witnessed)?;
+                self.net.raft.link.do_send(Link::Up(self.remote, head.announced));
                 Ok(OpenStream { stream, buffer })
             }
             410 => Err(StreamError::Removed { url: url.to_string() }),
@@ -446,6 +451,7 @@ pub struct Head {
     /// This member's last report, as the other side has kept it.
     pub witnessed: Option<Report>,
     pub claim: Claim,
+    pub announced: Announcement,
 }
 
 impl Head {
@@ -462,6 +468,7 @@ impl Head {
             version: None,
             witnessed: None,
             claim: Claim::default(),
+            announced: Announcement::default(),
         };
         for header in response.headers.iter() {
             let value = String::from_utf8_lossy(header.value);
@@ -475,6 +482,8 @@ impl Head {
                 head.witnessed = value.parse().ok();
             } else if header.name.eq_ignore_ascii_case(headers::LINEAGE) {
                 head.claim = serde_json::from_str(&value).unwrap_or_default();
+            } else if header.name.eq_ignore_ascii_case(announcement::HEADER) {
+                head.announced = serde_json::from_str(&value).unwrap_or_default();
             }
         }
         Ok(Some(head))

@@ -14,20 +14,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
 use futures_util::future::join_all;
 use http::{HeaderMap, Method, StatusCode, header};
-use http_body_util::{BodyExt, Limited};
 use quorate_proto::raftpb::Message as RaftMessage;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::client::{self, Dialer};
+use super::client::Dialer;
 use super::cluster_info::{self, Versions};
 use super::context::PeerContext;
 use super::pipeline::{Connection, PostError};
@@ -53,8 +50,6 @@ pub const WHY_HELD_BACK: &str = "the member does not apply requests of the v2 AP
 const FIRST_WITHOUT: Version = Version { major: 3, minor: 6, patch: 0 };
 /// How long a refusal holds before the members are asked again.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
-/// The most that a page with versions may hold.
-const ANSWER_MAX: usize = 64 << 10;
 
 /// How a member counts the changes of its tree.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -129,9 +124,9 @@ pub async fn check(
     let applies = match connection.applies_v2 {
         Some(applies) => applies,
         None => {
-            let (status, _) = get(connection, net, url, PATH).await?;
+            let (status, _) = connection.get(net, url, PATH).await?;
             let applies = status == StatusCode::OK || {
-                let (_, body) = get(connection, net, url, "/version").await?;
+                let (_, body) = connection.get(net, url, "/version").await?;
                 let versions = serde_json::from_slice::<Versions>(&body).unwrap_or_default();
                 parse_version(&versions.server).is_some_and(|version| version < FIRST_WITHOUT)
             };
@@ -140,20 +135,6 @@ pub async fn check(
         }
     };
     if applies { Ok(()) } else { Err(PostError::HeldBack) }
-}
-
-async fn get(
-    connection: &mut Connection,
-    net: &PeerContext,
-    url: &Url,
-    path: &str,
-) -> Result<(StatusCode, Bytes), PostError> {
-    let request = net.introduce(http::Request::get(path));
-    let request = request.header(header::HOST, client::host_header(url)).body(Body::empty());
-    let response = connection.ask(request.expect("the headers of a member are valid")).await?;
-    let status = response.status();
-    let body = Limited::new(response.into_body(), ANSWER_MAX).collect().await;
-    Ok((status, body.map(|body| body.to_bytes()).unwrap_or_default()))
 }
 
 /// The answer of another member.

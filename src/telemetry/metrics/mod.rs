@@ -424,6 +424,12 @@ catalogue! {
         "1 while the WAL has waited for the disk longer than an election timeout, else 0.";
     disk_stalls: Counter = "quorate_disk_stalls_total", [], NONE,
         "Times that the WAL waited for the disk longer than an election timeout.";
+    isolated: Gauge = "quorate_isolated", [], NONE,
+        "1 while this member sends clients elsewhere, because it reaches neither a leader nor a quorum, else 0.";
+    leader_moves: CounterVec = "quorate_leader_moves_total", ["cause"], NONE,
+        "Fast elections that this member won (link_down), and transfers that it began (stalled_disk, slow_disk, priority).";
+    proposals_retried: Counter = "quorate_proposals_retried_total", [], NONE,
+        "Writes that were proposed again, because they were lost in a leader change.";
     overlay_writes: Gauge = "quorate_overlay_writes", [], NONE,
         "Writes that are applied but not yet in a commit of the storage engine.";
     applier_queue: Gauge = "quorate_applier_queue", [], NONE,

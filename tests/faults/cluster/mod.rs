@@ -10,6 +10,7 @@ mod disk;
 mod downgrade;
 mod engines;
 mod etcdctl;
+mod failover;
 mod leases;
 mod links;
 mod lock;

@@ -119,7 +119,7 @@ fn a_leader_whose_disk_hangs_is_replaced_and_comes_back() {
         let client = cluster.client(old);
         wait_for("the member to know", || async {
             match client.put("!fenced", "").await {
-                Err(status) if status.message() == "etcdserver: no leader" => Ok(()),
+                Err(status) if status.message() == "there is no connection available" => Ok(()),
                 other => Err(format!("{other:?}")),
             }
         })

@@ -8,6 +8,8 @@ use quorate::core::raft::{MSG_APP, MSG_HEARTBEAT, MSG_SNAP};
 use quorate_proto::raftpb;
 use rustc_hash::FxHasher;
 
+use crate::requests::RequestAudit;
+
 const MSG_VOTE: u32 = 5;
 const MSG_VOTE_RESP: u32 = 6;
 
@@ -21,6 +23,7 @@ pub struct RaftAudit {
     committed: BTreeMap<u64, (u64, u64)>,
     /// The last vote that each member has sent: its term, and the candidate.
     votes: BTreeMap<u64, (u64, u64)>,
+    pub requests: RequestAudit,
     pub violation: Option<String>,
     /// A hash of all messages.
     pub trace: u64,
@@ -59,6 +62,9 @@ impl RaftAudit {
         let kind = message.r#type;
         self.trace = (self.trace.rotate_left(5) ^ hash(&message.encode_to_vec()))
             .wrapping_mul(0x517c_c1b7_2722_0a95);
+        if let Err(what) = self.requests.sent(message) {
+            self.violation.get_or_insert(what);
+        }
         if kind == MSG_VOTE || (kind == MSG_VOTE_RESP && !message.reject) {
             let candidate = if kind == MSG_VOTE { message.from } else { message.to };
             self.votes.insert(message.from, (message.term, candidate));

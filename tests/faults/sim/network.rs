@@ -18,11 +18,11 @@ use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
 use quorate::actors::applier::{Applier, Flush};
 use quorate::actors::peer_messages::{Members, Send};
-use quorate::actors::raft::{RaftActor, SnapshotDone, Step, Unreachable};
+use quorate::actors::raft::{Link, RaftActor, SnapshotDone, Step, Unreachable};
 use quorate::actors::shared::Shared;
 use quorate::config::Url;
 use quorate::core::bbolt::{ExportTarget, write_tables};
-use quorate::core::raft::{MSG_APP, MSG_SNAP};
+use quorate::core::raft::{MSG_APP, MSG_PROP, MSG_SNAP, is_stamped_proposal};
 use quorate::core::repair::lineage::Claim;
 use quorate::core::repair::witness::Report;
 use quorate::core::types::MemberId;
@@ -41,9 +41,6 @@ use tokio::time::Instant;
 use crate::audit::RaftAudit;
 use crate::pipe::Pipe;
 use crate::report::Counts;
-
-/// Type of a proposal that a follower hands to the leader.
-const MSG_PROP: u32 = 2;
 
 /// How the network treats messages. Shares are of 1000.
 #[derive(Clone, Copy, Debug)]
@@ -133,6 +130,8 @@ struct State {
     listeners: BTreeMap<String, (usize, mpsc::UnboundedSender<DuplexStream>)>,
     /// The machine that gets no appends.
     without_appends: Option<usize>,
+    /// What forwarded proposals take longer than other messages.
+    proposal_delay: Duration,
     /// The next connection that carries these bytes changes them.
     garbled: Option<Bytes>,
     /// What some members have sent, which stays under way until it is released.
@@ -173,6 +172,7 @@ impl Network {
             places: BTreeMap::new(),
             listeners: BTreeMap::new(),
             without_appends: None,
+            proposal_delay: Duration::ZERO,
             garbled: None,
             held: BTreeMap::new(),
             ports: BTreeMap::new(),
@@ -196,6 +196,25 @@ impl Network {
     /// Whether two machines reach each other.
     pub fn connects(&self, a: usize, b: usize) -> bool {
         self.state.lock().connects(a, b)
+    }
+
+    /// Tells the member on machine `at` that its connections to `peer` have closed, be it true or not.
+    pub fn report_link_down(&self, at: usize, peer: MemberId) {
+        for port in self.state.lock().ports.values().filter(|port| port.at == at) {
+            port.raft.do_send(Link::Down(peer));
+        }
+    }
+
+    /// The same for all members.
+    pub fn close_links(&self, peer: MemberId) {
+        for port in self.state.lock().ports.values() {
+            port.raft.do_send(Link::Down(peer));
+        }
+    }
+
+    /// Proposals that are sent from now on arrive this much later.
+    pub fn delay_proposals(&self, delay: Duration) {
+        self.state.lock().proposal_delay = delay;
     }
 
     /// All appends to this machine are lost.
@@ -289,7 +308,9 @@ impl Network {
     /// What happened to messages, and a hash of all of them.
     pub fn summary(&self) -> (Counts, u64) {
         let state = self.state.lock();
-        (state.counts.clone(), state.audit.trace)
+        let mut counts = state.counts.clone();
+        counts.add("write proposed again", state.audit.requests.retries);
+        (counts, state.audit.trace)
     }
 
     /// Connects a member that has started.
@@ -340,6 +361,7 @@ impl Network {
                     port.shared.reachable.down(MemberId(*other));
                 } else {
                     port.shared.reachable.up(MemberId(*other));
+                    port.raft.do_send(Link::Up(MemberId(*other), peer.net.announcement));
                 }
             }
             let all: Vec<u64> = state.ports.keys().copied().collect();
@@ -361,6 +383,12 @@ impl Network {
             state.audit.sent(&message);
         }
         state.counts.add("snapshot sent", u64::from(message.r#type == MSG_SNAP));
+        if is_stamped_proposal(&message)
+            && let Some(port) = state.ports.get(&message.to)
+            && (!port.net.announcement.stamped_proposals || message.from != sender.0)
+        {
+            state.audit.violation = Some(format!("a stamped proposal goes astray: {message:?}"));
+        }
         let way = (sender.0, message.to);
         let is_lost =
             |port: &Arc<Port>| message.r#type == MSG_APP && state.without_appends == Some(port.at);
@@ -391,6 +419,9 @@ impl Network {
                 at = at.max(*last);
                 *last = at;
             }
+            if message.r#type == MSG_PROP {
+                at += state.proposal_delay;
+            }
             state.flown += 1;
             let flight = Flight {
                 at,
@@ -420,6 +451,11 @@ impl Network {
                     Some(Reverse(next)) if next.at <= Instant::now() => {
                         let Reverse(flight) = state.flights.pop().expect("it was seen");
                         let to = state.route(flight.sender, flight.message.to).cloned();
+                        let is_late = is_stamped_proposal(&flight.message)
+                            && to
+                                .as_ref()
+                                .is_some_and(|to| to.shared.term().0 > flight.message.term);
+                        state.counts.add("proposal arrived in a later term", u64::from(is_late));
                         Ok((state.ports.get(&flight.sender).cloned(), to, flight))
                     }
                     next => Err(next.map(|Reverse(flight)| flight.at)),

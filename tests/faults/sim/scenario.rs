@@ -20,7 +20,7 @@ use crate::network::Weather;
 use crate::report::{Report, Violation};
 use crate::users::User;
 use crate::world::World;
-use crate::{Options, backup, damage, leases, members, panics, users, v2};
+use crate::{Options, backup, damage, failover, leases, members, panics, users, v2};
 
 /// Within this a cluster without faults has to serve everybody again.
 const RECOVERS_WITHIN: Duration = Duration::from_secs(60);
@@ -163,6 +163,10 @@ async fn life(world: Rc<World>, mut random: fastrand::Rng, options: Options) -> 
             machine.segment_bytes >>= random.u32(1..5);
         }
     }
+    let has_failovers = size > 1 && !peace && world.fork().u32(0..3) > 0;
+    if has_failovers {
+        failover::prepare(&world, &mut world.fork());
+    }
     (0..size).for_each(|at| world.start(at));
     let keeper = peace.then(|| tokio::task::spawn_local(restart(world.clone())));
     if random.u32(0..3) == 0 {
@@ -181,6 +185,9 @@ async fn life(world: Rc<World>, mut random: fastrand::Rng, options: Options) -> 
     let ranges = ranges.map(|client| tokio::task::spawn_local(client.replace_ranges(end)));
     if has_damage {
         tokio::task::spawn_local(damage::strike(world.clone(), is_unlimited, end));
+    }
+    if has_failovers {
+        tokio::task::spawn_local(failover::strike(world.clone(), world.fork(), end));
     }
     let changes = (size > 1 && !peace && !is_unlimited && random.u32(0..3) == 0)
         .then(|| tokio::task::spawn_local(members::replace(world.clone(), random.fork(), end)));

@@ -45,7 +45,8 @@ impl Failure {
             Code::FailedPrecondition,
             Code::PermissionDenied,
         ];
-        matches!(self, Failure::Status(status) if codes.contains(&status.code()) || status.message().ends_with("database space exceeded"))
+        let texts = ["database space exceeded", "there is no connection available"];
+        matches!(self, Failure::Status(status) if codes.contains(&status.code()) || texts.iter().any(|text| status.message().ends_with(text)))
     }
 }
 

@@ -535,7 +535,8 @@ fn a_file_with_wrong_values_is_refused_by_key() {
              auto-disarm-nospace, max-connection-age, max-connection-age-grace, transport-threads, discovery-service, \
              audit-log, audit-log-reads, audit-log-strict, audit-log-maxsize, audit-log-maxbackup, audit-log-maxage, \
              audit-log-compress, audit-log-rotate, \
-             wal-direct-io, auto-repair, scrub-interval, compare-interval, auto-promote, backup-to, backup-interval, \
+             wal-direct-io, auto-repair, scrub-interval, compare-interval, auto-promote, fast-failover, \
+             leader-priority, backup-to, backup-interval, \
              backup-retention, backup-public-key, backup-backlog-bytes, memory-budget-bytes, auto-repair-empty, \
              auto-repair-unmounted, backup-allow-unencrypted, backup-check-interval, backup-check-bytes)",
         ),

@@ -3,6 +3,7 @@
 
 mod disk;
 mod elections;
+mod failover;
 mod members;
 mod messages;
 mod reads;

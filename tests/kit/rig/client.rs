@@ -235,6 +235,8 @@ pub fn certainly_failed(status: &Status) -> bool {
     match (status.code(), status.message()) {
         // Refused by the member that was asked, before it proposed anything: it lags, ...
         (Code::ResourceExhausted, "etcdserver: too many requests") => true,
+        // ... it is cut off or damaged, ...
+        (Code::Unavailable, "there is no connection available") => true,
         // ... or it does not accept the request.
         (Code::InvalidArgument, "etcdserver: request is too large") => true,
         (Code::InvalidArgument, "etcdserver: duplicate key given in txn request") => true,

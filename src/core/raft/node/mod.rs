@@ -1,5 +1,6 @@
 //! [`Node`]: a raft member, around the raft crate's `RawNode`.
 
+mod failover;
 mod heartbeat;
 mod output;
 mod propose;
@@ -13,10 +14,12 @@ use quorate_proto::raftpb;
 use raft::eraftpb::{self, MessageType};
 use raft::{RawNode, SnapshotStatus, StateRole};
 
+use self::failover::Failover;
 use self::output::PendingOutput;
 pub use self::status::{PeerProgress, ProgressState, Status};
 use super::confchange::{self, ConfChangeError};
 use super::disk_stall::{DiskStallDetector, LeaderAction, Tail, Voter};
+use super::failover::MoveCause;
 use super::interface::{Config, LeaderChange, RaftError, RestoredState, Role};
 use super::validate::{self, LocalState, StepError, Verdict};
 use super::{convert, log::Log};
@@ -45,6 +48,7 @@ pub struct Node {
     /// The outputs that are not on disk yet, oldest first.
     pending: VecDeque<PendingOutput>,
     disk: DiskStallDetector,
+    failover: Failover,
     backlog_bytes_max: usize,
     /// Messages that were kept back and may leave now.
     released: Vec<raftpb::Message>,
@@ -144,6 +148,7 @@ impl Node {
             voted,
             pending: VecDeque::new(),
             disk: DiskStallDetector::new(config.election_ticks),
+            failover: Failover::new(config),
             backlog_bytes_max: BACKLOG_BYTES_MAX,
             released: Vec::new(),
             last_number: 0,
@@ -184,6 +189,7 @@ impl Node {
             self.lead_without_disk();
         }
         self.pass_tick();
+        self.tick_failover();
     }
 
     fn lead_without_disk(&mut self) {
@@ -199,7 +205,7 @@ impl Node {
         let others: Vec<Voter> = others.collect();
         match self.disk.decide(tail, &others) {
             LeaderAction::GoOn => {}
-            LeaderAction::HandOver(to) => self.transfer_leader(MemberId(to)),
+            LeaderAction::HandOver(to) => self.move_leader(MemberId(to), MoveCause::StalledDisk),
             LeaderAction::StepDown => {
                 let term = self.raw.raft.term;
                 self.raw.raft.become_follower(term, 0);
@@ -244,6 +250,10 @@ impl Node {
         match validate::admit(&message, kind, &self.facts(message.from))? {
             Verdict::Step => {}
             Verdict::Drop => return Ok(()),
+        }
+        self.observe(&message, kind);
+        if kind == MessageType::MsgRequestPreVote && !self.backs_rival(&message) {
+            return Ok(());
         }
         if message.term >= self.raw.raft.term {
             kind = self.adjust_to_log(&mut message, kind)?;
@@ -497,6 +507,9 @@ impl Node {
             self.drawn_for = (raft.state, raft.term);
             self.timeout = self.election_ticks + self.random.usize(..self.election_ticks);
             self.forwarded_reads.clear();
+            if raft.state == StateRole::Leader {
+                self.failover.elected(self.id, raft.term);
+            }
         }
         if raft.randomized_election_timeout() != self.timeout {
             raft.set_randomized_election_timeout(self.timeout);
@@ -530,6 +543,10 @@ impl Node {
 
     pub fn id(&self) -> MemberId {
         MemberId(self.id)
+    }
+
+    pub fn election_ticks(&self) -> usize {
+        self.election_ticks
     }
 
     pub fn term(&self) -> Term {

@@ -8,6 +8,7 @@ use raft::eraftpb::{self, MessageType};
 use super::super::interface::ProposeError;
 use super::super::{confchange, convert};
 use super::{Node, asked};
+use crate::types::Term;
 
 impl Node {
     /// Proposes one entry; a follower forwards it to the leader.
@@ -21,18 +22,36 @@ impl Node {
     /// Proposes consecutive entries, all or none. This is cheaper than single proposals, because each proposal is a
     /// message to each follower.
     ///
+    /// Returns the only term that the entries can get, unless the leader takes no stamped proposals.
+    ///
     /// # Errors
     /// [`ProposeError`]; then no entry was proposed.
     pub fn propose_batch(
         &mut self,
         batch: impl IntoIterator<Item = Bytes>,
-    ) -> Result<(), ProposeError> {
+    ) -> Result<Option<Term>, ProposeError> {
         let entry = |data| eraftpb::Entry { data, ..Default::default() };
         let entries: Vec<_> = batch.into_iter().map(entry).collect();
         if entries.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
-        self.propose_entries(entries)
+        let position = self.raw.raft.msgs.len();
+        self.propose_entries(entries)?;
+        let raft = &mut self.raw.raft;
+        if raft.state != StateRole::Leader {
+            if !self.failover.announced_by(raft.leader_id).stamped_proposals {
+                return Ok(None);
+            }
+            // Stamped now, because the term may change before the next output.
+            assert_eq!(raft.msgs[position].get_msg_type(), MessageType::MsgPropose);
+            raft.msgs[position].term = raft.term;
+        }
+        Ok(Some(self.term()))
+    }
+
+    /// Whether proposals have to wait, because there is no leader or this one is handing over.
+    pub fn awaits_leader(&self) -> bool {
+        !self.removed && (self.raw.raft.leader_id == 0 || self.raw.raft.lead_transferee.is_some())
     }
 
     /// Whether proposals may as well wait for each other. This member leads others, and its disk is writing entries

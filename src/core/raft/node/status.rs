@@ -51,6 +51,8 @@ pub struct Status {
     pub last_index: Index,
     /// 0: no transfer under way.
     pub transferee: MemberId,
+    /// On a leader, the other voters, the best successor first.
+    pub successors: Vec<MemberId>,
 }
 
 impl Node {
@@ -90,6 +92,7 @@ impl Node {
             first_index: self.first_index(),
             last_index: self.last_index(),
             transferee: self.transferee(),
+            successors: self.successors(),
         }
     }
 

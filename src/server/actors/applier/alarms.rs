@@ -16,7 +16,7 @@ impl Applier {
     /// the alarm is active, so that its next write is refused. etcd returns an error instead,
     /// although the request took effect.
     pub(super) fn raise_nospace(&mut self, id: u64, limit: Limit, result: ProposalResult) {
-        let Some(mut waiter) = self.waiters.remove(&id) else { return };
+        let Some(mut waiter) = self.waiters.remove(id) else { return };
         let alarm = self.deps.shared.next_id();
         self.deps.monitor.do_send(QuotaExceeded(limit));
         let data = LoggedCommand::new(alarm, self.deps.shared.nospace_alarm()).encode();

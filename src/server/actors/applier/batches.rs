@@ -264,7 +264,7 @@ impl Handler<BatchCommitted> for Applier {
         if let Some(index) = done.index {
             self.write_index(index, ctx);
         }
-        self.waiters.retain(|_, waiter| !waiter.is_closed());
+        self.waiters.retain(|waiter| !waiter.is_closed());
         self.apply_held(ctx);
         self.after_change(ctx);
         self.tried_to_save(ctx);

@@ -48,7 +48,7 @@ impl Applier {
             let outcome = self.machine.apply(
                 &values,
                 entry,
-                |id| self.waiters.contains_key(&id),
+                |id| self.waiters.contains(id),
                 shared.quota(self.options.quota),
                 || shared.sizes(),
                 &mut applied.effects,
@@ -87,7 +87,7 @@ impl Applier {
         match outcome.kind {
             Kind::Empty => applied.new_term = Some(term),
             Kind::ConfChange(change) => {
-                let answer = self.waiters.remove(&outcome.id).map(|waiter| (waiter, result));
+                let answer = self.waiters.remove(outcome.id).map(|waiter| (waiter, result));
                 applied.conf_changes.push(ConfChanged {
                     index: Index(entry.index),
                     change,

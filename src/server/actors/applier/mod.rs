@@ -28,14 +28,11 @@ mod state_at;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashMap;
-use std::hash::BuildHasherDefault;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
 use quorate_proto::raftpb;
-use rustc_hash::FxHasher;
 
 use crate::actors::committer::BatchCommitter;
 use crate::actors::compactor::{Compacted, StoreReplaced};
@@ -55,6 +52,7 @@ use crate::core::membership::Membership;
 use crate::core::mvcc::compact::Compaction;
 use crate::core::mvcc::saved_index::SavePoint;
 use crate::core::quota::Quota;
+use crate::core::raft::failover::{Attempt, PendingProposals};
 use crate::core::snapshot_rule::SnapshotRule;
 use crate::core::types::Index;
 use crate::metrics::Metrics;
@@ -79,8 +77,8 @@ pub struct Apply {
     /// applied.
     pub snapshot: Option<raftpb::Snapshot>,
     pub entries: Vec<raftpb::Entry>,
-    /// The callers, each with the ID of its request.
-    pub waiters: Vec<(u64, Waiter)>,
+    /// The callers, each with the ID of its request, and what a retry needs.
+    pub waiters: Vec<(u64, Waiter, Option<Attempt>)>,
 }
 
 impl Apply {
@@ -124,9 +122,6 @@ pub struct Options {
 /// How long a removed member keeps running.
 const REMOVED_STOPS_AFTER: Duration = Duration::from_secs(1);
 
-/// Callers by request ID.
-type Waiters = HashMap<u64, Waiter, BuildHasherDefault<FxHasher>>;
-
 /// The recipients of the applier's output.
 pub struct Dependencies {
     pub shared: Arc<Shared>,
@@ -160,7 +155,7 @@ pub struct Applier {
     metrics: &'static Metrics,
     applier_metrics: ApplierMetrics,
     /// The callers on this member whose requests are not applied yet.
-    waiters: Waiters,
+    waiters: PendingProposals<Waiter>,
     /// The callers that wait for the state at a later index.
     states_wanted: Vec<StateAt>,
     backlog: Backlog,
@@ -192,7 +187,7 @@ impl Applier {
             deps,
             options,
             metrics: Metrics::global(),
-            waiters: Waiters::default(),
+            waiters: PendingProposals::default(),
             states_wanted: Vec::new(),
             backlog: Backlog::default(),
             overlay_used: Metrics::global().memory_used.with(&["overlay"]),
@@ -213,8 +208,11 @@ impl Applier {
     /// Applies entries in memory, and replies before the engine has them: the WAL is durable.
     fn apply(&mut self, apply: Apply, ctx: &mut Context<Self>) {
         let last = apply.last_index();
-        self.waiters.extend(apply.waiters);
+        for (id, waiter, attempt) in apply.waiters {
+            self.waiters.insert(id, waiter, attempt);
+        }
         if let Some(snapshot) = &apply.snapshot {
+            self.waiters.snapshot_installed();
             if let Err(error) = self.install(snapshot) {
                 return self.deps.exit.engine_failed("snapshot", &error);
             }
@@ -237,6 +235,7 @@ impl Applier {
 
         self.notify_actors(applied.effects, applied.new_term);
         self.notify_callers(applied.results);
+        self.retry_lost(&apply.entries);
         self.notify_raft(applied.conf_changes, last, ctx);
 
         // Frees the replaced nodes of the key index, which no caller should wait for.
@@ -288,7 +287,7 @@ impl Handler<DropWaiters> for Applier {
     type Result = ();
 
     fn handle(&mut self, _: DropWaiters, _: &mut Self::Context) {
-        self.waiters.clear();
+        self.waiters = PendingProposals::default();
         for apply in &mut self.backlog.held {
             apply.waiters.clear();
         }

@@ -8,8 +8,8 @@ use super::Applier;
 use crate::actors::compactor::Compacted;
 use crate::actors::lease::Promoted;
 use crate::actors::peer_messages::Members;
-use crate::actors::raft::{Applied, ConfChanged};
-use crate::actors::request::ProposalResult;
+use crate::actors::raft::{Applied, ConfChanged, Requests};
+use crate::actors::request::{Proposal, ProposalResult};
 use crate::actors::transport::ReplyBatch;
 use crate::core::apply::Effects;
 use crate::core::types::{Index, Term};
@@ -56,11 +56,24 @@ impl Applier {
     pub(super) fn notify_callers(&mut self, results: Vec<(u64, ProposalResult)>) {
         let mut replies = ReplyBatch::default();
         for (id, result) in results {
-            if let Some(waiter) = self.waiters.remove(&id) {
+            if let Some(waiter) = self.waiters.remove(id) {
                 replies.add(waiter, result);
             }
         }
         replies.send();
+    }
+
+    /// Proposes the writes again that were lost with their leader. The callers of `entries` must
+    /// have their replies, or their writes would count as lost.
+    pub(super) fn retry_lost(&mut self, entries: &[raftpb::Entry]) {
+        let Some(last) = entries.last() else { return };
+        let lost = self.waiters.take_lost(Term(last.term)).into_iter();
+        let lost = lost.map(|(id, reply, data)| Proposal { id, data, reply });
+        let proposals: Vec<_> = lost.filter(|proposal| !proposal.reply.is_closed()).collect();
+        if !proposals.is_empty() {
+            self.metrics.proposals_retried.increment(proposals.len() as u64);
+            self.deps.raft.do_send(Requests { proposals, reads: Vec::new() });
+        }
     }
 
     /// Acknowledges the `Apply`. The raft node has to learn of membership changes first.

@@ -267,7 +267,7 @@ fn an_answer_comes_when_its_write_can_be_read() {
         let waker = Waker::from(look.clone());
         let mut context = std::task::Context::from_waker(&waker);
         assert!(Pin::new(&mut answered).poll(&mut context).is_pending());
-        let waiters = vec![(100, reply.into())];
+        let waiters = vec![(100, reply.into(), None)];
         rig.applier.do_send(Apply { snapshot: None, entries, waiters });
         let started = Instant::now();
         while look.1.load(Ordering::Acquire) == 0 {
@@ -444,7 +444,7 @@ fn an_entry_that_fails_halfway_leaves_nothing_in_the_engine() {
         let entries = vec![raftpb::Entry { r#type: 0, term: 1, index, data }];
         // `prev_kv` is read only if a local caller waits.
         let (reply, answered) = oneshot::channel();
-        let waiters = vec![(100, reply.into())];
+        let waiters = vec![(100, reply.into(), None)];
         rig.applier.do_send(Apply { snapshot: None, entries, waiters });
         let (reply, flushed) = oneshot::channel();
         rig.applier.do_send(Flush(reply));

@@ -1,4 +1,4 @@
-//! Reacts to a stalled WAL disk: warns the operator and, on a follower, refuses reads.
+//! Reacts to a stalled WAL disk: warns the operator and, on a follower, fences the member.
 //! `core/raft/disk_stall.rs` detects the stall and decides how the raft node behaves.
 
 use std::sync::atomic::Ordering;
@@ -39,9 +39,6 @@ impl RaftActor {
             }
             (true, Some(_)) | (false, None) => {}
         }
-        let fenced = self.node.is_fenced();
-        if self.deps.shared.set_fenced(fenced) && fenced {
-            self.refuse_reads();
-        }
+        self.deps.shared.set_fenced(self.node.is_fenced());
     }
 }

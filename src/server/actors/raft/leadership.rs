@@ -8,7 +8,6 @@ use tokio::time::Instant;
 
 use super::{AdvanceTicks, EndQuarantine, RaftActor, TransferLeader};
 use crate::actors::lease::LeaderChanged;
-use crate::actors::request::NoReadIndex;
 use crate::actors::shared::TICKS_MISSED_MAX;
 use crate::core::types::MemberId;
 
@@ -66,6 +65,7 @@ impl RaftActor {
     /// Handles a leader change. `leader` is 0 if no leader is known.
     pub(super) fn leader_changed(&mut self, leader: MemberId) {
         let leading = leader == self.deps.shared.member_id;
+        self.publish_isolation();
         let (changed, led) = self.deps.shared.set_leader(leader);
         self.metrics.has_leader.set(f64::from(u8::from(leader.0 != 0)));
         self.metrics.is_leader.set(f64::from(u8::from(leading)));
@@ -93,13 +93,6 @@ impl RaftActor {
                 .leases
                 .do_send(LeaderChanged { leading: false, term: self.node.status().term });
         }
-        if leader.0 == 0 {
-            // A pending read-index round may still get its response. If not, it fails when the next
-            // leader is known.
-            return;
-        }
-        self.end_round(NoReadIndex::LeaderChanged);
-        self.proposals.unpark();
         self.propose_all();
         self.propose_changes();
     }
@@ -146,7 +139,7 @@ impl Handler<TransferLeader> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, TransferLeader(to): TransferLeader, ctx: &mut Self::Context) {
-        // The node refuses proposals until the transfer has ended.
+        // Later proposals wait until the transfer has ended.
         self.propose_all();
         self.node.transfer_leader(to);
         self.drive_soon(ctx);

@@ -7,6 +7,7 @@ use tokio::sync::oneshot;
 use crate::actors::replication_stats::AppendStats;
 use crate::actors::request::{Proposal, ProposalResult, ReadWaiter};
 use crate::actors::transport::Waiter;
+use crate::core::raft::failover::Announcement;
 use crate::core::reconfig::ReconfigError;
 use crate::core::types::{Index, MemberId};
 
@@ -37,8 +38,8 @@ pub struct ChangeConf {
     pub reply: oneshot::Sender<ProposalResult>,
 }
 
-/// Lease revokes and checkpoints, which only the leader may propose. A former leader drops them
-/// instead of forwarding them, because the new leader has extended the leases.
+/// Lease revokes and checkpoints, which only the leader may propose. They are never held,
+/// forwarded or retried, because the next leader may renew the leases.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct LeaderProposals(pub Vec<Proposal>);
@@ -57,6 +58,16 @@ pub struct Step(pub Vec<raftpb::Message>);
 #[derive(Message, Clone, Copy, PartialEq, Eq, Debug)]
 #[rtype(result = "()")]
 pub struct Unreachable(pub MemberId);
+
+/// A change in the connections to a peer.
+#[derive(Message, Clone, Copy, PartialEq, Eq, Debug)]
+#[rtype(result = "()")]
+pub enum Link {
+    /// There is a new connection.
+    Up(MemberId, Announcement),
+    /// Both streams from the peer have ended, and a redial has failed.
+    Down(MemberId),
+}
 
 /// The transfer of a snapshot to `to` has ended. `ok` says whether the snapshot arrived.
 #[derive(Message, Clone, Copy, PartialEq, Eq, Debug)]

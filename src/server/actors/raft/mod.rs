@@ -17,6 +17,7 @@
 
 mod apply_queue;
 mod disk_stall;
+mod failover;
 mod leadership;
 mod messages;
 mod peers;
@@ -56,7 +57,7 @@ use retention::Retention;
 
 pub use messages::{
     AdvanceTicks, Applied, AwaitApplied, ChangeConf, ConfChangeCheck, ConfChanged, DropWaiters,
-    EndQuarantine, GetAppends, GetStatus, HoldLog, LeaderProposals, Requests, SaveCommit,
+    EndQuarantine, GetAppends, GetStatus, HoldLog, LeaderProposals, Link, Requests, SaveCommit,
     SnapshotDone, Step, TransferLeader, Unreachable, VersionLowered,
 };
 
@@ -171,6 +172,7 @@ impl RaftActor {
             self.start_read_round();
         }
         self.send_applies();
+        self.report_move();
     }
 
     /// Publishes the term and the commit index. This must precede sending the node's output: a peer
@@ -221,9 +223,10 @@ impl RaftActor {
         let elapsed = self.measure_tick();
         self.node.tick();
         self.check_disk();
+        self.tick_failover(elapsed);
         self.publish_tick(elapsed);
         self.tick_wal();
-        self.proposals.drop_cancelled();
+        self.tick_proposals();
         self.tick_reads();
         // Holds on the raft log also expire while nothing is applied.
         self.trim_log();
@@ -237,6 +240,7 @@ impl Actor for RaftActor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.run_interval(self.options.tick, Self::tick);
+        self.register_moves();
         self.campaign_if_alone();
         self.drive_soon(ctx);
     }

@@ -1,4 +1,5 @@
-//! Proposes writes and membership changes to the raft node. Without a leader, they are parked.
+//! Proposes writes and membership changes to the raft node. Without a leader, and during a
+//! leadership transfer, they stay queued.
 //!
 //! Queued writes are proposed together, because each proposal costs every follower a message and an
 //! fsync. While the leader's WAL is busy, writes accumulate here: see `Node::may_gather`.
@@ -14,10 +15,18 @@ use crate::actors::request::{Proposal, RequestError};
 use crate::actors::transport::Waiter;
 use crate::actors::wal_writer::APPENDS_IN_FLIGHT;
 use crate::core::raft::ProposeError;
+use crate::core::raft::failover::Attempt;
 
 /// The maximum size of a batch of proposals; a single proposal may be larger. A follower forwards a
 /// batch as one message, which should be no larger than raft's own appends.
 const PROPOSED_BYTES: usize = 1 << 20;
+
+/// Whether a proposal is made again under the next leader.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Retry {
+    IfLost,
+    Never,
+}
 
 /// The proposals that the raft actor holds.
 #[derive(Default)]
@@ -28,13 +37,13 @@ pub(super) struct Proposals {
     forwarded: Vec<raftpb::Message>,
     /// The size of `queued` and `forwarded`.
     bytes: usize,
-    /// Writes that wait for a leader, each until its caller's deadline.
-    parked: Vec<Proposal>,
+    /// For how many ticks the proposals have waited for a leader.
+    held_ticks: usize,
     /// Membership changes that wait for a leader, or for an earlier change.
     changes: VecDeque<ChangeConf>,
     /// The callers of what was proposed since the last `Apply`, by request ID. They move to the
     /// applier with the next `Apply`, which saves waking it just for them.
-    waiters: Vec<(u64, Waiter)>,
+    waiters: Vec<(u64, Waiter, Option<Attempt>)>,
     /// With this many bytes of unapplied entries, a leader delays proposals.
     pub(super) backlog_bytes_max: usize,
 }
@@ -54,25 +63,23 @@ impl Proposals {
         self.forwarded.push(message);
     }
 
-    /// Queues the parked writes, now that there is a leader.
-    pub(super) fn unpark(&mut self) {
-        let parked = std::mem::take(&mut self.parked);
-        self.push(parked);
+    fn drop_forwarded(&mut self) {
+        self.forwarded.clear();
+        self.bytes = self.queued.iter().map(|proposal| proposal.data.len()).sum();
     }
 
-    pub(super) fn take_waiters(&mut self) -> Vec<(u64, Waiter)> {
+    pub(super) fn take_waiters(&mut self) -> Vec<(u64, Waiter, Option<Attempt>)> {
         std::mem::take(&mut self.waiters)
     }
 
     /// Drops the proposals whose callers have timed out or were cancelled.
-    pub(super) fn drop_cancelled(&mut self) {
+    fn drop_cancelled(&mut self) {
         for cancelled in self.queued.extract_if(.., |proposal| proposal.reply.is_closed()) {
             self.bytes -= cancelled.data.len();
         }
-        self.parked.retain(|proposal| !proposal.reply.is_closed());
         self.changes.retain(|change| !change.reply.is_closed());
         // Without a quorum there is no `Apply`, so these would pile up.
-        self.waiters.retain(|(_, waiter)| !waiter.is_closed());
+        self.waiters.retain(|(_, waiter, _)| !waiter.is_closed());
     }
 
     /// Drops this member's proposals. Those of followers are still proposed.
@@ -85,6 +92,33 @@ impl Proposals {
 }
 
 impl RaftActor {
+    pub(super) fn tick_proposals(&mut self) {
+        let proposals = &mut self.proposals;
+        proposals.drop_cancelled();
+        if !self.node.awaits_leader() {
+            proposals.held_ticks = 0;
+            return;
+        }
+        proposals.held_ticks += 1;
+        // Other members' callers cannot cancel here, so their writes wait only for one election.
+        let is_overdue = proposals.held_ticks > 2 * self.node.election_ticks();
+        if is_overdue || proposals.bytes > proposals.backlog_bytes_max {
+            proposals.drop_forwarded();
+        }
+    }
+
+    /// Fails what has not been proposed, so that its clients try another member. Callers whose
+    /// entries may still commit keep waiting.
+    pub(super) fn refuse_proposals(&mut self) {
+        for proposal in self.proposals.queued.drain(..) {
+            self.proposals.bytes -= proposal.data.len();
+            proposal.reply.answer(Err(RequestError::NotServing));
+        }
+        for change in self.proposals.changes.drain(..) {
+            answer(change.reply, Err(RequestError::NotServing));
+        }
+    }
+
     /// Whether writes should accumulate because the WAL is busy, up to the size of one append.
     /// `Persisted` ends the wait or, if the disk hangs, the second tick.
     pub(super) fn is_waiting_for_wal(&self) -> bool {
@@ -117,6 +151,13 @@ impl RaftActor {
     /// Proposes all queued writes, forwarded ones first. None may be left behind: a stream of
     /// `LeaderProposals`, which never wait, could keep the WAL busy and starve them.
     pub(super) fn propose_all(&mut self) {
+        if self.node.is_fenced() {
+            // This member could not apply them, so their callers would never learn the outcome.
+            self.refuse_proposals();
+        }
+        if self.node.awaits_leader() {
+            return;
+        }
         self.proposals.bytes = 0;
         for message in std::mem::take(&mut self.proposals.forwarded) {
             self.step(message);
@@ -131,14 +172,20 @@ impl RaftActor {
             };
             let count = proposals.iter().take_while(fits).count().max(1);
             let rest = proposals.split_off(count);
-            self.propose(std::mem::replace(&mut proposals, rest));
+            self.propose(std::mem::replace(&mut proposals, rest), Retry::IfLost);
         }
     }
 
-    fn propose(&mut self, proposals: Vec<Proposal>) {
+    fn propose(&mut self, proposals: Vec<Proposal>, retry: Retry) {
         match self.node.propose_batch(proposals.iter().map(|proposal| proposal.data.clone())) {
-            Ok(()) => self.proposals.waiters.extend(proposals.into_iter().map(|p| (p.id, p.reply))),
-            Err(ProposeError::NoLeader) => self.proposals.parked.extend(proposals),
+            Ok(term) => {
+                let term = term.filter(|_| retry == Retry::IfLost);
+                self.proposals.waiters.extend(proposals.into_iter().map(
+                    |Proposal { id, data, reply }| {
+                        (id, reply, term.map(|term| Attempt { term, data }))
+                    },
+                ));
+            }
             Err(error) => {
                 for proposal in proposals {
                     self.metrics.proposals_failed.increment(1);
@@ -159,8 +206,12 @@ impl RaftActor {
                 continue;
             }
             match self.node.propose_conf_change(&next.change) {
-                Ok(()) => self.proposals.waiters.push((next.change.id, next.reply.into())),
-                Err(ProposeError::NoLeader | ProposeError::ConfChangePending) => {
+                Ok(()) => self.proposals.waiters.push((next.change.id, next.reply.into(), None)),
+                Err(
+                    ProposeError::NoLeader
+                    | ProposeError::Transferring
+                    | ProposeError::ConfChangePending,
+                ) => {
                     return self.proposals.changes.push_front(next);
                 }
                 Err(error) => answer(next.reply, Err(RequestError::from(&error))),
@@ -202,12 +253,10 @@ impl Handler<LeaderProposals> for RaftActor {
     fn handle(&mut self, LeaderProposals(proposals): LeaderProposals, ctx: &mut Self::Context) {
         if self.node.is_leader() && !self.is_stopping {
             // Propose now: the next message in the mailbox may end this member's leadership.
-            if self.delay_for_backlog() {
-                self.propose(proposals);
-            } else {
-                self.proposals.push(proposals);
+            if !self.delay_for_backlog() {
                 self.propose_all();
             }
+            self.propose(proposals, Retry::Never);
             self.drive_soon(ctx);
         }
     }

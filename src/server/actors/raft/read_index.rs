@@ -2,7 +2,8 @@
 //!
 //! A read waits for two things. First, the leader confirms its leadership with a quorum (a
 //! read-index round) and returns its commit index. Then this member applies up to that index. All
-//! reads that are queued when a round starts share it.
+//! reads that are queued when a round starts share it. A round outlasts a leader change: the node
+//! asks the new leader, and any index that was confirmed after a read began is valid for it.
 //!
 //! A sole voter needs no round. **Invariant**: while `Node::decides_alone`, the actor publishes
 //! each commit index to local readers before it tells any peer. So even if a removed member or a
@@ -18,7 +19,7 @@ use tokio::time::Instant;
 
 use super::{AwaitApplied, RaftActor};
 use crate::actors::answer;
-use crate::actors::request::{NoReadIndex, ReadWaiter};
+use crate::actors::request::{NotServing, ReadWaiter};
 use crate::core::types::Index;
 
 /// A round is retried after this long without a response.
@@ -117,18 +118,7 @@ impl RaftActor {
         }
     }
 
-    /// Fails the reads of the round in flight.
-    pub(super) fn end_round(&mut self, why: NoReadIndex) {
-        if let Some(round) = self.reads.round.take() {
-            self.node.forget_read(round.context);
-            for waiter in round.waiters {
-                answer(waiter, Err(why));
-            }
-        }
-    }
-
-    /// Fails all waiting reads, so that their clients try another member: the disk is stalled, and
-    /// applying may take long. Proposals keep waiting, because they may already be committed.
+    /// Fails all waiting reads, so that their clients try another member.
     pub(super) fn refuse_reads(&mut self) {
         let round = self.reads.round.take().map(|round| {
             self.node.forget_read(round.context);
@@ -137,7 +127,7 @@ impl RaftActor {
         let unapplied = self.reads.unapplied.drain(..).map(|(_, waiters)| waiters);
         let waiting = unapplied.chain(round).flatten().chain(self.reads.queued.drain(..));
         for waiter in waiting {
-            answer(waiter, Err(NoReadIndex::Fenced));
+            answer(waiter, Err(NotServing));
         }
     }
 

@@ -27,6 +27,8 @@ pub struct RaftView {
     pub quarantined: AtomicBool,
     /// See [`Shared::is_fenced`].
     fenced: AtomicBool,
+    /// See `Node::is_isolated`.
+    isolated: AtomicBool,
     /// Whether a WAL write has been stuck for an election timeout, on a leader or a follower.
     pub disk_stalled: AtomicBool,
     /// The sequence number of the last write that raft sent to the WAL writer.
@@ -69,10 +71,11 @@ impl Shared {
     /// the leader before.
     pub fn set_leader(&self, leader: MemberId) -> (bool, bool) {
         let view = &self.raft;
+        // Locked first, so that a thread that sees the change also finds its time.
+        let mut times = view.times.lock();
         let before = MemberId(view.leader.swap(leader.0, Ordering::AcqRel));
         let (changed, led) = (before != leader, before == self.member_id);
         if changed {
-            let mut times = view.times.lock();
             if leader.0 == 0 {
                 times.lost = Some(self.now());
             } else {
@@ -91,9 +94,27 @@ impl Shared {
         self.raft.fenced.load(Ordering::Acquire)
     }
 
+    pub fn is_isolated(&self) -> bool {
+        self.raft.isolated.load(Ordering::Acquire)
+    }
+
+    /// Whether this member takes writes and linearizable reads.
+    pub fn is_serving(&self) -> bool {
+        !self.is_fenced() && !self.is_isolated()
+    }
+
     /// Returns whether the value changed.
     pub fn set_fenced(&self, fenced: bool) -> bool {
-        let changed = self.raft.fenced.swap(fenced, Ordering::AcqRel) != fenced;
+        self.set_flag(&self.raft.fenced, fenced)
+    }
+
+    /// Returns whether the value changed.
+    pub fn set_isolated(&self, isolated: bool) -> bool {
+        self.set_flag(&self.raft.isolated, isolated)
+    }
+
+    fn set_flag(&self, flag: &AtomicBool, value: bool) -> bool {
+        let changed = flag.swap(value, Ordering::AcqRel) != value;
         if changed {
             // Wakes the callers that wait for another leader.
             self.raft.changed.notify_waiters();

@@ -4,7 +4,7 @@ use parking_lot::Mutex;
 
 use super::*;
 use crate::actors::lease::LeaseManager;
-use crate::actors::request::NoReadIndex;
+use crate::actors::request::NotServing;
 use crate::actors::spawn::Mailbox;
 
 struct Recorder(Vec<Requests>);
@@ -101,9 +101,9 @@ fn the_requests_of_all_ready_calls_reach_raft_in_order_as_one_message() {
         let [Requests { proposals, reads }] = &mut sent[..] else { panic!("not one message") };
         assert_eq!(proposals.iter().map(|it| it.id).collect::<Vec<_>>(), [1, 2, 3]);
         assert_eq!(reads.len(), 1);
-        answer(reads.remove(0), Err(NoReadIndex::Fenced));
+        answer(reads.remove(0), Err(NotServing));
         for call in calls {
-            assert!(matches!(call.unwrap().1.await, Ok(Err(RequestError::Fenced))));
+            assert!(matches!(call.unwrap().1.await, Ok(Err(RequestError::NotServing))));
         }
     });
 }

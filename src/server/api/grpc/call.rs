@@ -19,7 +19,7 @@ use tonic::{Code, Extensions, Request, Response, Status};
 use super::audit::{Auditor, CallRecord};
 use super::deadline::{self, within};
 use super::read::Answer;
-use super::{slow_log, traced};
+use super::{failover, slow_log, traced};
 use crate::access::{Access, Authorize};
 use crate::admission::memory_budget::Account;
 use crate::admission::{first_key, flow_of, labels_of, metered_body};
@@ -109,9 +109,8 @@ fn begin_call(
         Some(InternalCall) => GrpcCall::step(method, member.metrics()),
     };
     let trace = traced::begin(member.tracer(), &mut call, origin);
-    let is_stream = method.is_stream();
     let accepted = if !member.is_damaged() {
-        check_can_serve(member, metadata, on_learner, is_stream, call.is_counted())
+        check_can_serve(member, metadata, on_learner, method, call.is_counted())
     } else if extensions.get::<InternalCall>().is_some() {
         Err(status::damaged())
     } else {
@@ -131,7 +130,7 @@ fn check_can_serve(
     member: &Member,
     metadata: &MetadataMap,
     on_learner: bool,
-    stream: bool,
+    method: Method,
     counted: bool,
 ) -> Result<(), Status> {
     let version = match metadata.as_ref().get(&VERSION) {
@@ -143,18 +142,19 @@ fn check_can_serve(
         },
     };
     if counted {
-        member.metrics().count_client_request(stream, version);
+        member.metrics().count_client_request(method.is_stream(), version);
     }
     if deadline::has_expired(metadata) {
         return Err(status::deadline_exceeded());
     }
-    if member.is_stopping() {
+    let stays_open = method.waits() || (method.is_stream() && method != Method::RangeStream);
+    if member.has_failed() || (stays_open && member.is_stopping()) {
         return Err(status::stopped());
     }
     if !on_learner && member.published().members.is_learner() {
         return Err(status::not_supported_for_learner());
     }
-    if requires_leader(metadata) && member.leader().is_none() {
+    if requires_leader(metadata) && member.leader().is_none() && member.leader_grace().is_zero() {
         return Err(status::no_leader());
     }
     Ok(())
@@ -234,6 +234,10 @@ where
     let result = {
         // Pinned here, because each wrapper that took this large future by value would copy it.
         let running = pin!(async {
+            if access.member.leader().is_none() && requires_leader(origin.metadata) {
+                // Rare steps are boxed, so that their timers do not enlarge every call's future.
+                Box::pin(failover::await_leader(&access.member)).await?;
+            }
             let principal = call.authorize(&body).await?;
             run(body, principal).await
         });
@@ -244,7 +248,10 @@ where
             let charge = call.succeed(&reply);
             Ok((reply, charge))
         }
-        Err(status) => Err(call.fail(status)),
+        Err(status) => {
+            let status = Box::pin(failover::send_elsewhere(&access.member, method, origin, status));
+            Err(call.fail(status.await))
+        }
     }
 }
 
@@ -480,20 +487,32 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn a_stopping_member_serves_only_calls_that_end_by_themselves() {
+        actix::System::new().block_on(async {
+            let member = member(false).member;
+            member.stop();
+            let serves =
+                |method| check_can_serve(&member, &MetadataMap::new(), false, method, true).is_ok();
+            assert!([Method::Put, Method::Txn, Method::RangeStream].into_iter().all(serves));
+            assert!(![Method::Watch, Method::Lock, Method::Snapshot].into_iter().any(serves));
+        });
+    }
+
+    #[test]
     fn calls_pass_the_gates_that_they_ask_for() {
         actix::System::new().block_on(async {
             let voter = member(false).member;
             let text = |result: Result<(), Status>| result.unwrap_err().message().to_string();
             let plain = MetadataMap::new();
-            assert!(check_can_serve(&voter, &plain, false, false, true).is_ok());
-            let refused = check_can_serve(&voter, &with_leader(), false, false, true);
+            assert!(check_can_serve(&voter, &plain, false, Method::Put, true).is_ok());
+            let refused = check_can_serve(&voter, &with_leader(), false, Method::Put, true);
             assert_eq!(text(refused), status::no_leader().message());
             voter.shared().set_leader(MemberId(2));
-            assert!(check_can_serve(&voter, &with_leader(), false, true, true).is_ok());
+            assert!(check_can_serve(&voter, &with_leader(), false, Method::Watch, true).is_ok());
             let learner = member(true).member;
-            let refused = check_can_serve(&learner, &plain, false, false, true);
+            let refused = check_can_serve(&learner, &plain, false, Method::Put, true);
             assert_eq!(text(refused), status::not_supported_for_learner().message());
-            assert!(check_can_serve(&learner, &plain, true, false, true).is_ok());
+            assert!(check_can_serve(&learner, &plain, true, Method::Put, true).is_ok());
         });
     }
 }

@@ -27,7 +27,9 @@ const WATCH_POLL: Duration = Duration::from_millis(100);
 
 impl Health {
     fn serving(&self) -> ServingStatus {
-        if self.stops_on_defrag && self.access.member.is_defragmenting() {
+        let member = &self.access.member;
+        let refuses = member.limits().fast_failover && !member.is_serving();
+        if refuses || member.is_stopping() || (self.stops_on_defrag && member.is_defragmenting()) {
             ServingStatus::NotServing
         } else {
             ServingStatus::Serving
@@ -84,10 +86,11 @@ impl pb::health_server::Health for Health {
                     let reply = pb::HealthCheckResponse { status: now as i32 };
                     return Some((Ok(reply), (health, Some(now))));
                 }
+                let member = &health.access.member;
                 tokio::select! {
-                    () = health.access.member.stopped() => return None,
-                    // Without the feature gate the status never changes, so there is no need to
-                    // poll.
+                    () = member.stopped() => return None,
+                    _ = member.leader_or_none_that(|_| health.serving() != now), if !unknown => {}
+                    // Nothing announces a defragmentation.
                     () = tokio::time::sleep(WATCH_POLL), if health.stops_on_defrag && !unknown => {}
                 }
             }

@@ -24,6 +24,7 @@ pub mod cluster;
 mod concurrency;
 pub mod deadline;
 pub mod election;
+mod failover;
 pub mod health;
 pub mod inspect;
 pub mod kv;

@@ -8,8 +8,9 @@ use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Status};
 
-use super::call::{self, AnyMessage, RequestContext, open_stream};
+use super::call::{self, AnyMessage, RequestContext, open_stream, requires_leader};
 use super::deadline::{self, Deadline, within};
+use super::failover::{await_leader, send_elsewhere};
 use super::kv::Kv;
 use super::read::{Answer, Reader};
 use super::response_stream::{AbortableStream, MeteredStream, Responses, StreamItem, leaderless};
@@ -89,12 +90,17 @@ pub(super) async fn open(
     kv.0.member.record_usage(&labels, Usage::request(request.0.encoded_len()));
     let ready = async {
         kv.check(&request)?;
+        if requires_leader(&metadata) {
+            await_leader(&kv.0.member).await?;
+        }
         if !request.0.serializable {
             kv.0.member.read_index().await?;
         }
         Ok(())
     };
     if let Err(status) = within(deadline::timeout(&metadata), ready).await {
+        let origin = RequestContext { metadata: &metadata, extensions: &extensions };
+        let status = send_elsewhere(&kv.0.member, Method::RangeStream, origin, status).await;
         call.finish(status.code());
         return Err(status);
     }

@@ -14,6 +14,7 @@ use tonic::{Code, Status};
 
 use super::call::requires_leader;
 use super::deadline::Deadline;
+use super::failover::await_leader;
 use super::unary;
 use crate::core::types::MemberId;
 use crate::member::Member;
@@ -107,9 +108,13 @@ fn without_leader(
 ) -> impl Future<Output = Status> + Send + use<> {
     let member = member.clone();
     let requires_leader = requires_leader(metadata);
+    let began_leaderless = member.leader().is_none();
     async move {
         if !requires_leader {
             return std::future::pending().await;
+        }
+        if began_leaderless && let Err(status) = await_leader(&member).await {
+            return status;
         }
         loop {
             member.leader_or_none_that(|leader| without(&member, leader)).await;

@@ -10,7 +10,6 @@ use http_body_util::{BodyExt, Limited};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::keys::catch_up;
 use super::reply::{failed, json, message, unauthorized, with_cluster};
 use crate::access::Access;
 use crate::actors::request::RequestError;
@@ -158,7 +157,7 @@ fn tree(member: &Member) -> Tree {
 
 /// The tree with all that was committed before this call.
 async fn newest(member: &Arc<Member>) -> Result<Tree, RequestError> {
-    catch_up(member).await?;
+    member.read_index().await?;
     Ok(tree(member))
 }
 

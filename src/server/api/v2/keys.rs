@@ -195,24 +195,6 @@ async fn posted(
     Ok(bytes)
 }
 
-/// Waits until this member has applied everything that was committed before.
-///
-/// # Errors
-/// `TimedOut`, `Fenced`, `Stopped`.
-pub async fn catch_up(member: &Arc<Member>) -> Result<(), RequestError> {
-    let caught_up = async {
-        loop {
-            match member.read_index().await {
-                // There is another one to ask.
-                Err(RequestError::LeaderChanged) => {}
-                known => return known,
-            }
-        }
-    };
-    let in_time = tokio::time::timeout(member.limits().request_timeout, caught_up).await;
-    in_time.unwrap_or(Err(RequestError::TimedOut))
-}
-
 /// What a get has found.
 enum GetResult {
     /// With the tree's index and the body of the reply.
@@ -229,7 +211,7 @@ async fn get(
     with_quorum: bool,
 ) -> Result<Response, Error> {
     if with_quorum {
-        catch_up(member).await.map_err(of_request)?;
+        member.read_index().await.map_err(of_request)?;
     }
     let found = {
         let (published, now) = (member.published(), member.moment());

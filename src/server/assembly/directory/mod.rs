@@ -512,6 +512,9 @@ pub fn restore_node(
         election_ticks: config.raft.election_ticks() as usize,
         pre_vote: config.raft.pre_vote,
         max_inflight: config.memory_plan().appends_in_flight(),
+        fast_failover: config.extra().fast_failover,
+        leader_priority: config.extra().leader_priority,
+        ticks_per_minute: 60_000_u64.div_ceil(config.raft.heartbeat_ms) as usize,
         ..raft::Config::new(found.member_id, seed)
     };
     let restored = raft::RestoredState {

@@ -78,7 +78,7 @@ fn lead_with(
     let manager = leases.addr();
     leases.start_in(&Arbiter::current(), move || {
         let options = LessorOptions::default();
-        LeaseManager::new(shared, to_raft, options, Duration::from_millis(10))
+        LeaseManager::new(shared, to_raft, options, Duration::from_millis(10), false)
     });
     manager.do_send(Promoted(Term(1)));
     let options = listener::Options {

@@ -200,7 +200,13 @@ impl Start {
             local: shared.member_id,
             own_urls: vec![self.url.clone()],
             dialer: self.dialer.clone(),
+            announcement: if self.announces {
+                assembly::announcement(&self.config)
+            } else {
+                Default::default()
+            },
             raft: RaftHandle {
+                link: actors.raft.clone().recipient(),
                 step: actors.raft.clone().recipient(),
                 unreachable: actors.raft.clone().recipient(),
                 snapshot_done: actors.raft.clone().recipient(),

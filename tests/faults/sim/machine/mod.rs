@@ -142,6 +142,8 @@ pub struct Machine {
     pub mounts: Mounts,
     /// Whether its member names its restore and heeds it. etcd and earlier releases do not.
     pub has_lineage: bool,
+    /// Whether its member announces what it supports. etcd and earlier releases do not.
+    pub announces: bool,
     pub segment_bytes: u64,
     /// Its first process writes an engine without checksums, as an earlier release does.
     pub begins_unchecked: bool,
@@ -200,6 +202,7 @@ impl Machine {
             standing: Standing::Current,
             mounts: Mounts::default(),
             has_lineage: true,
+            announces: true,
             segment_bytes: 16 << 10,
             begins_unchecked: false,
             has_witnesses: true,
@@ -343,6 +346,10 @@ impl Machine {
         (self.starting, self.events) = (None, Rc::default());
         if let Some(process) = self.process.take() {
             network.unplug(process.access.member.id());
+            // The kernel closes the connections of a process, unless the power has failed.
+            if !power {
+                network.close_links(process.access.member.id());
+            }
         }
         Ok(())
     }

@@ -79,6 +79,7 @@ pub(super) struct Start {
     pub(super) has_witnesses: bool,
     pub(super) backup: Option<Destination>,
     pub(super) has_lineage: bool,
+    pub(super) announces: bool,
     pub(super) pinned: Arc<PinnedDisk>,
     /// The disk at the start, for its faults.
     disk: MemDisk,
@@ -104,6 +105,7 @@ impl Start {
             marks: Marks::new(pinned.clone(), Path::new(DATA_DIR)),
             pinned,
             has_lineage: machine.has_lineage,
+            announces: machine.announces,
             has_witnesses: machine.has_witnesses,
             backup: machine.backup.as_ref().map(|to| to.connect(at, machine.id.is_some())),
             disk: machine.disk.clone(),

@@ -157,7 +157,7 @@ impl Operator {
         elect(&self.world, at).await;
     }
 
-    fn client(&self) -> Client {
+    pub fn client(&self) -> Client {
         Client::new(&self.world, self.clients.replace(self.clients.get() + 1))
     }
 

@@ -242,7 +242,7 @@ impl Caller {
     ) where
         F: Future<Output = Result<(), Status>>,
     {
-        // A stopping member rejects all requests. The key will be deleted when its lease ends.
+        // The client may retry on another member with the same key. If not, it ends with its lease.
         if self.access.member.is_stopping() {
             return;
         }

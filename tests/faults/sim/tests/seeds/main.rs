@@ -1,6 +1,7 @@
 //! Runs some hundred seeds, and checks that a seed repeats. `quorate-sim --seeds 1000000` runs more.
 
 mod backup;
+mod failover;
 mod mounts;
 mod repair;
 mod restores;
@@ -49,6 +50,7 @@ const EXPECTED: &[&str] = &[
     "engines durable in silence",
     "event of the v2 API",
     "event of the v2 API from the history",
+    "fault: all links to the leader down",
     "fault: all members lose power",
     "fault: bad weather",
     "fault: clock jumps",
@@ -60,6 +62,8 @@ const EXPECTED: &[&str] = &[
     "fault: disk full",
     "fault: disk slow",
     "fault: engine lost",
+    "fault: links falsely reported down",
+    "fault: one link to the leader down",
     "fault: one-way partition",
     "fault: partition",
     "fault: power lost",
@@ -69,6 +73,7 @@ const EXPECTED: &[&str] = &[
     "fault: power lost when left alone",
     "fault: process killed",
     "fault: process paused",
+    "fault: proposals delayed",
     "fault: quota exceeded",
     "fault: repair disturbed",
     "fault: row key flipped",
@@ -92,6 +97,7 @@ const EXPECTED: &[&str] = &[
     "fault: WAL unreadable",
     "five members",
     "get of the v2 API",
+    "leader priorities",
     "leadership handed over",
     "learner promoted by itself",
     "lease found ended",
@@ -101,11 +107,13 @@ const EXPECTED: &[&str] = &[
     "member left alone",
     "member replaced",
     "member sound again",
+    "member that announces nothing",
     "message doubled",
     "message lost",
     "message strayed",
     "permission denied",
     "progress told",
+    "proposal arrived in a later term",
     "put",
     "put failed",
     "range",
@@ -126,6 +134,7 @@ const EXPECTED: &[&str] = &[
     "watch found its past compacted",
     "watch opened",
     "write of the v2 API",
+    "write proposed again",
 ];
 
 fn asked(name: &str) -> Option<u64> {

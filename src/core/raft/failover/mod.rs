@@ -1,0 +1,70 @@
+//! The decisions that hide the loss of a member from clients. None changes raft's rules for terms,
+//! votes or commits. `node/failover.rs` connects them to the raft crate.
+//!
+//! | type | decides |
+//! | --- | --- |
+//! | [`PendingProposals`] | which writes were lost with their leader |
+//! | `FastElection` | when to replace a leader before the election timeout |
+//! | `Contacts` | whether this member is cut off from a quorum |
+//! | `Placement` | when a working leader hands over, and to whom |
+//! | `MoveBackoff` | how often a slow disk may move the leadership |
+
+mod backoff;
+mod contacts;
+mod fast_election;
+mod pending;
+mod placement;
+
+use serde::{Deserialize, Serialize};
+
+pub(super) use contacts::Contacts;
+pub use fast_election::lease_extension_ms;
+pub(super) use fast_election::{FastElection, Rank};
+pub use pending::{Attempt, PendingProposals};
+pub(super) use placement::{Follower, Placement};
+
+use crate::types::MemberId;
+
+/// What a member tells its peers when they connect. The default stands for etcd and for releases
+/// that announce nothing.
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[serde(default)]
+pub struct Announcement {
+    /// It accepts proposals that are stamped with a term: see [`PendingProposals`].
+    pub stamped_proposals: bool,
+    /// It takes part in fast elections, and extends leases for them when it becomes the leader.
+    pub fast_elections: bool,
+    pub leader_priority: i64,
+}
+
+/// A leader change that this member has begun, and that etcd would not have.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LeaderMove {
+    pub cause: MoveCause,
+    pub from: MemberId,
+    pub to: MemberId,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MoveCause {
+    /// This member has won a fast election.
+    LinkDown,
+    StalledDisk,
+    SlowDisk,
+    Priority,
+}
+
+impl MoveCause {
+    pub const ALL: [MoveCause; 4] =
+        [Self::LinkDown, Self::StalledDisk, Self::SlowDisk, Self::Priority];
+
+    /// The name in logs and metrics.
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::LinkDown => "link_down",
+            Self::StalledDisk => "stalled_disk",
+            Self::SlowDisk => "slow_disk",
+            Self::Priority => "priority",
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! Feeds the decisions in `raft/failover/`, and carries them out with the raft crate.
+
+use std::collections::BTreeMap;
+
+use quorate_proto::raftpb;
+use raft::StateRole;
+use raft::eraftpb::MessageType::{self, *};
+
+use super::Node;
+use crate::raft::failover::{
+    Announcement, Contacts, FastElection, Follower, LeaderMove, MoveCause, Placement, Rank,
+};
+use crate::raft::{Config, Role};
+use crate::types::MemberId;
+
+pub(super) struct Failover {
+    is_fast: bool,
+    /// Each peer's last announcement. It outlasts the connection, so that a dead leader counts.
+    announced: BTreeMap<u64, Announcement>,
+    contacts: Contacts,
+    placement: Placement,
+    election: Option<FastElection>,
+    /// The last other member that led, and the ticks since its last message as the leader.
+    last_leader: (u64, usize),
+    /// Waits for [`Node::take_move`].
+    moved: Option<LeaderMove>,
+}
+
+impl Failover {
+    pub(super) fn new(config: &Config) -> Self {
+        Failover {
+            is_fast: config.fast_failover,
+            announced: BTreeMap::new(),
+            contacts: Contacts::new(config.election_ticks),
+            placement: Placement::new(config),
+            election: None,
+            last_leader: (0, 0),
+            moved: None,
+        }
+    }
+
+    pub(super) fn announced_by(&self, id: u64) -> Announcement {
+        self.announced.get(&id).copied().unwrap_or_default()
+    }
+
+    /// This member, `id`, has become the leader of `term`.
+    pub(super) fn elected(&mut self, id: u64, term: u64) {
+        self.contacts.elected();
+        self.placement.elected(self.last_leader.0);
+        if let Some(won) = self.election.take().filter(|it| it.has_begun() && it.term + 1 == term) {
+            let (from, to) = (won.leader, MemberId(id));
+            self.moved = Some(LeaderMove { cause: MoveCause::LinkDown, from, to });
+        }
+    }
+
+    /// Adds the backoff of moves to the message that makes a successor.
+    pub(super) fn pass_on_backoff(&self, messages: &mut [raftpb::Message]) {
+        for message in messages.iter_mut().filter(|it| it.r#type == MsgTimeoutNow as u32) {
+            message.context = self.placement.backoff.encode();
+        }
+    }
+}
+
+impl Node {
+    /// Records what `peer` has announced on a new connection.
+    pub fn set_announcement(&mut self, peer: MemberId, announcement: Announcement) {
+        self.failover.announced.insert(peer.0, announcement);
+    }
+
+    /// The connections to `peer` have closed, and a redial has failed. A false report is harmless.
+    pub fn report_link_down(&mut self, peer: MemberId) {
+        if peer == self.leader() && self.role() == Role::Follower {
+            let election = FastElection::new(peer, self.raw.raft.term, self.election_ticks);
+            self.failover.election = Some(election);
+        }
+    }
+
+    /// Whether this member has lost its leader, and cannot reach a quorum to elect another.
+    pub fn is_isolated(&self) -> bool {
+        self.failover.is_fast
+            && self.raw.raft.leader_id == 0
+            && self.failover.contacts.is_isolated()
+    }
+
+    /// Returns a leader change that this member has begun, once.
+    pub fn take_move(&mut self) -> Option<LeaderMove> {
+        self.failover.moved.take()
+    }
+
+    /// Hands the leadership over if another voter should have it. Call it after each tick that came
+    /// on time: after a pause of this thread, the disk's answers may still be in the mailbox.
+    pub fn place_leader(&mut self) {
+        self.failover.placement.backoff.tick();
+        if !self.is_leader() || self.raw.raft.lead_transferee.is_some() {
+            return;
+        }
+        let (followers, log) = (self.followers(), &self.raw.raft.raft_log);
+        let decision = self.failover.placement.tick(log.committed, log.persisted, &followers);
+        if let Some((to, cause)) = decision {
+            self.move_leader(MemberId(to), cause);
+        }
+    }
+
+    pub(super) fn move_leader(&mut self, to: MemberId, cause: MoveCause) {
+        self.failover.moved = Some(LeaderMove { cause, from: self.id(), to });
+        self.transfer_leader(to);
+    }
+
+    /// On a leader, returns the other voters, the best successor first.
+    pub(super) fn successors(&self) -> Vec<MemberId> {
+        let sorted = self.failover.placement.successors(&self.followers());
+        sorted.into_iter().map(|follower| MemberId(follower.id)).collect()
+    }
+
+    fn followers(&self) -> Vec<Follower> {
+        let follower = |id| {
+            Some(Follower {
+                id,
+                matched: self.matched(MemberId(id))?.0,
+                silent: self.failover.contacts.silent_ticks(id),
+                priority: self.failover.announced.get(&id).map(|it| it.leader_priority),
+            })
+        };
+        self.other_voters().into_iter().filter_map(follower).collect()
+    }
+
+    fn other_voters(&self) -> Vec<u64> {
+        let voters = self.raw.raft.prs().conf().voters().ids();
+        voters.iter().filter(|id| *id != self.id).collect()
+    }
+
+    pub(super) fn tick_failover(&mut self) {
+        let others = self.other_voters();
+        let (raft, failover) = (&mut self.raw.raft, &mut self.failover);
+        failover.contacts.tick(&others, raft.leader_id != 0);
+        failover.last_leader.1 += 1;
+        // Leases rely on this bound. The crate postpones its own check with each transfer.
+        if raft.state == StateRole::Leader && !failover.contacts.has_quorum() {
+            raft.become_follower(raft.term, 0);
+            return self.settle();
+        }
+        // Any voter may lead next, and then has to extend the leases.
+        let all_agree = others.iter().all(|id| failover.announced_by(*id).fast_elections);
+        let is_allowed = failover.is_fast && raft.pre_vote && raft.promotable() && all_agree;
+        failover.election.take_if(|election| election.is_over() || !is_allowed);
+        let silent = failover.last_leader.1;
+        if failover.election.as_mut().is_some_and(|election| election.tick(raft.term, silent)) {
+            // Even a member that cannot stand has to forget the leader, or it ignores votes.
+            raft.leader_id = 0;
+            self.settle();
+            self.campaign();
+        }
+    }
+
+    /// Takes note of a peer's message, before the crate sees it.
+    pub(super) fn observe(&mut self, message: &raftpb::Message, kind: MessageType) {
+        let is_current = message.term >= self.raw.raft.term;
+        let is_contact = if self.is_leader() {
+            is_current && matches!(kind, MsgAppendResponse | MsgHeartbeatResponse)
+        } else {
+            // These may have been relayed.
+            !matches!(kind, MsgPropose | MsgReadIndex)
+        };
+        if is_contact {
+            self.failover.contacts.heard(message.from);
+        }
+        match kind {
+            MsgAppend | MsgHeartbeat | MsgSnapshot if is_current => {
+                self.failover.last_leader = (message.from, 0);
+            }
+            MsgTimeoutNow if is_current => {
+                self.failover.placement.backoff.inherit(&message.context)
+            }
+            _ => {}
+        }
+    }
+
+    /// Breaks the tie between the pre-candidates of a fast election. Returns false if the request
+    /// for a pre-vote is to be ignored.
+    pub(super) fn backs_rival(&mut self, request: &raftpb::Message) -> bool {
+        let raft = &mut self.raw.raft;
+        let Some(election) = self.failover.election.as_mut() else { return true };
+        let is_rival = election.term == raft.term && request.term == raft.term + 1;
+        if !election.has_begun() || raft.leader_id != 0 || !is_rival {
+            return true;
+        }
+        let (log, stands) = (&raft.raft_log, raft.state == StateRole::PreCandidate);
+        let own = Rank { last_term: log.last_term(), last_index: log.last_index(), id: self.id };
+        let rival =
+            Rank { last_term: request.log_term, last_index: request.index, id: request.from };
+        let backs = log.is_up_to_date(rival.last_index, rival.last_term)
+            && election.back(rival, stands.then_some(own));
+        if stands && backs {
+            // Withdraws, but keeps the usual election timeout running.
+            let elapsed = raft.election_elapsed;
+            raft.become_follower(raft.term, 0);
+            raft.election_elapsed = elapsed;
+        } else if stands {
+            // The rival has ignored this member's request while it still trusted the leader.
+            self.campaign();
+        }
+        backs
+    }
+}

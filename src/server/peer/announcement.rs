@@ -1,0 +1,41 @@
+//! Exchanges [`Announcement`]s. Both ends of a stream send theirs in a header.
+//!
+//! Raft stamps a proposal by the leader's last announcement, but another program may have taken the
+//! leader's place since. So a stamped proposal travels only on a connection whose other end has
+//! announced support. A connection for posted messages asks at [`PATH`] first.
+
+use http::StatusCode;
+
+use super::context::PeerContext;
+use super::pipeline::{Connection, PostError};
+use crate::actors::raft::Link;
+use crate::config::Url;
+use crate::core::raft::failover::Announcement;
+use crate::core::types::MemberId;
+
+pub const HEADER: &str = "X-Quorate-Failover";
+/// Returns the header's JSON. etcd and earlier releases answer 404.
+pub const PATH: &str = "/quorate/failover";
+
+/// Fails unless the process at the other end of `connection` accepts stamped proposals.
+pub async fn check_stamps(
+    connection: &mut Connection,
+    net: &PeerContext,
+    peer: MemberId,
+    url: &Url,
+) -> Result<(), PostError> {
+    if !connection.takes_stamps {
+        let announced = match connection.get(net, url, PATH).await? {
+            (StatusCode::OK, body) => serde_json::from_slice(&body).unwrap_or_default(),
+            (StatusCode::NOT_FOUND, _) => Announcement::default(),
+            // A proxy in front of a dead leader must not switch the fast election off.
+            (status, _) => {
+                let text = format!("no announcement at {PATH}");
+                return Err(PostError::Refused { status: status.as_u16(), text });
+            }
+        };
+        net.raft.link.do_send(Link::Up(peer, announced));
+        connection.takes_stamps = announced.stamped_proposals;
+    }
+    if connection.takes_stamps { Ok(()) } else { Err(PostError::NoStamps) }
+}

@@ -1,0 +1,103 @@
+//! Real members lose a leader or their peers. `tests/faults/sim` has the cases that need exact timing.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_proto::health::HealthCheckRequest;
+use quorate_proto::health::health_check_response::ServingStatus;
+use quorate_proto::health::health_client::HealthClient;
+use tonic::Code;
+use tonic::transport::Endpoint;
+
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::program::Program;
+use crate::kit::rig::wait_for;
+use crate::kit::scenario::{metric, others, with_own_cluster};
+
+#[test]
+fn writes_that_die_with_the_leader_take_effect_once() {
+    with_own_cluster(async {
+        let mut cluster = Cluster::start(Program::Quorate, 3, Options::calm()).await;
+        let leader = cluster.leader().await;
+        let rest = others(leader);
+        // Fast elections need the announcements of all voters.
+        for node in &rest {
+            has_metric(&cluster, *node, "etcd_network_active_peers", 2.0).await;
+        }
+        cluster.pause(leader);
+        let clients: Vec<_> =
+            rest.iter().map(|node| cluster.client_within(*node, Duration::from_secs(30))).collect();
+        let puts = clients.iter().zip(["a", "b"]).map(async |(client, key)| {
+            client.put(key, "").await.expect("a put");
+            assert_eq!(client.get(key).await.unwrap().unwrap().version, 1);
+        });
+        let kill = async {
+            for node in &rest {
+                has_metric(&cluster, *node, "etcd_server_proposals_pending", 1.0).await;
+            }
+            cluster.kill(leader);
+        };
+        tokio::join!(join_all(puts), kill);
+        let new = cluster.leader().await;
+        assert!(metric(&cluster, new, "quorate_proposals_retried_total").await >= 1.0);
+        assert_eq!(metric(&cluster, new, "quorate_leader_moves_total").await, 1.0);
+        cluster.wait_logged(new, 0, r#""cause":"link_down""#).await;
+    });
+}
+
+async fn has_metric(cluster: &Cluster, node: usize, name: &str, wanted: f64) {
+    wait_for(name, async || {
+        let value = metric(cluster, node, name).await;
+        if value == wanted { Ok(()) } else { Err(value.to_string()) }
+    })
+    .await;
+}
+
+async fn health(cluster: &Cluster, node: usize) -> ServingStatus {
+    let url = format!("http://127.0.0.1:{}", cluster.members[node].client_port);
+    let mut client = HealthClient::new(Endpoint::from_shared(url).unwrap().connect_lazy());
+    client.check(HealthCheckRequest::default()).await.unwrap().into_inner().status()
+}
+
+#[test]
+fn a_member_that_is_cut_off_sends_clients_elsewhere_unless_that_is_switched_off() {
+    with_own_cluster(async {
+        let own_args = vec![vec![], vec!["--fast-failover=false".to_owned()], vec![]];
+        let options = Options { own_args, ..Options::brisk() };
+        let mut cluster = Cluster::start(Program::Quorate, 3, options).await;
+        (0..2).for_each(|node| cluster.net.part(&[node], &others(node)));
+        has_metric(&cluster, 0, "quorate_isolated", 1.0).await;
+        let client = cluster.client(0);
+        let put = client.put("refused", "").await.unwrap_err();
+        assert_eq!(
+            (put.code(), put.message()),
+            (Code::Unavailable, "there is no connection available")
+        );
+        assert_eq!(client.get("refused").await.unwrap_err().message(), "etcdserver: no leader");
+        client.local_revision().await.expect("a serializable read");
+        assert_eq!(health(&cluster, 0).await, ServingStatus::NotServing);
+
+        let held = cluster.client_within(1, 3 * cluster.options.election()).put("held", "").await;
+        assert_ne!(held.unwrap_err().code(), Code::Unavailable);
+        assert_eq!(health(&cluster, 1).await, ServingStatus::Serving);
+
+        cluster.net.heal();
+        cluster.wait_ready().await;
+        assert_eq!(health(&cluster, 0).await, ServingStatus::Serving);
+        assert!(
+            cluster.by_any("a get", async |client| client.get("refused").await).await.is_none()
+        );
+    });
+}
+
+#[test]
+fn a_tie_breaker_hands_the_leadership_over() {
+    with_own_cluster(async {
+        let own_args = vec![vec![], vec![], vec!["--leader-priority=-1".to_owned()]];
+        let cluster =
+            Cluster::start(Program::Quorate, 3, Options { own_args, ..Options::calm() }).await;
+        cluster.let_lead(2).await;
+        cluster.wait_logged(2, 0, r#""cause":"priority""#).await;
+        has_metric(&cluster, 2, "etcd_server_is_leader", 0.0).await;
+    });
+}
