@@ -81,12 +81,16 @@ func (c *chart) text(x, top int, attributes, text string) {
 	fmt.Fprintf(&c.body, `<text x="%d" y="%d" %s>%s</text>`+"\n", x, top+12, attributes, html.EscapeString(text))
 }
 
-// svg has a background of its own, so that it can be read on dark pages too.
 func (c *chart) svg() string {
+	return c.document(2*margin+titleWidth+2*panelWidth, 2*margin+c.height-rowDistance)
+}
+
+// document has a background of its own, so that it can be read on dark pages too.
+func (c *chart) document(width, height int) string {
 	return fmt.Sprintf(`<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" font-family="sans-serif" font-size="13" fill="#1f2328">
 <rect width="100%%" height="100%%" rx="6" fill="#fff"/>
 %s</svg>
-`, 2*margin+titleWidth+2*panelWidth, 2*margin+c.height-rowDistance, c.body.String())
+`, width, height, c.body.String())
 }
 
 // measured returns the values of a measurement in the runs that did not fail.

@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"sync/atomic"
 	"time"
@@ -35,7 +36,7 @@ func (r *run) client(who string, i int) *clientv3.Client {
 	dial := func(ctx context.Context, address string) (net.Conn, error) {
 		conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 		if err == nil && dials.Add(1) > 1 {
-			r.countError("%s lost its connection", who)
+			r.countDisruption("%s lost its connection", who)
 		}
 		if mbit := r.settings["mbit"]; err == nil && mbit > 0 {
 			conn = &slowLink{Conn: conn, mbit: mbit}
@@ -46,13 +47,39 @@ func (r *run) client(who string, i int) *clientv3.Client {
 		invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
 		err := invoke(ctx, method, in, out, conn, options...)
 		if status.Code(err) == codes.Unavailable && r.ctx.Err() == nil {
-			r.countError("%s, an attempt: %.140s", who, status.Convert(err).Message())
+			r.countDisruption("%s, an attempt: %.140s", who, status.Convert(err).Message())
 		}
 		return err
 	}
 	c := r.admin(i, grpc.WithContextDialer(dial), grpc.WithChainUnaryInterceptor(attempt))
-	must(c.Get(r.ctx, "connect"))
+	r.get(c, "connect")
 	return c
+}
+
+// retry repeats work that is not measured until it succeeds. It fails the run after ten minutes.
+func (r *run) retry(what string, do func(context.Context) error) { check(r.tryRepeatedly(what, do)) }
+
+func (r *run) tryRepeatedly(what string, do func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(r.ctx, 10*time.Minute)
+	defer cancel()
+	for {
+		err := do(ctx)
+		if err == nil {
+			return nil
+		}
+		if !sleep(ctx, 50*time.Millisecond) {
+			return fmt.Errorf("%s: %w", what, err)
+		}
+	}
+}
+
+// get is a read that waits for a member that is starting or has no leader.
+func (r *run) get(c *clientv3.Client, key string, options ...clientv3.OpOption) (reply *clientv3.GetResponse) {
+	r.retry("get "+key, func(ctx context.Context) (err error) {
+		reply, err = c.Get(ctx, key, options...)
+		return err
+	})
+	return reply
 }
 
 // A slowLink reads steadily, at the speed of a network.

@@ -5,10 +5,9 @@ package main
 import (
 	"context"
 	"fmt"
-	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -27,18 +26,35 @@ const sharedDir = "shared"
 type member struct {
 	name, dir                   string
 	clientURL, peerURL, httpURL string
-	*process                    // the latest
+	binary, version             string   // version is the output of --version
+	listenPeerURL               string   // differs from peerURL behind a relay
+	ownFlags                    []string // of the scenario
+	*process                             // the latest
 }
 
 func (r *run) file(name string) string { return filepath.Join(r.dir, name) }
 
-func freeURLs(count int) (urls []string) {
-	for range count {
-		listener := must(net.Listen("tcp", "127.0.0.1:0"))
-		defer listener.Close() // only at the end, so that the ports differ
-		urls = append(urls, "https://"+listener.Addr().String())
-	}
-	return urls
+func (m *member) isQuorate() bool { return strings.Contains(strings.ToLower(m.version), "quorate") }
+
+func address(url string) string { return strings.TrimPrefix(url, "https://") }
+
+// reserveURL binds a port without listening on it. A member can listen there, but the kernel
+// assigns it to nobody else, even while the member is down.
+func (r *run) reserveURL() string {
+	socket := must(unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0))
+	r.reserved = append(r.reserved, socket)
+	check(unix.Bind(socket, &unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}))
+	check(unix.SetsockoptInt(socket, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1))
+	return fmt.Sprint("https://127.0.0.1:", must(unix.Getsockname(socket)).(*unix.SockaddrInet4).Port)
+}
+
+// timeLimit ends a run that hangs.
+func (r *run) timeLimit() time.Duration {
+	s := r.settings
+	stops := s["kills"] + s["restarts"]*s["members"]
+	seconds := 180 + 2*s["seconds"] + s["deadline"] + s["mb"]/4 + s["scrub"] + 2*s["every"] +
+		2*s["warmup"]*s["retention"] + stops*(30+s["pause"]/1000)
+	return time.Duration(seconds) * time.Second
 }
 
 // syncDisk waits for a disk that may still be writing or freeing earlier files.
@@ -52,7 +68,7 @@ func (r *run) syncDisk() {
 func (r *run) startCluster() {
 	r.syncDisk()
 	r.ctx, r.cancel = context.WithCancelCause(r.ctx)
-	limit := 2*r.duration() + r.deadline() + 3*time.Minute + time.Duration(r.settings["mb"])*time.Second/4
+	limit := r.timeLimit()
 	timer := time.AfterFunc(limit, func() { r.cancel(fmt.Errorf("not finished after %v", limit)) })
 	r.cleanups = append(r.cleanups, func() {
 		timer.Stop()
@@ -63,29 +79,48 @@ func (r *run) startCluster() {
 		for _, m := range r.members {
 			check(os.RemoveAll(m.dir))
 		}
+		for _, socket := range r.reserved {
+			unix.Close(socket)
+		}
 		check(os.RemoveAll(r.file(sharedDir)))
 	})
 	check(os.Mkdir(r.file(sharedDir), 0o700))
 	r.addMembers(r.settings["members"])
 	for _, m := range r.members {
+		m.ownFlags = append(r.churnFlags(), r.soakFlags(m)...)
 		r.start(m, "new")
+	}
+	if r.settings["relay"] > 0 {
+		r.startRelays()
 	}
 	r.phase("", func() {
 		for i := range r.members {
-			must(r.admin(i, redial).Get(r.ctx, "ready"))
+			r.get(r.admin(i, redial), "ready")
 		}
 	})
 }
 
 func (r *run) addMembers(count int) {
-	for urls := range slices.Chunk(freeURLs(3*count), 3) {
+	binaries := strings.Split(r.binary, ",")
+	for range count {
 		name := fmt.Sprint("m", len(r.members))
-		r.members = append(r.members, &member{name: name, dir: r.file(name), clientURL: urls[0], peerURL: urls[1], httpURL: urls[2]})
+		m := &member{name: name, dir: r.file(name), binary: binaries[len(r.members)%len(binaries)],
+			clientURL: r.reserveURL(), peerURL: r.reserveURL()}
+		// A program that fails here fails at its start too, where its log is kept.
+		version, _ := exec.CommandContext(r.ctx, m.binary, "--version").Output()
+		m.version, m.listenPeerURL, m.httpURL = string(version), m.peerURL, m.clientURL
+		if r.settings["relay"] > 0 {
+			m.listenPeerURL = r.reserveURL()
+		}
+		if r.settings["split"] > 0 {
+			m.httpURL = r.reserveURL()
+		}
+		r.members = append(r.members, m)
 	}
 }
 
 func (r *run) start(m *member, clusterState string) {
-	m.process = r.spawn(m.name, false, append([]string{r.binary, "--initial-cluster-state=" + clusterState}, r.flags(m)...)...)
+	m.process = r.spawn(m.name, false, append([]string{m.binary, "--initial-cluster-state=" + clusterState}, r.flags(m)...)...)
 }
 
 // identity is the flags that a member shares with a restore.
@@ -101,8 +136,14 @@ func (r *run) identity(m *member) []string {
 // flags are those of kubeadm, a larger quota, and those of -flag.
 func (r *run) flags(m *member) []string {
 	flags := append(r.identity(m), "--listen-client-urls="+m.clientURL, "--advertise-client-urls="+m.clientURL,
-		"--listen-peer-urls="+m.peerURL, fmt.Sprint("--quota-backend-bytes=", max(8<<30, r.settings["mb"]*2e6)),
-		"--snapshot-count=10000", "--watch-progress-notify-interval=5s")
+		"--listen-peer-urls="+m.listenPeerURL, fmt.Sprint("--quota-backend-bytes=", max(8<<30, r.settings["mb"]*2e6)),
+		"--snapshot-count=10000")
+	if strings.Contains(m.version, "etcd Version: 3.5.") {
+		flags = append(flags, "--experimental-watch-progress-notify-interval=5s")
+	} else {
+		flags = append(flags, "--watch-progress-notify-interval=5s")
+	}
+	flags = append(flags, m.ownFlags...)
 	for _, prefix := range []string{"--", "--peer-"} {
 		flags = append(flags, prefix+"client-cert-auth=true", prefix+"trusted-ca-file="+r.file("ca.crt"),
 			prefix+"cert-file="+r.file("member.crt"), prefix+"key-file="+r.file("member.key"))

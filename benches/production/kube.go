@@ -5,6 +5,7 @@ package main
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"math/rand/v2"
 	"sync"
 	"sync/atomic"
@@ -20,6 +21,7 @@ type resource struct {
 	least, most  int // bytes of a value
 	clients      [apiServers]*clientv3.Client
 	revisions    []atomic.Int64
+	caches       [apiServers]watchCache
 	turn         atomic.Int64
 	stride       int // from one updated object to the next
 }
@@ -27,9 +29,25 @@ type resource struct {
 type kube struct {
 	*run
 	leases, pods, events *resource
-	eventLease           clientv3.LeaseID
+	eventLease           atomic.Pointer[eventLease]
 	pagesMax             int          // if not 0, a list has so many pages, from a random pod on
 	watched              atomic.Int64 // acknowledged writes that each API server has to see
+}
+
+type eventLease struct {
+	id     clientv3.LeaseID
+	events ledger // filled only if the scenario has faults
+}
+
+// newEventLease grants the lease for the events from now on. It outlasts the run.
+func (k *kube) newEventLease() {
+	k.retry("grant a lease", func(ctx context.Context) error {
+		reply, err := k.events.client().Grant(ctx, int64((time.Hour + k.timeLimit()).Seconds()))
+		if err == nil {
+			k.eventLease.Store(&eventLease{id: reply.ID})
+		}
+		return err
+	})
 }
 
 func newResource(name string, objects, least, most int) *resource {
@@ -42,18 +60,31 @@ func (r *run) newKube(pods int) *kube {
 		pods: newResource("pods", pods, 4000, 20000), events: newResource("events", 0, 500, 900)}
 	r.phase("", func() {
 		k.connect()
-		k.eventLease = must(r.admin(0).Grant(r.ctx, 3660)).ID
+		k.newEventLease()
 		for _, s := range []*resource{k.leases, k.pods} {
-			inParallel(len(s.revisions), 100, func(int) error { return s.update(r.ctx) })
+			inParallel(len(s.revisions), 100, func(i int) error {
+				return r.prepare(func(ctx context.Context) error { return s.update(ctx, i) })
+			})
 		}
 	})
 	return k
 }
 
+// prepare repeats a write of the initial data. A failure is counted, but does not end a long run.
+func (r *run) prepare(write func(context.Context) error) error {
+	return r.tryRepeatedly("write the initial data", func(ctx context.Context) error {
+		err := write(ctx)
+		if err != nil && ctx.Err() == nil {
+			r.countDisruption("a write of the initial data failed: %.140v", err)
+		}
+		return err
+	})
+}
+
 func (k *kube) connect() {
 	for _, s := range []*resource{k.leases, k.pods, k.events} {
 		for i := range s.clients {
-			s.clients[i] = k.client(s.name, i%len(k.members))
+			s.clients[i] = k.client(s.name, i%k.settings["members"])
 		}
 	}
 }
@@ -68,10 +99,12 @@ func (s *resource) object() string {
 	return string(now) + value(s.least+rand.IntN(s.most-s.least))
 }
 
-// update writes the next object by compare-and-swap. One in 50 has a stale revision, reads, and tries again.
-func (s *resource) update(ctx context.Context) error {
-	i := s.next()
+var errLost = errors.New("an acknowledged write is lost")
+
+// update writes object i by compare-and-swap. One in 50 has a stale revision, reads, and tries again.
+func (s *resource) update(ctx context.Context, i int) error {
 	name, revision := key(s.prefix, i), s.revisions[i].Load()
+	acknowledged := revision
 	if revision > 0 && rand.IntN(50) == 0 {
 		revision--
 	}
@@ -85,7 +118,11 @@ func (s *resource) update(ctx context.Context) error {
 			s.revisions[i].Store(reply.Header.Revision)
 			return nil
 		}
-		revision = reply.Responses[0].GetResponseRange().Kvs[0].ModRevision
+		found := reply.Responses[0].GetResponseRange().Kvs
+		if len(found) == 0 || found[0].ModRevision < acknowledged {
+			return errLost
+		}
+		revision = found[0].ModRevision
 	}
 }
 
@@ -95,36 +132,66 @@ func (k *kube) write(ctx context.Context, _ int) error {
 	switch rand.IntN(8) {
 	case 0:
 		name := key(k.events.prefix, int(k.events.turn.Add(1)))
-		return errOf(k.events.client().Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(name), "=", 0)).
-			Then(clientv3.OpPut(name, k.events.object(), clientv3.WithLease(k.eventLease))).Commit())
+		lease := k.eventLease.Load()
+		err := errOf(k.events.client().Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(name), "=", 0)).
+			Then(clientv3.OpPut(name, k.events.object(), clientv3.WithLease(lease.id))).Commit())
+		if err == nil && k.hasFaults {
+			lease.events.add(name)
+		}
+		return err
 	case 1, 2:
 		s = k.pods
 	}
-	err := s.update(ctx)
+	err := s.update(ctx, s.next())
+	if err == errLost {
+		k.countError("%v", err)
+	}
 	if err == nil {
 		k.watched.Add(1)
 	}
 	return err
 }
 
-func (k *kube) watch(ctx context.Context, s *resource, revision int64, lag *series) {
-	for _, c := range s.clients {
-		replies := c.Watch(clientv3.WithRequireLeader(ctx), s.prefix, clientv3.WithPrefix(),
-			clientv3.WithRev(revision+1), clientv3.WithPrevKV(), clientv3.WithProgressNotify())
-		go func() {
-			for reply := range replies {
-				if reply.Err() != nil && ctx.Err() == nil {
-					k.countError("a watcher failed: %v", reply.Err())
-				}
-				for _, event := range reply.Events {
-					lag.add(time.Since(time.Unix(0, int64(binary.BigEndian.Uint64(event.Kv.Value)))), nil)
-					if event.PrevKv == nil {
-						k.countError("an event without prev_kv")
-					}
-				}
-			}
-		}()
+func (k *kube) isCached() bool { return k.settings["cached"] > 0 }
+
+// watch feeds the cache of API server i. After a failure it goes on from the current revision.
+func (k *kube) watch(ctx context.Context, s *resource, i int, revision int64, lag *series) {
+	options := []clientv3.OpOption{clientv3.WithPrefix(), clientv3.WithProgressNotify()}
+	if !k.isCached() {
+		options = append(options, clientv3.WithPrevKV())
 	}
+	s.caches[i].advance(revision)
+	for from := revision + 1; ctx.Err() == nil; from = 0 {
+		for reply := range s.clients[i].Watch(clientv3.WithRequireLeader(ctx), s.prefix, append(options, clientv3.WithRev(from))...) {
+			if reply.Err() != nil && ctx.Err() == nil {
+				k.countDisruption("a watcher failed: %v", reply.Err())
+			}
+			if reply.IsProgressNotify() {
+				revision = reply.Header.Revision
+			}
+			for _, event := range reply.Events {
+				lag.add(time.Since(time.Unix(0, int64(binary.BigEndian.Uint64(event.Kv.Value)))), nil)
+				if event.PrevKv == nil && !k.isCached() {
+					k.countDisruption("an event without prev_kv")
+				}
+				revision = event.Kv.ModRevision
+			}
+			s.caches[i].advance(revision)
+		}
+		sleep(ctx, time.Second)
+	}
+}
+
+// getPod reads a pod. Kubernetes 1.38 reads only the revision, and waits until its watch has it.
+func (k *kube) getPod(ctx context.Context, i int) error {
+	if !k.isCached() {
+		return errOf(k.pods.client().Get(ctx, key(k.pods.prefix, rand.IntN(len(k.pods.revisions)))))
+	}
+	reply, err := k.pods.clients[i%apiServers].Get(ctx, k.pods.prefix)
+	if err != nil {
+		return err
+	}
+	return k.pods.caches[i%apiServers].await(ctx, reply.Header.Revision)
 }
 
 func (k *kube) list(ctx context.Context, i int) error {
@@ -149,56 +216,80 @@ func kubeMax(r *run) {
 	r.newKube(r.settings["pods"]).load(func(window context.Context, s *series, do call) { r.closedLoop(window, s, r.settings["n"], do) })
 }
 
-func (k *kube) load(drive func(context.Context, *series, call)) {
-	r, admin := k.run, k.admin(0)
+// traffic is the calls and the watch events of the API servers.
+type traffic struct {
+	*kube
+	writes, gets, lists, other, lag *series
+	compactor                       *clientv3.Client
+	compactAt                       atomic.Int64
+}
+
+// newTraffic connects, and starts watches that last as long as the phase.
+func (k *kube) newTraffic() *traffic {
+	named := func(name string) *series { return &series{name: name, timeout: 10 * time.Second} }
+	t := &traffic{kube: k, compactor: k.admin(0), writes: named("write"), gets: named("get"),
+		lists: named("list of pods"), other: named("other"), lag: named("write to event")}
 	k.connect()
 	k.watched.Store(0)
-	watching, stop := context.WithCancel(r.ctx)
-	defer stop()
-	named := func(name string) *series { return &series{name: name, timeout: 10 * time.Second} }
-	writes, gets, lists, other, lag := named("write"), named("get"), named("list of pods"), named("other"), named("write to event")
-	var compactAt atomic.Int64
-	compactAt.Store(must(admin.Get(r.ctx, "now")).Header.Revision)
-	k.watch(watching, k.leases, compactAt.Load(), lag)
-	k.watch(watching, k.pods, compactAt.Load(), lag)
-	missing := func() float64 { return float64(apiServers*k.watched.Load()) - lag.succeeded() }
+	watching, stop := context.WithCancel(k.ctx)
+	k.cleanups = append(k.cleanups, stop)
+	t.compactAt.Store(k.get(t.compactor, "now").Header.Revision)
+	for i := range apiServers {
+		go k.watch(watching, k.leases, i, t.compactAt.Load(), t.lag)
+		go k.watch(watching, k.pods, i, t.compactAt.Load(), t.lag)
+	}
 	time.Sleep(settleTime)
+	return t
+}
 
+func (t *traffic) send(window context.Context, drive func(context.Context, *series, call)) {
+	// Progress requests outlast the window, because its last gets may wait for one.
+	stopProgress := t.background(func(window context.Context) {
+		t.openLoop(window, t.other, 30, func(ctx context.Context, i int) error {
+			return t.pods.clients[i%apiServers].RequestProgress(clientv3.WithRequireLeader(ctx))
+		})
+	})
+	var loops sync.WaitGroup
+	loops.Go(func() { t.openLoop(window, t.gets, 100, t.getPod); stopProgress() })
+	every := func(s *series, perSecond float64, do call) { loops.Go(func() { t.openLoop(window, s, perSecond, do) }) }
+	every(t.lists, 0.1, t.list)
+	every(t.other, 3, func(ctx context.Context, i int) error {
+		s := []*resource{t.leases, t.pods, t.events}[i%3]
+		return errOf(count(ctx, s.client(), s.prefix))
+	})
+	every(t.other, 0.14, func(ctx context.Context, _ int) error { // compacts to the revision of the turn before
+		reply, err := t.compactor.Put(ctx, "compact_rev_key", "")
+		if err != nil {
+			return err
+		}
+		return errOf(t.compactor.Compact(ctx, t.compactAt.Swap(reply.Header.Revision)))
+	})
+	drive(window, t.writes, t.write)
+	loops.Wait()
+}
+
+func (t *traffic) reportLatency() {
+	t.percentiles(t.writes, 50, 99, 100)
+	t.percentiles(t.lag, 50, 99)
+	t.percentiles(t.gets, 50, 99)
+	t.percentiles(t.lists, 100)
+}
+
+func (k *kube) load(drive func(context.Context, *series, call)) {
+	r, t := k.run, k.newTraffic()
+	missing := func() float64 { return float64(apiServers*k.watched.Load()) - t.lag.succeeded() }
+	reportLeaderChanges := r.countLeaderChanges(r.members)
 	cpu := r.measure(func() {
-		window := r.window()
-		var loops sync.WaitGroup
-		every := func(s *series, perSecond float64, do call) { loops.Go(func() { r.openLoop(window, s, perSecond, do) }) }
-		every(gets, 100, func(ctx context.Context, _ int) error {
-			return errOf(k.pods.client().Get(ctx, key(k.pods.prefix, rand.IntN(len(k.pods.revisions)))))
-		})
-		every(lists, 0.1, k.list)
-		every(other, 3, func(ctx context.Context, i int) error {
-			s := []*resource{k.leases, k.pods, k.events}[i%3]
-			return errOf(count(ctx, s.client(), s.prefix))
-		})
-		every(other, 30, func(ctx context.Context, _ int) error {
-			return k.pods.client().RequestProgress(clientv3.WithRequireLeader(ctx))
-		})
-		every(other, 0.14, func(ctx context.Context, _ int) error { // compacts to the revision of the turn before
-			reply, err := admin.Put(ctx, "compact_rev_key", "")
-			if err != nil {
-				return err
-			}
-			return errOf(admin.Compact(ctx, compactAt.Swap(reply.Header.Revision)))
-		})
-		drive(window, writes, k.write)
-		loops.Wait()
+		t.send(r.window(), drive)
 		for end := time.Now().Add(5 * time.Second); missing() > 0 && time.Now().Before(end); {
 			time.Sleep(10 * time.Millisecond)
 		}
 	})
-	r.report("writes per second", writes.succeeded()/r.duration().Seconds())
-	requests := writes.succeeded() + gets.succeeded() + lists.succeeded() + other.succeeded()
+	reportLeaderChanges()
+	r.report("writes per second", t.writes.succeeded()/r.duration().Seconds())
+	requests := t.writes.succeeded() + t.gets.succeeded() + t.lists.succeeded() + t.other.succeeded()
 	r.report("requests per second", requests/r.duration().Seconds())
 	r.reportCost(cpu, requests)
-	r.percentiles(writes, 50, 99, 100)
-	r.percentiles(lag, 50, 99)
-	r.percentiles(gets, 50, 99)
-	r.percentiles(lists, 100)
+	t.reportLatency()
 	r.countErrors("an event is missing", int(missing()))
 }

@@ -1,6 +1,6 @@
 package main
 
-// Large stores: load, restart and compaction; backup, restore and a joining member.
+// Large stores: load, restart, compaction and scrub; backup, restore, join and repair.
 
 import (
 	"context"
@@ -11,7 +11,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -47,6 +46,62 @@ func large(r *run) {
 	k.putPods(c, len(k.pods.revisions)/20/podsPerTxn, func(int) int { return k.pods.next() })
 	r.awaitIdle(time.Minute)
 	r.step("compaction of 5 %", compact)
+	if m.isQuorate() && r.settings["scrub"] > 0 {
+		k.scrub(m)
+	}
+}
+
+// scrub restarts the member with a scrub that is due, and waits for its end or for the time limit.
+func (k *kube) scrub(m *member) {
+	m.stop(syscall.SIGTERM)
+	m.ownFlags = []string{"--scrub-interval=1s"}
+	started := float64(time.Now().UnixMilli()) / 1000
+	k.start(m, "new")
+	k.checkPods(0)
+	k.step("scrub", func() {
+		var now metrics
+		finished := 0.0
+		for end := time.Now().Add(time.Duration(k.settings["scrub"]) * time.Second); finished == 0 && time.Now().Before(end); {
+			k.wait(500 * time.Millisecond)
+			if now = k.scrape(m); now.need("quorate_scrub_last_success_timestamp_seconds") > started {
+				finished = 1
+			}
+		}
+		k.report("finished (1 is yes)", finished)
+		k.report("MB read", now.need("quorate_scrub_read_bytes_total")/1e6)
+		k.countErrors("damage was found", int(now.need("quorate_scrub_findings_total")))
+	})
+}
+
+// saveSynced writes a file with one sync at its end, as etcdctl does, and returns the time taken.
+func saveSynced(path string, open func() io.ReadCloser) time.Duration {
+	began := time.Now()
+	from, to := open(), must(os.Create(path))
+	defer from.Close()
+	defer to.Close()
+	// The wrappers keep the file system from sharing blocks instead of copying them.
+	must(io.CopyBuffer(struct{ io.Writer }{to}, struct{ io.Reader }{from}, make([]byte, 1<<20)))
+	check(to.Sync())
+	return time.Since(began)
+}
+
+// saveAndCopy compares the snapshot of an idle member with a copy of the saved file.
+func (r *run) saveAndCopy() {
+	saved, copied, c := r.file("saved.db"), r.file("copied.db"), r.admin(0)
+	defer r.syncDisk()
+	defer os.Remove(saved)
+	defer os.Remove(copied)
+	r.awaitIdle(10 * time.Second)
+	r.syncDisk()
+	var save time.Duration
+	r.step("snapshot save", func() {
+		save = saveSynced(saved, func() io.ReadCloser { return must(c.SnapshotWithVersion(r.ctx)).Snapshot })
+	})
+	r.phase("synced copy", func() {
+		took := saveSynced(copied, func() io.ReadCloser { return must(os.Open(saved)) })
+		r.report("s", took.Seconds())
+		r.report("snapshot save / copy", save.Seconds()/took.Seconds())
+	})
 }
 
 func transfer(r *run) {
@@ -54,6 +109,7 @@ func transfer(r *run) {
 	m, k, backup := r.members[0], r.newKube(0), r.file("backup.db")
 	defer os.Remove(backup)
 	k.fillPods()
+	r.saveAndCopy()
 	k.stepBesideWrites("backup", func() {
 		from, to := must(r.admin(0).SnapshotWithVersion(r.ctx)).Snapshot, must(os.Create(backup))
 		defer from.Close()
@@ -73,29 +129,70 @@ func transfer(r *run) {
 	check(os.Remove(backup))
 	r.step("first start", func() { r.start(m, "new"); k.checkPods(0) })
 
+	k.reloadRevisions()
+
 	// As a voter, the new member would stop all writes until it has the snapshot.
 	k.stepBesideWrites("join", func() {
 		leader := r.admin(0)
 		r.addMembers(1)
 		must(leader.MemberAddAsLearner(r.ctx, []string{r.members[1].peerURL}))
 		r.start(r.members[1], "existing")
-		for learner := r.admin(1, redial); ; {
-			revision := must(leader.Get(r.ctx, "now")).Header.Revision
-			time.Sleep(100 * time.Millisecond)
-			if reply, err := learner.Get(r.ctx, "now", clientv3.WithSerializable()); err == nil && reply.Header.Revision >= revision {
-				break
+		k.awaitLearner()
+	})
+	if m.isQuorate() && r.members[1].isQuorate() {
+		k.repair(r.members[1])
+	}
+}
+
+// reloadRevisions forgets the writes that came after the backup, which would count as lost.
+func (k *kube) reloadRevisions() {
+	k.phase("", func() {
+		c := k.admin(0)
+		restored := k.get(c, "now").Header.Revision
+		for _, s := range []*resource{k.leases, k.pods} {
+			for i := range s.revisions {
+				if s.revisions[i].Load() > restored {
+					s.revisions[i].Store(k.get(c, key(s.prefix, i)).Kvs[0].ModRevision)
+				}
 			}
 		}
-		k.checkPods(1, clientv3.WithSerializable())
 	})
+}
+
+// awaitLearner returns when the second member is at most 100 ms behind the first.
+func (k *kube) awaitLearner() {
+	for leader, learner := k.admin(0), k.admin(1, redial); ; {
+		revision := k.get(leader, "now").Header.Revision
+		time.Sleep(100 * time.Millisecond)
+		if reply, err := learner.Get(k.ctx, "now", clientv3.WithSerializable()); err == nil && reply.Header.Revision >= revision {
+			break
+		}
+	}
+	k.checkPods(1, clientv3.WithSerializable())
+}
+
+// repair deletes the learner's engine, and the received snapshot from which it could rebuild it.
+func (k *kube) repair(learner *member) {
+	learner.stop(syscall.SIGTERM)
+	for _, pattern := range []string{"member/engine-*", "member/snap/db*", "member/snap/*.snap.db*"} {
+		for _, path := range must(filepath.Glob(filepath.Join(learner.dir, pattern))) {
+			check(os.RemoveAll(path))
+		}
+	}
+	k.syncDisk()
+	k.stepBesideWrites("repair", func() {
+		k.start(learner, "existing")
+		k.awaitLearner()
+	})
+	check(expect("repairs", int(k.scrape(learner).need("quorate_repairs_total")), 1))
 }
 
 // etcdutl is the program of this name beside the server, or else the server's own command.
 func (r *run) etcdutl() []string {
-	if path, err := exec.LookPath(filepath.Join(filepath.Dir(must(exec.LookPath(r.binary))), "etcdutl")); err == nil {
+	if path, err := exec.LookPath(filepath.Join(filepath.Dir(must(exec.LookPath(r.members[0].binary))), "etcdutl")); err == nil {
 		return []string{path}
 	}
-	return []string{r.binary, "utl"}
+	return []string{r.members[0].binary, "utl"}
 }
 
 // fillPods creates pods until the store has the scenario's size. Later updates are spread over all of them.
@@ -124,19 +221,21 @@ func (k *kube) putPods(c *clientv3.Client, txns int, pod func(i int) int) {
 			pods[i] = pod(txn*podsPerTxn + i)
 			puts[i] = clientv3.OpPut(key(k.pods.prefix, pods[i]), k.pods.object())
 		}
-		reply, err := c.Txn(k.ctx).Then(puts[:]...).Commit()
-		if err == nil {
-			for _, i := range pods {
-				k.pods.revisions[i].Store(reply.Header.Revision)
+		return k.prepare(func(ctx context.Context) error {
+			reply, err := c.Txn(ctx).Then(puts[:]...).Commit()
+			if err == nil {
+				for _, i := range pods {
+					k.pods.revisions[i].Store(reply.Header.Revision)
+				}
 			}
-		}
-		return err
+			return err
+		})
 	})
 }
 
 // checkPods waits for member i, which has to have all pods.
 func (k *kube) checkPods(i int, options ...clientv3.OpOption) {
-	reply := must(k.admin(i, redial).Get(k.ctx, k.pods.prefix, append(options, clientv3.WithPrefix(), clientv3.WithLimit(1))...))
+	reply := k.get(k.admin(i, redial), k.pods.prefix, append(options, clientv3.WithPrefix(), clientv3.WithLimit(1))...)
 	check(expect("pods", int(reply.Count), len(k.pods.revisions)))
 }
 
@@ -146,13 +245,10 @@ func (k *kube) stepBesideWrites(name string, work func()) {
 		k.connect()
 		k.step(name, func() {
 			writes := &series{name: "write", timeout: 10 * time.Second}
-			window, stop := context.WithCancel(k.ctx)
+			stop := k.background(func(window context.Context) { k.fixedRate(window, writes, k.write) })
 			defer stop()
-			var loop sync.WaitGroup
-			loop.Go(func() { k.fixedRate(window, writes, k.write) })
 			work()
 			stop()
-			loop.Wait()
 			k.percentiles(writes, 99, 100)
 		})
 	})

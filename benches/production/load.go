@@ -63,13 +63,35 @@ func (r *run) timed(s *series, due time.Time, i int, do call) {
 	}
 	s.add(time.Since(due), err)
 	if err != nil {
-		r.countError("%s failed: %.140v", s.name, err)
+		r.countDisruption("%s failed: %.140v", s.name, err)
 	}
 }
 
 func (r *run) duration() time.Duration { return time.Duration(r.settings["seconds"]) * time.Second }
 
 func (r *run) deadline() time.Duration { return time.Duration(r.settings["deadline"]) * time.Second }
+
+// sleep returns false if ctx ends first.
+func sleep(ctx context.Context, duration time.Duration) bool {
+	select {
+	case <-ctx.Done():
+	case <-time.After(duration):
+	}
+	return ctx.Err() == nil
+}
+
+func (r *run) wait(duration time.Duration) {
+	sleep(r.ctx, duration)
+	check(r.ctx.Err())
+}
+
+// background starts a loop. The returned function ends the loop's window, and waits for it.
+func (r *run) background(loop func(window context.Context)) (stop func()) {
+	window, cancel := context.WithCancel(r.ctx)
+	var running sync.WaitGroup
+	running.Go(func() { loop(window) })
+	return func() { cancel(); running.Wait() }
+}
 
 // window ends after the scenario's seconds.
 func (r *run) window() context.Context {
@@ -80,6 +102,10 @@ func (r *run) window() context.Context {
 
 // openLoop begins calls at a fixed rate, answered or not. A call's time counts from when it was due.
 func (r *run) openLoop(window context.Context, s *series, perSecond float64, do call) {
+	atRate(window, perSecond, func(due time.Time, i int) { r.timed(s, due, i, do) })
+}
+
+func atRate(window context.Context, perSecond float64, do func(due time.Time, i int)) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	for i, began := 0, time.Now(); ; i++ {
@@ -88,7 +114,7 @@ func (r *run) openLoop(window context.Context, s *series, perSecond float64, do 
 		case <-window.Done():
 			return
 		case <-time.After(time.Until(due)):
-			calls.Go(func() { r.timed(s, due, i, do) })
+			calls.Go(func() { do(due, i) })
 		}
 	}
 }

@@ -21,15 +21,16 @@ import (
 )
 
 type server struct {
-	name, binary string
+	name, binary string   // a mixed cluster has several binaries, with commas between them
 	flags        []string // for each member, with placeholders
 }
 
 var (
-	rounds = flag.Int("rounds", 5, "runs of each scenario on each server")
-	logDir = flag.String("logs", "", "`directory` in which the members' logs are kept")
-	svg    = flag.String("chart", "", "SVG `file` for a chart of the main results")
-	extra  = memberFlags{}
+	rounds   = flag.Int("rounds", 5, "runs of each scenario on each server")
+	logDir   = flag.String("logs", "", "`directory` in which the members' logs are kept")
+	svg      = flag.String("chart", "", "SVG `file` for a chart of the main results")
+	timeline = flag.String("timeline", "", "SVG `file` for the latency over time in the outage scenarios")
+	extra    = memberFlags{}
 )
 
 // memberFlags holds the values of -flag, by the name of their server.
@@ -84,7 +85,7 @@ func main() {
 }
 
 func usage() {
-	fmt.Fprintln(os.Stderr, "usage: go run -C benches/production . [flags] NAME=BINARY... [all | SCENARIO[,setting=number]...]...")
+	fmt.Fprintln(os.Stderr, "usage: go run -C benches/production . [flags] NAME=BINARY[,BINARY]... [all | outages | SCENARIO[,setting=number]...]...")
 	flag.PrintDefaults()
 	fmt.Fprintln(os.Stderr, "The default scenario is kube. Settings of all scenarios:", commonDefaults)
 	for _, s := range scenarios {
@@ -104,13 +105,17 @@ func parseArguments(args []string) (servers []server, workloads []workload, err 
 			if slices.ContainsFunc(servers, func(s server) bool { return s.name == name }) {
 				return nil, nil, fmt.Errorf("two servers are named %q: rename one", name)
 			}
-			if _, err := exec.LookPath(binary); err != nil {
-				return nil, nil, fmt.Errorf("server %s: %w: give the absolute path of a program", name, err)
+			for program := range strings.SplitSeq(binary, ",") {
+				if _, err := exec.LookPath(program); err != nil {
+					return nil, nil, fmt.Errorf("server %s: %w: give the absolute path of a program", name, err)
+				}
 			}
 			servers = append(servers, server{name: name, binary: binary})
-		case arg == "all":
+		case arg == "all" || arg == "outages":
 			for _, s := range scenarios {
-				asked = append(asked, s.name)
+				if arg == "all" && s.name != "soak" || strings.HasPrefix(s.name, "outage-") {
+					asked = append(asked, s.name)
+				}
 			}
 		default:
 			asked = append(asked, arg)
@@ -135,6 +140,9 @@ func parseArguments(args []string) (servers []server, workloads []workload, err 
 		if err != nil {
 			return nil, nil, err
 		}
+		if w.settings["sample"] > 0 && *logDir == "" {
+			return nil, nil, errors.New("soak needs -logs DIRECTORY for its samples and its chart")
+		}
 		workloads = append(workloads, w)
 	}
 	return servers, workloads, nil
@@ -155,6 +163,7 @@ func compare(servers []server, workloads []workload) error {
 	}
 	var failure error
 	var bars chart
+	var outages [][]plot
 	for at, w := range workloads {
 		if w.inMatrix && (at == 0 || !workloads[at-1].inMatrix) {
 			fmt.Println(verdictHeader)
@@ -180,6 +189,12 @@ func compare(servers []server, workloads []workload) error {
 		}
 		if *svg != "" {
 			if err := os.WriteFile(*svg, []byte(bars.svg()), 0o644); err != nil {
+				failure = err
+			}
+		}
+		if row := latencyPlots(w.title, servers, results); row != nil && *timeline != "" {
+			outages = append(outages, row)
+			if err := os.WriteFile(*timeline, []byte(drawPlots(latencyCaption, outages)), 0o644); err != nil {
 				failure = err
 			}
 		}

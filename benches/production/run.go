@@ -6,9 +6,12 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"os"
+	"regexp"
 	"runtime/debug"
 	"slices"
 	"sync"
+	"sync/atomic"
 )
 
 type measurement struct {
@@ -19,6 +22,8 @@ type measurement struct {
 type result struct {
 	Measurements []measurement
 	Errors       map[string]int // how often each happened
+	Disruptions  map[string]int // the same for what clients saw of deliberate faults
+	latency      []line         // over time, in an outage
 	Failure      string         // why the run did not finish
 }
 
@@ -42,6 +47,9 @@ type run struct {
 	members   []*member
 	processes []*process // also those that have ended
 	cleanups  []func()
+	reserved  []int                  // sockets that hold the members' ports
+	cutOff    atomic.Pointer[member] // from its peers, by the relays
+	hasFaults bool                   // so calls may fail
 
 	mu     sync.Mutex
 	label  string // of the phase
@@ -49,16 +57,32 @@ type run struct {
 }
 
 func newRun(ctx context.Context, dir string, settings map[string]int) *run {
-	return &run{ctx: ctx, dir: dir, settings: settings, result: result{Errors: map[string]int{}}}
+	return &run{ctx: ctx, dir: dir, settings: settings, result: result{Errors: map[string]int{}, Disruptions: map[string]int{}}}
 }
 
 func (r *run) report(name string, value float64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.result.Measurements = append(r.result.Measurements, measurement{r.label + name, value})
+	if r.label != "" { // the table comes minutes later, and lacks a run that fails
+		fmt.Fprintf(os.Stderr, "  %s%s = %s\n", r.label, name, rounded(value))
+	}
 }
 
 func (r *run) countError(format string, args ...any) { r.countErrors(fmt.Sprintf(format, args...), 1) }
+
+// countDisruption counts an error, unless the scenario causes faults: then it is only listed.
+func (r *run) countDisruption(format string, args ...any) {
+	if !r.hasFaults {
+		r.countError(format, args...)
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.result.Disruptions[addresses.ReplaceAllString(fmt.Sprintf(format, args...), "ADDRESS")]++
+}
+
+var addresses = regexp.MustCompile(`127\.0\.0\.1:\d*`)
 
 func (r *run) countErrors(text string, times int) {
 	r.mu.Lock()
@@ -94,7 +118,9 @@ func (r *run) cleanUp(keep int) {
 func (r *run) snapshot() result {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return result{Measurements: r.result.Measurements, Errors: maps.Clone(r.result.Errors)}
+	copied := r.result
+	copied.Errors, copied.Disruptions = maps.Clone(copied.Errors), maps.Clone(copied.Disruptions)
+	return copied
 }
 
 func execute(ctx context.Context, w workload, s server, dir, logPrefix string) (outcome result) {

@@ -24,11 +24,15 @@ func isComma(c rune) bool { return c == ',' }
 // README.md explains the settings.
 const commonDefaults = "members=1,seconds=12,conns=1,mbit=0,split=0,budget=0"
 
+const outageDefaults = "members=3,rate=100,deadline=10"
+
+var mayBeZero = []string{"mbit", "split", "budget", "cached", "scrub", "compact", "relay", "kills", "restarts", "pause"}
+
 var scenarios = []scenario{
 	{"put", "members=3,keys=100000,n=200,conns=10,seconds=8", plainPut, ""},
 	{"get", "members=3,keys=100000,n=200,conns=10,seconds=8", plainGet, ""},
-	{"kube", "members=3,seconds=20,nodes=5000,pods=10000,percent=100", kubeFixed, ""},
-	{"kube-max", "members=3,seconds=20,nodes=5000,pods=10000,n=200", kubeMax, ""},
+	{"kube", "members=3,seconds=20,nodes=5000,pods=10000,percent=100,cached=0", kubeFixed, ""},
+	{"kube-max", "members=3,seconds=20,nodes=5000,pods=10000,n=200,cached=0", kubeMax, ""},
 	{"neighbour-none", "", noNeighbour, ""},
 	{"neighbour-list", "n=20,keys=10000,bytes=20000,deadline=25", listUnpaged, "keys"},
 	{"neighbour-stream", "n=20,keys=10000,bytes=20000,deadline=25", listStreamed, "keys"},
@@ -42,8 +46,17 @@ var scenarios = []scenario{
 	{"neighbour-login", "n=20,deadline=25", logins, "n"},
 	{"history", "keys=100000,rounds=20,n=8", history, ""},
 	{"history-lists", "n=8", listCosts, ""},
-	{"large", "mb=2000,seconds=20,nodes=5000,percent=100", large, ""},
+	{"large", "mb=2000,seconds=20,nodes=5000,percent=100,scrub=1800", large, ""},
 	{"transfer", "mb=500,nodes=5000,percent=100", transfer, ""},
+	{"churn", "rate=5000,keys=200000,bytes=400,retention=15,compact=1,warmup=4,seconds=45,n=200,conns=2", churn, ""},
+	{"outage-kill", outageDefaults + ",seconds=5,relay=0", killLeader, ""},
+	{"outage-freeze", outageDefaults + ",seconds=6", freezeLeader, ""},
+	{"outage-cut-leader", outageDefaults + ",seconds=6,relay=1", cutLeader, ""},
+	{"outage-cut-follower", outageDefaults + ",seconds=8,relay=1", cutFollower, ""},
+	{"outage-slow-disk", outageDefaults + ",seconds=10,delay=150", slowLeaderDisk, ""},
+	{"outage-restart", outageDefaults + ",pause=2000", restartAll, ""},
+	{"at-most-once", "members=3,kills=100,restarts=30,rate=200,pause=300,deadline=10", atMostOnce, ""},
+	{"soak", "members=3,seconds=3600,nodes=5000,pods=10000,percent=25,every=300,scrub=120,retention=600,sample=10", soak, ""},
 }
 
 // A workload is a scenario with its settings.
@@ -68,7 +81,7 @@ func parseWorkload(text string) (workload, error) {
 			return workload{}, fmt.Errorf("%s has no setting %q: -help lists them", name, key)
 		}
 		least := 1
-		if key == "mbit" || key == "split" || key == "budget" {
+		if slices.Contains(mayBeZero, key) {
 			least = 0
 		}
 		number, err := strconv.Atoi(value)
@@ -82,6 +95,12 @@ func parseWorkload(text string) (workload, error) {
 	}
 	if settings["mb"] > 0 && settings["members"] > 1 {
 		return workload{}, fmt.Errorf("%s needs members=1", name)
+	}
+	if (strings.HasPrefix(name, "outage-") || name == "at-most-once") && settings["members"] < 3 {
+		return workload{}, fmt.Errorf("%s needs at least members=3", name)
+	}
+	if strings.HasPrefix(name, "outage-cut") && settings["relay"] == 0 {
+		return workload{}, fmt.Errorf("%s needs relay=1", name)
 	}
 	return workload{title: text, settings: settings, load: scenarios[at].load}, nil
 }

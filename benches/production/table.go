@@ -25,6 +25,9 @@ func printTable(out io.Writer, title string, servers []server, results [][]resul
 			for _, text := range slices.Sorted(maps.Keys(r.Errors)) {
 				problems = append(problems, fmt.Sprintf("%s, %d x: %s", where, r.Errors[text], text))
 			}
+			for _, text := range slices.Sorted(maps.Keys(r.Disruptions)) {
+				problems = append(problems, fmt.Sprintf("%s, during faults, %d x: %s", where, r.Disruptions[text], text))
+			}
 			if r.Failure != "" {
 				failed++
 				problems = append(problems, where+" FAILED: "+r.Failure)

@@ -78,13 +78,30 @@ func (r *run) usage() (cpu, written float64) {
 	return cpu, written
 }
 
+// directoryMiB returns the space that the files below dir take. They may vanish meanwhile.
+func directoryMiB(dir string) float64 {
+	var blocks int64
+	filepath.Walk(dir, func(_ string, info fs.FileInfo, err error) error {
+		if err == nil {
+			blocks += info.Sys().(*syscall.Stat_t).Blocks
+		}
+		return nil
+	})
+	return float64(blocks) / 2048
+}
+
+// openFiles returns the paths of the process's descriptors in /proc.
+func (p *process) openFiles() []string {
+	return must(filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", p.cmd.Process.Pid)))
+}
+
 // settleTime lets the members commit the initial data before a measurement. No API says when they have.
 const settleTime = time.Second
 
 // measure reports what load costs the members, and returns their CPU seconds.
 func (r *run) measure(load func()) float64 {
 	admin := r.admin(0)
-	term := must(admin.Get(r.ctx, "term")).Header.RaftTerm
+	term := r.get(admin, "term").Header.RaftTerm
 	for _, m := range r.members {
 		m.peakKiB.Store(0)
 	}
@@ -93,15 +110,11 @@ func (r *run) measure(load func()) float64 {
 	load()
 	cpu, written := r.usage()
 	own, busy := cpuOf(os.Getpid())-own0, machineCPU()-busy0
-	var peak, mapped, blocks int64
+	var peak, mapped int64
+	var directories float64
 	for _, m := range r.members {
 		peak, mapped = max(peak, m.peakKiB.Load()), max(mapped, m.proc("status", "RssFile:"))
-		filepath.Walk(m.dir, func(_ string, info fs.FileInfo, err error) error {
-			if err == nil {
-				blocks += info.Sys().(*syscall.Stat_t).Blocks
-			}
-			return nil
-		})
+		directories += directoryMiB(m.dir)
 	}
 	r.report(peakMemory, float64(peak)/1024)
 	check(r.ctx.Err())
@@ -110,8 +123,8 @@ func (r *run) measure(load func()) float64 {
 	r.report("client CPU s", own)
 	r.report("other CPU s (probe, noise, steal)", max(0, busy-own-(cpu-cpu0)))
 	r.report("written to disk MiB, all members", written-written0)
-	r.report("data directories MiB, all members", float64(blocks)/2048)
-	r.report("new raft terms", float64(must(admin.Get(r.ctx, "term")).Header.RaftTerm-term))
+	r.report("data directories MiB, all members", directories)
+	r.report("new raft terms", float64(r.get(admin, "term").Header.RaftTerm-term))
 	return cpu - cpu0
 }
 
@@ -131,8 +144,6 @@ func (r *run) step(name string, work func()) {
 		r.report("server CPU s", cpu)
 		r.report("peak anonymous MiB", float64(peak)/1024)
 	})
-	// The table comes minutes later, and lacks a run that fails.
-	fmt.Fprintf(os.Stderr, "  %s: %.2f s, %.2f CPU s, %d MiB\n", name, time.Since(began).Seconds(), cpu, peak/1024)
 }
 
 // awaitIdle waits until the members use less than 2 % of a CPU, or until the limit.
