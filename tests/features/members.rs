@@ -416,7 +416,9 @@ fn a_leader_answers_the_other_members_as_etcd_does() {
 #[test]
 fn without_a_leader_each_call_says_so_in_its_way() {
     run(async {
-        let mut cluster = Cluster::start(Program::Quorate, 3, Options::brisk()).await;
+        // These are etcd's answers. `faults::cluster::failover` has those of the default.
+        let options = Options::brisk().with(&["--fast-failover=false"]);
+        let mut cluster = Cluster::start(Program::Quorate, 3, options).await;
         let leader = cluster.leader().await;
         let client = cluster.client_within(leader, PATIENCE);
         client.put("k", "v").await.unwrap();

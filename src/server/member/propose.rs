@@ -142,6 +142,7 @@ impl Member {
         encode: impl FnOnce(LoggedCommand) -> Bytes,
     ) -> Result<Submitted<'_>, RequestError> {
         if !self.is_serving() {
+            self.metrics.proposals_failed.increment(1);
             return Err(RequestError::NotServing);
         }
         let first = self.limits.priority_revoke && matches!(request, Command::LeaseRevoke(_));
@@ -206,6 +207,7 @@ impl Member {
     /// that follows is linearizable.
     pub async fn read_index(self: &Arc<Self>) -> Result<(), RequestError> {
         if !self.is_serving() {
+            self.metrics.read_indexes_failed.increment(1);
             return Err(RequestError::NotServing);
         }
         let _step = spans::step(self.shared.tracer.as_ref(), "read_index");

@@ -264,7 +264,8 @@ async fn raise_corrupt(client: &Client) {
 
 /// A watcher that reads nothing while much changes, and more connections than the member has descriptors for.
 async fn misbehave(cluster: &Cluster) -> (crate::kit::rig::client::Watching, Vec<TcpStream>) {
-    let client = cluster.client(0);
+    // These large puts share one thread with the clients of all other faults.
+    let client = cluster.client_within(0, Duration::from_secs(30));
     let watching = client.watch_all(0).await.unwrap();
     for n in 0..60 {
         client.put(&format!("{}", n % 4), vec![b'w'; 1_000_000]).await.unwrap();

@@ -60,6 +60,7 @@ fn touch_all(m: &Metrics) {
     m.memory_used.with(&["replies"]).set(1);
     m.admission_waiting.with(&["replies"]).set(1);
     m.admission_wait_seconds.with(&["replies"]).record(0.002);
+    m.leader_moves.with(&["priority"]).increment(1);
     m.comparisons.with(&["equal"]).increment(1);
     m.scrub_bytes.with(&["wal"]).increment(1);
     m.scrub_damage.with(&["wal"]).increment(1);

@@ -112,6 +112,7 @@ impl RaftActor {
     pub(super) fn refuse_proposals(&mut self) {
         for proposal in self.proposals.queued.drain(..) {
             self.proposals.bytes -= proposal.data.len();
+            self.metrics.proposals_failed.increment(1);
             proposal.reply.answer(Err(RequestError::NotServing));
         }
         for change in self.proposals.changes.drain(..) {

@@ -122,7 +122,7 @@ impl Transport {
         let (waiter, result) = oneshot::channel();
         task(async move {
             let result = tokio::time::timeout(read_timeout, result).await;
-            if result.is_err() {
+            if matches!(result, Err(_) | Ok(Ok(Err(_)))) {
                 metrics.read_indexes_failed.increment(reads.len() as u64);
             }
             for Read(reply) in reads {
