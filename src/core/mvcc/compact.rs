@@ -1,15 +1,27 @@
 //! Compaction: hides old revisions from readers at once, and deletes them incrementally.
 //!
 //! A compaction at R takes effect when its raft entry is applied ([`Store::compact`]). The
-//! revisions that it supersedes are deleted later, in key order and in bounded slices of work
-//! ([`Compaction::slice`]). Which revisions of a key are deleted depends only on its changes up to
-//! R. So writes can continue between slices, and after a crash the compaction simply starts over.
+//! revisions that it supersedes are dropped later, in bounded slices of work
+//! ([`Compaction::slice`]):
+//!
+//! 1. **Gather** the oldest superseded revisions from the key index.
+//! 2. **Delete** their rows in revision order. That is their order in the engine, so each page is
+//!    rewritten once. If not all revisions fitted into memory, go back to step 1.
+//! 3. **Trim** the key index, and record that the compaction is finished.
+//!
+//! Which revisions of a key are dropped depends only on its changes up to R. So writes can continue
+//! between slices, and after a crash the compaction simply starts over. That is safe because:
+//!
+//! - each key loses its oldest rows first, so the remaining rows are a valid history
+//! - a revision leaves the index only after its row, so a saved index knows every remaining row
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use engine_api::{Batch, Table};
 
 use super::encoding::revision_key;
+use super::index::{History, Index};
 use super::{Key, ReadError, Store};
 use crate::types::Revision;
 
@@ -17,6 +29,9 @@ use crate::types::Revision;
 pub const SCHEDULED: &[u8] = b"scheduledCompactRev";
 /// The key in `meta` that is set when all superseded revisions are gone.
 pub const FINISHED: &[u8] = b"finishedCompactRev";
+
+/// The most revisions that are gathered at a time. They take 25 to 40 MiB.
+const GATHERED_MAX: usize = 1 << 20;
 
 /// A compaction that has taken effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,14 +64,42 @@ impl Store {
 #[derive(Clone, Debug)]
 pub struct Compaction {
     at: i64,
-    /// The next key to look at; `None` for the first.
-    next: Option<Key>,
+    stage: Stage,
+    window: Window,
+}
+
+#[derive(Clone, Debug)]
+enum Stage {
+    Gather(Position),
+    Delete,
+    Trim(IndexTrim),
+    Finish,
+}
+
+/// Where a scan of the index continues.
+#[derive(Clone, Default, Debug)]
+struct Position {
+    key: Key,
+    /// The last revision of `key` that was seen.
+    after: Option<Revision>,
+}
+
+/// The oldest superseded revisions whose rows are not deleted yet.
+#[derive(Clone, Default, Debug)]
+struct Window {
+    /// Each revision, and whether it is a tombstone. Sorting a vector instead would block the
+    /// applier for too long.
+    revisions: BTreeMap<Revision, bool>,
+    capacity: usize,
+    /// The oldest revision that did not fit.
+    overflow: Option<Revision>,
+    last_deleted: Option<Revision>,
 }
 
 /// Progress of a slice.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SliceProgress {
-    /// Revisions dropped.
+    /// The number of deletes that were added to the batch.
     pub dropped: usize,
     /// Whether the compaction is complete.
     pub done: bool,
@@ -65,7 +108,13 @@ pub struct SliceProgress {
 impl Compaction {
     /// Begins to drop the revisions that a compaction at `at` has superseded.
     pub fn new(at: i64) -> Self {
-        Compaction { at, next: None }
+        Compaction::with_capacity(at, GATHERED_MAX)
+    }
+
+    /// Like [`Compaction::new`], but gathers at most this many revisions (at least 1) at a time.
+    pub fn with_capacity(at: i64, capacity: usize) -> Self {
+        let window = Window { capacity: capacity.max(1), ..Window::default() };
+        Compaction { at, stage: Stage::Gather(Position::default()), window }
     }
 
     /// The revision compacted at.
@@ -73,10 +122,8 @@ impl Compaction {
         self.at
     }
 
-    /// Visits up to `keys` further keys, drops up to `limit` revisions (at least 1) from the index
-    /// and adds their deletion to `batch`. If the history of a key does not fit, the next slice
-    /// continues it. The oldest revisions go first, so the rest is a valid history that was
-    /// compacted at a lower revision.
+    /// Continues the compaction, and adds its deletes to `batch`. Each step that the slice reaches
+    /// visits up to `keys` keys, and handles up to `limit` revisions (at least 1).
     pub fn slice(
         &mut self,
         store: &mut Store,
@@ -85,15 +132,112 @@ impl Compaction {
         limit: usize,
     ) -> SliceProgress {
         let limit = limit.max(1);
+        let (index, window) = (&mut store.now.index, &mut self.window);
+        if let Stage::Gather(from) = &self.stage {
+            self.stage = match window.gather(index, self.at, from, keys, limit) {
+                Some(next) => Stage::Gather(next),
+                None => Stage::Delete,
+            };
+        }
+        let mut dropped = 0;
+        if let Stage::Delete = self.stage {
+            dropped = window.delete(batch, limit);
+            if window.revisions.is_empty() {
+                self.stage = if window.overflow.take().is_some() {
+                    Stage::Gather(Position::default())
+                } else if window.last_deleted.is_some() {
+                    Stage::Trim(IndexTrim::new(self.at))
+                } else {
+                    Stage::Finish
+                };
+            }
+        }
+        if let Stage::Trim(trim) = &mut self.stage
+            && trim.slice(index, keys, limit)
+        {
+            self.stage = Stage::Finish;
+        }
+        let done = matches!(self.stage, Stage::Finish);
+        if done {
+            batch.put(Table::Meta, FINISHED, revision_key(Revision::main(self.at), false));
+        }
+        SliceProgress { dropped, done }
+    }
+}
+
+impl Window {
+    /// Gathers up to `limit` revisions from up to `keys` keys. Returns where to continue, or `None`
+    /// after the last key.
+    fn gather(
+        &mut self,
+        index: &Index,
+        at: i64,
+        from: &Position,
+        mut keys: usize,
+        mut limit: usize,
+    ) -> Option<Position> {
+        let (mut resumed, mut next) = (from.after, None);
+        index.visit(Bound::Included(&from.key), None, |key, history| {
+            // The first key is `from.key`, because only a trim removes keys from the index.
+            let mut after = resumed.take().or(self.last_deleted);
+            if keys == 0 {
+                next = Some(Position { key: key.into(), after });
+                return false;
+            }
+            keys -= 1;
+            let History::Long(history) = history else { return true };
+            for (revision, tombstone) in history.superseded_after(at, after) {
+                if self.overflow.is_some_and(|overflow| revision > overflow) {
+                    break;
+                }
+                if limit == 0 {
+                    next = Some(Position { key: key.into(), after });
+                    return false;
+                }
+                limit -= 1;
+                after = Some(revision);
+                self.revisions.insert(revision, tombstone);
+                if self.revisions.len() > self.capacity {
+                    self.overflow = self.revisions.pop_last().map(|(newest, _)| newest);
+                }
+            }
+            true
+        });
+        next
+    }
+
+    /// Adds the deletes of up to `limit` revisions to `batch`, and returns their number.
+    fn delete(&mut self, batch: &mut Batch, limit: usize) -> usize {
+        let count = self.revisions.len().min(limit);
+        let oldest = std::iter::from_fn(|| self.revisions.pop_first());
+        for (revision, tombstone) in oldest.take(count) {
+            batch.delete(Table::Key, revision_key(revision, tombstone));
+            self.last_deleted = Some(revision);
+        }
+        count
+    }
+}
+
+/// Removes superseded revisions from the key index. Their rows must be deleted already.
+#[derive(Clone, Debug)]
+pub(super) struct IndexTrim {
+    at: i64,
+    /// The next key to visit.
+    next: Key,
+}
+
+impl IndexTrim {
+    pub(super) fn new(at: i64) -> Self {
+        IndexTrim { at, next: Key::default() }
+    }
+
+    /// Removes up to `limit` revisions from up to `keys` keys. Returns whether none is left.
+    pub(super) fn slice(&mut self, index: &mut Index, keys: usize, limit: usize) -> bool {
         let mut due: Vec<(Key, usize)> = Vec::new();
         let mut looked = 0;
         let mut room = limit;
-        let from = match &self.next {
-            Some(key) => Bound::Included(&key[..]),
-            None => Bound::Unbounded,
-        };
         let mut next = None;
-        store.now.index.visit(from, None, |key, history| {
+        index.visit(Bound::Included(&self.next), None, |key, history| {
             if looked == keys || room == 0 {
                 next = Some(key.into());
                 return false;
@@ -110,18 +254,11 @@ impl Compaction {
             room = room.saturating_sub(of_key);
             next.is_none()
         });
+        for (key, count) in due {
+            index.compact(&key, self.at, count, &mut |_, _| {});
+        }
+        let Some(next) = next else { return true };
         self.next = next;
-        let mut dropped = 0;
-        for (key, some) in due {
-            store.now.index.compact(&key, self.at, some, &mut |revision, tombstone| {
-                dropped += 1;
-                batch.delete(Table::Key, revision_key(revision, tombstone));
-            });
-        }
-        let done = self.next.is_none();
-        if done {
-            batch.put(Table::Meta, FINISHED, revision_key(Revision::main(self.at), false));
-        }
-        SliceProgress { dropped, done }
+        false
     }
 }

@@ -353,6 +353,18 @@ impl KeyIndex {
         self.kept_at(at).0
     }
 
+    /// The revisions above `after` that a compaction at `at` drops, oldest first, and whether each
+    /// is a tombstone.
+    pub(super) fn superseded_after(
+        &self,
+        at: i64,
+        after: Option<Revision>,
+    ) -> impl Iterator<Item = (Revision, bool)> + '_ {
+        let slots = &self.all()[..self.superseded(at)];
+        let first = slots.partition_point(|slot| Some(slot.revision()) <= after);
+        slots[first..].iter().map(|slot| (slot.revision(), slot.is_tombstone()))
+    }
+
     /// Drops up to `limit` revisions that no reader at `at` or later can see, oldest first. Calls
     /// `dropped` with each revision and whether it is a tombstone. Returns false if the key has no
     /// revisions left.

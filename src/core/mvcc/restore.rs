@@ -2,9 +2,9 @@
 
 use std::ops::{Bound, ControlFlow, Range};
 
-use engine_api::{Batch, EngineError, Table, View};
+use engine_api::{EngineError, Table, View};
 
-use super::compact::{Compaction, FINISHED, SCHEDULED};
+use super::compact::{FINISHED, IndexTrim, SCHEDULED};
 use super::encoding::{parse_revision_key, peek, revision_key};
 use super::index::{DoubleTombstone, Index, head};
 use super::key_index::KeyVersion;
@@ -136,9 +136,8 @@ impl Store {
         let mut restored = reader.done(entered.index, &compactions);
         if compactions.at >= 0 && compactions.unfinished.is_none() {
             // Compact only the index: the engine has already dropped these revisions.
-            let mut compaction = Compaction::new(compactions.at);
-            while !compaction.slice(&mut restored.store, &mut Batch::default(), SLICE, SLICE).done {
-            }
+            let mut trim = IndexTrim::new(compactions.at);
+            while !trim.slice(&mut restored.store.now.index, SLICE, SLICE) {}
         }
         Ok(restored)
     }

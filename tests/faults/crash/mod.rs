@@ -6,6 +6,7 @@
 
 #![cfg(any(debug_assertions, feature = "failpoints"))]
 
+mod compaction;
 mod disk;
 mod points;
 mod v2;

@@ -1,6 +1,7 @@
 //! The multi-version store and the state machine around it: scripts, a model, and readers that race with compaction.
 
 mod auth;
+mod compaction;
 mod engine_reads;
 mod member;
 mod model;

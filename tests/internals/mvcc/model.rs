@@ -236,6 +236,7 @@ impl Run {
     fn new(seed: u64) -> Self {
         let mut rig = Rig::new();
         rig.saves_index = !seed.is_multiple_of(4);
+        rig.gathered_max = [2, 9, usize::MAX][(seed % 3) as usize];
         Run {
             rng: Rng::new(seed),
             rig,

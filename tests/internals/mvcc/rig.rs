@@ -63,6 +63,8 @@ pub struct Rig {
     pub compactions: Vec<Due>,
     /// The hashes that the compactions computed before their first slice.
     pub hashes: Vec<KvHash>,
+    /// How many revisions a compaction gathers at a time.
+    pub gathered_max: usize,
     pub quota: Quota,
     /// Whether each batch of the engine marks a moment of the index, which is saved.
     pub saves_index: bool,
@@ -84,6 +86,7 @@ impl Rig {
             in_flight: None,
             compactions: Vec::new(),
             hashes: Vec::new(),
+            gathered_max: usize::MAX,
             quota: Quota::OFF,
             saves_index: false,
             files: Vec::new(),
@@ -137,12 +140,10 @@ impl Rig {
             },
             &mut effects,
         );
-        self.compactions.extend(
-            effects.compactions.iter().map(|made| Due {
-                compaction: Compaction::new(made.at),
-                hash: Some((*made, None)),
-            }),
-        );
+        self.compactions.extend(effects.compactions.iter().map(|made| Due {
+            compaction: Compaction::with_capacity(made.at, self.gathered_max),
+            hash: Some((*made, None)),
+        }));
         (outcome, effects)
     }
 
@@ -240,7 +241,10 @@ impl Rig {
         assert_eq!(restored.orphans, 0, "a key outlived its lease");
         drop(view);
         self.machine = restored.machine;
-        let unfinished = restored.unfinished.into_iter().map(Compaction::new);
+        let unfinished = restored
+            .unfinished
+            .into_iter()
+            .map(|at| Compaction::with_capacity(at, self.gathered_max));
         self.compactions = unfinished.map(|compaction| Due { compaction, hash: None }).collect();
     }
 

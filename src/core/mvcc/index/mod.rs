@@ -164,7 +164,8 @@ impl Index {
         self.root.summary().live
     }
 
-    /// The number of revisions in all histories. An engine has a row for each.
+    /// The number of revisions in all histories. An engine has a row for each, except during a
+    /// compaction.
     pub fn revisions(&self) -> usize {
         self.revisions
     }
