@@ -4,7 +4,7 @@
 //! its own length, and each reclaim records how far this sum was from the real size.
 
 /// redb's smallest page. Larger pages are powers of two, and have a single row.
-const PAGE: u64 = 4096;
+pub(crate) const PAGE: u64 = 4096;
 const PAGE_HEADER: u64 = 4;
 
 /// Bytes that redb adds to a row in a leaf: the ends of key and value.

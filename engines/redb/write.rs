@@ -8,11 +8,19 @@ use redb::{CursorError, ReadableTable, StorageError, TableDefinition, WriteTrans
 
 use crate::parts::{self, Rows};
 use crate::store::DbPath;
-use crate::usage::{Change, Row};
+use crate::usage::{Change, PAGE, Row};
 use crate::values::{Edit, Pointer};
 
 /// The least number of ascending puts that are worth moving a cursor to the table's end.
 const APPEND_MIN: usize = 4;
+
+/// The least and the most ascending deletes that are repacked together. The maximum limits the copy
+/// of the rows between them to about 1 MiB.
+const REPACK_MIN: usize = 32;
+const REPACK_MAX: usize = 256;
+
+/// The pages of rows without a delete that a repack may copy, beyond one for each delete.
+const REPACK_SLACK_PAGES: usize = 4;
 
 /// Applies the operations of each table in their order. Returns by how much their space changes.
 pub(crate) fn apply<'b>(
@@ -87,10 +95,16 @@ impl<'w, 'b> Writer<'w, 'b> {
                     if highest.as_ref().is_none_or(|highest| key > highest) {
                         highest = Some(key.clone());
                     }
+                    ops = rest;
                 }
-                Op::Delete { key, .. } => self.change(key, None)?,
+                Op::Delete { .. } => {
+                    let keys = delete_run(ops);
+                    if keys.len() < REPACK_MIN || !self.repack(&keys)? {
+                        keys.iter().try_for_each(|key| self.change(key, None))?;
+                    }
+                    ops = &ops[keys.len()..];
+                }
             }
-            ops = rest;
         }
         Ok(())
     }
@@ -102,13 +116,58 @@ impl<'w, 'b> Writer<'w, 'b> {
         let mut cursor = self.rows.upper_bound_mut(end).map_err(failed(place))?;
         for (key, value) in run {
             let stored = self.values.store(value)?;
-            cursor.insert_before(&key[..], &*stored).map_err(|error| match error {
-                CursorError::Storage(error) => failed(place)(error),
-                other => place.corrupt(format!("append to table {table}: {other}")),
-            })?;
+            cursor.insert_before(&key[..], &*stored).map_err(insert_failed(place, table))?;
             self.change.add(new_row(key, value));
         }
         cursor.close().map_err(failed(place))
+    }
+
+    /// Deletes the ascending `keys`, and rewrites the rows between them into full pages. redb merges
+    /// a page only below a third, and no new revision ever fills an old page. So single deletes
+    /// would leave pages half empty, and each later compaction would write nearly twice the bytes.
+    ///
+    /// Returns false, with nothing changed, if there is less than one delete for each page. Single
+    /// deletes write less then.
+    fn repack(&mut self, keys: &[&[u8]]) -> Result<bool, EngineError> {
+        let failed = failed(self.place);
+        let range = keys[0]..=keys[keys.len() - 1];
+        let (mut change, mut pointers) = (*self.change, Vec::new());
+        let mut kept = Vec::new();
+        let mut room = REPACK_SLACK_PAGES * PAGE as usize;
+        for row in self.rows.range::<&[u8]>(range.clone()).map_err(&failed)? {
+            let (key, stored) = row.map_err(&failed)?;
+            let (key, stored) = (key.value(), stored.value());
+            if keys.binary_search(&key).is_err() {
+                let Some(left) = room.checked_sub(key.len() + stored.len()) else {
+                    return Ok(false);
+                };
+                room = left;
+                kept.push(([key, stored].concat(), key.len()));
+                continue;
+            }
+            room += PAGE as usize;
+            if let Some(pointer) = Pointer::decode(stored) {
+                change.remove(Row::long(key, pointer.length));
+                pointers.push(pointer);
+            } else if parts::may_go_on(key, stored) {
+                // Only `change` deletes the parts that an older format has split a value into.
+                return Ok(false);
+            } else {
+                change.remove(Row::inline(key, stored.len() as u64));
+            }
+        }
+        self.rows.retain_in::<&[u8], _>(range, |_, _| false).map_err(&failed)?;
+        let mut cursor = self.rows.lower_bound_mut(Bound::Included(keys[0])).map_err(&failed)?;
+        for (row, key_bytes) in &kept {
+            let (key, stored) = row.split_at(*key_bytes);
+            cursor.insert_before(key, stored).map_err(insert_failed(self.place, self.table))?;
+        }
+        cursor.close().map_err(&failed)?;
+        *self.change = change;
+        for pointer in pointers {
+            self.values.remove(pointer);
+        }
+        Ok(true)
     }
 
     /// Puts a row, or deletes it if `value` is `None`.
@@ -147,6 +206,27 @@ impl<'w, 'b> Writer<'w, 'b> {
 
 fn failed(place: &DbPath) -> impl Fn(StorageError) -> EngineError {
     |error| place.storage("write", error)
+}
+
+fn insert_failed(place: &DbPath, table: Table) -> impl Fn(CursorError) -> EngineError {
+    move |error| match error {
+        CursorError::Storage(error) => failed(place)(error),
+        other => place.corrupt(format!("insert into table {table}: {other}")),
+    }
+}
+
+/// The keys of the ascending deletes at the start of `ops`, up to [`REPACK_MAX`].
+fn delete_run<'ops>(ops: &[&'ops Op]) -> Vec<&'ops [u8]> {
+    let mut keys: Vec<&[u8]> = Vec::new();
+    for op in ops.iter().take(REPACK_MAX) {
+        match op {
+            Op::Delete { key, .. } if keys.last().is_none_or(|last| **last < **key) => {
+                keys.push(key);
+            }
+            _ => break,
+        }
+    }
+    keys
 }
 
 /// The puts at the start of `ops` whose keys rise from above `highest`.

@@ -14,6 +14,7 @@ use super::*;
 use crate::disk::Disk;
 use crate::disk::faults::{self, DiskOp};
 
+mod deletes;
 mod formats;
 mod long_values;
 
