@@ -50,6 +50,14 @@ groups:
       summary: "{{ $labels.instance }} applies entries more slowly than the cluster commits them."
       description: "{{ $value }} committed entries wait to be applied on {{ $labels.instance }}. Above 4000, the member applies backpressure to writes."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quorateapplybehind
+  - alert: QuorateCompactionBehind
+    expr: time() - (quorate_compaction_pending_since_timestamp_seconds > 0) > 10 * 60
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "Compaction falls behind on {{ $labels.instance }}."
+      description: "A compaction of {{ $labels.instance }} is unfinished after {{ $value | humanizeDuration }}. Its old revisions still count toward the quota."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratecompactionbehind
 - name: quorate-space
   rules:
   - alert: QuorateLiveBytesNearQuota

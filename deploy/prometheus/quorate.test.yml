@@ -16,6 +16,7 @@ tests:
   - {series: 'quorate_overlay_writes{instance="slow engine"}', values: '90000x60'}
   - {series: 'etcd_disk_backend_commit_duration_seconds_count{instance="slow engine"}', values: '0+20x60'}
   - {series: 'quorate_applier_queue{instance="behind"}', values: '0x50 4000x10'}
+  - {series: 'quorate_compaction_pending_since_timestamp_seconds{instance="slow compaction"}', values: '0x30 1800x30'}
   - {series: 'quorate_db_live_bytes{instance="much data"}', values: '1000+20x60'}
   - {series: 'quorate_quota_live_bytes{instance="much data"}', values: '2147x60'}
   - {series: 'quorate_db_physical_bytes{instance="large files"}', values: '3800x60'}
@@ -64,6 +65,7 @@ tests:
     - {labels: '{alertname="QuorateEngineStuck", instance="stuck"}', value: 1}
     - {labels: '{alertname="QuorateBatchesWait", instance="slow engine"}', value: 1}
     - {labels: '{alertname="QuorateApplyBehind", instance="behind"}', value: 1}
+    - {labels: '{alertname="QuorateCompactionBehind", instance="slow compaction"}', value: 1}
     - {labels: '{alertname="QuorateLiveBytesNearQuota", instance="much data"}', value: 1}
     - {labels: '{alertname="QuoratePhysicalBytesNearBound", instance="large files"}', value: 1}
     - {labels: '{alertname="QuorateNoSpace", server_id="full"}', value: 1}
@@ -129,6 +131,8 @@ tests:
   - {series: 'quorate_backup_flaws_total{instance="well"}', values: '0x1440'}
   - {series: 'quorate_backup_shipping{instance="well"}', values: '1x1440'}
   - {series: 'quorate_backup_last_check_timestamp_seconds{instance="well"}', values: '-3600+60x1440'}
+  # A compaction waits five minutes for a list. Later, each scrape meets another compaction.
+  - {series: 'quorate_compaction_pending_since_timestamp_seconds{instance="well"}', values: '0x99 5999x7 0x91 11999+60x1240'}
   # A scrape meets a write of the audit log.
   - {series: 'quorate_audit_pending_since_timestamp_seconds{instance="well"}', values: '0x99 5999 0x1339'}
   - {series: 'quorate_audit_lines_dropped_total{instance="well"}', values: '0x1440'}

@@ -16,6 +16,11 @@ use super::types::Uptime;
 /// Buffered batches are synced this long after the previous durable batch.
 pub const DURABLE_AFTER_MS: u64 = 10_000;
 
+/// A batch is also synced once compaction has deleted this many rows since the last sync. A
+/// copy-on-write engine keeps the old version of each changed page until then, and a compaction may
+/// change every page, which would double the file.
+pub const DURABLE_AFTER_DELETES: usize = 5_000;
+
 /// Tracks whether the engine has unsynced batches, and when they have to be synced.
 #[derive(Clone, Copy, Debug)]
 pub struct DurabilityPolicy {
@@ -23,17 +28,27 @@ pub struct DurabilityPolicy {
     whole: Uptime,
     /// Whether a buffered batch has followed it.
     buffered: bool,
+    /// The rows that compaction has deleted since.
+    deletes: usize,
 }
 
 impl DurabilityPolicy {
     /// Everything in the engine must be durable at `now`.
     pub fn new(now: Uptime) -> Self {
-        DurabilityPolicy { whole: now, buffered: false }
+        DurabilityPolicy { whole: now, buffered: false, deletes: 0 }
+    }
+
+    /// Records that the next batch has this many more deletes of a compaction.
+    pub fn add_deletes(&mut self, deletes: usize) {
+        self.deletes += deletes;
     }
 
     /// Records that a batch is cut, and returns its durability. `at_once` forces a durable batch.
     pub fn cut(&mut self, now: Uptime, at_once: bool) -> Durability {
-        if at_once || now.since_ms(self.whole) >= DURABLE_AFTER_MS {
+        if at_once
+            || self.deletes >= DURABLE_AFTER_DELETES
+            || now.since_ms(self.whole) >= DURABLE_AFTER_MS
+        {
             *self = DurabilityPolicy::new(now);
             return Durability::Durable;
         }
@@ -51,6 +66,17 @@ impl DurabilityPolicy {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn deletes_add_up_to_a_durable_batch() {
+        use Durability::{Buffered, Durable};
+        let mut policy = DurabilityPolicy::new(Uptime(0));
+        let cuts = [DURABLE_AFTER_DELETES - 1, 0, 1, 1].map(|deletes| {
+            policy.add_deletes(deletes);
+            policy.cut(Uptime(0), false)
+        });
+        assert_eq!(cuts, [Buffered, Buffered, Durable, Buffered]);
+    }
 
     #[test]
     fn nothing_stays_buffered_for_long() {

@@ -143,6 +143,7 @@ pub const FAMILIES: &[(&str, &str, &[&str], Option<(f64, f64, i32)>)] = &[
     ("promhttp_metric_handler_requests_total", "counter", &["code"], None),
     ("promhttp_metric_handler_requests_in_flight", "gauge", &[], None),
     ("quorate_wal_batch_entries", "histogram", &[], Some((1.0, 2.0, 14))),
+    ("quorate_compaction_pending_since_timestamp_seconds", "gauge", &[], None),
     ("quorate_overlay_writes", "gauge", &[], None),
     ("quorate_engine_has_checksums", "gauge", &[], None),
     ("quorate_applier_queue", "gauge", &[], None),

@@ -9,8 +9,8 @@
 //! at a time. So the hash is computed concurrently with writes, in slices on a blocking thread.
 //!
 //! A slice deletes at most `compaction-batch-limit` revisions, takes about 0.2 ms of the applier's
-//! time, and is followed by a proportional pause. A key with more revisions spans several slices,
-//! oldest first. No slice runs while ten batches' worth of deletes are waiting for the engine.
+//! time, and is followed by a proportional pause. While another compaction waits, slices are longer
+//! and pauses shorter. Waiting compactions that need no hash are done as one.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -90,6 +90,13 @@ const HASH_SLICES: usize = 10_000;
 /// CPUs, requests wait until the hashing thread yields.
 const SLICE_PARTS: u32 = 4;
 
+/// The time limit of a slice. It is short compared with the fsync that every write waits for.
+const SLICE_TIME: Duration = Duration::from_micros(200);
+
+/// While another compaction waits, a slice may take this many times longer, and its pause is this
+/// many times shorter.
+const CATCH_UP: u32 = 10;
+
 /// A queued compaction.
 #[derive(Clone, Copy)]
 struct Job {
@@ -153,7 +160,9 @@ impl Compactor {
         }
     }
 
+    /// Starts the first compaction, unless it is running. Call this after each change of the queue.
     fn start(&mut self, ctx: &mut Context<Self>) {
+        self.report_backlog();
         if !self.running && !self.queue.is_empty() {
             self.running = true;
             self.started = Instant::now();
@@ -161,14 +170,35 @@ impl Compactor {
         }
     }
 
+    fn report_backlog(&self) {
+        let since = self.queue.front().map(|job| unix_time().saturating_sub(job.queued.elapsed()));
+        self.metrics.compaction_pending_since.set(since.unwrap_or_default().as_secs_f64());
+    }
+
+    fn needs_hashes(&self) -> bool {
+        // Always hash a store without live keys. etcd's `HashKV` then depends on the progress of
+        // its deletes, and a stored hash keeps that value out of comparisons.
+        self.shared.published.load().store.live_keys() == 0
+            || self.shared.sizes().live <= self.options.hashed_bytes_max
+    }
+
+    /// Extends the first compaction over the following ones that wait for no hash and no reader.
+    /// Each would scan the whole index again, and rewrite the same pages.
+    fn merge_queued(&mut self) {
+        while let Some(&Job { at, .. }) = self.queue.get(1)
+            && !self.needs_hashes()
+            && self.shared.pins.try_release_below(at, false)
+        {
+            self.queue.remove(1);
+            self.queue[0].at = at;
+        }
+    }
+
     /// Hashes the revisions that the first compaction covers, then begins to drop the superseded
     /// revisions.
     fn hash(&mut self, ctx: &mut Context<Self>) {
         let Some(&Job { at, previous, .. }) = self.queue.front() else { return };
-        // Always hash a store without live keys. etcd's `HashKV` then depends on the progress of
-        // its deletes, and a stored hash keeps that value out of comparisons.
-        let has_keys = self.shared.published.load().store.live_keys() > 0;
-        if has_keys && self.shared.sizes().live > self.options.hashed_bytes_max {
+        if !self.needs_hashes() {
             return self.await_readers(ctx);
         }
         let Some(previous) = previous else {
@@ -228,6 +258,7 @@ impl Compactor {
         };
         ctx.spawn(released.into_actor(self).map(move |(), this, ctx| {
             if store == this.store {
+                this.merge_queued();
                 this.slice(true, ctx);
             }
         }));
@@ -237,7 +268,9 @@ impl Compactor {
         let Some(&Job { at, .. }) = self.queue.front() else { return };
         let limit = self.options.batch_limit;
         let store = self.store;
-        let slice = self.applier.send(CompactSlice { at, first, limit }).into_actor(self);
+        let speed = if self.queue.len() > 1 { CATCH_UP } else { 1 };
+        let (time, pause) = (SLICE_TIME * speed, self.options.sleep / speed);
+        let slice = self.applier.send(CompactSlice { at, first, limit, time }).into_actor(self);
         ctx.spawn(slice.map(move |sliced, this, ctx| {
             // Without an applier, the member is stopping.
             let Ok(sliced) = sliced else { return };
@@ -254,7 +287,7 @@ impl Compactor {
             } else {
                 failpoint!("compactAfterCommitBatch");
                 // The configured pause is for a full slice, so scale it to the work done.
-                ctx.run_later(this.options.sleep.mul_f64(sliced.part), move |this, ctx| {
+                ctx.run_later(pause.mul_f64(sliced.part), move |this, ctx| {
                     if store == this.store {
                         this.slice(false, ctx);
                     }
@@ -266,8 +299,7 @@ impl Compactor {
     fn finish(&mut self, at: i64, ctx: &mut Context<Self>) {
         let took = self.started.elapsed();
         self.metrics.db_compaction_ms.record(took.as_secs_f64() * 1000.0);
-        let unix = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-        self.metrics.db_compaction_last.set(unix.map_or(0.0, |since| since.as_secs_f64().floor()));
+        self.metrics.db_compaction_last.set(unix_time().as_secs_f64().floor());
         tracing::info!(
             "scheduled-compact-revision" = at,
             took = %crate::config::duration::GoDuration::from(took),
@@ -341,6 +373,11 @@ impl Compactor {
             ctx.run_later(wait, Self::auto_compact);
         }
     }
+}
+
+/// The wall clock, for metrics only.
+fn unix_time() -> Duration {
+    std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default()
 }
 
 /// A hash in progress, and the engine that it reads.
@@ -479,6 +516,35 @@ mod tests {
             let alarm = Command::Alarm(AlarmRequest { action, alarm, member_id: 1 });
             rig.requests(vec![put("a", "1"), put("a", "2"), compact(3), alarm]);
             tokio::time::timeout(PATIENCE, pin.hurried()).await.expect("the wait gets a deadline");
+            rig.stop().await;
+        });
+    }
+
+    #[test]
+    fn waiting_compactions_merge_unless_a_hash_or_a_reader_needs_their_revisions() {
+        actix::System::new().block_on(async {
+            let dir = tempfile::tempdir().unwrap();
+            let mut rig = Rig::start(dir.path(), true);
+            rig.found();
+            rig.requests(vec![put("a", "1")]);
+            checkpoint(&mut rig).await;
+            let pin = rig.shared.pins.pin();
+            pin.narrow(35);
+            for (hashed_bytes_max, left) in [(u64::MAX, vec![10, 20, 30, 40]), (0, vec![30, 40])] {
+                let (sleep, request_timeout) = (Duration::ZERO, PATIENCE);
+                let mut compactor = Compactor::new(
+                    rig.shared.clone(),
+                    rig.applier.clone(),
+                    Context::<RaftActor>::new().address(),
+                    Options { batch_limit: 1, sleep, request_timeout, hashed_bytes_max },
+                    AutoCompaction::new(crate::core::autocompact::Retention::Off),
+                    None,
+                );
+                compactor.queue.extend([10, 20, 30, 40].map(|at| Job::new(at, Some(at - 10))));
+                compactor.merge_queued();
+                assert_eq!(compactor.queue.iter().map(|job| job.at).collect::<Vec<_>>(), left);
+                assert!(pin.covers(35));
+            }
             rig.stop().await;
         });
     }

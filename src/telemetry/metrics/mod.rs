@@ -430,6 +430,8 @@ catalogue! {
         "Fast elections that this member won (link_down), and transfers that it began (stalled_disk, slow_disk, priority).";
     proposals_retried: Counter = "quorate_proposals_retried_total", [], NONE,
         "Writes that were proposed again, because they were lost in a leader change.";
+    compaction_pending_since: Gauge = "quorate_compaction_pending_since_timestamp_seconds", [], NONE,
+        "Unix time at which the oldest unfinished compaction was queued, 0 if there is none.";
     overlay_writes: Gauge = "quorate_overlay_writes", [], NONE,
         "Writes that are applied but not yet in a commit of the storage engine.";
     applier_queue: Gauge = "quorate_applier_queue", [], NONE,

@@ -35,6 +35,7 @@ const HEALTHY: &str = "etcd-healthy";
 const FAULTS: &[(&str, &[&str])] = &[
     ("etcd-memory", &["QuorateEngineNotDurable", "QuorateMemberRestarts"]),
     ("etcd-stuck", &["QuorateEngineStuck", "QuorateBatchesWait", "QuorateApplyBehind"]),
+    ("etcd-compaction", &["QuorateCompactionBehind"]),
     ("etcd-quota", &["QuorateLiveBytesNearQuota", "QuorateNoSpace", "QuorateCorrupt"]),
     ("etcd-files", &["QuoratePhysicalBytesNearBound", "etcdDatabaseQuotaLowSpace"]),
     (
@@ -121,6 +122,7 @@ fn only_durations_are_hastened() {
 /// The rules of Quorate, and those of etcd if they have been rendered: as text, by their file names.
 fn rules() -> BTreeMap<&'static str, String> {
     let own = read(&deploy().join("prometheus/quorate.rules.yml"));
+    let own = own.replace("> 10 * 60", "> 10");
     // An hour is a minute, and so is the longest wait of the others.
     let mut rules = BTreeMap::from([("quorate.yml", own.replace("for: 1h", "for: 10m"))]);
     if let Some(mixin) = peers::mixin() {
@@ -252,6 +254,14 @@ async fn outrun_engine(cluster: &Cluster) {
     while writes.join_next().await.is_some() {}
 }
 
+async fn begin_compaction(client: Client) {
+    let mut revision = 0;
+    for _ in 0..5 {
+        revision = client.put("key", "value").await.unwrap();
+    }
+    client.compact(revision).await.unwrap();
+}
+
 async fn raise_corrupt(client: &Client) {
     let member_id = client.status().await.unwrap().header.unwrap().member_id;
     let request = pb::AlarmRequest {
@@ -381,6 +391,11 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
         for _ in 0..20 {
             audit.client(0).put(&"\0".repeat(1000), "").await.unwrap();
         }
+        let compaction =
+            member(&["--compaction-batch-limit=1", "--compaction-sleep-interval=1h"]).await;
+        for cluster in [&compaction, &healthy] {
+            begin_compaction(cluster.client(0)).await;
+        }
         let to = |path: &str| format!("--backup-to=file://{}", dir.path().join(path).display());
         let no_store = member(&[&to("unmounted/backup")]).await;
         let gap = member(&[&to("backup"), "--backup-interval=10ms"]).await;
@@ -389,6 +404,7 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
             (HEALTHY, healthy.client_ports()),
             ("etcd-memory", memory.client_ports()),
             ("etcd-stuck", stuck.client_ports()),
+            ("etcd-compaction", compaction.client_ports()),
             ("etcd-quota", quota.client_ports()),
             ("etcd-files", files.client_ports()),
             ("etcd-disk", disk.client_ports()),

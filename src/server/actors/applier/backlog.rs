@@ -12,7 +12,7 @@ use super::{Applier, Apply};
 use crate::core::write_throttle::WriteThrottle;
 
 /// The applier pauses when the unbatched writes reach this multiple of the batch limit.
-pub(super) const OVERLAY_BATCHES: usize = 10;
+const OVERLAY_BATCHES: usize = 10;
 /// The applier pauses at this many bytes of uncommitted values, batched or not. A small memory
 /// budget lowers the limit.
 const OVERLAY_BYTES: usize = 64 << 20;

@@ -5,6 +5,7 @@
 //!
 //! - before a snapshot is recorded, every `snapshot-count` entries or 256 MiB of WAL
 //! - 10 s after the last sync, if anything was written since
+//! - after 5,000 deletes of a compaction, so that the engine can reuse their space
 //! - for a defragmentation, `etcdctl snapshot save`, the `Hash` call, and a compaction with
 //!   `--physical`
 //! - before the key index is saved, and at shutdown
@@ -23,7 +24,6 @@ use engine_api::Durability;
 use failpoint::failpoint;
 use tokio::sync::oneshot;
 
-use super::backlog::OVERLAY_BATCHES;
 use super::{Applier, Options};
 use crate::actors::answer;
 use crate::actors::committer::{BatchCommitted, Commit};
@@ -61,6 +61,8 @@ pub(super) struct Batches {
     pub(super) durability: DurabilityPolicy,
     /// Whether the next batch has to be durable.
     pub(super) wants_durable: bool,
+    /// The number of compaction deletes in the next batch.
+    pub(super) deletes: usize,
     has_durability_timer: bool,
     /// These callers wait until the next batch is durable.
     checkpoints: Vec<oneshot::Sender<Index>>,
@@ -77,6 +79,7 @@ impl Batches {
             rule: BatchRule::new(options.batch_interval, options.batch_limit),
             durability: DurabilityPolicy::new(now),
             wants_durable: false,
+            deletes: 0,
             has_durability_timer: false,
             checkpoints: Vec::new(),
             flushes: Vec::new(),
@@ -90,8 +93,6 @@ impl Batches {
 struct PendingBatch {
     commit: Commit,
     waits: InFlightBatch,
-    /// How many operations are compaction deletes, or writes to tables other than `key`.
-    deletes: usize,
     /// The size of its writes to the `key` table.
     bytes: usize,
 }
@@ -189,7 +190,7 @@ impl Applier {
             return;
         }
         failpoint!("commitBeforePreCommitHook");
-        let deletes = self.machine.waiting().0 - self.machine.store.pending();
+        self.batches.durability.add_deletes(std::mem::take(&mut self.batches.deletes));
         let bytes = self.machine.store.pending_bytes();
         let (mut batch, index) = self.machine.cut();
         failpoint!("commitAfterPreCommitHook");
@@ -209,7 +210,7 @@ impl Applier {
         };
         let engine = now.engine.clone();
         let commit = Commit { engine, batch, index, durability };
-        self.batches.queue.push_back(PendingBatch { commit, waits, deletes, bytes });
+        self.batches.queue.push_back(PendingBatch { commit, waits, bytes });
         if !self.is_committing() {
             self.commit_next();
         }
@@ -218,7 +219,7 @@ impl Applier {
 
     /// Sends the next queued batch. The committer must be idle.
     fn commit_next(&mut self) {
-        let Some(PendingBatch { commit, waits, bytes, .. }) = self.batches.queue.pop_front() else {
+        let Some(PendingBatch { commit, waits, bytes }) = self.batches.queue.pop_front() else {
             return;
         };
         self.backlog.commit_begins(bytes);
@@ -229,12 +230,12 @@ impl Applier {
         self.deps.committer.do_send(commit);
     }
 
-    /// Whether compaction has to pause, because too many of its deletes are uncommitted. Client
-    /// writes could stall behind those batches.
+    /// Whether compaction has to wait for the next batch. Client writes could stall behind a long
+    /// commit. But each batch has room for more deletes than writes, so that compaction keeps up
+    /// even if the engine is the bottleneck.
     pub(super) fn deletes_are_full(&self) -> bool {
-        let cut: usize = self.batches.queue.iter().map(|cut| cut.deletes).sum();
-        let deletes = cut + self.machine.waiting().0 - self.machine.store.pending();
-        self.is_committing() && deletes >= OVERLAY_BATCHES * self.options.batch_limit
+        self.is_committing()
+            && self.batches.deletes >= self.options.batch_limit + self.machine.store.pending()
     }
 }
 

@@ -10,8 +10,7 @@ use super::Applier;
 use crate::core::apply::Effects;
 use crate::core::mvcc::compact::{Compaction, SliceProgress};
 
-/// Drops up to `limit` superseded revisions. A slice also ends after about 0.2 ms, because it
-/// blocks the applier.
+/// Continues a compaction by up to `limit` revisions.
 #[derive(Message)]
 #[rtype(result = "Slice")]
 pub struct CompactSlice {
@@ -20,6 +19,8 @@ pub struct CompactSlice {
     /// Whether to start over at the first key.
     pub first: bool,
     pub limit: usize,
+    /// The slice also ends after this time, because it blocks the applier.
+    pub time: Duration,
 }
 
 /// The result of a [`CompactSlice`].
@@ -29,17 +30,17 @@ pub struct Slice {
     pub dropped: usize,
     /// Whether the compaction is complete.
     pub done: bool,
-    /// The fraction of the slice's work limit that was used, from 0 to 1.
+    /// The fraction of the configured pause that should follow, from 0 to 1.
     pub part: f64,
     /// How long the slice blocked the applier.
     pub took: Duration,
 }
 
-/// The time limit of a slice. It is short compared with the fsync that every write waits for.
-const SLICE_TIME: Duration = Duration::from_micros(200);
+/// The least fraction of the pause. It follows a slice that gave the engine no work.
+const PART_MIN: f64 = 0.05;
 
-/// The time limit is checked after this many dropped revisions, or ten times as many visited keys.
-/// That takes about 100 us.
+/// The time limit is checked after this many revisions, or ten times as many visited keys. That
+/// takes up to 100 us.
 const SLICE_STEP: usize = 64;
 
 impl Handler<CompactSlice> for Applier {
@@ -61,17 +62,17 @@ impl Handler<CompactSlice> for Applier {
         let held = Instant::now();
         failpoint!("compactAfterAcquiredBatchTxLock");
         let (store, batch) = self.machine.maintenance();
+        let revisions = store.now().index().revisions();
         let began = Instant::now();
         let mut sliced = SliceProgress { dropped: 0, done: false };
         // A key without superseded revisions counts as a tenth of a revision.
-        let steps_max = slice.limit.div_ceil(SLICE_STEP);
-        let mut steps = steps_max;
+        let mut steps = slice.limit.div_ceil(SLICE_STEP);
         while steps > 0 && !sliced.done && sliced.dropped < slice.limit {
             let limit = SLICE_STEP.min(slice.limit - sliced.dropped);
             let step = compaction.slice(store, batch, limit * 10, limit);
             sliced = SliceProgress { dropped: sliced.dropped + step.dropped, done: step.done };
             steps -= 1;
-            if began.elapsed() >= SLICE_TIME {
+            if began.elapsed() >= slice.time {
                 break;
             }
         }
@@ -81,11 +82,12 @@ impl Handler<CompactSlice> for Applier {
             failpoint!("compactBeforeCommitBatch");
             self.compaction = Some(compaction);
         }
-        if sliced.dropped > 0 {
+        self.batches.deletes += sliced.dropped;
+        if self.machine.store.now().index().revisions() < revisions {
             self.publish(&Effects::default());
         }
         self.after_change(ctx);
-        let part = 1.0 - steps as f64 / steps_max.max(1) as f64;
+        let part = (sliced.dropped as f64 / slice.limit as f64).max(PART_MIN);
         let SliceProgress { dropped, done } = sliced;
         MessageResult(Slice { dropped, done, part, took: held.elapsed() })
     }

@@ -60,6 +60,7 @@ impl Applier {
         self.applier_metrics.store(now, 0);
         self.applier_metrics.compacted(compacted);
         self.compaction = None;
+        self.batches.deletes = 0;
         self.compaction_floor = restored.unfinished.unwrap_or(compacted + 1);
         self.snapshots.installed(self.machine.applied());
         self.saving.replaced();

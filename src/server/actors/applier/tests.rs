@@ -459,7 +459,8 @@ fn an_entry_that_fails_halfway_leaves_nothing_in_the_engine() {
 #[test]
 fn a_compaction_does_not_run_ahead_of_the_engine() {
     async fn next_slice(rig: &Rig, at: i64, first: bool) -> Slice {
-        rig.applier.send(CompactSlice { at, first, limit: 500 }).await.expect("the applier runs")
+        let slice = CompactSlice { at, first, limit: 500, time: Duration::MAX };
+        rig.applier.send(slice).await.expect("the applier runs")
     }
     actix::System::new().block_on(async {
         let dir = tempfile::tempdir().unwrap();
@@ -482,6 +483,14 @@ fn a_compaction_does_not_run_ahead_of_the_engine() {
             dropped += slice.dropped;
             assert!(!slice.done && dropped < 2000, "{dropped} deletes wait for the engine");
         }
+        assert_eq!(next_slice(&rig, at, false).await.dropped, 0);
+        // Writes make room for as many deletes, or they would outrun the compaction.
+        rig.requests((0..600).map(|n| put("other", &n.to_string())).collect());
+        rig.applied().await;
+        for _ in 0..10 {
+            dropped += next_slice(&rig, at, false).await.dropped;
+        }
+        assert!((700..2000).contains(&dropped), "{dropped} deletes for 600 writes");
         drop(busy);
         let started = Instant::now();
         loop {

@@ -95,7 +95,8 @@ impl RevisionPins {
         self.state.lock().floor
     }
 
-    fn try_release_below(&self, at: i64, is_overdue: bool) -> bool {
+    /// Like [`RevisionPins::release_below`], but returns false instead of waiting.
+    pub fn try_release_below(&self, at: i64, is_overdue: bool) -> bool {
         let mut state = self.state.lock();
         let dropped = state.floor..at;
         let blocks = |pin: &Pinned| {
