@@ -77,6 +77,7 @@ impl Rows {
     }
 
     /// The row that row `n` supersedes.
+    #[cfg(test)]
     fn predecessor(&self, n: u64) -> Option<u64> {
         let j = n.checked_sub(self.keys)?;
         Some(if j < self.keys { self.permuted(j) } else { j })
@@ -139,6 +140,12 @@ pub struct State {
     pub written: u64,
     /// The predecessors of the rows below this number are dropped.
     pub compacted: u64,
+    /// What `compacted` will be after the compaction in progress.
+    compacting: u64,
+    /// The compaction in progress has passed the rows below this number.
+    swept: u64,
+    /// The number of rows that compactions have dropped.
+    dropped: u64,
     /// All rows below this number are dropped.
     pub cut: u64,
     /// The applied index that the last batch carried; 0 before the first.
@@ -148,7 +155,8 @@ pub struct State {
 impl State {
     /// Whether the engine must hold row `n`.
     pub fn holds(&self, rows: &Rows, n: u64) -> bool {
-        n < self.written && n >= self.cut && rows.successor(n) >= self.compacted
+        let compacted = if n < self.swept { self.compacting } else { self.compacted };
+        n < self.written && n >= self.cut && rows.successor(n) >= compacted
     }
 
     /// The rows that the engine must hold, in order.
@@ -158,12 +166,12 @@ impl State {
 
     /// The number of rows that the engine must hold, as long as nothing was cut.
     pub fn count(&self, rows: &Rows) -> u64 {
-        self.written - self.compacted.saturating_sub(rows.keys())
+        self.written.min(rows.keys()) + self.superseded(rows)
     }
 
     /// Rows whose predecessors wait for a compaction.
     pub fn superseded(&self, rows: &Rows) -> u64 {
-        self.written.saturating_sub(self.compacted.max(rows.keys()))
+        self.written.saturating_sub(rows.keys() + self.dropped)
     }
 
     /// Adds the next `count` rows to `batch`.
@@ -175,17 +183,24 @@ impl State {
         self.applied += count;
     }
 
-    /// Adds the removal of at most `count` superseded rows.
+    /// Adds the removal of at most `count` superseded rows, and returns their number. As in the
+    /// server, a compaction covers what was superseded at its start, and deletes in revision order.
     pub fn compact(&mut self, rows: &Rows, count: u64, batch: &mut Batch) -> u64 {
-        let from = self.compacted.max(rows.keys());
-        let to = self.written.min(from + count);
-        for n in from..to {
-            if let Some(old) = rows.predecessor(n) {
-                batch.delete(Table::Key, rows.key(old));
+        let count = count.min(self.superseded(rows));
+        let end = self.dropped + count;
+        while self.dropped < end {
+            if rows.keys() + self.dropped >= self.compacting {
+                (self.compacted, self.compacting) = (self.compacting, self.written);
+                // No row outlives two rounds of the permutation.
+                self.swept = self.compacted.saturating_sub(2 * rows.keys());
             }
+            if (self.compacted..self.compacting).contains(&rows.successor(self.swept)) {
+                batch.delete(Table::Key, rows.key(self.swept));
+                self.dropped += 1;
+            }
+            self.swept += 1;
         }
-        self.compacted = to;
-        to - from
+        count
     }
 
     /// Adds the removal of the `count` oldest rows; returns how many there were.
@@ -273,6 +288,24 @@ mod tests {
             assert_eq!(rows.value(n, &mut buffer), value, "a row is the same each time");
         }
         assert_ne!(Rows::new(8, 10, 100).value(0, &mut buffer), rows.value(0, &mut buffer));
+    }
+
+    #[test]
+    fn compactions_beside_writes_delete_in_revision_order() {
+        let (rows, mut state) = (Rows::new(5, 100, 4), State { written: 130, ..State::default() });
+        for _ in 0..10 {
+            let mut superseded: Vec<_> =
+                (state.written - 30..state.written).filter_map(|n| rows.predecessor(n)).collect();
+            superseded.sort_unstable();
+            let (mut batch, mut expected) = (Batch::default(), Batch::default());
+            superseded.iter().for_each(|n| expected.delete(Table::Key, rows.key(*n)));
+            for _ in 0..3 {
+                assert_eq!(state.compact(&rows, 10, &mut batch), 10);
+                state.written += 10;
+                assert_eq!(state.count(&rows), state.live(&rows).count() as u64);
+            }
+            assert_eq!(batch.ops, expected.ops);
+        }
     }
 
     #[test]

@@ -16,6 +16,7 @@ use bytes::BytesMut;
 use engine_api::{Batch, Durability, Engine, Options, Reclaim, Survives, Table};
 use engine_built_in::BuiltIn;
 use quorate_core::bbolt::{ExportTarget, write_tables};
+use quorate_core::durability::DURABLE_AFTER_DELETES;
 
 use self::job::{BATCH_BYTES_MAX, BATCH_MAX, doing};
 pub use self::job::{Event, Job, WorkloadError};
@@ -176,6 +177,7 @@ impl Bench<'_> {
         self.phase(name);
         let engine = Arc::clone(self.engine());
         let mut meter = Meter::start();
+        let mut unsynced_deletes = 0;
         while meter.count < rows && limit.is_none_or(|limit| meter.inside < limit) {
             let left = rows - meter.count;
             let (mut batch, mut count) = (Batch::default(), 0);
@@ -186,6 +188,7 @@ impl Bench<'_> {
                 }
                 if drops > 0 {
                     let dropped = self.state.compact(&self.rows, drops, &mut batch);
+                    unsynced_deletes += dropped as usize;
                     if puts == 0 {
                         count = dropped;
                     }
@@ -193,7 +196,11 @@ impl Bench<'_> {
                 self.state.meta(&mut batch);
             });
             meter.bytes += batch.ops.iter().map(|op| op.len() as u64).sum::<u64>();
-            let durability = self.due(durability);
+            let is_due = unsynced_deletes >= DURABLE_AFTER_DELETES;
+            let durability = self.due(if is_due { Durability::Durable } else { durability });
+            if durability == Durability::Durable {
+                unsynced_deletes = 0;
+            }
             meter.call(count, || engine.commit(&batch, durability)).map_err(doing("commit"))?;
             meter.aside(|| drop(batch));
             if count == 0 {
