@@ -73,8 +73,10 @@ func churn(r *run) {
 	puts, bytes := fromDue.succeeded(), (after-before)*(1<<20)
 	r.report("puts per second", puts/seconds)
 	r.report("compactions begun", float64(store.compactions))
-	r.report("written to disk, MB per second", bytes/1e6/seconds)
-	r.report("written to disk, bytes per put", bytes/puts)
+	if after > 0 {
+		r.report("written to disk, MB per second", bytes/1e6/seconds)
+		r.report("written to disk, bytes per put", bytes/puts)
+	}
 	r.report("database MB, largest", slices.Max(store.size))
 	r.report("database MB, median", summarize(store.size).median)
 	r.report("database MB in use, median", summarize(store.inUse).median)

@@ -278,6 +278,10 @@ func (t *traffic) reportLatency() {
 func (k *kube) load(drive func(context.Context, *series, call)) {
 	r, t := k.run, k.newTraffic()
 	missing := func() float64 { return float64(apiServers*k.watched.Load()) - t.lag.succeeded() }
+	finishObserver := func() {}
+	if r.settings["observer"] > 0 {
+		finishObserver = r.startClient(observerCommand)
+	}
 	reportLeaderChanges := r.countLeaderChanges(r.members)
 	cpu := r.measure(func() {
 		t.send(r.window(), drive)
@@ -291,5 +295,6 @@ func (k *kube) load(drive func(context.Context, *series, call)) {
 	r.report("requests per second", requests/r.duration().Seconds())
 	r.reportCost(cpu, requests)
 	t.reportLatency()
+	finishObserver()
 	r.countErrors("an event is missing", int(missing()))
 }

@@ -63,6 +63,10 @@ func main() {
 	// The client shares the CPUs with the members, so it should spend little on garbage collection.
 	debug.SetGCPercent(400)
 	debug.SetMemoryLimit(4 << 30)
+	if len(os.Args) == 4 && os.Args[1] == observerCommand {
+		observe(os.Args[2], os.Args[3])
+		return
+	}
 	if len(os.Args) == 4 && os.Args[1] == probeCommand {
 		probe(os.Args[2], os.Args[3])
 		return

@@ -76,24 +76,31 @@ func probe(dir, endpoint string) {
 // besideProbe measures load, and what the probe sees from its start until a second after its end.
 func (r *run) besideProbe(load func()) float64 {
 	time.Sleep(settleTime)
-	cmd := exec.CommandContext(r.ctx, must(os.Executable()), probeCommand, r.dir, r.members[0].clientURL)
+	finish := r.startClient(probeCommand)
+	cpu := r.measure(func() { load(); time.Sleep(time.Second) })
+	finish()
+	return cpu
+}
+
+// startClient runs a client of the first member in a process of its own. finish ends it, and reports its results.
+func (r *run) startClient(command string) (finish func()) {
+	cmd := exec.CommandContext(r.ctx, must(os.Executable()), command, r.dir, r.members[0].clientURL)
 	cmd.Stderr, cmd.SysProcAttr = os.Stderr, ownSession
 	input, output := must(cmd.StdinPipe()), bufio.NewReader(must(cmd.StdoutPipe()))
 	check(cmd.Start())
-	defer cmd.Wait()
-	defer input.Close()
+	r.cleanups = append(r.cleanups, func() { input.Close(); cmd.Wait() })
 	must(output.ReadString('\n'))
-	cpu := r.measure(func() { load(); time.Sleep(time.Second) })
-	input.Close()
-	var seen result
-	check(json.NewDecoder(output).Decode(&seen))
-	for _, m := range seen.Measurements {
-		r.report(m.Name, m.Value)
+	return func() {
+		input.Close()
+		var seen result
+		check(json.NewDecoder(output).Decode(&seen))
+		for _, m := range seen.Measurements {
+			r.report(m.Name, m.Value)
+		}
+		for text, times := range seen.Errors {
+			r.countErrors(text, times)
+		}
 	}
-	for text, times := range seen.Errors {
-		r.countErrors(text, times)
-	}
-	return cpu
 }
 
 var errEnough = errors.New("the scenario has done enough")

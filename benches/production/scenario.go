@@ -26,13 +26,13 @@ const commonDefaults = "members=1,seconds=12,conns=1,mbit=0,split=0,budget=0"
 
 const outageDefaults = "members=3,rate=100,deadline=10"
 
-var mayBeZero = []string{"mbit", "split", "budget", "cached", "scrub", "compact", "relay", "kills", "restarts", "pause"}
+var mayBeZero = []string{"mbit", "split", "budget", "cached", "observer", "scrub", "compact", "relay", "kills", "restarts", "pause"}
 
 var scenarios = []scenario{
 	{"put", "members=3,keys=100000,n=200,conns=10,seconds=8", plainPut, ""},
 	{"get", "members=3,keys=100000,n=200,conns=10,seconds=8", plainGet, ""},
-	{"kube", "members=3,seconds=20,nodes=5000,pods=10000,percent=100,cached=0", kubeFixed, ""},
-	{"kube-max", "members=3,seconds=20,nodes=5000,pods=10000,n=200,cached=0", kubeMax, ""},
+	{"kube", "members=3,seconds=20,nodes=5000,pods=10000,percent=100,cached=0,observer=0", kubeFixed, ""},
+	{"kube-max", "members=3,seconds=20,nodes=5000,pods=10000,n=200,cached=0,observer=0", kubeMax, ""},
 	{"neighbour-none", "", noNeighbour, ""},
 	{"neighbour-list", "n=20,keys=10000,bytes=20000,deadline=25", listUnpaged, "keys"},
 	{"neighbour-stream", "n=20,keys=10000,bytes=20000,deadline=25", listStreamed, "keys"},

@@ -69,13 +69,23 @@ func machineCPU() float64 {
 	return (user + nice + system + hard + soft + steal) / 100
 }
 
-// usage is the CPU seconds and the MiB written to disk, of all members so far.
+// usage is the CPU seconds of all members so far, and the MiB written to their disk.
 func (r *run) usage() (cpu, written float64) {
 	for _, m := range r.members {
 		cpu += m.cpu()
-		written += float64(m.proc("io", "write_bytes:")) / (1 << 20)
 	}
-	return cpu, written
+	return cpu, r.deviceMiB()
+}
+
+// deviceMiB returns what any process has written to the block device below the members, or 0 without one.
+// A process's own write_bytes misses the journal, and counts a whole large folio for one dirty page.
+func (r *run) deviceMiB() float64 {
+	var dir unix.Stat_t
+	check(unix.Stat(r.dir, &dir))
+	text, _ := os.ReadFile(fmt.Sprintf("/sys/dev/block/%d:%d/stat", unix.Major(dir.Dev), unix.Minor(dir.Dev)))
+	var other, sectors float64
+	fmt.Sscan(string(text), &other, &other, &other, &other, &other, &other, &sectors)
+	return sectors / 2048
 }
 
 // directoryMiB returns the space that the files below dir take. They may vanish meanwhile.
@@ -122,7 +132,9 @@ func (r *run) measure(load func()) float64 {
 	r.report("server CPU s, all members", cpu-cpu0)
 	r.report("client CPU s", own)
 	r.report("other CPU s (probe, noise, steal)", max(0, busy-own-(cpu-cpu0)))
-	r.report("written to disk MiB, all members", written-written0)
+	if written > 0 {
+		r.report("written to disk MiB, all members", written-written0)
+	}
 	r.report("data directories MiB, all members", directories)
 	r.report("new raft terms", float64(r.get(admin, "term").Header.RaftTerm-term))
 	return cpu - cpu0
