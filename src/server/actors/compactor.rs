@@ -183,10 +183,13 @@ impl Compactor {
     }
 
     /// Extends the first compaction over the following ones that wait for no hash and no reader.
-    /// Each would scan the whole index again, and rewrite the same pages.
+    /// Each would scan the whole index again, and rewrite the same pages. A client of a physical
+    /// compaction must not wait for later ones.
     fn merge_queued(&mut self) {
         while let Some(&Job { at, .. }) = self.queue.get(1)
             && !self.needs_hashes()
+            && !self.waiting.iter().any(|waiter| waiter.at < at)
+            && !self.shared.pins.has_lost_pin()
             && self.shared.pins.try_release_below(at, false)
         {
             self.queue.remove(1);
@@ -544,6 +547,16 @@ mod tests {
                 compactor.merge_queued();
                 assert_eq!(compactor.queue.iter().map(|job| job.at).collect::<Vec<_>>(), left);
                 assert!(pin.covers(35));
+                if hashed_bytes_max == 0 {
+                    rig.shared.pins.lose_below(36);
+                    compactor.merge_queued();
+                    assert_eq!(compactor.queue.len(), 2, "merged before the pin could move");
+                    pin.narrow(40);
+                    let reply = oneshot::channel().0;
+                    compactor.waiting.push(AwaitCompaction { at: 30, reply });
+                    compactor.merge_queued();
+                    assert_eq!(compactor.queue.len(), 2, "merged although a client waits");
+                }
             }
             rig.stop().await;
         });

@@ -234,8 +234,10 @@ impl Applier {
     /// commit. But each batch has room for more deletes than writes, so that compaction keeps up
     /// even if the engine is the bottleneck.
     pub(super) fn deletes_are_full(&self) -> bool {
-        self.is_committing()
-            && self.batches.deletes >= self.options.batch_limit + self.machine.store.pending()
+        let writes = self.machine.store.pending();
+        // Large values cut many batches during one commit, and only one gets the full allowance.
+        let extra = if self.batches.queue.is_empty() { self.options.batch_limit } else { writes };
+        self.is_committing() && self.batches.deletes >= writes + extra
     }
 }
 

@@ -95,6 +95,12 @@ impl RevisionPins {
         self.state.lock().floor
     }
 
+    /// Whether a pin has lost its revision. Its holder may still need later ones, and move it there.
+    pub fn has_lost_pin(&self) -> bool {
+        let state = self.state.lock();
+        state.pins.values().any(|pin| pin.revision.is_some_and(|revision| revision < state.floor))
+    }
+
     /// Like [`RevisionPins::release_below`], but returns false instead of waiting.
     pub fn try_release_below(&self, at: i64, is_overdue: bool) -> bool {
         let mut state = self.state.lock();
