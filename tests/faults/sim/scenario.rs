@@ -228,10 +228,10 @@ async fn life(world: Rc<World>, mut random: fastrand::Rng, options: Options) -> 
     recover(&world, &until, SUPERVISOR).await;
     if let Some(known) = v2 {
         let known = known.await.unwrap_or_default();
-        let mut told = Ok(());
+        let mut told = Err("a member does not answer".to_owned());
         let right = async {
             loop {
-                told = v2::is_right(&world, &known);
+                told = v2::is_right(&world, &known).await;
                 if told.is_ok() {
                     return;
                 }

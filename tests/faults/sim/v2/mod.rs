@@ -17,6 +17,7 @@ use quorate::core::v2::{Deadline, Event, HISTORY_EVENTS, Path, Reply, Timestamp,
 use tokio::time::{Instant, sleep, timeout};
 
 use self::record::Record;
+use crate::machine::Process;
 use crate::world::{Failure, World};
 
 const KEYS: usize = 6;
@@ -36,6 +37,8 @@ pub struct Known {
     acknowledged: BTreeMap<String, (Option<String>, u64)>,
     /// The values of puts without an answer. Such a put may still be under way, and take effect after a later one.
     unanswered: Vec<String>,
+    /// The keys of deletes without an answer, for which the same holds.
+    unanswered_deletes: Vec<String>,
 }
 
 /// Lets a writer, two clients that read and swap, and a watcher work until `end`. Returns what the
@@ -115,7 +118,10 @@ impl Client<'_> {
             // A refusal is as certain as a success: the key was not there.
             let seen = self.record.borrow().seen;
             let Ok(event) = self.propose(request, is_short).await else {
-                known.unanswered.extend(value);
+                match value {
+                    Some(value) => known.unanswered.push(value),
+                    None => known.unanswered_deletes.push(path),
+                }
                 continue;
             };
             self.world.count("write of the v2 API");
@@ -200,9 +206,17 @@ impl Client<'_> {
     }
 }
 
+/// Whether the member's history shows that the write at `index` lasted until a later change of `key`.
+async fn was_replaced(process: &Process, key: &str, index: u64) -> bool {
+    let watch = Watch { path: Path::new(key), recursive: false, stream: false, since: index + 1 };
+    let next = process.access.member.watch_v2(watch).await.map(|watching| watching.events);
+    let Ok(Events::Past(event)) = next else { return false };
+    event.prev_node.as_ref().is_some_and(|node| node.modified == index)
+}
+
 /// Whether every member shows what is known, and nothing whose time is up by all clocks. Each machine may have a time of
 /// its own, and only the leader's counts.
-pub fn is_right(world: &World, known: &Known) -> Result<(), String> {
+pub async fn is_right(world: &World, known: &Known) -> Result<(), String> {
     let machines = world.machines.borrow().len();
     let processes: Vec<_> = (0..machines).filter_map(|at| world.process(at)).collect();
     let clocks = processes.iter().map(|process| process.access.member.moment());
@@ -218,7 +232,11 @@ pub fn is_right(world: &World, known: &Known) -> Result<(), String> {
             let (found, modified) = value(key).unzip();
             let came_late = modified > Some(*index)
                 && found.as_ref().is_some_and(|it| known.unanswered.contains(it));
-            if found != *expected && !came_late {
+            let may_be_deleted = found.is_none() && known.unanswered_deletes.contains(key);
+            if found != *expected
+                && !came_late
+                && !(may_be_deleted && was_replaced(&process, key, *index).await)
+            {
                 return Err(format!("{key} is {found:?}, and {expected:?} was acknowledged"));
             }
         }
