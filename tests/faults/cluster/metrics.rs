@@ -268,6 +268,12 @@ fn all_metrics_move() {
                 client.put("a", "2").await.unwrap();
             })
             .await;
+        watcher
+            .moves(&["etcd_server_slow_read_indexes_total"], async || {
+                cluster.fail(leader, "raftBeforeLeaderSend", "1*sleep(800)").await;
+                cluster.client(others(leader)[0]).get("a").await.unwrap();
+            })
+            .await;
         // The monitor looks once a second.
         cluster.fail(leader, "beforeApplyOneEntryNormal", "1*sleep(2500)").await;
         watcher
@@ -353,6 +359,9 @@ fn all_metrics_move() {
         let port = address(cluster.members[leader].peer_port);
         garbage(port, "/raft", cluster_id);
         garbage(port, "/raft/snapshot", cluster_id);
+
+        // The probers report only every 30 s.
+        watcher.moves(&["etcd_network_peer_round_trip_time_seconds"], async || {}).await;
 
         // The leader's disk hangs for longer than an election timeout; then it is left alone.
         for path in ["/health", "/readyz"] {
