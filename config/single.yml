@@ -342,7 +342,7 @@ distributed-tracing-sampling-rate: 0
 # MVCC revisions that a compaction deletes in one batch. More: faster, but other requests wait longer.
 compaction-batch-limit: 1000
 
-# Nanoseconds between such batches (10 ms). 0: the default.
+# Nanoseconds between such batches (10 ms), and a tenth of it while another compaction waits. 0: the default.
 compaction-sleep-interval: 10000000
 
 # Nanoseconds between progress notifications to an idle watch that asked for them (10 min). 0: the default.
