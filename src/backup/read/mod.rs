@@ -4,7 +4,8 @@
 //! | --- | --- |
 //! | `options.rs` | the flags that name a backup and a moment |
 //! | `download.rs` | runs the requests, ahead of their use |
-//! | `replica.rs` | loads a snapshot into an engine, and applies entries to it |
+//! | `replica.rs` | loads a snapshot into an engine, and checks each replayed segment |
+//! | `replayer.rs` | applies entries to an engine |
 //! | `search.rs` | finds the entry that a time means |
 //! | `past.rs` | reads keys as they were |
 //! | `restore.rs` | makes a data directory or a snapshot file |
@@ -14,6 +15,7 @@
 mod download;
 mod options;
 mod past;
+mod replayer;
 mod replica;
 mod restore;
 mod search;
@@ -34,6 +36,7 @@ use quorate_storage::offline::job::Job;
 use self::download::Downloader;
 pub use self::options::{BackupArgs, MomentArgs};
 pub use self::past::Past;
+pub use self::replayer::{Pace, Replayer};
 pub use self::replica::Replica;
 pub use self::restore::{Bump, Renewal, Restoration};
 pub use self::summary::Summary;

@@ -92,17 +92,17 @@ impl Replica {
         let to = KeyRange::of(key, range_end).map_or(Some(after(key)), |it| it.to.map(Vec::from));
         // A restore raises the revision by a row with an empty key, which no client sees.
         let mut from = Some(key.max(&[0][..]).to_vec());
-        let store = self.machine.store.now();
+        let store = self.state.machine.store.now();
         let pages = std::iter::from_fn(move || {
             let first = from.take()?;
-            let (mut page, values) = (Vec::new(), ValueReader::new(&*self.engine.engine));
+            let (mut page, values) = (Vec::new(), ValueReader::new(&*self.state.engine.engine));
             store.visit(KeyRange { from: &first, to: to.as_deref() }, i64::MAX, |key, found| {
                 let value = store.value(&values, found.modified).and_then(|value| {
                     value
                         .parse()
                         .map_err(|_| quorate_core::mvcc::ReadError::Damaged(found.modified))
                 });
-                page.push(value.map_err(|error| self.engine.unreadable(error).into()));
+                page.push(value.map_err(|error| self.state.engine.unreadable(error).into()));
                 from = (page.len() == PAGE_KEYS).then(|| after(key));
                 from.is_none()
             });

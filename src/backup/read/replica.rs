@@ -4,43 +4,33 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use engine_api::{Durability, Table};
+use engine_api::Table;
 use prost::Message;
-use quorate_core::apply::{Effects, Fatal, StateMachine};
+use quorate_core::apply::StateMachine;
 use quorate_core::backup::choice::Moment;
 use quorate_core::backup::digest::{self, StateDigests};
 use quorate_core::backup::layout::{HistoryId, LogName, Name, SnapshotName};
 use quorate_core::backup::{EntryId, Point, times};
 use quorate_core::compare::State;
 use quorate_core::membership::{Membership, server_version};
-use quorate_core::mvcc::ValueReader;
-use quorate_core::mvcc::compact::Compaction;
-use quorate_core::quota::{Quota, Sizes};
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_core::v2;
 use quorate_storage::offline::backend::NamedEngine;
 use quorate_storage::offline::error::OfflineError;
 use quorate_storage::offline::job::Job;
 
-use super::{Backup, Listed};
+use super::{Backup, Listed, Replayer};
 use crate::catalog::{self, History, misnamed};
 use crate::error::{BackupError, BadObject, Flaw};
 use crate::frame::{Content, Frame, Manifest, Segment};
 use crate::payload::{Entries, Rows, V2_TABLE};
 
-/// An engine batch has up to this many changes and bytes.
-const BATCH_CHANGES: usize = 20_000;
-const BATCH_BYTES: usize = 8 << 20;
-/// After this many bytes a batch is durable, so that the engine reuses the space of compacted
-/// revisions.
-const DURABLE_BYTES: usize = 256 << 20;
 /// The size that is assumed of a snapshot's part, to bound the downloads.
 const PART_BYTES: u64 = 8 << 20;
 
 /// The state at a point of a history.
 pub struct Replica {
-    pub engine: NamedEngine,
-    pub machine: StateMachine,
+    pub state: Replayer,
     pub history: HistoryId,
     pub point: Point,
     /// The entries that were replayed, and the recorded states that they were compared with.
@@ -50,7 +40,6 @@ pub struct Replica {
     pub(super) steps_back: Vec<(Point, Point)>,
     /// The end of the last segment that was applied.
     end: Option<EntryId>,
-    buffered_bytes: usize,
     skips_digests: bool,
 }
 
@@ -120,20 +109,16 @@ impl Backup {
         {
             return Err(damaged(&"its rows have another index or revision than its name").into());
         }
-        let mut replica = Replica {
-            engine,
-            machine,
+        Ok(Replica {
+            state: Replayer::new(engine, machine, restored.unfinished, &mut |_, _| job.check())?,
             history: id.clone(),
             point: name.point,
             entries: 0,
             comparisons: 0,
             steps_back: Vec::new(),
             end: None,
-            buffered_bytes: 0,
             skips_digests: self.skips_digests,
-        };
-        restored.unfinished.map_or(Ok(()), |at| replica.compact(at))?;
-        Ok(replica)
+        })
     }
 
     /// Advances to `entry`, which [`Backup::resolve`] has made of `moment`, and on to `moment`. The second step fails if
@@ -171,7 +156,7 @@ impl Backup {
         job.progress.step("replaying", needed.map(|(_, bytes)| bytes).sum());
         let cause = loop {
             let bad = match self.apply_log(replica, &log, moment, history.span.last.index, job) {
-                Ok(()) => return replica.commit(),
+                Ok(()) => return Ok(replica.state.commit()?),
                 Err(BackupError::Object(bad)) => bad,
                 Err(error) => return Err(error),
             };
@@ -191,7 +176,7 @@ impl Backup {
         };
         if moment.is_met_by(replica.point) && !matches!(cause.flaw, Flaw::Differs(_)) {
             job.progress.warn(format!("{cause}, but it lies behind the moment"));
-            return replica.commit();
+            return Ok(replica.state.commit()?);
         }
         Err(BackupError::Broken { cause, history: replica.history.clone(), last: replica.point })
     }
@@ -243,7 +228,7 @@ impl Backup {
 
 impl Replica {
     pub fn digests(&self) -> StateDigests {
-        digest::of_state(&State::of(&self.machine), self.machine.v2.tree())
+        digest::of_state(&State::of(&self.state.machine), self.state.machine.v2.tree())
     }
 
     /// Applies a segment of the object `name`. Breaks at the first entry beyond `moment`.
@@ -263,11 +248,9 @@ impl Replica {
         if !indexes.eq(after.index + 1..=head.entry.index) {
             return Err(misnamed(name).into());
         }
-        self.machine.members.learners_max = payload.learners_max.try_into().unwrap_or(usize::MAX);
+        self.state.machine.members.learners_max =
+            payload.learners_max.try_into().unwrap_or(usize::MAX);
         let differs = |what: String| Flaw::Differs(what).of(name);
-        let mut effects = Effects::default();
-        let engine = self.engine.engine.clone();
-        let mut values = ValueReader::new(&*engine);
         let start = self.point;
         for shipped in payload.entries.iter().filter(|it| it.entry.index > start.index) {
             let index = shipped.entry.index;
@@ -277,15 +260,11 @@ impl Replica {
             if !is_short_of && !moment.includes(shipped.point()) {
                 return Ok(ControlFlow::Break(()));
             }
-            self.machine.now = v2::Timestamp(shipped.time.saturating_mul(1_000_000));
-            let (entry, sizes) = (&shipped.entry, Sizes::default);
-            match self.machine.apply(&values, entry, |_| false, Quota::OFF, sizes, &mut effects) {
-                Ok(_) => {}
-                Err(Fatal::Storage(error)) => return Err(self.engine.failed(error).into()),
-                Err(error) => return Err(differs(error.to_string()).into()),
-            }
+            self.state.machine.now = v2::Timestamp(shipped.time.saturating_mul(1_000_000));
+            let applied = self.state.apply(&shipped.entry, &mut |_, _| Ok(()))?;
+            let effects = applied.map_err(|error| differs(error.to_string()))?;
             let applied =
-                Point { revision: self.machine.store.now().revision(), ..shipped.point() };
+                Point { revision: self.state.machine.store.now().revision(), ..shipped.point() };
             let changes = digest::of_changes(&effects.events);
             if shipped
                 .changes
@@ -298,14 +277,6 @@ impl Replica {
                 self.steps_back.push((self.point, applied));
             }
             (self.point, self.entries) = (applied, self.entries + 1);
-            let compaction = std::mem::take(&mut effects).compactions.pop();
-            if compaction.is_some() || self.is_batch_full() {
-                // A view must be younger than the last commit, and holds up some engines' next one.
-                drop(values);
-                compaction.map_or(Ok(()), |scheduled| self.compact(scheduled.at))?;
-                self.commit()?;
-                values = ValueReader::new(&*engine);
-            }
         }
         self.end = Some(head.entry);
         if !self.skips_digests {
@@ -330,35 +301,6 @@ impl Replica {
                 Err(Flaw::Differs(what).of(name))
             }
         }
-    }
-
-    fn is_batch_full(&self) -> bool {
-        self.machine.waiting().0 >= BATCH_CHANGES
-            || self.machine.store.pending_bytes() >= BATCH_BYTES
-    }
-
-    /// Drops superseded revisions, so that a long replay needs no more space than the cluster did.
-    fn compact(&mut self, at: i64) -> Result<(), BackupError> {
-        let mut compaction = Compaction::new(at);
-        loop {
-            let (store, batch) = self.machine.maintenance();
-            let is_done = compaction.slice(store, batch, usize::MAX, BATCH_CHANGES).done;
-            self.commit()?;
-            if is_done {
-                return Ok(());
-            }
-        }
-    }
-
-    fn commit(&mut self) -> Result<(), BackupError> {
-        self.buffered_bytes += self.machine.store.pending_bytes();
-        let is_durable = self.buffered_bytes >= DURABLE_BYTES;
-        self.buffered_bytes %= DURABLE_BYTES;
-        let durability = if is_durable { Durability::Durable } else { Durability::Buffered };
-        let committed = self.engine.engine.commit(&self.machine.cut().0, durability);
-        committed.map_err(|error| self.engine.failed(error))?;
-        self.machine.store.committed();
-        Ok(())
     }
 }
 

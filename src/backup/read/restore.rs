@@ -22,7 +22,7 @@ use quorate_storage::offline::job::Job;
 use quorate_storage::offline::restore::{Plan, Restored, Staging, raise_revision};
 
 use super::past::empty_engine;
-use super::{Backup, Listed, Replica};
+use super::{Backup, Listed, Replayer, Replica};
 use crate::catalog::if_sound;
 use crate::error::BackupError;
 use crate::ship::{self, RESTORED_FILE};
@@ -115,7 +115,7 @@ impl Backup {
         let new_engine = || empty_engine(plan.engine, &plan.options, &work);
         let mut replica = self.replay(history, moment, &new_engine, job)?;
         let done = replica.renew(renewal.bump)?;
-        let Replica { engine, machine, .. } = replica;
+        let Replayer { engine, machine, .. } = replica.state;
         let v2 = machine.v2.shown().has_begun().then(|| {
             let (mut v2, mut members) = (machine.v2, Membership::new(ClusterId(0), MemberId(0), 0));
             members.restore(plan.members.values().cloned(), []);
@@ -153,7 +153,7 @@ impl Backup {
         let file = file.map_err(FileError::at("create", path))?;
         let mut past = self.past(history, moment, job)?;
         let done = past.replica.renew(bump)?;
-        let engine = &past.replica.engine;
+        let engine = &past.replica.state.engine;
         job.progress.step("writing", engine.engine.size_in_use().unwrap_or_default());
         let mut out = DigestWriter::new(BufWriter::with_capacity(1 << 20, Watched(&file, job)));
         let written = write_tables(&*engine.view()?, ExportTarget::Client, &mut out);
@@ -171,7 +171,7 @@ impl Backup {
 impl Replica {
     /// Takes from the rows what was only true of the old cluster, and raises the revision.
     fn renew(&mut self, bump: Bump) -> Result<Restoration, BackupError> {
-        let (machine, mut batch) = (&mut self.machine, Batch::default());
+        let (machine, mut batch) = (&mut self.state.machine, Batch::default());
         // The holders of leases need time to find the new cluster.
         for (id, _) in machine.leases.clone().iter() {
             machine.leases.checkpoint(id, 0);
@@ -189,8 +189,8 @@ impl Replica {
             Bump::To(safe) => safe.saturating_sub(revision).max(0) as u64,
         };
         raise_revision(&mut batch, revision, bump)?;
-        let committed = self.engine.engine.commit(&batch, Durability::Buffered);
-        committed.map_err(|error| self.engine.failed(error))?;
+        let committed = self.state.engine.engine.commit(&batch, Durability::Buffered);
+        committed.map_err(|error| self.state.engine.failed(error))?;
         Ok(Restoration {
             point: self.point,
             bump,

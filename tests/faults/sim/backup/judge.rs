@@ -115,7 +115,7 @@ fn check_newest(bucket: &Bucket, backup: &Backup, now: &PublishedState) -> Verdi
     let held = backup.histories.iter().filter(|listed| listed.span.first.is_some());
     let longest = held.max_by_key(|listed| listed.span.last.index).ok_or("it lists no snapshot")?;
     let replica = restore(bucket, backup, longest, Moment::Newest)?;
-    let machine = &replica.machine;
+    let machine = &replica.state.machine;
     let (store, auth, v2) = (machine.store.now(), &machine.auth, machine.v2.tree());
     let leases: Vec<_> = machine.leases.iter().map(|(id, lease)| (id, lease.ttl)).collect();
     let found = (machine.applied(), store.revision(), leases, auth.revision(), v2.digest());
