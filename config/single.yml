@@ -427,6 +427,10 @@ quorate:
   # Risk: a leader that was chosen with move-leader hands over too.
   leader-priority: 0
 
+  # Keep the cluster version, so that the former etcd can take the data directory back (docs/operations/migration.md).
+  # Risk: once no member has it, the version rises to 3.7 within seconds.
+  hold-cluster-version: false
+
   # Where the continuous backup goes (docs/backup.md): file:///DIR, or s3://BUCKET/PREFIX?region=REGION. The same for all
   # members. Empty: no backup. Risk: whoever reads the store reads all keys, unless backup-public-key is set.
   backup-to: ""

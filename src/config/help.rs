@@ -11,6 +11,7 @@ Usage:
   quorate [serve] [flags]         serve a member of a cluster
   quorate --config-file <path>    serve a member with all settings from a file
   quorate local-cluster [flags]   run a cluster on this machine, to try it out
+  quorate rehearse                try the move from etcd on a copy of its data
   quorate gateway start           forward TCP connections to members
   quorate grpc-proxy start        serve clients in front of members, with shared watches
   quorate engines                 list the storage engines and their options

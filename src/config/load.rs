@@ -73,6 +73,7 @@ fn load_with(
         raise_timeouts(&mut config, &mut sources.notices);
         adjust_command_line(&mut config, &sources.set);
     } else {
+        let holds = config.extra().hold_cluster_version || env_holds_version(&surroundings.env)?;
         config = Config::default();
         config.extra_mut().warnings = super::backup::ignored(
             &sources.set,
@@ -81,6 +82,8 @@ fn load_with(
         );
         *sources = Sources::default();
         file::read(Path::new(&path), &mut config, sources)?;
+        // etcd drops all flags beside a file. Dropping this one would raise the version for good.
+        config.extra_mut().hold_cluster_version |= holds;
         sources.notices.push(Notice::FileUsed { path: path.into() });
     }
     config.extra_mut().console_beyond_loopback =
@@ -96,6 +99,15 @@ fn load_with(
     validate::validate(&mut config, sources)?;
     validate::resolve(&mut config, sources, surroundings.default_host)?;
     Ok(Asked::Serve(Box::new(config)))
+}
+
+/// Reads the variable of `--hold-cluster-version`, and no other.
+fn env_holds_version(env: &BTreeMap<String, String>) -> Result<bool, ConfigError> {
+    let variable = flags::find("hold-cluster-version").expect("the flag exists").env();
+    let only = env.get(&variable).map(|value| (variable.clone(), value.clone()));
+    let mut config = Config::default();
+    parse_env(&only.into_iter().collect(), &mut config, &mut Sources::default())?;
+    Ok(config.extra().hold_cluster_version)
 }
 
 #[derive(PartialEq)]

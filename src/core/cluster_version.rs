@@ -34,6 +34,23 @@ pub fn decide(
     }
 }
 
+/// Returns the server version that a member with `--hold-cluster-version` reports to its peers.
+/// No leader, of etcd or of Quorate, raises the cluster above the lowest reported version.
+///
+/// A member that is not `caught_up` may not know the cluster version yet, so it allows no raise.
+/// A new cluster has no version to hold, and gets that of its members.
+pub fn held(decided: Option<Version>, caught_up: bool, own: Version) -> Version {
+    if !caught_up {
+        return LOWEST;
+    }
+    decided.filter(|_| is_older(decided, own)).unwrap_or(own)
+}
+
+/// Whether the cluster has the version of an earlier release than `own`.
+pub fn is_older(decided: Option<Version>, own: Version) -> bool {
+    decided.is_some_and(|version| LOWEST < version && version < Version { patch: 0, ..own })
+}
+
 /// Whether any versions of the members could change the cluster's version. If not, no member need be asked.
 pub fn may_change(decided: Option<Version>, target: Option<Version>, own: Version) -> bool {
     match target {
@@ -131,6 +148,21 @@ mod tests {
             assert!(!settled(Version::parse(decided)) || decided == "3.7.0");
             let needed = needs_v2(Version::parse(decided), &versions(servers));
             assert_eq!(needed, expected, "{decided:?} {servers:?}");
+        }
+    }
+
+    #[test]
+    fn one_holding_member_keeps_the_version() {
+        let own = Version { major: 3, minor: 7, patch: 5 };
+        let with_holder = |decided, seen, caught_up| {
+            decide(decided, None, &[Some(own), Some(held(seen, caught_up, own))])
+        };
+        for old in ["3.4", "3.5", "3.6"].map(Version::parse) {
+            assert_eq!(with_holder(old, old, true), None);
+            assert_eq!(with_holder(old, None, false), None, "a holder that has just joined");
+        }
+        for new in [None, Some(LOWEST)] {
+            assert_eq!(with_holder(new, new, true), Version::parse("3.7"));
         }
     }
 }

@@ -187,6 +187,8 @@ pub const FAMILIES: &[(&str, &str, &[&str], Option<(f64, f64, i32)>)] = &[
     ("quorate_memory_used_bytes", "gauge", &["share"], None),
     ("quorate_admission_waiting", "gauge", &["queue"], None),
     ("quorate_admission_wait_seconds", "histogram", &["queue"], Some((0.001, 4.0, 9))),
+    ("quorate_build_info", "gauge", &["version"], None),
+    ("quorate_cluster_version_held", "gauge", &[], None),
     ("quorate_engine_info", "gauge", &["engine"], None),
 ];
 

@@ -54,12 +54,18 @@ pub(super) fn engine(config: &Config) -> Result<&'static BuiltIn, StartError> {
         return Err(several_engines(config, &present));
     }
     let configured = config.storage.engine;
+    // Under the hold, etcd has to be able to read the directory of a new or wiped member too.
+    let for_etcd = engines::etcds().filter(|_| {
+        config.extra().hold_cluster_version && config.storage.engine_options.is_empty()
+    });
     match present.first() {
         Some(&found) if found != configured && !config.given.engine.is_empty() => {
             Err(other_engine(data_dir, found, configured))
         }
         Some(&found) => Ok(found),
-        None if config.given.engine.is_empty() => Ok(under_repair(data_dir).unwrap_or(configured)),
+        None if config.given.engine.is_empty() => {
+            Ok(under_repair(data_dir).or(for_etcd).unwrap_or(configured))
+        }
         None => Ok(configured),
     }
 }

@@ -102,6 +102,7 @@ pub(super) fn identity(shared: &Shared, config: &Config) {
     let metrics = Metrics::global();
     metrics.server_version.with(&[ETCD_VERSION]).set(1.0);
     metrics.server_id.with(&[&shared.member_id.to_string()]).set(1.0);
+    metrics.build_info.with(&[env!("CARGO_PKG_VERSION")]).set(1.0);
     metrics.engine_info.with(&[config.storage.engine.name()]).set(1.0);
     for gate in Gate::ALL {
         let on = f64::from(u8::from(config.gates.enabled(*gate)));
@@ -122,6 +123,18 @@ pub(super) fn identity(shared: &Shared, config: &Config) {
     if let Some(version) = now.members.cluster_version {
         let text = format!("{}.{}", version.major, version.minor);
         metrics.cluster_version.with(&[&text]).set(1.0);
+    }
+    metrics.cluster_version_held.set(f64::from(u8::from(shared.holds_version)));
+    if shared.holds_version {
+        match now.members.cluster_version {
+            Some(version) => {
+                tracing::info!("cluster-version" = %version, "holding the cluster version");
+            }
+            None => tracing::warn!(
+                "--hold-cluster-version finds no cluster version yet: a member that joins holds \
+                 that of its cluster, but a new or restored cluster gets that of its members"
+            ),
+        }
     }
     if let Some(target) = now.members.downgrade {
         tracing::info!(

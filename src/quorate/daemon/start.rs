@@ -195,7 +195,10 @@ fn prepare(config: &Config) -> Result<Config, StartError> {
     // The log begins with the settings, also if the next line says why they do not suit.
     report::settings(&config);
     let engine = engine?;
-    if engine != engines::DEFAULT && config.given.engine.is_empty() {
+    if engine != engines::DEFAULT
+        && config.given.engine.is_empty()
+        && !config.extra().hold_cluster_version
+    {
         tracing::info!(
             engine = engine.name(),
             "no engine is named: the member goes on with the one whose data lies in its directory"
@@ -208,7 +211,7 @@ fn prepare(config: &Config) -> Result<Config, StartError> {
     Ok(config)
 }
 
-fn tokens(config: &Config) -> Result<Arc<Tokens>, ConfigError> {
+pub(super) fn tokens(config: &Config) -> Result<Arc<Tokens>, ConfigError> {
     let ttl = Duration::from_secs(config.auth.token_ttl_s);
     Tokens::new(&config.auth.token, ttl, Box::new(SystemClock::default()))
         .map(Arc::new)

@@ -43,7 +43,7 @@ use crate::core::lease::{
     RevokeWindow,
 };
 use crate::core::raft::failover::lease_extension_ms;
-use crate::core::types::{LeaseId, MemberId, Term};
+use crate::core::types::{LeaseId, Term};
 use crate::metrics::{Metrics, RequestKind};
 
 /// Applied grants, revokes and checkpoints, in raft log order.
@@ -169,13 +169,7 @@ impl LeaseManager {
 
     fn tick(&mut self, ctx: &mut Context<Self>) {
         let now = self.shared.now();
-        let published = self.shared.published.load_full();
-        self.revokes.tick(
-            published
-                .members
-                .members()
-                .any(|member| self.shared.reachable.runs_etcd(MemberId(member.id))),
-        );
+        self.revokes.tick(self.shared.must_suit_etcd());
         self.revoke_expired(ctx);
         let due = self.lessor.checkpoints_due(now, CHECKPOINT_BATCH);
         if !due.is_empty() && !self.shared.exit.failed() {
@@ -449,7 +443,11 @@ mod tests {
             let keeps = async || manager.send(GetTimeToLive(id)).await.expect("it runs").is_ok();
             for (leading, term, expected) in [(true, 1, false), (false, 2, false), (true, 2, true)]
             {
-                shared.set_leader(if leading { shared.member_id } else { MemberId(0) });
+                shared.set_leader(if leading {
+                    shared.member_id
+                } else {
+                    crate::core::types::MemberId(0)
+                });
                 manager.do_send(Promoted(Term(term)));
                 assert_eq!(keeps().await, expected, "term {term}, leading: {leading}");
             }

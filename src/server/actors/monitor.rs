@@ -267,12 +267,13 @@ impl Monitor {
         let members = self.shared.published.load().members.clone();
         let leading = self.shared.is_leading();
         let (decided, target) = (members.cluster_version, members.downgrade);
-        let may_change = cluster_version::may_change(decided, target, self.server);
+        let server = self.shared.reported_version(self.server);
+        let may_change = cluster_version::may_change(decided, target, server);
         if self.negotiating || !leading || !may_change {
             return;
         }
         self.negotiating = true;
-        let (shared, peers, server) = (self.shared.clone(), self.peers.clone(), self.server);
+        let (shared, peers) = (self.shared.clone(), self.peers.clone());
         let asking = async move { server_versions(&shared, &*peers, server).await };
         ctx.spawn(asking.into_actor(self).map(move |servers, this, ctx| {
             match cluster_version::decide(decided, target, &servers) {

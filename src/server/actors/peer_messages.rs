@@ -41,6 +41,8 @@ pub struct Liveness {
     apply_v2: Mutex<HashMap<MemberId, bool>>,
     /// Whether each member runs etcd, judging by the last stream that it opened.
     run_etcd: Mutex<HashMap<MemberId, bool>>,
+    /// Whether each member holds the cluster version, judging by the same stream.
+    hold_version: Mutex<HashMap<MemberId, bool>>,
 }
 
 /// The members that are not known to apply v2 requests.
@@ -87,6 +89,16 @@ impl Liveness {
     /// Whether `id` is known to run etcd.
     pub fn runs_etcd(&self, id: MemberId) -> bool {
         self.run_etcd.lock().get(&id) == Some(&true)
+    }
+
+    /// Records whether `id` runs with `--hold-cluster-version`.
+    pub fn heard_hold(&self, id: MemberId, holds: bool) {
+        self.hold_version.lock().insert(id, holds);
+    }
+
+    /// Whether `id` is known to hold the cluster version.
+    pub fn holds_version(&self, id: MemberId) -> bool {
+        self.hold_version.lock().get(&id) == Some(&true)
     }
 
     /// Returns which of `members` are not known to apply v2 requests.

@@ -261,6 +261,7 @@ pub fn announcement(config: &Config) -> Announcement {
         // Without pre-votes, one broken link would depose the leader.
         fast_elections: config.extra().fast_failover && config.raft.pre_vote,
         leader_priority: config.extra().leader_priority,
+        holds_version: config.extra().hold_cluster_version,
     }
 }
 

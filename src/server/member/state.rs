@@ -9,7 +9,8 @@ use arc_swap::Guard;
 use super::{Member, RequestLimits};
 use crate::actors::peer_messages::V2Support;
 use crate::actors::shared::{PublishedState, RevisionPin};
-use crate::core::membership::Version;
+use crate::core::cluster_version;
+use crate::core::membership::{Version, server_version};
 use crate::core::repair::lineage::Claim;
 use crate::core::types::{ClusterId, Index, MemberId, Term};
 use crate::core::v2::Timestamp;
@@ -37,10 +38,24 @@ impl Member {
         self.shared.cluster_id
     }
 
-    /// Whether another member is known to run etcd.
-    pub fn has_etcd_peer(&self) -> bool {
-        let runs_etcd = |id| self.shared.reachable.runs_etcd(MemberId(id));
-        self.published().members.members().any(|member| runs_etcd(member.id))
+    /// Whether an etcd is a member, or may become one again.
+    pub fn must_suit_etcd(&self) -> bool {
+        self.shared.must_suit_etcd()
+    }
+
+    /// Whether etcd 3.4 may apply the raft log.
+    pub fn must_suit_etcd_3_4(&self) -> bool {
+        cluster_version::needs_v2(self.published().members.cluster_version, &[])
+    }
+
+    /// Whether this member holds the cluster version, or knows a peer that does.
+    pub fn is_version_held(&self) -> bool {
+        self.shared.is_version_held()
+    }
+
+    /// The server version that this member reports to its peers.
+    pub fn reported_version(&self) -> Version {
+        self.shared.reported_version(server_version())
     }
 
     pub fn limits(&self) -> &RequestLimits {

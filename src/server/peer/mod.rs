@@ -80,7 +80,8 @@ pub fn questions(access: Arc<Access>) -> Router {
 }
 
 async fn version(State(member): State<Arc<Member>>, method: Method) -> Response {
-    version_page(&HttpMember(member), &method)
+    let server = member.reported_version().to_string();
+    version_page(&HttpMember(member), &server, &method)
 }
 
 async fn members(

@@ -364,6 +364,7 @@ async fn stream(
     let (mut stream_writer, stream_body) = stream_writer(kind);
     stream_writer.applies_v2 = v2_api_support::applies(&headers);
     stream_writer.announced = headers::get(&headers, announcement::HEADER).unwrap_or_default();
+    let holds_version = stream_writer.announced.holds_version;
     let applies_v2 = stream_writer.applies_v2;
     match peer_handler.network.send(Attach { from, for_us, stream_writer }).await {
         Ok(AttachResult::NotUs) => {
@@ -376,6 +377,7 @@ async fn stream(
             refuse(StatusCode::PRECONDITION_FAILED, "to field mismatch")
         }
         Ok(AttachResult::Yes) => {
+            net.liveness.heard_hold(from, holds_version);
             net.liveness.heard_v2(from, applies_v2);
             // Only Quorate sends this header, and it always does.
             net.liveness.heard_server(from, !headers.contains_key(v2_api_support::HEADER));

@@ -244,6 +244,15 @@ impl Agreement {
                  ends the downgrade"
             )));
         }
+        if !now.v2.is_used()
+            && let Some(held) = now.members.cluster_version.filter(|it| *it >= FIRST_WITHOUT)
+            && self.member.is_version_held()
+        {
+            return Some(Err(format!(
+                "the cluster version is held for etcd {held}, which does not have the v2 API; \
+                 drop --hold-cluster-version on all members first"
+            )));
+        }
         if now.v2.is_astray() {
             return Some(Err("this member has missed writes of the v2 API; remove it from the cluster and add it again \
                              with an empty directory"
@@ -300,6 +309,11 @@ impl Agreement {
         if !now.v2.has_begun()
             && let Some(index) = number(Count::of(&now.v2), &told)?
         {
+            if self.member.is_version_held() {
+                return Err("the v2 API needs a new index, which etcd would not apply; drop \
+                            --hold-cluster-version on all members first"
+                    .to_owned());
+            }
             let request = v2::renumber(index);
             self.member.propose_v2(request).await.map_err(|error| error.to_string())?;
         }

@@ -436,6 +436,10 @@ catalogue! {
         "Writes that are applied but not yet in a commit of the storage engine.";
     applier_queue: Gauge = "quorate_applier_queue", [], NONE,
         "Committed entries that wait to be applied.";
+    build_info: GaugeVec = "quorate_build_info", ["version"], NONE,
+        "1 for the release of Quorate that runs.";
+    cluster_version_held: Gauge = "quorate_cluster_version_held", [], NONE,
+        "1 if this member runs with --hold-cluster-version.";
     engine_info: GaugeVec = "quorate_engine_info", ["engine"], NONE,
         "1 for the storage engine in use.";
     engine_has_checksums: Gauge = "quorate_engine_has_checksums", [], NONE,

@@ -55,6 +55,7 @@ fn touch_all(m: &Metrics) {
     m.http_received.with(&["PUT"]).increment(1);
     m.http_failed.with(&["PUT", "412"]).increment(1);
     m.http_seconds.with(&["PUT"]).record(0.002);
+    m.build_info.with(&["0.4.0"]).set(1);
     m.engine_info.with(&["redb"]).set(1);
     m.memory_budget.with(&["replies"]).set(1);
     m.memory_used.with(&["replies"]).set(1);

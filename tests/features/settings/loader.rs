@@ -536,7 +536,7 @@ fn a_file_with_wrong_values_is_refused_by_key() {
              audit-log, audit-log-reads, audit-log-strict, audit-log-maxsize, audit-log-maxbackup, audit-log-maxage, \
              audit-log-compress, audit-log-rotate, \
              wal-direct-io, auto-repair, scrub-interval, compare-interval, auto-promote, fast-failover, \
-             leader-priority, backup-to, backup-interval, \
+             leader-priority, hold-cluster-version, backup-to, backup-interval, \
              backup-retention, backup-public-key, backup-backlog-bytes, memory-budget-bytes, auto-repair-empty, \
              auto-repair-unmounted, backup-allow-unencrypted, backup-check-interval, backup-check-bytes)",
         ),
@@ -1120,4 +1120,16 @@ fn a_volume_of_the_chart_has_room_for_the_default_quota() {
     let quota = Config::default().storage.quota();
     let needed = quota.physical.unwrap() + 2 * quota.live.unwrap() + (1 << 30);
     assert!(size.parse::<u64>().unwrap() << 30 >= needed, "{size} GiB are too few");
+}
+
+#[test]
+fn the_hold_of_the_cluster_version_counts_beside_a_file() {
+    const VARIABLE: &str = "QUORATE_HOLD_CLUSTER_VERSION";
+    let written = Written::new("name: m");
+    let beside = format!("--config-file={}", written.path.display());
+    let holds = |loaded| served(loaded).0.extra().hold_cluster_version;
+    assert!(!holds(load(&[], &[])) && !holds(load(&[&beside], &[(VARIABLE, "false")])));
+    assert!(holds(file("hold-cluster-version: true")));
+    assert!(holds(load(&[&beside, "--hold-cluster-version"], &[])));
+    assert!(holds(load(&[&beside], &[(VARIABLE, "true")])));
 }

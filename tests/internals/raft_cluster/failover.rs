@@ -4,8 +4,12 @@ use quorate::core::raft::failover::{Announcement, MoveCause};
 
 use super::*;
 
-const FAST: Announcement =
-    Announcement { stamped_proposals: true, fast_elections: true, leader_priority: 0 };
+const FAST: Announcement = Announcement {
+    stamped_proposals: true,
+    fast_elections: true,
+    leader_priority: 0,
+    holds_version: false,
+};
 
 /// Returns a cluster whose members have announced fast elections, its leader, and the followers.
 fn announced(n: u64, seed: u64) -> (Cluster, u64, Vec<u64>) {

@@ -35,6 +35,8 @@ pub struct Announcement {
     /// It takes part in fast elections, and extends leases for them when it becomes the leader.
     pub fast_elections: bool,
     pub leader_priority: i64,
+    /// It runs with `--hold-cluster-version`.
+    pub holds_version: bool,
 }
 
 /// A leader change that this member has begun, and that etcd would not have.

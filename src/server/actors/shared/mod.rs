@@ -21,6 +21,7 @@
 
 mod clock;
 mod history;
+mod hold;
 mod pins;
 mod published;
 mod raft_state;
@@ -97,6 +98,8 @@ pub struct Shared {
     pub committed_at_start: Index,
     /// The revision at startup, if this member bootstrapped the cluster together with others.
     pub founding_revision: Option<i64>,
+    /// Whether this member runs with `--hold-cluster-version`.
+    pub holds_version: bool,
     /// Where readers of the engine report corruption. Startup replaces the default.
     pub exit: Exit,
     /// The memory budget and the reader threads. Startup replaces the default.
@@ -156,6 +159,7 @@ impl Shared {
             lifted_live: AtomicU64::new(0),
             committed_at_start: applied,
             founding_revision: None,
+            holds_version: false,
             exit: Exit::new().0,
             scheduler: Scheduler::new(MemoryPlan::default(), !blocks_here()),
             tracer: None,

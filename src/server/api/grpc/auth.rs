@@ -27,6 +27,12 @@ impl Auth {
         self.0.confirm_token(principal).await?;
         propose(&self.0, principal, command).await
     }
+
+    /// Takes the password out of a request, so that the raft log has only its hash. But etcd 3.4
+    /// ignores the hash, and would set the empty password. For it, the password stays.
+    fn take_password(&self, password: &mut String) -> String {
+        if self.0.member.must_suit_etcd_3_4() { password.clone() } else { std::mem::take(password) }
+    }
 }
 
 /// Implements a method that proposes its request to raft unchanged.
@@ -58,7 +64,21 @@ impl pb::auth_server::Auth for Auth {
         &self,
         request: Request<pb::AuthStatusRequest>,
     ) -> Result<Response<pb::AuthStatusResponse>, Status> {
-        proposed!(self, request, AuthStatus, AuthStatus)
+        let run = |asked, principal| async move {
+            let member = &self.0.member;
+            if !member.must_suit_etcd_3_4() {
+                return self.propose(&principal, Command::AuthStatus(asked)).await;
+            }
+            // etcd 3.4 panics when it applies this request.
+            member.read_index().await?;
+            let now = member.now();
+            Ok(pb::AuthStatusResponse {
+                header: member.header_of(&now),
+                enabled: now.auth.enabled(),
+                auth_revision: now.auth.revision(),
+            })
+        };
+        unary(&self.0, Method::AuthStatus, |_| false, request, run).await
     }
 
     async fn authenticate(
@@ -74,7 +94,7 @@ impl pb::auth_server::Auth for Auth {
         request: Request<pb::AuthUserAddRequest>,
     ) -> Result<Response<pb::AuthUserAddResponse>, Status> {
         let run = |mut add: pb::AuthUserAddRequest, principal| async move {
-            let clear = std::mem::take(&mut add.password);
+            let clear = self.take_password(&mut add.password);
             if !add.options.is_some_and(|options| options.no_password) {
                 add.hashed_password =
                     self.0.hash_password(clear, &principal, AccessRequest::UserAdd).await?;
@@ -111,10 +131,15 @@ impl pb::auth_server::Auth for Auth {
         request: Request<pb::AuthUserChangePasswordRequest>,
     ) -> Result<Response<pb::AuthUserChangePasswordResponse>, Status> {
         let run = |mut change: pb::AuthUserChangePasswordRequest, principal| async move {
-            let clear = std::mem::take(&mut change.password);
+            let clear = self.take_password(&mut change.password);
             if !clear.is_empty() {
                 let asked = AccessRequest::UserChangePassword;
                 change.hashed_password = self.0.hash_password(clear, &principal, asked).await?;
+            }
+            if change.password.is_empty() && self.0.member.must_suit_etcd_3_4() {
+                return Err(Status::failed_precondition(
+                    "etcdserver: etcd 3.4 would set the empty password: send the password, not its hash",
+                ));
             }
             self.propose(&principal, Command::AuthUserChangePassword(change)).await
         };

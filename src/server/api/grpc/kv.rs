@@ -136,7 +136,7 @@ impl Kv {
             let Command::Txn(request) = command else { unreachable!("made above") };
             return self.read_only(request, principal, origin).await;
         }
-        if validate::puts_after_open_delete(request) && self.0.member.has_etcd_peer() {
+        if validate::puts_after_open_delete(request) && self.0.member.must_suit_etcd() {
             return Err(status::duplicate_key());
         }
         self.write(command, principal, origin).await

@@ -95,11 +95,11 @@ pub fn metrics_router(member: Arc<dyn PageSource>, metrics: &'static Metrics) ->
 }
 
 async fn version(State(Subject { member, .. }): State<Subject>, request: Request) -> Response {
-    version_page(&*member, request.method())
+    version_page(&*member, &member.server_version(), request.method())
 }
 
 /// The page `/version`, which the peer port has as well.
-pub fn version_page(member: &dyn PageSource, method: &Method) -> Response {
+pub fn version_page(member: &dyn PageSource, server: &str, method: &Method) -> Response {
     if method != Method::GET {
         return method_not_allowed("GET");
     }
@@ -107,7 +107,7 @@ pub fn version_page(member: &dyn PageSource, method: &Method) -> Response {
     let storage = member.storage_version();
     let body = format!(
         "{{\"etcdserver\":{},\"etcdcluster\":{},\"storage\":{}}}",
-        json_string(&member.server_version()),
+        json_string(server),
         json_string(cluster.as_deref().unwrap_or("not_decided")),
         json_string(storage.as_deref().unwrap_or("unknown")),
     );
