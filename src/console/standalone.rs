@@ -24,7 +24,7 @@ use quorate_net::drain_body::DrainOnDrop;
 use tokio::net::TcpListener;
 
 use crate::api::user_of_jwt;
-use crate::cluster::leader;
+use crate::cluster::{doctor, leader};
 use crate::{Backup, Connections, Console, Host, Mode, Peers, Response, Visitor, guard};
 
 /// The pause after a failed accept, which mostly means that descriptors are short.
@@ -65,6 +65,11 @@ impl Target {
     /// Whether members answer, but have no leader. This needs no login.
     pub async fn is_leaderless(&self) -> bool {
         leader::is_leaderless(&self.visitor(None)).await
+    }
+
+    /// Finds out what is wrong with the cluster. Each member has `patience` for an answer.
+    pub async fn examine(&self, patience: Duration, checks: doctor::Checks) -> doctor::Report {
+        doctor::examine(Visitor { patience, ..self.visitor(None) }, checks).await
     }
 
     fn visitor(&self, token: Option<HeaderValue>) -> Visitor {

@@ -12,6 +12,7 @@ use crate::cluster::{AlarmCommand, DefragArgs, DowngradeCommand, MoveLeaderArgs}
 use crate::completion::CompletionArgs;
 use crate::concurrency::elect::ElectArgs;
 use crate::concurrency::lock::LockArgs;
+use crate::doctor::DoctorArgs;
 use crate::endpoint::EndpointArgs;
 use crate::globals::Globals;
 use crate::inspect::diff::DiffArgs;
@@ -50,7 +51,17 @@ pub const GROUPS: [(&str, &[&str]); 6] = [
     ("Inspection commands", &["diff", "du", "export", "history", "import", "ls", "revert", "undo"]),
     (
         "Cluster maintenance commands",
-        &["alarm", "defrag", "downgrade", "endpoint", "member", "move-leader", "snapshot", "top"],
+        &[
+            "alarm",
+            "defrag",
+            "doctor",
+            "downgrade",
+            "endpoint",
+            "member",
+            "move-leader",
+            "snapshot",
+            "top",
+        ],
     ),
     ("Concurrency commands", &["elect", "lock"]),
     ("Authentication commands", &["auth", "role", "user"]),
@@ -152,8 +163,15 @@ pub enum Command {
     /// Give the free space of members back to their disks
     #[command(override_usage = "defrag [flags]")]
     Defrag(DefragArgs),
+    /// Say what is wrong with a cluster of etcd or Quorate, and what to do
+    ///
+    /// It reads the status and the metrics of each member, changes nothing, and prints no value.
+    /// The exit code is 1 if something needs action.
+    #[command(override_usage = "doctor [flags]")]
+    Doctor(DoctorArgs),
     /// Prepare the cluster for an older release
-    #[command(subcommand)]
+    // etcdctl takes `do` for it, which `doctor` would make ambiguous.
+    #[command(subcommand, alias = "do")]
     Downgrade(DowngradeCommand),
     /// Show health, status and hash of servers
     Endpoint(EndpointArgs),

@@ -14,6 +14,7 @@ mod cli;
 mod cluster;
 mod completion;
 mod concurrency;
+mod doctor;
 mod endpoint;
 mod failure;
 mod globals;
@@ -26,6 +27,7 @@ mod mirror;
 mod output;
 mod parser;
 mod password;
+pub mod program;
 mod session;
 mod signal;
 mod snapshot;
@@ -72,7 +74,7 @@ pub fn run(program: &str, args: Vec<OsString>, utl: Utl) -> ExitCode {
 
 /// Runs `quorate console` with these flags.
 pub fn run_console(args: &[OsString]) -> ExitCode {
-    web_console::start(args).unwrap_or_else(failed)
+    web_console::run(args)
 }
 
 fn failed(failure: Failure) -> ExitCode {
@@ -213,6 +215,7 @@ fn online(command: Command, globals: &Globals) -> Result<ExitCode, Failure> {
             Command::Endpoint(args) => endpoint::run(args, globals).await,
             Command::Alarm(command) => cluster::alarm(command, globals).await,
             Command::Defrag(args) => cluster::defrag(args, globals).await,
+            Command::Doctor(args) => doctor::run(args, globals).await,
             Command::Downgrade(command) => cluster::downgrade(command, globals).await,
             Command::MoveLeader(args) => cluster::move_leader(args, globals).await,
             Command::Snapshot(command) => snapshot::run(command, globals).await,

@@ -4,19 +4,18 @@ use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::ExitCode;
 
-use clap::{CommandFactory, FromArgMatches, Parser};
+use clap::Parser;
 use quorate_backup::read::MomentArgs;
 use quorate_client::{CallError, Options, methods};
 use quorate_console::standalone::{Listener, Target};
 use quorate_console::{Backup, Replay};
-use quorate_flags::command::prepare;
 use quorate_proto::etcdserverpb::StatusRequest;
 
 use crate::backup::{self, BackupFlags};
 use crate::failure::{Exit, Failure};
 use crate::globals::Globals;
 use crate::output::{self, tell};
-use crate::{help, parser, signal};
+use crate::{program, signal};
 
 const PROGRAM: &str = "quorate console";
 
@@ -55,31 +54,11 @@ fn loopback(text: &str) -> Result<SocketAddr, &'static str> {
 
 /// The flags of `quorate console`.
 pub fn command() -> clap::Command {
-    let hide = |flag: clap::Arg| match IDLE.contains(&flag.get_id().as_str()) {
-        true => flag.hide(true),
-        false => flag,
-    };
-    parser::with_rules(Cli::command()).mut_args(hide)
+    program::command::<Cli>(&IDLE)
 }
 
-pub fn start(args: &[OsString]) -> Result<ExitCode, Failure> {
-    let root = command();
-    let words = std::iter::once(OsString::from(PROGRAM)).chain(prepare(&root, args).1);
-    let matches = root.clone().try_get_matches_from(words);
-    let matches = matches.map_err(|error| parser::explain(&error, PROGRAM))?;
-    let cli = Cli::from_arg_matches(&matches)
-        .map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
-    if cli.globals.help {
-        output::print(help::single(PROGRAM, &root).as_bytes())?;
-        return Ok(ExitCode::SUCCESS);
-    }
-    if let Some(word) = matches.get_one::<String>("ignored") {
-        let failure = Failure::arguments(format!("unexpected argument {word:?}"));
-        return Err(failure.hint("name the cluster with --endpoints"));
-    }
-    parser::check_variables(&root, &matches)?;
-    crate::warn_of_variables(&root);
-    crate::block_on(Box::pin(serve(cli)))
+pub fn run(args: &[OsString]) -> ExitCode {
+    program::run(PROGRAM, &command(), args, |cli, _| serve(cli))
 }
 
 /// The backup that the flags name, if any.

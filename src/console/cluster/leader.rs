@@ -1,6 +1,7 @@
 //! Detects a lost quorum without credentials. A login goes through raft, but `/metrics` is public.
 
 use futures_util::StreamExt;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::timeout;
 
@@ -26,6 +27,18 @@ pub async fn is_leaderless(visitor: &Visitor) -> bool {
 async fn has_leader(visitor: &Visitor, server: &Server) -> Option<bool> {
     let text = timeout(visitor.patience, server.metrics.read()).await.ok()?.ok()?;
     Some(Page::parse(&text).sum("etcd_server_has_leader")? > 0.0)
+}
+
+/// Returns the address and the commit index of each of the visitor's servers that is a voter.
+pub(super) async fn commit_indexes(visitor: &Visitor) -> Vec<(String, u64)> {
+    let ask = async |server: &Server| {
+        let text = timeout(visitor.patience, server.metrics.read()).await.ok()?.ok()?;
+        let page = Page::parse(&text);
+        let index = page.sum("etcd_server_proposals_committed_total")? as u64;
+        let address = server.client.endpoints().next()?.to_string();
+        (page.sum("etcd_server_is_learner") != Some(1.0)).then_some((address, index))
+    };
+    join_all(visitor.servers.iter().map(ask)).await.into_iter().flatten().collect()
 }
 
 /// Replaces a timeout by its cause, if that is a lost quorum.

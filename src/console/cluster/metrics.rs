@@ -44,11 +44,11 @@ const HISTOGRAMS: [(&str, &str); 4] = [
 
 #[derive(Default, Serialize)]
 pub struct Metrics {
-    product: &'static str,
+    pub(super) product: &'static str,
     pub(super) engine: Option<String>,
-    counters: BTreeMap<&'static str, f64>,
+    pub(super) counters: BTreeMap<&'static str, f64>,
     pub(super) gauges: BTreeMap<&'static str, f64>,
-    histograms: BTreeMap<&'static str, Histogram>,
+    pub(super) histograms: BTreeMap<&'static str, Histogram>,
     pub(super) certificates: Vec<Certificate>,
     pub(super) backup: Option<Backup>,
     pub(super) repair: Option<Repair>,
@@ -72,13 +72,26 @@ pub(super) struct Signs {
     pub audit_pending_since: Option<f64>,
     pub audit_dropped: bool,
     pub audit_refused: bool,
+    /// The release of Quorate. Those up to 0.3.0 do not tell it.
+    pub release: Option<String>,
+    /// Major and minor version, such as `3.5`.
+    pub cluster_version: Option<String>,
+    pub holds_version: bool,
 }
 
 #[derive(Serialize)]
-struct Histogram {
+pub(super) struct Histogram {
     bounds: Vec<f64>,
     counts: Vec<f64>,
-    count: f64,
+    pub count: f64,
+}
+
+impl Histogram {
+    /// Returns the highest bucket bound that the p99 is known to exceed, or 0.
+    pub fn p99_above(&self) -> f64 {
+        let buckets = self.bounds.iter().zip(&self.counts);
+        buckets.filter(|(_, count)| **count < 0.99 * self.count).fold(0.0, |_, (bound, _)| *bound)
+    }
 }
 
 #[derive(Serialize)]
@@ -175,6 +188,12 @@ impl Metrics {
                 audit_pending_since: positive("quorate_audit_pending_since_timestamp_seconds"),
                 audit_dropped: is_set("quorate_audit_lines_dropped_total"),
                 audit_refused: is_set("quorate_audit_requests_refused_total"),
+                release: labels("quorate_build_info", "version").next().map(str::to_owned),
+                // etcd 3.4 also keeps the labels of earlier versions at 1.
+                cluster_version: labels("etcd_cluster_version", "cluster_version")
+                    .map(|version| Vec::from_iter(version.split('.').take(2)).join("."))
+                    .max(),
+                holds_version: is_set("quorate_cluster_version_held"),
             },
         }
     }

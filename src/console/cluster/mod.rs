@@ -3,12 +3,14 @@
 //! The page polls it, so it makes no call that goes through raft. Such a call would fill the raft
 //! log, and fail without a quorum.
 
+pub mod doctor;
 mod exposition;
 pub mod leader;
 mod metrics;
 mod problems;
 mod roster;
 mod top;
+mod trends;
 
 use std::collections::BTreeSet;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -90,7 +92,11 @@ struct Status {
 }
 
 pub async fn overview(visitor: &Visitor) -> Result<Cluster, Error> {
-    let roster = Roster::read(visitor).await?;
+    Ok(survey_all(visitor, &Roster::read(visitor).await?).await)
+}
+
+/// Asks every member. The result lists them in the order of `roster`.
+async fn survey_all(visitor: &Visitor, roster: &Roster) -> Cluster {
     let mut members = join_all(roster.members.iter().map(|listed| survey(visitor, listed))).await;
     let statuses = || members.iter().filter_map(|member| member.status.as_ref());
     let committed = statuses().map(|status| status.raft_index).max().unwrap_or(0);
@@ -106,7 +112,7 @@ pub async fn overview(visitor: &Visitor) -> Result<Cluster, Error> {
     let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
     let (id, problems) = (Id(roster.cluster), Vec::new());
     let cluster = Cluster { id, time, revision, leader, members, alarms, problems };
-    Ok(Cluster { problems: problems::of(&cluster), ..cluster })
+    Cluster { problems: problems::of(&cluster), ..cluster }
 }
 
 async fn survey(visitor: &Visitor, listed: &Listed) -> Member {

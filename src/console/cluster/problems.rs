@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::metrics::Signs;
-use super::{Alarm, Cluster, Member, Metrics, State, Status};
+use super::{Alarm, Cluster, Member, Metrics, State, Status, trends};
 use crate::json::Id;
 
 const QUOTA_SHARE: f64 = 0.85;
@@ -19,38 +19,38 @@ const REPAIR_RECENT_SECONDS: f64 = 3600.0;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Severity {
+pub enum Severity {
     Critical,
     Warning,
 }
 
 #[derive(Serialize)]
 pub struct Problem {
-    severity: Severity,
+    pub severity: Severity,
     member: Option<Id>,
-    title: String,
-    advice: String,
+    pub title: String,
+    pub advice: String,
     /// Arguments of `quorate ctl`.
-    command: Option<Vec<&'static str>>,
+    pub command: Option<Vec<&'static str>>,
 }
 
 impl Problem {
-    fn command(self, words: &'static str) -> Self {
+    pub(super) fn command(self, words: &'static str) -> Self {
         Problem { command: Some(words.split(' ').collect()), ..self }
     }
 }
 
-fn warning(title: impl Into<String>, advice: impl Into<String>) -> Problem {
+pub(super) fn warning(title: impl Into<String>, advice: impl Into<String>) -> Problem {
     let (title, advice) = (title.into(), advice.into());
     Problem { severity: Severity::Warning, member: None, title, advice, command: None }
 }
 
-fn critical(title: impl Into<String>, advice: impl Into<String>) -> Problem {
+pub(super) fn critical(title: impl Into<String>, advice: impl Into<String>) -> Problem {
     Problem { severity: Severity::Critical, ..warning(title, advice) }
 }
 
 impl Member {
-    fn called(&self) -> String {
+    pub(super) fn called(&self) -> String {
         if self.name.is_empty() { format!("Member {}", self.id) } else { self.name.clone() }
     }
 }
@@ -59,6 +59,8 @@ impl Member {
 pub(super) fn of(cluster: &Cluster) -> Vec<Problem> {
     let mut found = Vec::from_iter(of_quorum(cluster).into_iter().chain(of_backup(cluster)));
     found.extend(cluster.alarms.iter().map(|alarm| of_alarm(cluster, alarm)));
+    found.extend(of_versions(cluster));
+    found.extend(trends::of(cluster));
     for member in &cluster.members {
         let (name, mut own) = (member.called(), Vec::new());
         if member.state == State::Down {
@@ -85,18 +87,55 @@ fn of_quorum(cluster: &Cluster) -> Option<Problem> {
     let quorum = all / 2 + 1;
     let has_answers = cluster.members.iter().any(|member| member.status.is_some());
     if all - down < quorum || has_answers && cluster.leader.is_none() {
-        return Some(critical(
-            "The cluster has no quorum, or no leader",
-            format!(
-                "Writes and linearizable reads fail. {quorum} of the {all} voters have to run and reach \
-                 each other. If they are lost for good, see docs/operations/recovery.md."
-            ),
-        ));
+        let indexes = voters().filter_map(|it| Some((it.called(), it.status.as_ref()?.raft_index)));
+        return Some(no_quorum(&format!("{quorum} of the {all} voters"), indexes));
     }
     (down > 0 && all - down == quorum).then(|| {
         critical(
             "One more failure stops the cluster",
             "Bring the missing members back before you restart or upgrade any other.",
+        )
+    })
+}
+
+/// `indexes` has the name and the commit index of each voter that answers.
+pub(super) fn no_quorum(needed: &str, indexes: impl Iterator<Item = (String, u64)>) -> Problem {
+    let survivor = indexes.max_by_key(|(_, index)| *index).map(|(name, index)| {
+        format!(
+            "recover from {name}, which has the highest raft index ({index}) of the voters that \
+             answer: "
+        )
+    });
+    critical(
+        "The cluster has no quorum, or no leader",
+        format!(
+            "Writes and linearizable reads fail. {needed} have to run and reach each other. If \
+             they are lost for good, {}see docs/operations/recovery.md.",
+            survivor.unwrap_or_default()
+        ),
+    )
+}
+
+impl Member {
+    /// Returns the program and its release, such as `etcd 3.5.18`.
+    pub(super) fn program(&self) -> Option<String> {
+        let (status, metrics) = (self.status.as_ref()?, self.metrics.as_ref()?);
+        Some(match metrics.product {
+            "etcd" => format!("etcd {}", status.version),
+            _ => format!("Quorate {}", metrics.signs.release.as_deref().unwrap_or("up to 0.3.0")),
+        })
+    }
+}
+
+fn of_versions(cluster: &Cluster) -> Option<Problem> {
+    let mut programs: Vec<_> = cluster.members.iter().filter_map(Member::program).collect();
+    programs.sort();
+    programs.dedup();
+    (programs.len() > 1).then(|| {
+        warning(
+            format!("The members run different versions: {}", programs.join(", ")),
+            "This is normal during an upgrade or a migration. Otherwise, upgrade the older members, \
+             one at a time.",
         )
     })
 }
@@ -326,6 +365,13 @@ mod tests {
                 "m1 has refused requests that it could not audit",
             ),
             ("quorate_db_live_bytes 90", "m1 uses 90 % of its space quota"),
+            (
+                "quorate_quota_physical_bytes 10\nquorate_db_physical_bytes 9",
+                "The files of m1 are close to --quota-physical-bytes",
+            ),
+            ("quorate_tls_files_unusable 1", "m1 cannot read a changed TLS file"),
+            ("quorate_engine_info{engine=\"memory\"} 1", "m1 runs the memory engine"),
+            (&format!("{expiry} 1000100"), &format!("{certificate} expires within a day")),
             ("quorate_disk_stalled 1", "The WAL disk of m1 is stalled"),
             ("quorate_scrub_unrepaired 1", "m1 has corrupt files"),
             ("quorate_repair_last_timestamp_seconds 999000", "m1 was repaired in the last hour"),
@@ -366,6 +412,74 @@ mod tests {
         let one = with([State::Up, State::Down], false);
         assert_eq!(one, ["One more failure stops the cluster", "m3 is down"]);
         assert_eq!(with([State::Down; 2], false)[0], "The cluster has no quorum, or no leader");
+    }
+
+    #[test]
+    fn lag_a_missing_leader_and_mixed_versions_are_problems() {
+        let with = |change: fn(&mut Status)| {
+            titles("", |cluster| change(cluster.members[1].status.as_mut().unwrap()))
+        };
+        assert_eq!(with(|status| status.lag = 6000), ["m2 is 6000 entries behind"]);
+        assert_eq!(with(|status| status.leader = None), ["m2 has no leader"]);
+        let mixed = titles("quorate_build_info{version=\"0.4.0\"} 1", |cluster| {
+            cluster.members[1].metrics = Some(Metrics::read(""));
+            cluster.members[1].status.as_mut().unwrap().version = "3.5.18".to_owned();
+        });
+        assert_eq!(mixed, ["The members run different versions: Quorate 0.4.0, etcd 3.5.18"]);
+    }
+
+    #[test]
+    fn the_voter_with_the_highest_index_is_the_one_to_recover_from() {
+        titles("", |cluster| {
+            (cluster.leader, cluster.members[2].learner) = (None, true);
+            for (member, index) in cluster.members.iter_mut().zip([8, 7, 9]) {
+                member.status.as_mut().unwrap().raft_index = index;
+            }
+            assert!(of(cluster)[0].advice.contains("recover from m1, "));
+        });
+    }
+
+    #[test]
+    fn slow_fsyncs_and_frequent_elections_are_problems() {
+        let fsyncs = |fast: u32, all: u32| {
+            let name = "etcd_disk_wal_fsync_duration_seconds";
+            titles(&format!("{name}_bucket{{le=\"0.128\"}} {fast}\n{name}_count {all}"), |_| ())
+        };
+        assert_eq!(fsyncs(980, 1000), ["The WAL fsyncs of m1 are slow: their p99 is above 128 ms"]);
+        assert!(fsyncs(995, 1000).is_empty());
+        assert!(fsyncs(9, 10).is_empty(), "too few to judge");
+
+        let elections = |start: u64| {
+            let seen = "etcd_server_leader_changes_seen_total 9";
+            titles(&format!("{seen}\nprocess_start_time_seconds {start}"), |_| ())
+        };
+        let title = "Elections are frequent: m1 has seen 8 leader changes in 2 h";
+        assert_eq!(elections(NOW - 7200), [title]);
+        assert!(elections(0).is_empty());
+    }
+
+    #[test]
+    fn a_history_that_is_not_compacted_is_a_problem() {
+        let with = |compacted: u32, keys: u32, puts: u32| {
+            let metrics = format!(
+                "etcd_debugging_mvcc_compact_revision {compacted}\n\
+                 etcd_debugging_mvcc_keys_total {keys}\n\
+                 etcd_mvcc_put_total {puts}\n\
+                 process_start_time_seconds 0"
+            );
+            titles(&metrics, |cluster| {
+                cluster.revision = 500_000;
+                cluster.members[0].status.as_mut().unwrap().db_size_in_use = 30;
+            })
+        };
+        assert_eq!(
+            with(0, 10, 0),
+            ["The history has never been compacted: it has 500000 revisions"]
+        );
+        assert!(with(0, 490_000, 0).is_empty(), "nearly all revisions are current");
+        let title = "Compaction seems to have stopped: the history has 400000 revisions";
+        assert_eq!(with(100_000, 10, 450_000), [title]);
+        assert!(with(100_000, 10, 90_000_000).is_empty(), "the writes of about an hour");
     }
 
     #[test]

@@ -20,7 +20,7 @@ use crate::output::{self, tell};
 use crate::session::Wait;
 use crate::signal::interrupted;
 use crate::{Utl, values};
-use digest::DigestVerifier;
+pub use digest::DigestVerifier;
 use part_file::PartFile;
 
 #[derive(Subcommand, Debug)]

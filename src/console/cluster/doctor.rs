@@ -1,0 +1,341 @@
+//! The report of `quorate ctl doctor`: the console's problems, two costly checks, and a list of
+//! all that could not be checked.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_client::{Method, methods};
+use quorate_inspect::{Directory, Keys, UsageRequest};
+use quorate_proto::etcdserverpb as pb;
+use serde::Serialize;
+
+pub use super::problems::{Problem, Severity};
+use super::problems::{critical, no_quorum, warning};
+use super::roster::{Listed, Roster};
+use super::trends::FSYNCS_MIN;
+use super::{Cluster, Member, leader, survey_all};
+use crate::error::{Code, Error};
+use crate::host::Visitor;
+
+const PREFIXES_SHOWN: usize = 10;
+
+/// The costly checks that were asked for.
+#[derive(Clone, Copy)]
+pub struct Checks {
+    pub hash: bool,
+    pub prefixes: bool,
+    /// The time that a member has for its hash.
+    pub timeout: Duration,
+}
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Report {
+    pub members: Vec<MemberSummary>,
+    /// The worst first.
+    pub problems: Vec<Problem>,
+    /// Findings that need no action.
+    pub notes: Vec<String>,
+    /// `None` if no member is known to run Quorate.
+    pub way_back: Option<WayBack>,
+    pub largest_prefixes: Vec<Prefix>,
+    pub unchecked: Vec<Unchecked>,
+}
+
+#[derive(Serialize)]
+pub struct MemberSummary {
+    pub name: String,
+    pub role: &'static str,
+    pub program: Option<String>,
+}
+
+/// Which etcd can take the members' directories back without a downgrade.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct WayBack {
+    /// Whether a member keeps the cluster version from rising.
+    pub open: bool,
+    pub cluster_version: String,
+    pub text: String,
+}
+
+#[derive(Serialize)]
+pub struct Prefix {
+    /// With escapes for bytes other than printable ASCII.
+    pub prefix: String,
+    pub keys: u64,
+    pub bytes: u64,
+}
+
+#[derive(Serialize)]
+pub struct Unchecked {
+    pub check: String,
+    pub reason: String,
+}
+
+pub(crate) async fn examine(mut visitor: Visitor, checks: Checks) -> Report {
+    let roster = match Roster::read(&visitor).await {
+        Ok(roster) => roster,
+        Err(error) => return without_members(&visitor, error).await,
+    };
+    let mut cluster = survey_all(&visitor, &roster).await;
+    let mut report =
+        Report { problems: std::mem::take(&mut cluster.problems), ..Report::default() };
+    for member in &cluster.members {
+        report.add_member(&cluster, member);
+    }
+    if cluster.members.iter().all(|member| member.status.is_none()) {
+        let advice = "See the reasons below. The user may need the role root.";
+        report.problems.push(critical("No member tells its status", advice));
+    }
+    report.skip(
+        "recent changes in fsyncs, elections and compaction",
+        "these rules judge the whole time since a member's start; use the alerts",
+    );
+    report.add_backup(&cluster);
+    report.add_way_back(&cluster);
+    visitor.patience = checks.timeout;
+    if checks.hash {
+        report.compare_hashes(&visitor, &roster, &cluster).await;
+    } else {
+        report.skip("equal data on all members", "needs --hash, which pauses the writes of etcd");
+    }
+    if checks.prefixes {
+        visitor.serializable = cluster.leader.is_none();
+        report.add_prefixes(&visitor, &cluster).await;
+    } else {
+        report.skip("the largest prefixes", "needs --prefixes, which reads all data");
+    }
+    report.problems.sort_by_key(|problem| problem.severity);
+    report
+}
+
+/// A login needs a quorum, but `/metrics` needs no login.
+async fn without_members(visitor: &Visitor, error: Error) -> Report {
+    let problem = if leader::is_leaderless(visitor).await {
+        no_quorum("Most of the voters", leader::commit_indexes(visitor).await.into_iter())
+    } else if matches!(error.code, Code::Login | Code::Denied) {
+        critical("The cluster refuses these credentials", "Use --user or --cert of a root user.")
+    } else {
+        critical("No member answers", "Check --endpoints, the TLS flags, and that the members run.")
+    };
+    let mut report = Report { problems: vec![problem], ..Report::default() };
+    report.skip("everything else, and all members outside --endpoints", error.message);
+    report
+}
+
+impl Report {
+    fn skip(&mut self, check: impl Into<String>, reason: impl Into<String>) {
+        self.unchecked.push(Unchecked { check: check.into(), reason: reason.into() });
+    }
+
+    fn add_member(&mut self, cluster: &Cluster, member: &Member) {
+        let name = member.called();
+        let voter = if cluster.leader == Some(member.id) { "leader" } else { "voter" };
+        let role = if member.learner { "learner" } else { voter };
+        self.members.push(MemberSummary { name: name.clone(), role, program: member.program() });
+        let why = member.note.as_deref().unwrap_or_default();
+        let Some(status) = &member.status else {
+            return self.skip(format!("everything on {name}"), why);
+        };
+        if status.quota.is_none() {
+            self.skip(format!("the quota of {name}"), "it reports none");
+        }
+        let Some(metrics) = &member.metrics else {
+            let checks = "compaction, fsyncs, elections, version, certificates and backup";
+            return self.skip(format!("{checks} of {name}"), why);
+        };
+        if metrics.histograms.get("walFsync").is_none_or(|fsyncs| fsyncs.count < FSYNCS_MIN) {
+            self.skip(format!("the fsyncs of {name}"), "too few since its start");
+        }
+        for (check, gauge) in [("compaction", "compactRevision"), ("elections", "startTime")] {
+            if !metrics.gauges.contains_key(gauge) {
+                self.skip(format!("{check} on {name}"), "it lacks the metric");
+            }
+        }
+        for (side, urls) in [("client", &member.client_urls), ("peer", &member.peer_urls)] {
+            let is_known = metrics.certificates.iter().any(|certificate| certificate.side == side);
+            if !is_known && urls.iter().any(|url| url.starts_with("https://")) {
+                let check = format!("the certificate of {name} for the {side} side");
+                self.skip(check, "it has no metric for its expiry");
+            }
+        }
+    }
+
+    fn add_backup(&mut self, cluster: &Cluster) {
+        let backups = cluster.members.iter().filter_map(|it| it.metrics.as_ref()?.backup.as_ref());
+        if !backups.into_iter().any(|backup| backup.enabled) {
+            self.skip("the backup", "no member that answers is Quorate with --backup-to");
+        }
+    }
+
+    fn add_way_back(&mut self, cluster: &Cluster) {
+        let known = || cluster.members.iter().filter_map(|it| Some((it, it.metrics.as_ref()?)));
+        let names = |wanted: &dyn Fn(&Member, &super::Metrics) -> bool| {
+            let found = known().filter(|(member, metrics)| wanted(member, metrics));
+            Vec::from_iter(found.map(|(member, _)| member.called())).join(", ")
+        };
+        if known().count() < cluster.members.len() && !known().any(|(_, it)| it.signs.holds_version)
+        {
+            return self
+                .skip("the way back to etcd", "a member without metrics may hold the version");
+        }
+        if known().all(|(_, metrics)| metrics.product == "etcd") {
+            return;
+        }
+        let versions = known().filter_map(|(_, metrics)| metrics.signs.cluster_version.clone());
+        let Some(version) = versions.max().filter(|version| version != "3.0") else {
+            return self.skip("the way back to etcd", "the cluster has no version yet");
+        };
+        let runs_it = |member: &Member| {
+            member.status.as_ref().is_some_and(|it| it.version.starts_with(&format!("{version}.")))
+        };
+        let holders = names(&|_, metrics| metrics.signs.holds_version);
+        let etcds = names(&|member, metrics| metrics.product == "etcd" && runs_it(member));
+        let is_newest = known().any(|(member, it)| it.product != "etcd" && runs_it(member));
+        let mut text = if is_newest {
+            format!(
+                "The cluster version is {version}. etcd {version} can take the data back, but an \
+                 older etcd needs a downgrade."
+            )
+        } else if !holders.is_empty() {
+            format!("The way back to etcd {version} is open: the version is held by {holders}.")
+        } else if !etcds.is_empty() {
+            format!(
+                "The way back to etcd {version} is open only while etcd runs on {etcds}. To keep \
+                 it, start Quorate with --hold-cluster-version."
+            )
+        } else {
+            format!("The way back to etcd {version} is closing: no member holds the version.")
+        };
+        let others = names(&|_, it| it.product != "etcd" && !it.signs.holds_version);
+        if !holders.is_empty() && !others.is_empty() {
+            text += &format!(" Before you remove a member, set the flag on {others} too.");
+        }
+        let converted = names(&|_, it| it.engine.as_ref().is_some_and(|engine| engine != "bbolt"));
+        if !converted.is_empty() {
+            text += &format!(" etcd reads only the engine bbolt, so convert {converted} first.");
+        }
+        let open = !(holders.is_empty() && etcds.is_empty());
+        self.way_back = Some(WayBack { open, cluster_version: version, text });
+    }
+
+    /// Asks one member at a time, so that the others go on applying writes.
+    async fn compare_hashes(&mut self, visitor: &Visitor, roster: &Roster, cluster: &Cluster) {
+        let statuses = cluster.members.iter().filter_map(|member| member.status.as_ref());
+        if statuses.clone().count() < 2 {
+            return self.skip("equal data on all members", "it takes two members that answer");
+        }
+        let revision = statuses.map(|status| status.revision).min().unwrap_or_default();
+        // Hashes can be compared only at equal compact revisions.
+        let mut groups = BTreeMap::<i64, Vec<(String, u32)>>::new();
+        let members = roster.members.iter().zip(&cluster.members);
+        for (listed, member) in members.filter(|(_, member)| member.status.is_some()) {
+            match hash_of(visitor, listed, revision).await {
+                Ok(reply) => {
+                    let group = groups.entry(reply.compact_revision).or_default();
+                    group.push((member.called(), reply.hash));
+                }
+                Err(error) => self.skip(format!("the hash of {}", member.called()), error.message),
+            }
+        }
+        groups.values().for_each(|hashes| self.judge_hashes(revision, hashes));
+    }
+
+    fn judge_hashes(&mut self, revision: i64, hashes: &[(String, u32)]) {
+        let listed = Vec::from_iter(hashes.iter().map(|(name, hash)| format!("{name} {hash}")));
+        let listed = listed.join(", ");
+        if let [(name, _)] = hashes {
+            let reason = "no other member has answered with the same compact revision";
+            self.skip(format!("the hash of {name}"), reason);
+        } else if hashes.iter().all(|(_, hash)| *hash == hashes[0].1) {
+            self.notes.push(format!("The hashes are equal at revision {revision}: {listed}."));
+        } else {
+            self.problems.push(critical(
+                format!("Members hold different data at revision {revision}: {listed}"),
+                "Save a snapshot from each side. Then replace the members whose hash differs from \
+                 that of the majority.",
+            ));
+        }
+    }
+
+    async fn add_prefixes(&mut self, visitor: &Visitor, cluster: &Cluster) {
+        let request = UsageRequest {
+            keys: Keys::Prefix(Default::default()),
+            delimiter: "/".into(),
+            // Down to `/registry/pods/`.
+            depth: 3,
+            limit: PREFIXES_SHOWN as u32,
+            ..UsageRequest::default()
+        };
+        let usage = match visitor.inspector().usage(&request).await {
+            Ok(usage) => usage,
+            Err(error) => return self.skip("the largest prefixes", error.to_string()),
+        };
+        if usage.restricted {
+            self.skip("some prefixes", "this user may not read them");
+        }
+        let prefixes = &mut self.largest_prefixes;
+        add_deepest(&usage.total, prefixes);
+        prefixes.sort_by_key(|prefix| std::cmp::Reverse(prefix.bytes));
+        prefixes.truncate(PREFIXES_SHOWN);
+        let quota = cluster.members.iter().filter_map(|it| it.status.as_ref()?.quota).min();
+        if let (Some(Prefix { prefix, bytes, .. }), Some(quota)) = (prefixes.first(), quota)
+            && *bytes > quota as u64 / 4
+        {
+            let percent = 100.0 * *bytes as f64 / quota as f64;
+            let problem = warning(
+                format!("The prefix \"{prefix}\" takes {percent:.0} % of the space quota"),
+                "Its old revisions come on top. Delete the keys that are not needed, or raise \
+                 --quota-backend-bytes.",
+            );
+            self.problems.push(problem.command("du --largest"));
+        }
+    }
+}
+
+/// Calls `HashKV` once: at one of the member's URLs, and without a retry.
+async fn hash_of(
+    visitor: &Visitor,
+    listed: &Listed,
+    revision: i64,
+) -> Result<pb::HashKvResponse, Error> {
+    let asked = listed.ask(
+        visitor,
+        |server| server.client.call(methods::STATUS, &pb::StatusRequest {}),
+        |status| status.header,
+    );
+    let once = Method::new(methods::HASH_KV.path());
+    Ok(asked.await?.1.client.call(once, &pb::HashKvRequest { revision }).await?)
+}
+
+/// Lists a directory's children in its place if they explain most of its size.
+fn add_deepest(directory: &Directory, found: &mut Vec<Prefix>) {
+    let Directory { prefix, keys, bytes, children, .. } = directory;
+    if children.iter().map(|child| child.bytes).sum::<u64>() > bytes / 2 {
+        children.iter().for_each(|child| add_deepest(child, found));
+    } else {
+        found.push(Prefix {
+            prefix: prefix.escape_ascii().to_string(),
+            keys: *keys,
+            bytes: *bytes,
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hash_counts_only_beside_another() {
+        let judged = |hashes: &[u32]| {
+            let mut report = Report::default();
+            report.judge_hashes(9, &Vec::from_iter(hashes.iter().map(|it| ("m".to_owned(), *it))));
+            (report.problems.len(), report.notes.len(), report.unchecked.len())
+        };
+        assert_eq!(judged(&[1, 1, 2]), (1, 0, 0));
+        assert_eq!(judged(&[1, 1]), (0, 1, 0));
+        assert_eq!(judged(&[1]), (0, 0, 1));
+    }
+}

@@ -1,0 +1,65 @@
+//! Runs a program that takes the connection flags of `ctl`: `quorate console`, `quorate rehearse`.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use clap::{ArgMatches, Command, Parser};
+use quorate_flags::command::prepare;
+
+pub use crate::failure::{Exit, Failure};
+pub use crate::globals::Globals;
+use crate::output::{self, Format};
+pub use crate::output::{line, tell};
+pub use crate::snapshot::DigestVerifier;
+use crate::{help, parser};
+
+/// Returns the flags of `C`. Those with the IDs in `hidden` are accepted, but not shown.
+pub fn command<C: Parser>(hidden: &[&str]) -> Command {
+    parser::with_rules(C::command()).mut_args(|flag| {
+        if hidden.contains(&flag.get_id().as_str()) { flag.hide(true) } else { flag }
+    })
+}
+
+/// Parses `args`, and prints the help or runs `main` on a single-threaded runtime.
+pub fn run<C: Parser, F: Future<Output = Result<(), Failure>>>(
+    program: &str,
+    root: &Command,
+    args: &[OsString],
+    main: impl FnOnce(C, &ArgMatches) -> F,
+) -> ExitCode {
+    let start = || {
+        let words = std::iter::once(OsString::from(program)).chain(prepare(root, args).1);
+        let matches = root.clone().try_get_matches_from(words);
+        let matches = matches.map_err(|error| parser::explain(&error, program))?;
+        let cli = C::from_arg_matches(&matches)
+            .map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
+        if matches.get_one("help") == Some(&true) {
+            output::print(help::single(program, root).as_bytes())?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        if let Some(word) = matches.get_one::<String>("ignored") {
+            let failure = Failure::arguments(format!("unexpected argument {word:?}"));
+            return Err(failure.hint("name the cluster with --endpoints"));
+        }
+        parser::check_variables(root, &matches)?;
+        crate::warn_of_variables(root);
+        crate::block_on(Box::pin(main(cli, &matches)))
+    };
+    start().unwrap_or_else(crate::failed)
+}
+
+/// Whether `--write-out` asks for JSON, for a report whose only other form is text.
+pub fn wants_json(globals: &Globals) -> Result<bool, Failure> {
+    match globals.printer()?.format {
+        Format::Fields | Format::Protobuf => {
+            let message = format!("{} not supported as output format", globals.write_out);
+            Err(Failure::new(Exit::Unsupported, message))
+        }
+        format => Ok(format == Format::Json),
+    }
+}
+
+/// Prints a report. Its lines quote servers and files, which must not steer the terminal.
+pub fn print_lines(lines: &[String]) -> Result<(), Failure> {
+    lines.iter().try_for_each(|text| line(text.replace(char::is_control, " ")))
+}
