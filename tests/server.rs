@@ -45,6 +45,7 @@ mod features {
     pub mod intermediaries;
     pub mod members;
     pub mod metrics;
+    pub mod migration;
     pub mod peer_network;
     pub mod proxy;
     pub mod settings;

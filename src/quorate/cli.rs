@@ -91,6 +91,9 @@ pub fn run(args: &[String], serve: fn(Config, Logging) -> ExitCode) -> ExitCode 
         Program::Serve([first, rest @ ..]) if first == "console" => {
             crate::ctl::run_console(&Vec::from_iter(rest.iter().map(OsString::from)))
         }
+        Program::Serve([first, rest @ ..]) if first == "rehearse" => {
+            crate::rehearse::run(rest, crate::daemon::DRY_RUN)
+        }
         Program::Serve(flags) => {
             answer_first_word(args, serve).unwrap_or_else(|| start(args, flags, serve))
         }

@@ -29,6 +29,7 @@ pub use quorate_config as config;
 pub use quorate_core as core;
 pub use quorate_ctl as ctl;
 pub use quorate_proxy as proxy;
+pub use quorate_rehearse as rehearse;
 pub use quorate_server::{
     access, actors, admission, api, assembly, audit, auth, backup, bootstrap, fatal, logging,
     member, metrics, peer, repair, scheduler, socket, spans, status, storage, tls,

@@ -191,6 +191,7 @@ fn the_page_of_commands_is_current() {
     let tools = [
         ("ctl", ctl::command()),
         ("console", ctl::console_command()),
+        ("rehearse", quorate::rehearse::command()),
         ("utl", utl::command()),
         ("bench", bench::command()),
     ];

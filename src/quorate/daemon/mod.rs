@@ -7,6 +7,7 @@
 mod available_memory;
 mod crash;
 mod directory;
+mod dry_run;
 mod election_ticks;
 mod error;
 mod launch;
@@ -33,6 +34,7 @@ use crate::logging::Logging;
 use crate::signals;
 use error::StartError;
 
+pub(crate) use dry_run::DRY_RUN;
 pub use reexec::enable_reexec;
 pub use systemd::notify_ready;
 

@@ -221,6 +221,15 @@ pub(super) fn bind(
     Ok(sockets)
 }
 
+/// Loads the certificates that [`bind`] would, but binds nothing.
+pub(super) fn check_certificates(config: &Config) -> Result<(), StartError> {
+    let mut certificates = Certificates { config, clients: None, peers: None };
+    for port in Port::ALL {
+        certificates.security(port, port.urls(&config.listen))?;
+    }
+    Ok(())
+}
+
 /// The certificates of both sides, each loaded when the first socket needs it.
 struct Certificates<'a> {
     config: &'a Config,

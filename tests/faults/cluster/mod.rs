@@ -24,4 +24,4 @@ mod procedures;
 mod refuse;
 mod snapshot;
 mod space;
-mod takeover;
+pub mod takeover;

@@ -96,6 +96,7 @@ fn all_flags_of_tools_and_proxies_follow_the_rules() {
         assert!(walk(&root, &[], &root) > 30, "{}", root.get_name());
     }
     ctl::console_command().debug_assert();
+    quorate::rehearse::command().debug_assert();
 }
 
 #[test]

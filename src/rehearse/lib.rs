@@ -1,0 +1,128 @@
+//! `quorate rehearse`: tries the move from etcd on a copy of its data (docs/rehearse.md).
+//!
+//! `steps.rs` has the order of the steps. All comparisons have one reference, the `Expected` keys.
+//! They come from etcd alone: from the rows of its snapshot, and then from its watch events.
+//!
+//! **Invariants**:
+//! - etcd is only read. `live.rs` has all calls to it, and `wal.rs` and `v2.rs` all reads of its files.
+//! - Nothing is started with the member's settings. `server.rs` has the only command line.
+//! - A step counts as not made until it records another result.
+
+mod context;
+mod data;
+mod differences;
+mod expected;
+mod live;
+mod report;
+mod scratch;
+mod server;
+mod settings;
+mod steps;
+mod traffic;
+mod v2;
+mod wal;
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Parser;
+use clap::parser::ValueSource;
+use quorate_config::Config;
+use quorate_ctl::program::{self, Exit, Failure, Globals};
+use quorate_flags::value::duration;
+
+use context::Context;
+use live::Target;
+use report::Verdict;
+
+/// What a rehearsal needs from the daemon, which is in a higher layer.
+#[derive(Clone, Copy)]
+pub struct Daemon {
+    /// Loads certificates and keys as a start does. It may write only to the given directory.
+    pub check: fn(&Config, &Path) -> Result<(), String>,
+    pub available_memory: fn() -> u64,
+}
+
+/// Try the move from etcd on a copy of its data, beside a running member
+///
+/// Give the member's flags after --, or name its --config-file, --env-file or --manifest.
+/// The rehearsal only reads from etcd: one snapshot, one watch on all keys, and its WAL files.
+/// The exit code is 0 only if no step failed.
+#[derive(Parser, Debug)]
+#[command(name = "rehearse", verbatim_doc_comment)]
+struct Cli {
+    #[command(flatten)]
+    globals: Globals,
+    /// The member's configuration file
+    #[arg(long, value_name = "string")]
+    config_file: Option<PathBuf>,
+    /// The member's environment file, such as /etc/default/etcd
+    #[arg(long, value_name = "string")]
+    env_file: Option<PathBuf>,
+    /// The member's pod manifest, such as /etc/kubernetes/manifests/etcd.yaml
+    #[arg(long, value_name = "string")]
+    manifest: Option<PathBuf>,
+    /// The member's data directory, if its settings do not say where it is on this machine
+    #[arg(long, value_name = "string")]
+    data_dir: Option<PathBuf>,
+    /// Snapshot file to use instead of a new snapshot; etcd is then called only with --endpoints
+    #[arg(long, value_name = "string")]
+    snapshot: Option<PathBuf>,
+    /// How long to replay and compare etcd's writes
+    #[arg(long, value_name = "duration", value_parser = duration, default_value = "1m")]
+    duration: Duration,
+    /// Also compare with etcd's HashKV, which pauses the writes of that member
+    #[arg(long)]
+    hash: bool,
+    /// etcd binary to start on the result, to prove the way back
+    #[arg(long, value_name = "string")]
+    etcd: Option<PathBuf>,
+    /// Directory for the copy; by default one that is neither on tmpfs nor on etcd's file system
+    #[arg(long, value_name = "string")]
+    scratch: Option<PathBuf>,
+    /// Most MiB a second to copy and replay; 0 for no limit
+    #[arg(long, value_name = "int", default_value_t = 50)]
+    write_rate: u32,
+    /// The words after `--`.
+    #[arg(skip)]
+    member_flags: Vec<String>,
+}
+
+/// The flags of `quorate rehearse`.
+pub fn command() -> clap::Command {
+    program::command::<Cli>(&["debug", "hex", "max_recv_bytes", "max_request_bytes"])
+}
+
+/// Runs `quorate rehearse` with these arguments.
+pub fn run(args: &[String], daemon: Daemon) -> ExitCode {
+    let mut parts = args.splitn(2, |arg| arg == "--");
+    let own = Vec::from_iter(parts.next().unwrap_or_default().iter().map(OsString::from));
+    let member_flags = parts.next().unwrap_or_default().to_vec();
+    program::run("quorate rehearse", &command(), &own, |cli: Cli, matches| {
+        let is_given = |flag| matches.value_source(flag) != Some(ValueSource::DefaultValue);
+        let is_live = cli.snapshot.is_none() || is_given("endpoints") || is_given("discovery_srv");
+        rehearse(Cli { member_flags, ..cli }, is_live, daemon)
+    })
+}
+
+async fn rehearse(cli: Cli, is_live: bool, daemon: Daemon) -> Result<(), Failure> {
+    let is_json = program::wants_json(&cli.globals)?;
+    let target = if is_live { Some(Target::of(&cli.globals).await?) } else { None };
+    let context = Context::new(daemon);
+    // The steps block, while this thread drives the connections.
+    let steps = tokio::task::spawn_blocking(move || steps::run(&cli, target, &context));
+    let report = steps.await.map_err(|panic| Failure::new(Exit::Error, panic.to_string()))?;
+    if let Some(signal) = context::signal() {
+        program::tell("interrupted");
+        return Err(Failure::silent(128 + signal));
+    }
+    let report = report.map_err(|stop| Failure::new(Exit::Error, stop.reason))?;
+    if is_json {
+        program::line(report.json())?;
+    } else {
+        program::print_lines(&report.lines())?;
+    }
+    if report.verdict() == Verdict::Failed { Err(Failure::silent(1)) } else { Ok(()) }
+}

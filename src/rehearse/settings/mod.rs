@@ -1,0 +1,146 @@
+//! Reads the member's settings, and finds out whether Quorate would start with them.
+
+mod env_file;
+mod manifest;
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use engine_api::Options;
+use quorate_config::{Asked, Config, Surroundings, yaml};
+use quorate_storage::FileError;
+
+use crate::report::{Stop, failed, not_made};
+use crate::{Cli, Daemon};
+
+/// The member's flags and variables.
+#[derive(Default, PartialEq, Debug)]
+pub struct Invocation {
+    pub flags: Vec<String>,
+    pub env: BTreeMap<String, String>,
+}
+
+impl Invocation {
+    /// Adds a command line, without the program's name if that comes first.
+    fn add_flags(&mut self, words: &[String]) {
+        let has_program = words.first().is_some_and(|word| !word.starts_with('-'));
+        self.flags.extend_from_slice(&words[usize::from(has_program)..]);
+    }
+
+    fn add_file(
+        &mut self,
+        path: &Path,
+        add: fn(&str, &mut Self) -> Result<(), Stop>,
+    ) -> Result<(), Stop> {
+        let bytes = std::fs::read(path).map_err(FileError::at("read", path))?;
+        let added = yaml::decode(&bytes).map_err(Stop::from).and_then(|text| add(&text, self));
+        added.map_err(|stop| stop.within(path.display()))
+    }
+}
+
+/// Where etcd keeps its files.
+pub struct Directories {
+    pub data: PathBuf,
+    pub wal: PathBuf,
+}
+
+impl Directories {
+    pub fn of(cli: &Cli, settings: Option<&Settings>) -> Option<Self> {
+        let member = settings.map(|settings| &settings.config.member);
+        let data = cli.data_dir.clone().or(member.map(|member| member.data_dir.clone()))?;
+        let wal = member.and_then(|member| member.wal_dir.clone());
+        Some(Directories { wal: wal.unwrap_or_else(|| data.join("member/wal")), data })
+    }
+}
+
+pub struct Settings {
+    pub invocation: Invocation,
+    pub config: Box<Config>,
+    pub warnings: Vec<String>,
+}
+
+impl Settings {
+    /// The environment of this process plays no part.
+    pub fn load(cli: &Cli) -> Result<Self, Stop> {
+        let mut invocation = Invocation::default();
+        if let Some(path) = &cli.manifest {
+            invocation.add_file(path, manifest::add)?;
+        }
+        if let Some(path) = &cli.env_file {
+            invocation.add_file(path, env_file::add)?;
+        }
+        invocation.add_flags(&cli.member_flags);
+        let config_file = cli.config_file.iter();
+        invocation.flags.extend(config_file.map(|it| format!("--config-file={}", it.display())));
+        if invocation == Invocation::default() {
+            return Err(not_made(
+                "no settings: give the member's flags after --, or --config-file, --env-file or --manifest",
+            ));
+        }
+        let default_host = &|| Err("not looked up in a rehearsal".to_owned());
+        let surroundings = Surroundings { env: invocation.env.clone(), default_host };
+        let mut notices = Vec::new();
+        let asked = quorate_config::load(&invocation.flags, &surroundings, &mut notices);
+        let Asked::Serve(config) = asked.map_err(|error| refused(error.into()))? else {
+            return Err(failed("these flags ask for the help or the version, and start no member"));
+        };
+        let warnings = notices.iter().filter(|notice| notice.is_warning()).map(describe);
+        let warnings = warnings.chain(config.extra().warnings.iter().cloned()).collect();
+        Ok(Settings { invocation, config, warnings })
+    }
+
+    pub fn check(&self, daemon: Daemon, scratch: &Path) -> Result<String, Stop> {
+        let (config, bbolt) = (&self.config, engine_built_in::etcds().expect("bbolt is built in"));
+        if !config.given.engine.is_empty() && config.storage.engine != bbolt {
+            return Err(refused(failed("etcd's directory has the engine bbolt: drop --engine")));
+        }
+        Options::new(bbolt.about, &config.storage.engine_options)
+            .map_err(|it| refused(it.into()))?;
+        (daemon.check)(config, scratch)
+            .map_err(|reason| unreadable(config).unwrap_or_else(|| refused(failed(reason))))?;
+        if config.cluster.force_new {
+            return Err(failed("--force-new-cluster would remove all other members at the swap"));
+        }
+        if config.backup().is_some() || config.audit().is_some() {
+            return Err(not_made(
+                "the settings are valid, but backup and audit log were not opened",
+            ));
+        }
+        Ok("Quorate accepts the member's settings, certificates and keys".to_owned())
+    }
+}
+
+/// Names a TLS file that the member may be able to read, although this process cannot.
+fn unreadable(config: &Config) -> Option<Stop> {
+    let mut files = [&config.client_tls, &config.peer_tls].into_iter().flat_map(|tls| {
+        [
+            &tls.cert_file,
+            &tls.key_file,
+            &tls.client_cert_file,
+            &tls.client_key_file,
+            &tls.trusted_ca_file,
+            &tls.crl_file,
+        ]
+    });
+    files.find_map(|file| {
+        let error = std::fs::File::open(file).err().filter(|_| !file.as_os_str().is_empty())?;
+        (error.kind() == ErrorKind::PermissionDenied || file.is_relative()).then(|| {
+            let advice = "run the rehearsal as etcd's user, in its working directory";
+            not_made(format!("{}: {error}; {advice}", file.display()))
+        })
+    })
+}
+
+fn refused(stop: Stop) -> Stop {
+    stop.within("Quorate would not start")
+}
+
+/// In a log line, the name is a field of its own.
+fn describe(notice: &quorate_config::Notice) -> String {
+    use quorate_config::Notice::{KeyUnknown, VariableUnknown};
+    match notice {
+        KeyUnknown { key: name } | VariableUnknown { name } => format!("{name}: {notice}"),
+        _ => notice.to_string(),
+    }
+}

@@ -1,0 +1,220 @@
+//! The order of the steps, and what each needs from those before it.
+
+use std::path::{Path, PathBuf};
+
+use quorate_backup::read::Replayer;
+use quorate_core::types::MemberId;
+use quorate_ctl::size;
+use quorate_proto::walpb;
+use quorate_storage::offline::backend::{Backend, NamedEngine};
+use quorate_storage::offline::restore::{Plan, Staging};
+
+use crate::context::{Context, check_signal};
+use crate::data::{self, Rows, Source};
+use crate::expected::Expected;
+use crate::live::{BACKLOG_BYTES, Live, Target};
+use crate::report::{Cost, Report, Step, Stop, failed, not_made};
+use crate::scratch::Scratch;
+use crate::server::{self, Server};
+use crate::settings::{Directories, Settings};
+use crate::traffic::{self, Traffic};
+use crate::{Cli, differences, v2, wal};
+
+/// An estimate of the memory for a key: in the expected keys, and in the index of etcd or Quorate.
+const KEY_BYTES: u64 = 600;
+
+/// Fails only if the rehearsal cannot begin.
+pub fn run(cli: &Cli, target: Option<Target>, context: &Context) -> Result<Report, Stop> {
+    let etcd_binary = cli.etcd.as_deref().map(server::locate).transpose()?;
+    let settings = Settings::load(cli);
+    let directories = Directories::of(cli, settings.as_ref().ok());
+    let scratch =
+        Scratch::create(cli.scratch.as_deref(), directories.as_ref(), cli.write_rate, context)?;
+    let files = directories
+        .as_ref()
+        .ok_or_else(|| not_made("etcd's directory is unknown: give its settings, or --data-dir"))
+        .and_then(|directories| Ok((directories, wal::owner(&directories.wal)?)));
+    let member = files.as_ref().ok().map(|(_, owner)| owner.node_id());
+    let live = target.map(|target| target.connect(member, context)).transpose()?;
+
+    let mut report = Report::new(cli.hash);
+    let checked = settings.and_then(|settings| {
+        report.differences = differences::of_settings(&settings.config, &settings.invocation);
+        report.warnings.clone_from(&settings.warnings);
+        settings.check(context.daemon, scratch.path())
+    });
+    report.record(Step::Settings, checked);
+    let live = live.as_ref();
+    let mut rehearsal = Rehearsal { cli, context, live, files, etcd_binary, scratch, report };
+    rehearsal.announce()?;
+    if let Err(stop) = rehearsal.run() {
+        rehearsal.report.record(Step::Data, Err(stop));
+    }
+    Ok(rehearsal.report)
+}
+
+struct Rehearsal<'a> {
+    cli: &'a Cli,
+    context: &'a Context,
+    live: Option<&'a Live<'a>>,
+    /// etcd's directories and the owner of their WAL, or why they cannot be read.
+    files: Result<(&'a Directories, walpb::Metadata), Stop>,
+    etcd_binary: Option<PathBuf>,
+    scratch: Scratch<'a>,
+    report: Report,
+}
+
+impl<'a> Rehearsal<'a> {
+    fn source(&self) -> Source<'a> {
+        match &self.cli.snapshot {
+            Some(path) => Source::File(path),
+            None => Source::Live(self.live.expect("without a file, etcd is called")),
+        }
+    }
+
+    fn live(&self) -> Result<&'a Live<'a>, Stop> {
+        self.live.ok_or_else(|| not_made("needs a running member: give --endpoints"))
+    }
+
+    /// States the load before causing it, and fails if this machine has no room for it.
+    fn announce(&mut self) -> Result<(), Stop> {
+        let bytes = self.source().bytes()?;
+        let keys = self.live.and_then(|live| live.gauge("etcd_debugging_mvcc_keys_total"));
+        let memory = BACKLOG_BYTES as u64 + bytes / 8 + keys.map_or(bytes / 2, |it| it * KEY_BYTES);
+        let disk = bytes + bytes / 4;
+        if let Some(live) = self.live {
+            let (cli, version) = (self.cli, &live.first_status.version);
+            let load = [
+                cli.snapshot.is_none().then(|| format!("one snapshot of {}", size(bytes))),
+                self.files.is_ok().then(|| "one watch on all keys, reads of its WAL".to_owned()),
+                cli.hash.then(|| "one HashKV".to_owned()),
+                Some("its status and metrics".to_owned()),
+            ];
+            let load = Vec::from_iter(load.into_iter().flatten()).join(", ");
+            self.context.tell(format!("Load on etcd {version} at {}: {load}.", live.endpoint));
+            if cli.hash {
+                self.context
+                    .tell("warning: --hash pauses the writes of this member while it hashes");
+            }
+            self.report.cost.push(Cost {
+                server: "etcd, live",
+                memory_bytes: live.gauge("process_resident_memory_bytes"),
+                database_bytes: live.first_status.db_size.max(0) as u64,
+                start_seconds: None,
+            });
+        }
+        let rate = match self.cli.write_rate {
+            0 => "without a limit".to_owned(),
+            rate => format!("at up to {rate} MiB/s"),
+        };
+        self.context.tell(format!(
+            "Load on this machine: about {} of memory, and {} in {}, written {rate}.\n",
+            size(memory),
+            size(disk),
+            self.scratch.path().display()
+        ));
+        self.scratch.check_room(disk, memory)
+    }
+
+    /// An error is that of the step `Data`, which all others build on.
+    fn run(&mut self) -> Result<(), Stop> {
+        let (cli, context) = (self.cli, self.context);
+        // A watch that begins before the snapshot needs no history, so no compaction can end it.
+        let is_early = self.files.is_ok() && cli.snapshot.is_none();
+        let watch = self.live.filter(|_| is_early).map(|live| live.watch(0));
+        let plan = server::plan(self.scratch.path())?;
+        let staging = Staging::check(&plan)?.begin(&plan.from, &context.job())?;
+        let (mut copy, mut expected) = self.open_copy(&plan, &staging.work())?;
+        self.report.differences.extend(differences::of_data(&copy.machine));
+
+        let directories = self.directories(&copy);
+        let replayed = self.live().and_then(|live| {
+            let wal = &directories.clone()?.wal;
+            let watch = watch.unwrap_or_else(|| live.watch(expected.revision + 1));
+            let watch = watch.map_err(|stop| stop.within("no watch on etcd").into_not_made())?;
+            let traffic =
+                Traffic { copy: &mut copy, expected: &mut expected, live, watch, context };
+            traffic.run(wal, cli.duration, &mut self.scratch)
+        });
+        self.report.record(Step::Traffic, replayed);
+        check_signal()?;
+        if cli.hash {
+            context.show("comparing HashKV");
+            let compared = self
+                .live()
+                .and_then(|live| traffic::compare_hash(&mut copy, expected.revision, live));
+            self.report.record(Step::Hash, compared);
+        }
+        context.show("looking for v2 keys");
+        self.report.record(Step::V2Keys, v2::check(&copy.machine.members, directories));
+
+        context.show("starting Quorate on the copy, and reading all keys");
+        let has_version = copy.machine.members.cluster_version.is_some();
+        let served = self
+            .scratch
+            .check_room(0, 0)
+            .and_then(|()| server::prepare(copy, staging, &plan, context))
+            .and_then(|()| self.run_quorate(&expected));
+        if !has_version {
+            let why =
+                "the snapshot has no cluster version to hold: take one from etcd, not Quorate";
+            self.report.record(Step::WayBack, Err(not_made(why)));
+        } else if served.is_ok() {
+            context.show("starting etcd on the result, and reading all keys");
+            let taken_back = self.run_etcd(&expected);
+            self.report.record(Step::WayBack, taken_back);
+        }
+        self.report.record(Step::Cost, served);
+        Ok(())
+    }
+
+    fn open_copy(&mut self, plan: &Plan, member_dir: &Path) -> Result<(Replayer, Expected), Stop> {
+        let home = plan.engine.home_in(member_dir).expect("bbolt has a file");
+        engine_shared::files::create_dir(&home.dir)?;
+        self.source().copy(&home.path(), &mut self.scratch, self.context)?;
+        self.context.show("reading the snapshot");
+        let rows = Rows::read(&*Backend::open(&home.path(), &self.context.job())?.view()?)?;
+        self.context.show("opening the copy, and comparing it");
+        let engine = NamedEngine::open(plan.engine, home.dir, &plan.options)?;
+        let copy = data::open(engine, &mut |copy, rows| self.scratch.pace_deletes(copy, rows))?;
+        self.report.record(Step::Data, Ok(rows.compare(&copy)?));
+        Ok((copy, rows.expected))
+    }
+
+    /// Returns etcd's directories, unless they belong to another cluster than the copy.
+    fn directories(&self, copy: &Replayer) -> Result<&'a Directories, Stop> {
+        let (directories, owner) = self.files.clone()?;
+        let is_of_endpoint =
+            self.live.is_none_or(|it| it.header().cluster_id == owner.cluster_id());
+        let is_of_snapshot = self.cli.snapshot.is_none()
+            || copy.machine.members.get(MemberId(owner.node_id())).is_some();
+        if is_of_endpoint && is_of_snapshot {
+            return Ok(directories);
+        }
+        let wal = directories.wal.display();
+        Err(failed(format!("{wal} belongs to another cluster than the endpoint or the snapshot")))
+    }
+
+    fn run_quorate(&mut self, expected: &Expected) -> Result<String, Stop> {
+        let (program, flags) = (std::env::current_exe()?, ["--hold-cluster-version"]);
+        let server = Server::start(&program, &flags, self.scratch.path(), self.context)
+            .map_err(|stop| stop.within("Quorate on the copy"))?;
+        server.compare(expected)?;
+        self.report.cost.push(server.cost("Quorate, on the copy")?);
+        server.stop()?;
+        Ok("Quorate started on the copy, and served all keys; see the figures below".to_owned())
+    }
+
+    fn run_etcd(&mut self, expected: &Expected) -> Result<String, Stop> {
+        let program = self.etcd_binary.as_ref();
+        let program = program.ok_or_else(|| not_made("name your etcd binary with --etcd"))?;
+        let server = Server::start(program, &[], self.scratch.path(), self.context)
+            .map_err(|stop| stop.within(program.display()))?;
+        server.compare(expected)?;
+        self.report.cost.push(server.cost("etcd, on the copy")?);
+        let (version, revision) = (server.status()?.version, expected.revision);
+        Ok(format!(
+            "etcd {version} started after Quorate, and has the same keys at revision {revision}"
+        ))
+    }
+}

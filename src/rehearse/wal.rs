@@ -1,0 +1,248 @@
+//! Follows the WAL of a running member, without a lock, and yields its committed entries.
+//!
+//! A new leader may overwrite entries, so each waits until a later record commits it. A record
+//! that does not decode in the last segment may be half written, and is read again next time.
+
+use std::collections::VecDeque;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use prost::Message;
+use quorate_core::wal::{Decoder, RecordKind, SegmentName, Step, first_segment};
+use quorate_proto::{raftpb, walpb};
+use quorate_storage::FileError;
+
+use crate::report::{Stop, not_made};
+
+const READ_BYTES: usize = 256 << 10;
+
+fn segments(dir: &Path) -> Result<Vec<SegmentName>, Stop> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(dir).map_err(FileError::at("list", dir))? {
+        names.extend(entry?.file_name().to_str().and_then(SegmentName::parse));
+    }
+    names.sort();
+    Ok(names)
+}
+
+/// Returns the member and the cluster that the WAL in `dir` belongs to.
+pub fn owner(dir: &Path) -> Result<walpb::Metadata, Stop> {
+    let read = || {
+        let none = || not_made(format!("{} holds no WAL", dir.display()));
+        let mut records = Records::open(dir, segments(dir)?.pop().ok_or_else(none)?)?;
+        loop {
+            if let (RecordKind::Metadata, data) = records.next()?.ok_or_else(none)? {
+                return Ok(walpb::Metadata::decode(&data[..])?);
+            }
+        }
+    };
+    read().map_err(Stop::into_not_made)
+}
+
+struct Records {
+    dir: PathBuf,
+    name: SegmentName,
+    file: File,
+    decoder: Decoder,
+    /// The offset of the next record.
+    at: u64,
+    /// The bytes from `at` on begin at `used`.
+    buffer: Vec<u8>,
+    used: usize,
+    /// The length of the file when `buffer` was read.
+    length: u64,
+}
+
+impl Records {
+    fn open(dir: &Path, name: SegmentName) -> Result<Self, Stop> {
+        let path = dir.join(name.to_string());
+        let file = File::open(&path).map_err(FileError::at("open", &path))?;
+        let (dir, decoder) = (dir.to_owned(), Decoder::default());
+        Ok(Records { dir, name, file, decoder, at: 0, buffer: Vec::new(), used: 0, length: 0 })
+    }
+
+    /// Returns `None` if there is no complete record yet.
+    fn next(&mut self) -> Result<Option<(RecordKind, Vec<u8>)>, Stop> {
+        loop {
+            if let Some(record) = self.decode(true)? {
+                return Ok(Some(record));
+            }
+            // A segment is complete only in what is read after its successor was seen.
+            let successor = segments(&self.dir)?.into_iter().find(|name| *name > self.name);
+            self.fill(READ_BYTES)?;
+            let record = self.decode(successor.is_none())?;
+            let (None, Some(successor)) = (&record, successor) else { return Ok(record) };
+            if successor.seq != self.name.seq + 1 {
+                return Err(not_made(format!("the WAL segment after {} was purged", self.name)));
+            }
+            *self =
+                Records { decoder: self.decoder.clone(), ..Records::open(&self.dir, successor)? };
+        }
+    }
+
+    fn fill(&mut self, bytes: usize) -> Result<(), Stop> {
+        self.length = self.file.metadata()?.len();
+        self.buffer.resize(bytes.max(READ_BYTES), 0);
+        let read = self.file.read_at(&mut self.buffer, self.at)?;
+        self.buffer.truncate(read);
+        self.used = 0;
+        Ok(())
+    }
+
+    fn decode(&mut self, may_grow: bool) -> Result<Option<(RecordKind, Vec<u8>)>, Stop> {
+        loop {
+            let rest = self.length.saturating_sub(self.at);
+            match self.decoder.step(&self.buffer[self.used..], self.at, rest, may_grow) {
+                Ok(Step::Need(bytes)) => self.fill(bytes)?,
+                Ok(Step::Record { kind, data, frame_bytes }) => {
+                    self.at += frame_bytes as u64;
+                    self.used += frame_bytes;
+                    return Ok(Some((kind, data.to_vec())));
+                }
+                Err(damage) if !may_grow => {
+                    let place = format!("WAL segment {}, byte {}", self.name, self.at);
+                    return Err(Stop::from(damage).within(place));
+                }
+                Ok(Step::End | Step::Torn) | Err(_) => return Ok(None),
+            }
+        }
+    }
+}
+
+/// The committed entries from some index on.
+pub struct WalTail {
+    records: Records,
+    /// The index of the next entry to return, with which `pending` begins.
+    next: u64,
+    pending: VecDeque<raftpb::Entry>,
+    commit: u64,
+}
+
+impl WalTail {
+    pub fn open(dir: &Path, next: u64) -> Result<Self, Stop> {
+        let names = segments(dir).map_err(Stop::into_not_made)?;
+        let first = first_segment(&names, next)
+            .map_err(|_| not_made(format!("the WAL segment with entry {next} was purged")))?;
+        let records = Records::open(dir, names[first]).map_err(Stop::into_not_made)?;
+        Ok(WalTail { records, next, pending: VecDeque::new(), commit: 0 })
+    }
+
+    /// The last index that was read, committed or not.
+    pub fn last_index(&self) -> u64 {
+        self.next - 1 + self.pending.len() as u64
+    }
+
+    /// The entries that were read, but not returned.
+    pub fn pending(&self) -> impl Iterator<Item = &raftpb::Entry> {
+        self.pending.iter()
+    }
+
+    /// Returns `None` if the WAL commits no further entry yet.
+    pub fn next(&mut self) -> Result<Option<raftpb::Entry>, Stop> {
+        while self.commit < self.next {
+            let record = self.records.next().map_err(Stop::into_not_made)?;
+            let Some((kind, data)) = record else { return Ok(None) };
+            self.add(kind, &data)?;
+        }
+        let entry = self.pending.pop_front().ok_or_else(|| self.gap())?;
+        self.next += 1;
+        Ok(Some(entry))
+    }
+
+    fn add(&mut self, kind: RecordKind, data: &[u8]) -> Result<(), Stop> {
+        match kind {
+            RecordKind::Entry => {
+                let entry = raftpb::Entry::decode(data)?;
+                if entry.index > self.last_index() + 1 {
+                    return Err(self.gap());
+                }
+                self.pending.truncate(entry.index.saturating_sub(self.next) as usize);
+                self.pending.extend((entry.index >= self.next).then_some(entry));
+            }
+            RecordKind::State => {
+                self.commit = raftpb::HardState::decode(data)?.commit;
+                if self.commit > self.last_index() {
+                    return Err(self.gap());
+                }
+            }
+            RecordKind::Snapshot => {
+                let snapshot = walpb::Snapshot::decode(data)?;
+                let id = (snapshot.index(), snapshot.term());
+                if id.0 >= self.next && !self.pending().any(|it| (it.index, it.term) == id) {
+                    return Err(self.gap());
+                }
+            }
+            RecordKind::Metadata | RecordKind::Crc => {}
+        }
+        Ok(())
+    }
+
+    fn gap(&self) -> Stop {
+        not_made(format!("the member got a snapshot in place of the entries from {} on", self.next))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::wal::Encoder;
+
+    use super::*;
+
+    /// Encodes `(index, term)` of each entry, and then the commit index.
+    fn append(encoder: &mut Encoder, entries: &[(u64, u64)], commit: u64, out: &mut Vec<u8>) {
+        for &(index, term) in entries {
+            let data = vec![7; 100].into();
+            encoder.entry(&raftpb::Entry { index, term, data, ..Default::default() }, out);
+        }
+        encoder.hard_state(&raftpb::HardState { commit, ..Default::default() }, out);
+    }
+
+    fn write(dir: &Path, seq: u64, index: u64, bytes: &[u8]) {
+        let preallocated = [bytes, &vec![0; 4096 - bytes.len()]].concat();
+        fs::write(dir.join(SegmentName { seq, index }.to_string()), preallocated).unwrap();
+    }
+
+    #[test]
+    fn only_committed_entries_are_returned_while_the_segments_grow_byte_by_byte() {
+        let (dir, mut encoder) = (tempfile::tempdir().unwrap(), Encoder::new(0));
+        let (mut first, mut second) = (Vec::new(), Vec::new());
+        append(&mut encoder, &[(1, 1), (2, 1), (3, 1), (4, 1)], 2, &mut first);
+        encoder.crc_record(&mut second);
+        append(&mut encoder, &[(3, 2), (4, 2), (5, 2)], 4, &mut second);
+        write(dir.path(), 0, 0, &[]);
+        let (mut tail, mut seen) = (WalTail::open(dir.path(), 2).unwrap(), Vec::new());
+        for (seq, index, bytes) in [(0, 0, first), (1, 5, second)] {
+            for length in 0..=bytes.len() {
+                write(dir.path(), seq, index, &bytes[..length]);
+                while let Some(entry) = tail.next().unwrap() {
+                    seen.push((entry.index, entry.term));
+                }
+            }
+        }
+        assert_eq!((seen, tail.last_index()), (vec![(2, 1), (3, 2), (4, 2)], 5));
+    }
+
+    #[test]
+    fn entries_that_a_snapshot_has_replaced_are_not_returned() {
+        let (dir, mut encoder) = (tempfile::tempdir().unwrap(), Encoder::new(0));
+        let mut bytes = Vec::new();
+        append(&mut encoder, &[(1, 1), (2, 1), (3, 1)], 1, &mut bytes);
+        let snapshot = walpb::Snapshot { index: Some(3), term: Some(2), conf_state: None };
+        encoder.snapshot(&snapshot, &mut bytes);
+        append(&mut encoder, &[], 3, &mut bytes);
+        write(dir.path(), 0, 0, &bytes);
+        let stop = WalTail::open(dir.path(), 2).unwrap().next().unwrap_err();
+        assert!(stop.reason.contains("got a snapshot"), "{stop:?}");
+    }
+
+    #[test]
+    fn a_purged_segment_is_named() {
+        let dir = tempfile::tempdir().unwrap();
+        write(dir.path(), 3, 50, &[]);
+        assert!(WalTail::open(dir.path(), 49).is_err_and(|stop| stop.reason.contains("purged")));
+        let mut tail = WalTail::open(dir.path(), 50).unwrap();
+        write(dir.path(), 5, 90, &[]);
+        assert!(tail.next().is_err_and(|stop| stop.reason.contains("purged")));
+    }
+}

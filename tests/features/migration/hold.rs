@@ -1,0 +1,173 @@
+//! From etcd to Quorate and back to the same etcd, with `--hold-cluster-version`.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::process::Command;
+use std::time::Duration;
+
+use super::doctor::doctor;
+use super::{ROOT, ctl, enable_auth, etcd, must, start, wait_for_version};
+use crate::faults::cluster::takeover::exchange;
+use crate::kit::process::BINARY;
+use crate::kit::record::{Load, Recorder};
+use crate::kit::rig::cluster::Cluster;
+use crate::kit::scenario::{page, with_own_cluster};
+
+const HOLD: &str = "--hold-cluster-version";
+/// Longer than a leader waits between two checks of the versions.
+const VERSION_CHECK: Duration = Duration::from_secs(5);
+
+fn assert_guarded(port: u16) {
+    let output = ctl(&[port], "txn", "\ndel zz --from-key\nput zzz 1\n\n\n");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("duplicate key"), "{output:?}");
+}
+
+fn newest_raft_snapshot(cluster: &Cluster, node: usize) -> Option<String> {
+    let files = cluster.members[node].data.join("member/snap").read_dir().unwrap();
+    let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
+    names.filter(|name| name.ends_with(".snap")).max()
+}
+
+/// Only the first member holds the version, and the last one leads.
+async fn there_and_back(release: &str, members: usize) {
+    let Some(etcd) = etcd(release) else { return };
+    let mut cluster = start(Some(&etcd), members, &["--snapshot-count=50"]).await;
+    let (all, last, ports) = (Vec::from_iter(0..members), members - 1, cluster.client_ports());
+    let recorder = Recorder::start(&cluster, &all, Load::default());
+    recorder.progress(100).await;
+    for &node in &all {
+        cluster.members[node].args.push("--snapshot-catchup-entries=10".to_owned());
+        cluster.members[node].args.extend((node == 0).then(|| HOLD.to_owned()));
+        exchange(&mut cluster, &recorder, node, None).await;
+    }
+    cluster.let_lead(last).await;
+    let before = newest_raft_snapshot(&cluster, 0);
+    tokio::time::sleep(VERSION_CHECK).await;
+    if members > 1 {
+        // A wiped member is repaired into a directory that etcd reads.
+        cluster.kill(0);
+        std::fs::remove_dir_all(&cluster.members[0].data).unwrap();
+        cluster.run(0);
+        cluster.wait_serving(0).await;
+        // The holder falls behind, and needs a snapshot.
+        cluster.kill(0);
+        recorder.progress(400).await;
+        cluster.run(0);
+        cluster.wait_serving(0).await;
+    }
+    recorder.progress(200).await;
+    // The recorder judges by the whole history, so the compaction comes after it.
+    recorder.verify(&cluster, &all).await;
+    assert!(newest_raft_snapshot(&cluster, 0) > before);
+    let client = cluster.client(last);
+    client.compact(client.revision().await.unwrap()).await.unwrap();
+    assert_guarded(ports[last]);
+    let way_back = &doctor(&ports, "")["wayBack"];
+    assert_eq!(
+        (&way_back["open"], &way_back["clusterVersion"]),
+        (&true.into(), &release[..3].into())
+    );
+
+    let (lease, mut revision) = (must(&ports, "lease grant 3600"), 0);
+    must(&ports, &format!("put leased 1 --lease {}", lease.split(' ').nth(1).unwrap()));
+    let content = |port| (must(&[port], "get ! --from-key"), must(&[port], "lease list"));
+    for &node in &all {
+        revision = cluster.client(node).put("last", vec![b'0' + node as u8]).await.unwrap();
+        let expected = content(ports[node]);
+        // After a kill, etcd has to apply the end of Quorate's WAL.
+        cluster.kill(node);
+        cluster.members[node].args.clear();
+        cluster.members[node].binary = Some(etcd.clone());
+        cluster.run(node);
+        cluster.wait_ready().await;
+        assert_eq!(content(ports[node]), expected);
+        cluster.equal_hashes(&all, revision).await;
+    }
+    assert_eq!(cluster.client(0).put("again", "etcd").await.unwrap(), revision + 1);
+}
+
+#[test]
+fn three_members_go_back_to_etcd_3_5_although_their_leader_lacked_the_flag() {
+    with_own_cluster(there_and_back("3.5.18", 3));
+}
+
+#[test]
+fn one_member_goes_back_to_etcd_3_4() {
+    with_own_cluster(there_and_back("3.4", 1));
+}
+
+#[test]
+fn one_member_goes_back_to_etcd_3_6() {
+    with_own_cluster(there_and_back("3.6.14", 1));
+}
+
+async fn swap(cluster: &mut Cluster, node: usize, flags: &[&str]) {
+    cluster.terminate(node).await;
+    cluster.members[node].binary = None;
+    cluster.members[node].args = flags.iter().map(ToString::to_string).collect();
+    cluster.run(node);
+    cluster.wait_ready().await;
+}
+
+#[test]
+fn dropping_the_flag_ends_the_hold_and_so_does_a_restore() {
+    let Some(etcd) = etcd("3.6.14") else { return };
+    with_own_cluster(async {
+        let mut cluster = start(Some(&etcd), 1, &[]).await;
+        let (ports, saved) = (cluster.client_ports(), cluster.path().join("held.db"));
+        swap(&mut cluster, 0, &[HOLD, "--enable-v2"]).await;
+        let mut peer = TcpStream::connect(("127.0.0.1", cluster.members[0].peer_port)).unwrap();
+        peer.write_all(b"GET /version HTTP/1.0\r\n\r\n").unwrap();
+        let mut reported = String::new();
+        peer.read_to_string(&mut reported).unwrap();
+        assert!(reported.contains(r#""etcdserver":"3.6.0""#), "{reported}");
+        assert!(page(&cluster, 0, "/v2/keys").await.1.contains(HOLD));
+        must(&ports, &format!("snapshot save {}", saved.display()));
+
+        swap(&mut cluster, 0, &[]).await;
+        wait_for_version(&cluster, 0, |version| version == "3.7").await;
+        assert_eq!(doctor(&ports, "")["wayBack"]["open"], false);
+
+        cluster.members[0].data = cluster.path().join("restored");
+        let mut restore = Command::new(BINARY);
+        restore
+            .args(["utl", "snapshot", "restore", "--data-dir"])
+            .args([&cluster.members[0].data, &saved]);
+        assert!(launcher::run(restore, "").status.success());
+        swap(&mut cluster, 0, &[HOLD]).await;
+        wait_for_version(&cluster, 0, |version| version == "3.7").await;
+        assert!(cluster.members[0].log_text().contains("finds no cluster version"));
+    });
+}
+
+#[test]
+fn a_hold_at_the_newest_version_guards_all_members() {
+    with_own_cluster(async {
+        let mut cluster = start(None, 2, &[]).await;
+        swap(&mut cluster, 0, &[HOLD]).await;
+        launcher::wait_for("the stream of the holder", || {
+            let output =
+                ctl(&cluster.client_ports()[1..], "txn", "\ndel a --from-key\nput b 1\n\n\n");
+            if output.status.success() { Err(format!("{output:?}")) } else { Ok(()) }
+        });
+        cluster.client_ports().into_iter().for_each(assert_guarded);
+    });
+}
+
+#[test]
+fn etcd_3_4_gets_passwords_and_survives_an_auth_status() {
+    let Some(etcd) = etcd("3.4") else { return };
+    with_own_cluster(async {
+        let mut cluster = start(Some(&etcd), 2, &[]).await;
+        swap(&mut cluster, 0, &[]).await;
+        let ports = cluster.client_ports();
+        let (quorate, etcd) = ports.split_at(1);
+        enable_auth(quorate);
+        assert!(must(quorate, &format!("{ROOT} auth status")).contains("true"));
+        must(etcd, &format!("{ROOT} put k v"));
+        let changed =
+            ctl(quorate, &format!("{ROOT} user passwd root --interactive=false"), "new\n");
+        assert!(changed.status.success(), "{changed:?}");
+        must(etcd, "--user=root:new put k v");
+    });
+}

@@ -1,0 +1,82 @@
+//! The move from etcd and back: `ctl doctor`, `quorate rehearse` and `--hold-cluster-version`.
+
+mod doctor;
+mod hold;
+mod rehearse;
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+use serde_json::Value;
+
+use crate::kit::peers::release;
+use crate::kit::process::BINARY;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::program::Program;
+
+const ROOT: &str = "--user=root:secret";
+
+/// Returns the server of a release, or records a skip.
+fn etcd(version: &str) -> Option<PathBuf> {
+    match version {
+        "3.4" => needs::Need::Etcd34.is_met().then(crate::kit::tools::etcd),
+        _ => release(version).map(|folder| folder.join("etcd")),
+    }
+}
+
+/// Starts members of `etcd`, or else of Quorate, and waits until they have their cluster version.
+async fn start(etcd: Option<&Path>, members: usize, flags: &[&str]) -> Cluster {
+    let options =
+        Options { binary: etcd.map(Path::to_owned), is_direct: true, ..Options::default() };
+    let options = options.with(&["--bcrypt-cost=4"]).with(flags);
+    let cluster = Cluster::start(Program::Quorate, members, options).await;
+    for node in 0..members {
+        wait_for_version(&cluster, node, |version| ("3.4".."3.8").contains(&version)).await;
+    }
+    cluster
+}
+
+async fn wait_for_version(cluster: &Cluster, node: usize, is_wanted: impl Fn(&str) -> bool) {
+    crate::kit::rig::wait_for("the cluster version", || async {
+        let (_, page) = crate::kit::scenario::page(cluster, node, "/version").await;
+        let version = page.split("\"etcdcluster\":\"").nth(1).and_then(|rest| rest.get(..3));
+        if version.is_some_and(&is_wanted) { Ok(()) } else { Err(page) }
+    })
+    .await;
+}
+
+fn endpoints(ports: &[u16]) -> String {
+    let addresses = Vec::from_iter(ports.iter().map(|port| format!("127.0.0.1:{port}")));
+    format!("--endpoints={}", addresses.join(","))
+}
+
+/// Runs `quorate ctl` with the words of `line`.
+fn ctl(ports: &[u16], line: &str, input: &str) -> Output {
+    let mut command = Command::new(BINARY);
+    command.env_clear().args([
+        "ctl",
+        &endpoints(ports),
+        "--dial-timeout=20s",
+        "--command-timeout=20s",
+    ]);
+    command.args(line.split_whitespace());
+    launcher::run(command, input)
+}
+
+fn must(ports: &[u16], line: &str) -> String {
+    let output = ctl(ports, line, "");
+    assert!(output.status.success(), "{line}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn enable_auth(ports: &[u16]) {
+    for line in
+        ["user add root:secret", "role add root", "user grant-role root root", "auth enable"]
+    {
+        must(ports, line);
+    }
+}
+
+fn json(output: &Output) -> Value {
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
+}
