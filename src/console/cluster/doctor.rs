@@ -281,6 +281,7 @@ impl Report {
         prefixes.truncate(PREFIXES_SHOWN);
         let quota = cluster.members.iter().filter_map(|it| it.status.as_ref()?.quota).min();
         if let (Some(Prefix { prefix, bytes, .. }), Some(quota)) = (prefixes.first(), quota)
+            && !prefix.is_empty()
             && *bytes > quota as u64 / 4
         {
             let percent = 100.0 * *bytes as f64 / quota as f64;
