@@ -67,7 +67,10 @@ def control(release, architecture, tree):
     files = tree.files()
     kib = sum((len(content) + 1023) // 1024 for _, content in files)
     text = (HERE / "debian/control").read_text()
-    text = text.format(maintainer=MAINTAINER, version=release.version, architecture=architecture, kib=kib)
+    libraries = f", libc6 (>= {release.glibc}), libgcc-s1" if release.glibc else ""
+    text = text.format(
+        maintainer=MAINTAINER, version=release.version, architecture=architecture, kib=kib, libraries=libraries
+    )
     about = Tree(release.time)
     about.file("control", text)
     about.file("conffiles", "".join(f"/{path}\n" for path in CONFIGURATION))

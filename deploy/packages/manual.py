@@ -12,6 +12,7 @@ Command = namedtuple("Command", "call help")
 TOOLS = {
     "ctl": (1, ["ctl"]),
     "utl": (1, ["utl"]),
+    "rehearse": (1, ["rehearse"]),
     "bench": (1, ["bench"]),
     "gateway": (8, ["gateway", "start"]),
     "grpc-proxy": (8, ["grpc-proxy", "start"]),

@@ -1,6 +1,6 @@
 """Makes the packages of a release from finished programs.
 
-    pack.py --out DIR --papers DIR --binary amd64=PATH [--binary arm64=PATH] [--authorities FILE]
+    pack.py --out DIR --papers DIR --binary amd64=PATH [--binary arm64=PATH] [--authorities FILE | --glibc VERSION]
 
 One of the programs has to run on this machine, because the manual and the completions are made from its `--help`.
 `scripts/package` builds the programs and calls this.
@@ -28,7 +28,8 @@ ARCHITECTURES = {"amd64": "x86_64", "arm64": "aarch64"}
 class Release:
     """Version and time, which all packages share, and the papers that belong to a program."""
 
-    def __init__(self, papers):
+    def __init__(self, papers, glibc):
+        self.glibc = glibc
         found = re.search(r'\[workspace\.package\]\nversion = "(.*)"', (REPOSITORY / "Cargo.toml").read_text())
         self.version = found[1]
         # The time of the commit, so that the same commit and programs make the same packages.
@@ -75,9 +76,10 @@ def main():
     parser.add_argument("--papers", type=Path, required=True, help="the folder that materials.py has filled")
     parser.add_argument("--binary", type=binary, action="append", required=True, metavar="ARCHITECTURE=PATH")
     parser.add_argument("--authorities", type=Path, help="the certificates that the image trusts")
+    parser.add_argument("--glibc", help="the version that dynamically linked programs need; they get no image")
     options = parser.parse_args()
 
-    release = Release(options.papers)
+    release = Release(options.papers, options.glibc)
     own = [path for name, path in options.binary if ARCHITECTURES[name] == platform.machine()]
     manual = Manual.of((own or [options.binary[0][1]])[0].resolve(), release.version)
     authorities = options.authorities and options.authorities.read_bytes()
@@ -87,7 +89,8 @@ def main():
         name = f"quorate-{release.version}-linux-{architecture}"
         made[f"quorate_{release.version}_{architecture}.deb"] = debian.package(release, architecture, content, manual)
         made[f"{name}.tar.gz"] = gz(tarball(release, content, manual).tar(f"{name}/"))
-        made[f"{name}-image.tar"] = image.image(release, architecture, content, authorities)
+        if not release.glibc:
+            made[f"{name}-image.tar"] = image.image(release, architecture, content, authorities)
     made[f"quorate-{release.version}-bill-of-materials.json"] = release.papers["bill-of-materials.json"]
     sums = "".join(f"{hashlib.sha256(content).hexdigest()}  {name}\n" for name, content in sorted(made.items()))
     made["SHA256SUMS"] = sums.encode()
