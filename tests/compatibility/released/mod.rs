@@ -1,4 +1,4 @@
-//! A program by another author. It uses everything that releases 0.1 to 0.3 offer to Rust programs: the crates `engine-api`,
+//! A program by another author. It uses everything that releases 0.1 to 0.4 offer to Rust programs: the crates `engine-api`,
 //! `engine-conformance` and `quorate-proto`, and the modules `cli`, `config`, `daemon`, `engines` and `logging` of
 //! `quorate`. If a public item of theirs is removed or gets another name or type, the program no longer compiles.
 //! Change the product then, not the program: keep the old name beside the new name.

@@ -153,3 +153,13 @@ fn older_names_and_options_stay() {
         assert!(matches!(asked, Ok(Asked::Serve(_))), "{line}: {asked:?}");
     }
 }
+
+#[test]
+fn the_public_fields_of_extra_stay() {
+    let mut config = quorate::config::Config::default();
+    config.extra_mut().hold_cluster_version = true;
+    let extra: &quorate::config::Extra = config.extra();
+    assert!(extra.hold_cluster_version && extra.auto_repair_empty);
+    assert!(!extra.auto_repair_unmounted && !extra.backup_allow_unencrypted);
+    let _: (std::time::Duration, u64) = (extra.backup_check_interval, extra.backup_check_bytes);
+}
