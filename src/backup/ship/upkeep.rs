@@ -1,4 +1,10 @@
 //! Takes snapshots, merges segments, and runs checks and retention. Segments never wait for any of this.
+//!
+//! - A snapshot is due when the entries since the last one exceed both 64 MiB and a third of its
+//!   size. While there are writes, it is also due daily, or twice in a shorter retention period.
+//! - A merge turns 64 segments into one object, and 64 of those into another, up to about 8 MiB.
+//! - Retention runs hourly. It keeps the newest whole snapshot that is older than the retention
+//!   period, and everything after it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,21 @@
-//! Damage, and the decisions of its repair. docs/repair.md has the protocol and its safety argument.
+//! Damage, and the decisions of its repair. src/server/repair/mod.rs has the protocol and its
+//! safety argument.
+//!
+//! A member needs this evidence before it acts by itself:
+//!
+//! - To mark itself damaged: a failed checksum or read, or a rollback that its own files or a
+//!   listed peer show.
+//! - To replace its engine: such a finding, and a listed donor of the same restore.
+//! - To replace its WAL too: also a committed barrier, or an accepted rollback.
+//! - To fill an empty directory: a peer knows that it has run, none misses its volume, and a
+//!   barrier is committed.
+//! - To delete the files of an earlier repair in advance: a donor is ready, only this frees enough
+//!   space, and newer files exist.
+//! - To cut off a torn tail that a full disk cannot keep: a sync mark before it.
+//! - To start on a live copy: it is the sole voter, the sync mark is a copy, and the WAL has no
+//!   hole.
+//! - To refuse a peer without a lineage as a former member: its member list still has the client
+//!   URLs, which a restore drops.
 
 pub mod history;
 pub mod lineage;

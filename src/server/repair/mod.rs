@@ -1,4 +1,4 @@
-//! Repairs a damaged member from a peer, before its raft runs. docs/repair.md has the protocol and its safety argument.
+//! Repairs a damaged member from a peer, before its raft runs. docs/repair.md is the manual.
 //!
 //! [`Repair`] is the damaged side: `cluster.rs` finds a donor, `fetch.rs` gets the copy through `port.rs`, and
 //! `storage::repair` puts it in place. [`donor`] is the other side. `core::repair` decides.
@@ -9,6 +9,58 @@
 //!
 //! A barrier entry makes up for a lost WAL. The alternative, to learn the term of every voter,
 //! would need all of them up, and an election.
+//!
+//! # The protocol
+//!
+//! 1. The member asks its peers for their state (`GET /quorate/repair`), and picks a healthy one as
+//!    the *donor*.
+//! 2. It asks the donor for a copy (`POST /quorate/repair`), with a random token.
+//! 3. The donor dials the member's registered peer URL, and has the token confirmed there
+//!    (`GET /quorate/repair/copy`).
+//! 4. If the member has lost its WAL, the donor proposes a *barrier* and waits until it has applied
+//!    it. This entry is that of `etcdctl alarm list`, so it changes nothing and etcd can read it.
+//! 5. The donor exports a snapshot, which verifies every row, and sends it with its term and a
+//!    checksum (`PUT /quorate/repair/copy`).
+//! 6. The member moves its damaged files aside, records the snapshot in its WAL, and starts.
+//!
+//! A mark on disk lasts from before the first change until after the last. After a crash in
+//! between, the repair begins again.
+//! An empty directory is marked as soon as a peer knows its past, so that empty members found no
+//! new cluster. This mark is lifted if the files are put back, or if the member is added again
+//! under a new ID.
+//!
+//! # Why it is safe
+//!
+//! **A damaged engine** has lost only what can be copied. The member first checks its WAL against
+//! what its peers have witnessed, because a copy would hide a rollback. It keeps an intact WAL, and
+//! accepts only a copy that is not older than its newest snapshot.
+//! It takes the copy as raft takes a snapshot: if the WAL has the snapshot's last entry, all later
+//! entries stay. Otherwise none of them can be committed. This needs no quorum.
+//!
+//! **A damaged WAL** has lost votes and acknowledgements that others may count on. The barrier B is
+//! created after the loss, so a quorum Q commits it without this member. The member comes back with
+//! B on its disk, in a term T that is at least B's.
+//!
+//! - A lost acknowledgement does no harm. The entry is older than B. If it is ever committed, it
+//!   precedes B in the raft log, so the copy holds it. For the same reason, no leader's match index
+//!   for this member is beyond the copy.
+//! - A lost vote in a term up to T does no harm. The member takes no part in earlier terms, and
+//!   records that it has voted in T.
+//! - A lost vote in a term above T does no harm. The candidate asked for it before B existed, and
+//!   its log does not change while it campaigns. It needs a vote from Q. Each member of Q had not
+//!   reached that term when it stored B, and has refused logs without B since. So the candidate
+//!   never wins.
+//!
+//! If a member of Q loses its WAL too, its own barrier follows B, so it has B again before it
+//! votes. If a majority loses its WAL, no barrier commits and these members stay out.
+//!
+//! # An accepted rollback
+//!
+//! The accepted copy ends with an empty, committed entry whose term is the Unix time in
+//! microseconds, and so exceeds the terms of all other copies without knowing them. The others take
+//! it without a barrier: no quorum exists yet, and the operator has given up their votes and
+//! acknowledgements. Once a peer has a leader or a later entry, or the member's own WAL has one, a
+//! barrier is needed again.
 
 pub mod accept;
 mod cluster;

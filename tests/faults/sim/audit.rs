@@ -43,7 +43,7 @@ impl RaftAudit {
     }
 
     /// Looks at the state in which a member starts. It must not be free to vote again where it has voted. A new WAL may
-    /// lack a vote in a later term, whose candidate can never win (docs/repair.md).
+    /// lack a vote in a later term, whose candidate can never win (src/server/repair/mod.rs).
     pub fn started(&mut self, member: u64, state: &raftpb::HardState, has_new_wal: bool) {
         let Some((term, candidate)) = self.votes.get(&member).copied() else { return };
         if has_new_wal && state.term < term {

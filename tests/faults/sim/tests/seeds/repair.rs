@@ -1,4 +1,5 @@
-//! For each safety rule of docs/repair.md, a life in which all depends on it. tests/faults/mutants removes the rules.
+//! For each safety rule of src/server/repair/mod.rs, a life in which all depends on it.
+//! tests/faults/mutants removes the rules.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
