@@ -9,8 +9,8 @@ use std::fs;
 use std::path::Path;
 
 /// Folders whose text is looked at, besides the pages and manifests at the root.
-const FOLDERS: [&str; 8] =
-    ["benches", "config", "deploy", "docs", "engines", "scripts", "src", "tests"];
+const FOLDERS: [&str; 9] =
+    ["benches", "config", "deploy", "docs", "engines", "examples", "scripts", "src", "tests"];
 /// This file: its examples are wrong on purpose.
 const OWN: &str = "tests/project/lints/citations.rs";
 /// Pages that were once cited by the number of a section. The repository has no such pages.
