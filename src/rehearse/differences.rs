@@ -72,6 +72,11 @@ pub fn of_data(machine: &StateMachine) -> Vec<String> {
         ),
         (
             machine.auth.enabled(),
+            "As in etcd 3.7, the member list and the status need a login. Older releases of etcdctl \
+             send none for `endpoint ... --cluster`: list the endpoints, or use `quorate ctl`.",
+        ),
+        (
+            machine.auth.enabled(),
             "A grant that narrows a permission may be refused until the wider one is revoked.",
         ),
     ])

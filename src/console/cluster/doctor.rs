@@ -53,7 +53,7 @@ pub struct MemberSummary {
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct WayBack {
-    /// Whether a member keeps the cluster version from rising.
+    /// Whether a member or a downgrade keeps the cluster version from rising.
     pub open: bool,
     pub cluster_version: String,
     pub text: String,
@@ -193,11 +193,15 @@ impl Report {
         let holders = names(&|_, metrics| metrics.signs.holds_version);
         let etcds = names(&|member, metrics| metrics.product == "etcd" && runs_it(member));
         let is_newest = known().any(|(member, it)| it.product != "etcd" && runs_it(member));
+        let is_downgrading =
+            known().any(|(member, _)| member.status.as_ref().is_some_and(|it| it.is_downgrading));
         let mut text = if is_newest {
             format!(
                 "The cluster version is {version}. etcd {version} can take the data back, but an \
                  older etcd needs a downgrade."
             )
+        } else if is_downgrading {
+            format!("The way back to etcd {version} is open: a downgrade is under way.")
         } else if !holders.is_empty() {
             format!("The way back to etcd {version} is open: the version is held by {holders}.")
         } else if !etcds.is_empty() {
@@ -216,7 +220,7 @@ impl Report {
         if !converted.is_empty() {
             text += &format!(" etcd reads only the engine bbolt, so convert {converted} first.");
         }
-        let open = !(holders.is_empty() && etcds.is_empty());
+        let open = is_downgrading || !(holders.is_empty() && etcds.is_empty());
         self.way_back = Some(WayBack { open, cluster_version: version, text });
     }
 

@@ -89,6 +89,8 @@ struct Status {
     errors: Vec<String>,
     #[serde(skip)]
     leader: Option<Id>,
+    #[serde(skip)]
+    is_downgrading: bool,
 }
 
 pub async fn overview(visitor: &Visitor) -> Result<Cluster, Error> {
@@ -165,6 +167,7 @@ async fn survey(visitor: &Visitor, listed: &Listed) -> Member {
         latency_ms,
         errors: reply.errors,
         leader: Id::some(reply.leader),
+        is_downgrading: reply.downgrade_info.is_some_and(|info| info.enabled),
     });
     member
 }

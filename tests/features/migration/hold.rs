@@ -127,6 +127,9 @@ fn dropping_the_flag_ends_the_hold_and_so_does_a_restore() {
         swap(&mut cluster, 0, &[]).await;
         wait_for_version(&cluster, 0, |version| version == "3.7").await;
         assert_eq!(doctor(&ports, "")["wayBack"]["open"], false);
+        must(&ports, "downgrade enable 3.6");
+        wait_for_version(&cluster, 0, |version| version == "3.6").await;
+        assert_eq!(doctor(&ports, "")["wayBack"]["open"], true);
 
         cluster.members[0].data = cluster.path().join("restored");
         let mut restore = Command::new(BINARY);
