@@ -101,7 +101,10 @@ impl Shipper {
         checks: &mut Checks,
         pace: &mut Pace,
     ) -> Result<bool, BackupError> {
-        let (began, interval) = (Instant::now(), self.options.check_interval);
+        // A check also saves retention's clock. A new leader counts the time since then only up to
+        // the expiry interval, so rarer checks would set that clock back at each leader change.
+        let interval = self.options.check_interval.min(self.expiry_interval().max(RETRY));
+        let began = Instant::now();
         checks.due = checks.due.max(pace.not_before);
         if began < checks.due {
             return Ok(false);

@@ -215,6 +215,17 @@ async fn a_clock_that_is_ahead_expires_nothing_for_a_day_across_restarts() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_short_retention_goes_on_across_frequent_leader_changes() {
+    let mut member = Member::new();
+    member.options.retention = Some(10 * MINUTE);
+    for _ in 0..12 {
+        member.run_and_write(6, MINUTE).await;
+    }
+    let snapshots = member.bucket.names("/snapshots/");
+    assert!((2..=5).contains(&snapshots.len()), "one for each 5 minutes: {snapshots:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn checksums_rotate_within_the_budget_and_sizes_need_none() {
     let mut member = Member::new();
     (member.state, member.options.thresholds.object_bytes) = (vec![0; 4 << 20].into(), 1);
