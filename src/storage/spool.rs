@@ -8,7 +8,6 @@ use std::path::Path;
 use engine_api::View;
 use engine_shared::deferred_delete::DeferredDelete;
 use engine_shared::files::free_bytes;
-use engine_shared::write_back;
 
 use quorate_core::bbolt::{ExportTarget, HEAD_BYTES, WriteError, write_tables_without_head};
 
@@ -106,12 +105,8 @@ impl Write for Body<'_> {
             return Err(io::Error::new(io::ErrorKind::StorageFull, why));
         }
         let written = self.out.write(bytes)?;
-        let passes = |step: u64| self.bytes % step + written as u64 >= step;
-        if passes(SYNC_BYTES) {
+        if self.bytes % SYNC_BYTES + written as u64 >= SYNC_BYTES {
             self.out.sync_data()?;
-        } else if passes(BUFFER_BYTES as u64) {
-            // The disk works while the next rows are read, so the sync has little to wait for.
-            write_back::begin(self.out, 0, 0);
         }
         self.bytes += written as u64;
         self.crc32c = crc32c::crc32c_append(self.crc32c, &bytes[..written]);

@@ -6,13 +6,8 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use engine_shared::replace::{beside, dir_of, follow_links, own_like};
-use engine_shared::write_back;
 
 use crate::failure::{Exit, Failure};
-
-/// Write-back starts after this many bytes, so that the disk works during the download instead of
-/// after it.
-const WRITE_BACK_BYTES: usize = 4 << 20;
 
 /// `FILE.part`, which becomes `FILE`. It is removed if it is dropped before. It is locked meanwhile: two processes that
 /// write to it would both spoil the backup that one of them has finished.
@@ -20,7 +15,6 @@ pub struct PartFile {
     path: PathBuf,
     part: PathBuf,
     file: File,
-    dirty_bytes: usize,
     is_finished: bool,
 }
 
@@ -75,19 +69,13 @@ impl PartFile {
         let path = destination(path).map_err(|error| failed("create", path, &error))?;
         let part = beside(&path, ".part");
         let file = open(&part).map_err(|error| failed("open", &part, &error))?;
-        Ok(PartFile { path, part, file, dirty_bytes: 0, is_finished: false })
+        Ok(PartFile { path, part, file, is_finished: false })
     }
 
     /// # Errors
     /// If the disk is full or broken.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        self.file.write_all(bytes).map_err(|error| failed("write", &self.part, &error))?;
-        self.dirty_bytes += bytes.len();
-        if self.dirty_bytes >= WRITE_BACK_BYTES {
-            self.dirty_bytes = 0;
-            write_back::begin(&self.file, 0, 0);
-        }
-        Ok(())
+        self.file.write_all(bytes).map_err(|error| failed("write", &self.part, &error))
     }
 
     /// Brings the file to the disk, and gives it its name in place of an older file.
