@@ -6,9 +6,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use nix::sys::stat::{major, minor};
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, FsType, statfs};
 use quorate_core::repair::mounts::{Mount, Mounts};
 
 use super::{Disk, Location};
+
+/// ZFS is not part of Linux, so `libc` lacks its number.
+const ZFS_SUPER_MAGIC: FsType = FsType(0x2fc1_2fc1);
 
 /// The mounts of a member's directories, which need not exist yet.
 pub fn mounts(disk: &dyn Disk, data_dir: &Path, wal_dir: &Path) -> io::Result<Mounts> {
@@ -36,10 +40,18 @@ pub(super) fn nearest(disk: &dyn Disk, dir: &Path) -> io::Result<Option<(PathBuf
 /// Whether syncs in `dir` are much cheaper in blocks that were filled with zeros before. `dir` need not exist yet.
 ///
 /// The first write to a preallocated block changes metadata, so its sync commits the file system's journal. Without a
-/// journal it only writes the inode, which costs fewer bytes than the zeros.
+/// journal it only writes the inode, which costs fewer bytes than the zeros. A copy-on-write file
+/// system allocates a new block for every write, whatever the old block holds.
 pub fn gains_from_zeros(dir: &Path) -> bool {
-    let existing = Path::new(".").join(dir).ancestors().find_map(|dir| fs::metadata(dir).ok());
-    !existing.is_some_and(|dir| is_ext4_without_journal(Path::new("/sys"), dir.dev()))
+    let file_system =
+        |dir: &Path| Some((statfs(dir).ok()?.filesystem_type(), fs::metadata(dir).ok()?.dev()));
+    let existing = Path::new(".").join(dir).ancestors().find_map(file_system);
+    existing.is_none_or(|(kind, device)| zeros_save_commits(Path::new("/sys"), kind, device))
+}
+
+fn zeros_save_commits(sysfs: &Path, kind: FsType, device: u64) -> bool {
+    let is_copy_on_write = [BTRFS_SUPER_MAGIC, ZFS_SUPER_MAGIC].contains(&kind);
+    !is_copy_on_write && !is_ext4_without_journal(sysfs, device)
 }
 
 fn is_ext4_without_journal(sysfs: &Path, device: u64) -> bool {
@@ -56,10 +68,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn copy_on_write_file_systems_get_no_zeros() {
+        let sysfs = tempfile::tempdir().unwrap();
+        for (name, magic, expected) in [
+            ("btrfs", 0x9123_683e, false),
+            ("ZFS", 0x2fc1_2fc1, false),
+            ("XFS", 0x5846_5342, true),
+            ("ext4", 0xef53, true),
+        ] {
+            assert_eq!(zeros_save_commits(sysfs.path(), FsType(magic), 0), expected, "{name}");
+        }
+    }
+
+    #[test]
     fn a_file_system_has_a_journal_unless_the_kernel_denies_it() {
         let dir = tempfile::tempdir().unwrap();
         let sysfs = dir.path();
-        let lacks_journal = || is_ext4_without_journal(sysfs, nix::sys::stat::makedev(8, 1));
+        let device = nix::sys::stat::makedev(8, 1);
+        let lacks_journal = || !zeros_save_commits(sysfs, FsType(0xef53), device);
         assert!(!lacks_journal());
         fs::create_dir_all(sysfs.join("dev/block")).unwrap();
         std::os::unix::fs::symlink("../../devices/sda/sda1", sysfs.join("dev/block/8:1")).unwrap();
