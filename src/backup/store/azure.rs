@@ -11,11 +11,16 @@ use object_store::azure::{
 use quorate_telemetry::logging::with_causes;
 
 use super::bucket::Bucket;
-use super::location::{Env, Settings};
+use super::location::{Env, Settings, endpoint};
 use super::transport::{Transport, no_retries};
 
 const TOKEN_FILE: &str = "AZURE_FEDERATED_TOKEN_FILE";
-const ROLE_VARIABLES: [(&str, AzureConfigKey); 4] = [
+/// App Service and Container Apps name their own identity service in it. The library reads its
+/// secret from `IDENTITY_HEADER` for each request.
+const IDENTITY_ENDPOINT: &str = "IDENTITY_ENDPOINT";
+/// The variables by which a platform tells where its role's credentials are.
+const ROLE_VARIABLES: [(&str, AzureConfigKey); 5] = [
+    (IDENTITY_ENDPOINT, AzureConfigKey::MsiEndpoint),
     (TOKEN_FILE, AzureConfigKey::FederatedTokenFile),
     ("AZURE_CLIENT_ID", AzureConfigKey::ClientId),
     ("AZURE_TENANT_ID", AzureConfigKey::AuthorityId),
@@ -42,19 +47,32 @@ pub(super) fn open(settings: &Settings, env: Env<'_>) -> Result<Bucket, String> 
         |builder: MicrosoftAzureBuilder| builder.build().map_err(|error| with_causes(&error));
     let credentials: AzureCredentialProvider = if settings.cloud_role {
         let is_local = env(TOKEN_FILE).is_none();
-        let source = if is_local { "managed_identity" } else { "workload_identity" };
-        tracing::info!(source, "the backup uses a cloud role");
-        let set = ROLE_VARIABLES.into_iter().filter_map(|(name, key)| Some((key, env(name)?)));
-        let role = set.fold(builder.clone(), |role, (key, value)| role.with_config(key, value));
-        let role = role.with_http_connector(Transport::to_role(is_local, ca_file)?);
+        let role = with_role(builder.clone(), env)?;
         // The library makes a role's provider only as part of a client.
-        build(role.with_credential_type(source))?.credentials().clone()
+        build(role.with_http_connector(Transport::to_role(is_local, ca_file)?))?
+            .credentials()
+            .clone()
     } else {
         Arc::new(StaticCredentialProvider::new(secret(env)?))
     };
     let client =
         build(builder.with_credentials(credentials).with_http_connector(transport.clone()))?;
     Bucket::new("az", settings, client, transport.proxy)
+}
+
+/// Makes `builder` take the role that the platform's variables describe.
+fn with_role(
+    builder: MicrosoftAzureBuilder,
+    env: Env<'_>,
+) -> Result<MicrosoftAzureBuilder, String> {
+    if env(IDENTITY_ENDPOINT).is_some_and(|url| endpoint(&url).is_err()) {
+        return Err(format!("{IDENTITY_ENDPOINT}: want a URL such as http://HOST:PORT/msi/token"));
+    }
+    let source = if env(TOKEN_FILE).is_none() { "managed_identity" } else { "workload_identity" };
+    tracing::info!(source, "the backup uses a cloud role");
+    let set = ROLE_VARIABLES.into_iter().filter_map(|(name, key)| Some((key, env(name)?)));
+    let role = set.fold(builder, |role, (key, value)| role.with_config(key, value));
+    Ok(role.with_credential_type(source))
 }
 
 /// The variables are those of Azure's own command line.
@@ -75,7 +93,58 @@ fn secret(env: Env<'_>) -> Result<AzureCredential, &'static str> {
 
 #[cfg(test)]
 mod tests {
+    use async_trait::async_trait;
+    use object_store::ClientOptions;
+    use object_store::client::{
+        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+    };
+    use parking_lot::Mutex;
+
     use super::*;
+
+    /// Notes the URLs of requests and sends none, so that no mistake reaches a metadata service.
+    #[derive(Clone, Default, Debug)]
+    struct Recorder(Arc<Mutex<Vec<String>>>);
+
+    impl HttpConnector for Recorder {
+        fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+            Ok(HttpClient::new(self.clone()))
+        }
+    }
+
+    #[async_trait]
+    impl HttpService for Recorder {
+        async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+            self.0.lock().push(request.uri().to_string());
+            Err(HttpError::new(HttpErrorKind::Unknown, std::io::Error::other("not sent")))
+        }
+    }
+
+    fn with_identity_service(url: &str) -> Result<MicrosoftAzureBuilder, String> {
+        let builder = MicrosoftAzureBuilder::new().with_account("a").with_container_name("b");
+        with_role(builder.with_retry(no_retries()), &|name| match name {
+            "IDENTITY_ENDPOINT" => Some(url.to_owned()),
+            "AZURE_CLIENT_ID" => Some("own".to_owned()),
+            _ => None,
+        })
+    }
+
+    #[tokio::test]
+    async fn a_managed_identity_comes_from_the_service_that_the_platform_names() {
+        let recorder = Recorder::default();
+        let role = with_identity_service("http://127.0.0.1:1/msi/token/").unwrap();
+        let client = role.with_http_connector(recorder.clone()).build().unwrap();
+        assert!(client.credentials().get_credential().await.is_err());
+        let url = recorder.0.lock().remove(0);
+        assert!(url.starts_with("http://127.0.0.1:1/msi/token/?"), "{url}");
+        assert!(url.contains("client_id=own"), "{url}");
+    }
+
+    #[test]
+    fn an_identity_service_without_a_url_is_refused() {
+        let error = with_identity_service("localhost:1").unwrap_err();
+        assert!(error.starts_with("IDENTITY_ENDPOINT: want a URL"), "{error}");
+    }
 
     #[test]
     fn exactly_one_secret_is_needed() {

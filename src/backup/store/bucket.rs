@@ -23,8 +23,6 @@ pub(super) struct Bucket {
     pages: Box<dyn PaginatedListStore>,
     /// A client that deletes objects one by one.
     pub without_bulk_delete: Option<Box<dyn ObjectStore>>,
-    /// Whether the server can begin a listing after a name.
-    pub has_start_after: bool,
 }
 
 impl Bucket {
@@ -42,12 +40,7 @@ impl Bucket {
             proxy,
             overwrites: settings.unsafe_overwrite,
         };
-        Ok(Bucket {
-            objects,
-            pages: Box::new(client),
-            without_bulk_delete: None,
-            has_start_after: false,
-        })
+        Ok(Bucket { objects, pages: Box::new(client), without_bulk_delete: None })
     }
 
     fn timed_out(&self, request: &str, name: &str, limit: Duration) -> StoreError {
@@ -108,8 +101,8 @@ impl Store for Bucket {
         folder: &str,
         after: &str,
     ) -> Result<Vec<(String, u64)>, StoreError> {
-        let mut objects =
-            self.listing(folder, self.has_start_after.then_some(after)).await?.objects;
+        let mut objects = self.listing(folder, Some(after)).await?.objects;
+        // Some servers, such as Azurite, ignore the offset.
         objects.retain(|(name, _)| name.as_str() > after);
         Ok(objects)
     }
@@ -127,12 +120,13 @@ impl Store for Bucket {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{BufRead, BufReader, Write};
     use std::net::TcpListener;
 
     use tokio::time::Instant;
 
     use super::*;
-    use crate::store::s3;
+    use crate::store::{azure, s3};
 
     /// The time that passes on a paused clock until `request` gives up on a server that takes it and never answers.
     async fn patience(request: impl AsyncFnOnce(&Bucket) -> StoreError) -> u64 {
@@ -157,5 +151,42 @@ mod tests {
         assert_eq!(patience(async |it| it.create("part", part).await.unwrap_err()).await, 90);
         assert_eq!(patience(async |it| it.list("log").await.unwrap_err()).await, 180);
         assert_eq!(patience(async |it| it.get("part").await.unwrap_err()).await, 30);
+    }
+
+    /// Replies to one request, and returns its first line.
+    fn reply_once(server: &TcpListener, body: &str) -> String {
+        let (mut connection, _) = server.accept().unwrap();
+        let lines = BufReader::new(&connection).lines().map(Result::unwrap);
+        let mut head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+        let length = body.len();
+        write!(connection, "HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n{body}").unwrap();
+        head.remove(0)
+    }
+
+    #[tokio::test]
+    async fn azure_is_given_the_offset_of_a_listing_and_may_ignore_it() {
+        let blobs = [1, 2, 3].map(|name| {
+            format!(
+                "<Blob><Name>log/{name}</Name><Properties>\
+                 <Last-Modified>Thu, 01 Jan 2026 00:00:00 GMT</Last-Modified>\
+                 <Content-Length>7</Content-Length><Content-Type>text/plain</Content-Type>\
+                 </Properties></Blob>"
+            )
+        });
+        let page =
+            format!("<EnumerationResults><Blobs>{}</Blobs></EnumerationResults>", blobs.concat());
+        let server = TcpListener::bind("127.0.0.1:0").unwrap();
+        let settings = Settings {
+            bucket: "b".to_owned(),
+            account: Some("a".to_owned()),
+            endpoint: Some(format!("http://{}", server.local_addr().unwrap())),
+            ..Settings::default()
+        };
+        let key = |name: &str| (name == "AZURE_STORAGE_KEY").then(|| "a2V5".to_owned());
+        let bucket = azure::open(&settings, &key).unwrap();
+        let request = std::thread::spawn(move || reply_once(&server, &page));
+        assert_eq!(bucket.list_after("log", "2").await.unwrap(), [("3".to_owned(), 7)]);
+        let request = request.join().unwrap();
+        assert!(request.contains("startFrom=log%2F2"), "{request}");
     }
 }

@@ -72,8 +72,9 @@ pub trait Store: Send + Sync {
     /// The empty name is the top.
     async fn list(&self, folder: &str) -> Result<Listing, StoreError>;
 
-    /// The objects of `folder` whose names sort after `after`, with their sizes. In a versioned bucket this skips the
-    /// delete markers in front of them, which can make a whole listing take minutes.
+    /// The objects of `folder` whose names sort after `after`, with their sizes. This skips the
+    /// delete markers or soft-deleted blobs in front of them, which can make a whole listing take
+    /// minutes.
     async fn list_after(
         &self,
         folder: &str,

@@ -77,7 +77,6 @@ pub(super) fn open(settings: &Settings, env: Env<'_>) -> Result<Bucket, String> 
     let builder = with_option(builder, "aws_sse_kms_key_id", settings.sse_kms_key_id.as_deref());
     let mut bucket = Bucket::new("s3", settings, build(builder.clone())?, transport.proxy)?;
     bucket.without_bulk_delete = Some(Box::new(build(builder.with_disable_bulk_delete(true))?));
-    bucket.has_start_after = true;
     Ok(bucket)
 }
 
