@@ -1,13 +1,13 @@
 //! The backup that `quorate console` may be given, as a source of past states.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_inspect::Keys;
 use quorate_proto::KeyValue;
 
-use crate::error::Error;
+use crate::error::{Code, Error};
 
 /// Some keys at a moment of a backup.
 pub struct Replayed {
@@ -34,6 +34,8 @@ pub(crate) struct State {
     pub rows: Vec<KeyValue>,
     /// See [`Replayed::name`].
     pub name: String,
+    /// The revision that a revert to this state was planned at.
+    pub planned_at: OnceLock<i64>,
 }
 
 impl State {
@@ -55,8 +57,13 @@ impl Backup {
     pub(crate) async fn read(&self, moment: &str, keys: &Keys) -> Result<Arc<State>, Error> {
         let replayed = (self.replay)(moment.to_owned(), keys.clone()).await;
         let Replayed { pairs: rows, name } = replayed.map_err(Error::invalid)?;
-        let (moment, keys) = (moment.to_owned(), keys.clone());
-        let state = Arc::new(State { moment, keys, rows, name });
+        let state = Arc::new(State {
+            moment: moment.to_owned(),
+            keys: keys.clone(),
+            rows,
+            name,
+            planned_at: OnceLock::new(),
+        });
         *self.last.lock() = Some(state.clone());
         Ok(state)
     }
@@ -65,6 +72,21 @@ impl Backup {
     /// ago" moves.
     fn shown(&self, moment: &str, keys: &Keys) -> Option<Arc<State>> {
         self.last.lock().clone().filter(|state| state.covers(moment, keys))
+    }
+
+    /// The state of the revert that was planned at `revision`. Another replay could give other keys
+    /// than those that the visitor has confirmed.
+    pub(crate) fn planned(
+        &self,
+        moment: &str,
+        keys: &Keys,
+        revision: i64,
+    ) -> Result<Arc<State>, Error> {
+        let state = self.shown(moment, keys).filter(|it| it.planned_at.get() == Some(&revision));
+        state.ok_or_else(|| {
+            Error::new(Code::Changed, "the console has read the backup again since the plan")
+                .hint("Nothing was written. Plan the revert again.")
+        })
     }
 
     /// A single key. It does not replace the state that was shown.

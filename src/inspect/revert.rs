@@ -19,7 +19,8 @@ impl Inspector {
             return Err(Error::Invalid(why.into()));
         }
         let scope = self.scope(&request.keys).await?;
-        let mut now = self.side(&scope, &Bytes::new(), scope.newest, None).await?;
+        let base = self.resolve(&scope, request.base).await?;
+        let mut now = self.side(&scope, &Bytes::new(), base, None).await?;
         let mut then = self.side(&scope, &Bytes::new(), request.revision, wanted).await?;
         let origin = if wanted.is_some() { Origin::Backup } else { Origin::History };
         let mut planner = Planner::new(self, &scope, origin, request.options);
@@ -31,6 +32,6 @@ impl Inspector {
                 planner.add(change, false).await?;
             }
         }
-        Ok(planner.finish())
+        Ok(Plan { base, ..planner.finish() })
     }
 }

@@ -280,6 +280,9 @@ pub struct RevertRequest {
     /// The revision of the wanted state. It is ignored if that state is given as [`Saved`](crate::Saved).
     #[serde(with = "decimal")]
     pub revision: i64,
+    /// The revision that is compared with the wanted state. It becomes [`Plan::base`].
+    #[serde(with = "decimal")]
+    pub base: i64,
     /// Whether to delete the keys that the wanted state lacks.
     pub delete_newer: bool,
     pub options: PlanOptions,

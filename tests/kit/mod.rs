@@ -3,6 +3,7 @@
 
 pub mod apiserver;
 pub mod azurite;
+pub mod browser;
 pub mod check;
 pub mod ctl;
 pub mod deck;

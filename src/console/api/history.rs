@@ -102,7 +102,7 @@ pub fn saved(state: Option<&State>) -> Option<Saved> {
     state.map(|state| Saved::new(state.rows.clone()))
 }
 
-fn backup(visitor: &Visitor) -> Result<&Arc<Backup>, Error> {
+pub fn backup(visitor: &Visitor) -> Result<&Arc<Backup>, Error> {
     visitor.backup.as_ref().ok_or_else(|| {
         Error::new(Code::Unsupported, "this console has no backup")
             .hint("Start `quorate console` with --from LOCATION.")

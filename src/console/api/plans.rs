@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_inspect::{self as inspect, Change, Keys, Plan, PlanOptions, Reason, Risk, Selection};
+use quorate_inspect::{
+    self as inspect, Change, Keys, Outcome, Plan, PlanOptions, Reason, Risk, Selection,
+};
 use quorate_proto::KeyValue;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::history::{Source, kind, saved, sizes};
+use super::history::{Source, backup, kind, saved, sizes};
 use super::keys::{entry, selected};
 use super::plan_store::PlanStore;
 use crate::error::{Code, Error};
@@ -38,6 +40,33 @@ pub struct RevertRequest {
     with_leases: bool,
     #[serde(default)]
     unmarked: bool,
+    /// The `plannedAt` of an earlier reply, to get that plan again.
+    #[serde(default)]
+    planned_at: Revision,
+}
+
+/// Returns the plan, and the name of the backup's state if it goes back to one.
+async fn plan_revert(
+    visitor: &Visitor,
+    request: RevertRequest,
+) -> Result<(Plan, Option<String>), Error> {
+    let RevertRequest { delete_newer, only_missing, with_leases, unmarked, .. } = request;
+    let keys = selected(request.key, request.prefix)?;
+    let Revision(base) = request.planned_at;
+    let (revision, state) = match &request.to {
+        Source::Moment(moment) if base != 0 => {
+            (0, Some(backup(visitor)?.planned(moment, &keys, base)?))
+        }
+        source => source.load(visitor, &keys).await?,
+    };
+    let max_bytes = capacity(visitor) as u64;
+    let options = PlanOptions { only_missing, with_leases, unmarked, max_bytes };
+    let request = inspect::RevertRequest { keys, revision, base, delete_newer, options };
+    let plan = visitor.inspector().plan(&request, saved(state.as_deref()).as_ref()).await?;
+    if let Some(state) = &state {
+        state.planned_at.get_or_init(|| plan.base);
+    }
+    Ok((plan, state.map(|state| state.name.clone())))
 }
 
 pub async fn revert(
@@ -45,15 +74,36 @@ pub async fn revert(
     visitor: &Visitor,
     request: RevertRequest,
 ) -> Result<Value, Error> {
-    let RevertRequest { key, prefix, to, delete_newer, only_missing, with_leases, unmarked } =
-        request;
-    let (keys, max_bytes) = (selected(key, prefix)?, capacity(visitor) as u64);
     let _turn = store.turn.lock().await;
-    let (revision, state) = to.load(visitor, &keys).await?;
-    let options = PlanOptions { only_missing, with_leases, unmarked, max_bytes };
-    let request = inspect::RevertRequest { keys, revision, delete_newer, options };
-    let plan = visitor.inspector().plan(&request, saved(state.as_deref()).as_ref()).await?;
-    keep(store, visitor, plan, state.as_ref().map(|state| &*state.name))
+    let (plan, backup_state) = plan_revert(visitor, request).await?;
+    keep(store, visitor, plan, backup_state.as_deref())
+}
+
+/// Makes the plan of `plannedAt` again, and writes it. The callers of release 0.3.0 know neither
+/// the IDs of plans nor their warnings, so the rules of that release apply: `deleteNewer` also
+/// deletes Kubernetes objects, and no key loses its lease unless the request has `withLeases`.
+pub async fn apply_revert(
+    store: &PlanStore,
+    visitor: &Visitor,
+    request: RevertRequest,
+) -> Result<Value, Error> {
+    if request.planned_at.0 == 0 {
+        return Err(Error::invalid("missing field `plannedAt`").hint("Call revert/plan first."));
+    }
+    let with_leases = request.with_leases;
+    let _turn = store.turn.lock().await;
+    let (whole, _) = plan_revert(visitor, request).await?;
+    let mut selection = Selection::default();
+    if !with_leases {
+        selection.exclude = whole.at_risk(Risk::DetachesLease).map(|it| it.key.clone()).collect();
+    }
+    let plan = whole.clone().select(&selection);
+    let outcome = visitor.inspector().apply(&plan, |_| true).await;
+    // These callers never drop the plan that `revert/plan` has kept, and would fill the store.
+    if outcome.error.is_none() {
+        store.remove_equal(visitor.user.as_deref(), &whole);
+    }
+    Ok(reported(&plan, outcome, None))
 }
 
 #[derive(Deserialize)]
@@ -272,8 +322,13 @@ pub async fn apply(
     } else {
         Some(keep_changed(store, &request.plan, rest))
     };
+    Ok(reported(&plan, outcome, rest))
+}
+
+/// Returns the outcome of a plan as the page shows it.
+fn reported(plan: &Plan, outcome: Outcome, rest: Option<Value>) -> Value {
     let conflicts = outcome.conflicts.iter().take(LISTED_MAX).cloned().map(Base64);
-    Ok(json!({
+    json!({
         "complete": plan.is_complete() && outcome.is_complete(),
         "created": outcome.created,
         "updated": outcome.updated,
@@ -289,7 +344,7 @@ pub async fn apply(
         "uncertain": outcome.uncertain.len(),
         "error": outcome.error.map(|why| Error::of_server(Code::Failed, &why)),
         "revision": (outcome.revision != 0).then_some(outcome.revision),
-    }))
+    })
 }
 
 #[derive(Deserialize)]

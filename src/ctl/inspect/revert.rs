@@ -39,7 +39,7 @@ pub async fn run(args: RevertArgs, globals: &Globals) -> Result<(), Failure> {
     let (format, inspector) = open(globals).await?;
     let source = args.source.read(&inspector, &keys).await?;
     let options = PlanOptions { only_missing, ..args.restore.options() };
-    let request = RevertRequest { keys, revision: source.revision, delete_newer, options };
+    let request = RevertRequest { keys, revision: source.revision, base: 0, delete_newer, options };
     let planning = async { Ok(inspector.plan(&request, source.saved.as_ref()).await?) };
     let plan = source.interruptible(planning).await?;
     let plan = inspector.select(plan, &selection).await?;

@@ -6,7 +6,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::Browser;
-use super::browser::{b64, command};
+use crate::kit::browser::{b64, command};
 use crate::kit::ctl::Running;
 use crate::kit::ports::{free_address, free_listener};
 use crate::kit::process::PATIENCE;

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::browser::b64;
 use super::{Browser, all_ways};
+use crate::kit::browser::b64;
 use crate::kit::server::{Kind, Member};
 
 async fn both_hosts() -> (Member, [Browser; 2]) {

@@ -3,8 +3,8 @@
 use quorate_proto::etcdserverpb::{self as pb, request_op::Request};
 use serde_json::{Value, json};
 
-use super::browser::{b64, column, texts};
 use super::{Browser, all_ways};
+use crate::kit::browser::{b64, column, texts};
 use crate::kit::server::{Kind, Member};
 
 /// Writes `count` keys with a prefix. The value of each is its key.
@@ -134,13 +134,18 @@ async fn a_backup_brings_back_what_a_compaction_has_removed() {
     let revision = page.create("other", "").await;
     member.api().kv.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
 
-    let revert = json!({ "key": b64("p/"), "prefix": true, "to": { "moment": moment } });
+    let mut revert = json!({ "key": b64("p/"), "prefix": true, "to": { "moment": moment } });
     let plan = page.ok("revert/plan", revert.clone()).await;
     assert_eq!(texts(&plan["steps"], "key"), ["p/a"]);
     let state = plan["backupState"].as_str().unwrap();
     assert!(state.ends_with(&format!("revision {written}")), "{state}");
     assert_eq!(page.ok("plan/apply", json!({ "plan": plan["plan"] })).await["created"], 1);
     assert_eq!(page.entry("p/a").await["value"], b64("precious"));
+
+    let written = page.entry("p/a").await["modRevision"].take();
+    page.ok("delete", json!({ "key": b64("p/a"), "modRevision": written })).await;
+    revert["plannedAt"] = page.ok("revert/plan", revert.clone()).await["plannedAt"].take();
+    assert_eq!(page.ok("revert/apply", revert).await["created"], 1);
     let unknown = json!({ "key": b64("p/a"), "moment": "teatime" });
     assert_eq!(page.refused("backup/get", unknown).await, "400 invalid");
 }

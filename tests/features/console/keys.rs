@@ -3,8 +3,8 @@
 use quorate_proto::etcdserverpb as pb;
 use serde_json::{Value, json};
 
-use super::browser::{b64, column, texts};
 use super::{Browser, all_ways};
+use crate::kit::browser::{b64, column, texts};
 use crate::kit::server::{Kind, Member};
 
 #[tokio::test]

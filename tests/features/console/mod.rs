@@ -1,14 +1,14 @@
 //! The console's API as a browser calls it: at `quorate console` before Quorate and etcd, and at a member.
 
-mod browser;
 mod cluster;
 mod command;
 mod guards;
 mod history;
 mod keys;
+mod revert_apply;
 mod users;
 
-use self::browser::Browser;
+use crate::kit::browser::Browser;
 use crate::kit::server::{Kind, Member, subjects};
 
 /// A new member for each way to serve the console, and a browser on it.

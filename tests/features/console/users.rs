@@ -5,8 +5,8 @@ use std::sync::Arc;
 use quorate_proto::authpb::permission::Type;
 use serde_json::{Value, json};
 
-use super::browser::{b64, column, texts};
 use super::{Browser, all_ways};
+use crate::kit::browser::{b64, column, texts};
 use crate::kit::deck::{Deck, client_config, flag, shows};
 use crate::kit::login::{Session, User, password, secure};
 use crate::kit::pki::Leaf;
@@ -253,7 +253,7 @@ async fn the_command_acts_with_the_credentials_of_its_flags() {
 
         by_password.push("--password=wrong".to_owned());
         let (lines, errors, code) =
-            crate::kit::ctl::Running::start(super::browser::command(&by_password)).end();
+            crate::kit::ctl::Running::start(crate::kit::browser::command(&by_password)).end();
         assert!(
             lines.is_empty() && code == Some(2) && errors.contains("authentication failed"),
             "{errors}"
