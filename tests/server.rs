@@ -14,6 +14,8 @@ mod compatibility {
     pub mod libraries;
     pub mod released {
         mod binary;
+        mod console;
+        mod fields;
     }
     pub mod utl;
     pub mod v2;

@@ -1,13 +1,14 @@
 //! The commands, flags, variables, routes, metrics and JSON output of the released binary. The lists only ever grow.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
-use serde_json::Value;
+use quorate::metrics::CATALOGUE;
 
+use super::fields::Fields;
 use crate::kit::page::FAMILIES;
 use crate::kit::ports::free_address;
 use crate::kit::process::{BINARY, Daemon, PATIENCE, Setup, http, wait_for};
@@ -49,6 +50,15 @@ fn commands_and_their_flags_stay() {
     }
 }
 
+#[test]
+fn names_that_no_help_lists_stay() {
+    for row in rows(include_str!("unlisted.txt")) {
+        let (command, shown) = row.split_once(": ").unwrap();
+        let text = output(command, &[]);
+        assert!(text.contains(shown), "{row}:\n{text}");
+    }
+}
+
 /// Those that are not named after a flag of the v3 commands. Each gets a value that the error then shows.
 #[test]
 fn variables_of_etcdctl_stay() {
@@ -72,21 +82,22 @@ fn variables_of_etcdctl_stay() {
     }
 }
 
-/// The status of a GET, whose body need not be text.
-fn status_of(address: SocketAddr, path: &str) -> io::Result<String> {
+/// The status of a request without a body. The body of the response need not be text, or end.
+fn status_of(address: SocketAddr, method: &str, path: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(PATIENCE))?;
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer)?;
-    Ok(String::from_utf8_lossy(&answer).split(' ').nth(1).unwrap_or_default().to_owned())
+    write!(stream, "{method} {path} HTTP/1.1\r\nHost: {address}\r\nContent-Length: 0\r\n\r\n")?;
+    let mut line = String::new();
+    BufReader::new(stream).read_line(&mut line)?;
+    Ok(line.split(' ').nth(1).unwrap_or_default().to_owned())
 }
 
 #[test]
 fn routes_and_the_metrics_of_proxies_stay() {
     let [metrics, grpc_proxy, proxy] = [(); 3].map(|()| free_address());
     let listen_metrics = format!("--listen-metrics-urls=http://{metrics}");
-    let setup = Setup::new(&["--enable-v2", "--enable-pprof", &listen_metrics]);
+    let mut setup = Setup::new(&["--enable-v2", "--enable-pprof", &listen_metrics]);
+    setup.args.push(format!("--discovery-service=http://{}", setup.client));
     let (member, client, peer) = (setup.start(), setup.client, setup.peer);
     let start = |address, args: String| {
         let mut command = Command::new(BINARY);
@@ -114,11 +125,14 @@ fn routes_and_the_metrics_of_proxies_stay() {
 
     for row in rows(include_str!("routes.txt")) {
         let words = Vec::from_iter(row.split(' '));
-        let [port, status, paths @ ..] = &words[..] else { panic!("too few columns: {row}") };
+        let [port, method, status, paths @ ..] = &words[..] else {
+            panic!("too few columns: {row}")
+        };
         for path in paths {
             // The proxies may still be starting.
-            wait_for(&format!("{status} for {path} on the port {port}"), || {
-                let found = status_of(ports[port], path).map_err(|error| error.to_string())?;
+            wait_for(&format!("{status} for {method} {path} on the port {port}"), || {
+                let found =
+                    status_of(ports[port], method, path).map_err(|error| error.to_string())?;
                 if found == *status { Ok(()) } else { Err(found) }
             });
         }
@@ -139,13 +153,17 @@ fn routes_and_the_metrics_of_proxies_stay() {
     }
 }
 
-/// `tests/features/metrics` compares `FAMILIES` with the page. That table follows the product, and this list does not.
+/// `tests/features/metrics` compares `FAMILIES` with the page, and `CATALOGUE` adds the metrics
+/// that need TLS or a flag. Those tables follow the product, and this list does not.
 #[test]
 fn the_metrics_of_a_member_stay() {
-    let now = FAMILIES
-        .iter()
-        .map(|(name, kind, labels, _)| [&[*name, *kind], *labels].concat().join(" "));
-    let now = BTreeSet::from_iter(now);
+    let shown = FAMILIES.iter().map(|(name, kind, labels, _)| (*name, *kind, *labels));
+    let described = CATALOGUE.iter().flat_map(|(_, group)| *group);
+    let all = shown.chain(described.map(|it| (it.name, it.kind, it.labels)));
+    let now = BTreeSet::from_iter(all.map(|(name, kind, labels)| {
+        let labels = BTreeSet::from_iter(labels.iter().copied());
+        Vec::from_iter([name, kind].into_iter().chain(labels)).join(" ")
+    }));
     for row in rows(include_str!("member-metrics.txt")) {
         assert!(now.contains(row), "{row}");
     }
@@ -165,25 +183,6 @@ fn variables_for_the_flags_of_tools_stay() {
     assert!(error.contains("/nonexistent/b"), "{error}");
 }
 
-/// Adds the fields of `value` in the form of json.txt.
-fn add_fields(value: &Value, path: &str, fields: &mut BTreeSet<String>) {
-    let kind = match value {
-        Value::Null => return,
-        Value::Bool(_) => "bool",
-        Value::Number(_) => "number",
-        Value::String(_) => "text",
-        Value::Array(items) => {
-            items.iter().for_each(|item| add_fields(item, &format!("{path}[]"), fields));
-            "list"
-        }
-        Value::Object(map) => {
-            map.iter().for_each(|(name, item)| add_fields(item, &format!("{path}.{name}"), fields));
-            "object"
-        }
-    };
-    fields.insert(format!("{path}:{kind}"));
-}
-
 #[test]
 fn json_output_and_audit_lines_keep_their_fields() {
     let mut setup = Setup::new(&["--audit-log=audit.log"]);
@@ -191,36 +190,47 @@ fn json_output_and_audit_lines_keep_their_fields() {
     let backup = format!("file://{}/backup", dir.display());
     setup.args.push(format!("--backup-to={backup}"));
     let mut member = Some(setup.start());
-    let run = |line: &str| {
-        let args = line
-            .split(' ')
-            .map(|arg| arg.replace("$BACKUP", &backup).replace("$ENDPOINT", &endpoint));
+    let unused = free_address().to_string();
+    let run = |line: &str, code: i32| {
+        let args = line.split(' ').map(|arg| {
+            arg.replace("$BACKUP", &backup)
+                .replace("$ENDPOINT", &endpoint)
+                .replace("$UNUSED", &unused)
+        });
         let mut command = Command::new(BINARY);
         command.env_clear().current_dir(&dir).env("ETCDCTL_ENDPOINTS", &endpoint);
         command.envs([("ETCDCTL_DIAL_TIMEOUT", "60s"), ("ETCDCTL_COMMAND_TIMEOUT", "60s")]);
         let output = command.args(args).output().unwrap();
-        if output.status.success() { Ok(output.stdout) } else { Err(format!("{output:?}")) }
+        if output.status.code() == Some(code) {
+            Ok(output.stdout)
+        } else {
+            Err(format!("{output:?}"))
+        }
     };
     for step in include_str!("json.txt").split("\n$ ").skip(1) {
         let (line, released) = step.split_once('\n').unwrap_or((step, ""));
+        let (line, code) = line.split_once(" # exit ").unwrap_or((line, "0"));
+        let code = code.parse().unwrap();
+        let with_fields = |text: Vec<u8>| {
+            let mut fields = Fields::default();
+            if !released.is_empty() {
+                let values = serde_json::Deserializer::from_slice(&text).into_iter();
+                values.for_each(|value| fields.add(&value.expect(line)));
+            }
+            match fields.lacks(released)[..] {
+                [] => Ok(text),
+                ref lacking => Err(format!("it lacks {lacking:?}: {fields:?}")),
+            }
+        };
         let text = match line.strip_prefix("await ") {
-            Some(line) => wait_for(line, || run(line)),
+            Some(line) => wait_for(line, || run(line, code).and_then(with_fields)),
             None if line == "stop" => {
                 member.take().unwrap().stop();
-                std::fs::read(dir.join("audit.log")).unwrap()
+                with_fields(std::fs::read(dir.join("audit.log")).unwrap()).expect(line)
             }
-            None => run(line).expect(line),
+            None => run(line, code).and_then(with_fields).expect(line),
         };
-        if released.is_empty() {
-            continue;
-        }
-        let mut fields = BTreeSet::new();
-        for value in serde_json::Deserializer::from_slice(&text).into_iter() {
-            add_fields(&value.expect(line), "", &mut fields);
-        }
-        for field in released.split_whitespace() {
-            assert!(fields.contains(field), "{line} lacks {field}: {fields:?}");
-        }
+        std::fs::write(dir.join("output"), text).unwrap();
     }
 }
 

@@ -3,8 +3,8 @@
 //! `quorate`. If a public item of theirs is removed or gets another name or type, the program no longer compiles.
 //! Change the product then, not the program: keep the old name beside the new name.
 //!
-//! `binary.rs` does the same for commands, routes, metrics and JSON output. It starts members, so it is a module
-//! of `tests/server.rs`.
+//! `binary.rs` does the same for commands, routes, metrics and JSON output, and `console.rs` for
+//! the console's API. They start members, so they are modules of `tests/server.rs`.
 
 mod engine;
 mod items;

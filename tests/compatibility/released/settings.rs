@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
+use quorate::backup::store::Location;
 use quorate::config::duration::{self, GoDuration};
 use quorate::config::slot::{self, Refusal, Slot};
 use quorate::config::url::{self, UrlError};
@@ -151,6 +152,10 @@ fn older_names_and_options_stay() {
     for line in include_str!("accepted.txt").lines().skip(1) {
         let (asked, _) = loaded(&Vec::from_iter(line.split(' ')));
         assert!(matches!(asked, Ok(Asked::Serve(_))), "{line}: {asked:?}");
+        // The configuration keeps this URL as text.
+        if let Some(url) = line.strip_prefix("--backup-to=") {
+            url.parse::<Location>().expect(line);
+        }
     }
 }
 

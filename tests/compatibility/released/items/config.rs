@@ -19,7 +19,7 @@ use quorate::config::types::{
 use quorate::config::url::{Scheme, Url, UrlError};
 use quorate::config::yaml::YamlError;
 use quorate::config::{
-    self, Audit, Auth, Checks, Cluster, Compaction, Config, Discovery, Limits, Listen, Log,
+    self, Audit, Auth, Checks, Cluster, Compaction, Config, Discovery, Extra, Limits, Listen, Log,
     MemberSettings, Observe, PhysicalQuota, Proxy, Raft, Storage, Tls, TlsPolicy, Tracing, Watch,
 };
 use quorate::core::quota::Quota;
@@ -79,7 +79,9 @@ fields! {
         discovery: Discovery, proxy: Proxy, client_tls: Tls, peer_tls: Tls, tls: TlsPolicy, auth: Auth,
         compaction: Compaction, watch: Watch, checks: Checks, observe: Observe, log: Log, tracing: Tracing,
         gates: FeatureGates, lease_checkpoint_interval: Duration }
-    Audit { path: PathBuf, reads: bool, strict: bool, rotation: Rotation }
+    Audit { path: PathBuf, reads: bool, strict: bool, rotate: bool, rotation: Rotation }
+    Extra { auto_repair_empty: bool, auto_repair_unmounted: bool, backup_allow_unencrypted: bool,
+        backup_check_interval: Duration, backup_check_bytes: u64, hold_cluster_version: bool }
     Quota { live: Option<u64>, physical: Option<u64> }
 }
 
@@ -193,6 +195,8 @@ functions! {
     Config::auto_repair(&Config) -> bool;
     Config::compare_interval(&Config) -> Option<Duration>;
     Config::console(&Config) -> bool;
+    Config::extra(&Config) -> &Extra;
+    Config::extra_mut(&mut Config) -> &mut Extra;
     Config::scrub_interval(&Config) -> Option<Duration>;
     Config::wal_direct_io(&Config) -> bool;
     MemberSettings::wal_dir(&MemberSettings) -> PathBuf;
@@ -241,7 +245,7 @@ functions! {
 
 implements! {
     [Clone + Debug + Default + DeserializeOwned + Eq + Send + Sync]: Rotation;
-    [Clone + Debug + Default + Eq + Send + Sync]: Tls, Origins, Audit;
+    [Clone + Debug + Default + Eq + Send + Sync]: Tls, Origins, Audit, Extra;
     [Clone + Debug + Default + PartialEq + Send + Sync]: Config;
     [Clone + Debug + Display + Eq + Send + Sync]: Notice;
     [Clone + Debug + Display + Ord + Send + Sync]: Url;

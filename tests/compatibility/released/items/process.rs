@@ -23,6 +23,7 @@ enums! {
 }
 
 constants! {
+    cli::ETCD_VERSION: &str;
     daemon::NOT_STARTED: &str;
     daemon::enable_reexec: unsafe fn();
     logging::FATAL: &str;

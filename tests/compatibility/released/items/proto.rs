@@ -280,6 +280,15 @@ mod of_etcdserverpb {
             alarm_request::AlarmAction, downgrade_request::DowngradeAction;
     }
 
+    constants! {
+        kv_server::SERVICE_NAME: &str;
+        watch_server::SERVICE_NAME: &str;
+        lease_server::SERVICE_NAME: &str;
+        cluster_server::SERVICE_NAME: &str;
+        maintenance_server::SERVICE_NAME: &str;
+        auth_server::SERVICE_NAME: &str;
+    }
+
     services! {
         kv_client::KvClient, kv_server::KvServer, kv_server::Kv {
             type RangeStreamStream = RangeStreamResponse;
@@ -363,6 +372,10 @@ mod of_health {
         [Clone + Debug + Default + prost::Message + PartialEq]: HealthListResponse;
         [Copy + Debug + Default + Eq + Hash + prost::Message]: HealthCheckResponse, HealthListRequest;
         [Copy + Debug + Default + TryFrom<i32> + Hash + Ord]: health_check_response::ServingStatus;
+    }
+
+    constants! {
+        health_server::SERVICE_NAME: &str;
     }
 
     services! {
@@ -498,6 +511,10 @@ mod of_v3electionpb {
         [Copy + Debug + Default + Eq + Hash + Json + prost::Message]: ProclaimResponse, ResignResponse;
     }
 
+    constants! {
+        election_server::SERVICE_NAME: &str;
+    }
+
     services! {
         election_client::ElectionClient, election_server::ElectionServer, election_server::Election {
             type ObserveStream = LeaderResponse;
@@ -525,6 +542,10 @@ mod of_v3lockpb {
     implements! {
         [Clone + Debug + Default + Eq + Hash + Json + prost::Message]: LockRequest, LockResponse, UnlockRequest;
         [Copy + Debug + Default + Eq + Hash + Json + prost::Message]: UnlockResponse;
+    }
+
+    constants! {
+        lock_server::SERVICE_NAME: &str;
     }
 
     services! {

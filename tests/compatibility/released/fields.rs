@@ -1,0 +1,39 @@
+//! The fields of JSON values, in the form that json.txt and console.txt list them in.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+/// Paths with types, such as `.kvs[].key:text`. Each path also has the type `any`, which is listed
+/// for a field that may be null.
+#[derive(Default, Debug)]
+pub struct Fields(BTreeSet<String>);
+
+impl Fields {
+    pub fn add(&mut self, value: &Value) {
+        self.add_at("", value);
+    }
+
+    fn add_at(&mut self, path: &str, value: &Value) {
+        let kind = match value {
+            Value::Null => "any",
+            Value::Bool(_) => "bool",
+            Value::Number(_) => "number",
+            Value::String(_) => "text",
+            Value::Array(items) => {
+                items.iter().for_each(|item| self.add_at(&format!("{path}[]"), item));
+                "list"
+            }
+            Value::Object(map) => {
+                map.iter().for_each(|(name, item)| self.add_at(&format!("{path}.{name}"), item));
+                "object"
+            }
+        };
+        self.0.extend([kind, "any"].map(|kind| format!("{path}:{kind}")));
+    }
+
+    /// Returns the words of `released` that no added value has.
+    pub fn lacks<'a>(&self, released: &'a str) -> Vec<&'a str> {
+        released.split_whitespace().filter(|field| !self.0.contains(*field)).collect()
+    }
+}
