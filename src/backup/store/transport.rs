@@ -157,9 +157,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_star_in_no_proxy_covers_addresses_too() {
+        let proxies = Matcher::builder().all("http://proxy.test:3128").no("*").build_lossy();
+        assert_eq!(proxy_for(&"https://192.0.2.1".parse().unwrap(), &proxies), None);
+    }
+
+    #[test]
     fn a_proxy_is_named_without_its_password_and_not_used_for_loopback() {
-        let proxies =
-            Matcher::builder().all("http://ann:sesame@proxy.test:3128").no("near.test").build();
+        let proxies = Matcher::builder()
+            .all("http://ann:sesame@proxy.test:3128")
+            .no("near.test")
+            .build_lossy();
         let proxy = |server: &str| proxy_for(&server.parse().unwrap(), &proxies);
         assert_eq!(proxy("https://far.test").as_deref(), Some("http://proxy.test:3128/"));
         for server in
