@@ -19,6 +19,7 @@ pub const CONTINUATION: u8 = 9;
 pub const END_STREAM: u8 = 1;
 pub const ACK: u8 = 1;
 pub const END_HEADERS: u8 = 4;
+pub const PADDED: u8 = 8;
 
 /// A frame's header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -43,7 +44,7 @@ impl Frame {
 }
 
 /// Finds the frames in one direction of a connection, in whichever pieces their bytes come.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Frames {
     header: [u8; 9],
     filled: u8,

@@ -6,9 +6,14 @@
 //! a wide one with a SETTINGS frame of its own. It defers the DATA frames that exceed h2's window
 //! until h2 has capacity. Another SETTINGS frame takes the difference back (RFC 9113, 6.9.2).
 //!
-//! h2's WINDOW_UPDATE frames pass unchanged, so the client is never more than that difference ahead. While the windows
-//! are narrow and nothing is deferred, no byte is copied.
+//! A wide window applies to any number of streams, and binds until the client has read the frame
+//! that narrows it. So only the connection's window can bound what is deferred: see `credit.rs`.
+//! The client gets no more of it while too much is deferred, or until it has acknowledged the
+//! narrow window. The layer never grants more than it will hold.
+//!
+//! While the windows are narrow and nothing is deferred, no byte is copied.
 
+mod credit;
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -22,6 +27,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
+pub use self::credit::CREDIT_MAX;
+use self::credit::Credit;
 use self::streams::Streams;
 use crate::http2_frames::{
     ACK, DATA, Frame, Frames, HEADER_BYTES, HEADERS, Increment, PAYLOAD_MAX, Protocol, RST_STREAM,
@@ -37,9 +44,10 @@ const NARROW_MIN: Duration = Duration::from_secs(1);
 /// With this many deferred bytes the windows narrow even if memory is free: the services do not
 /// keep up.
 const DEFERRED_HIGH: usize = 4 * WIDE_WINDOW;
-/// With this many the connection ends. That is far more than TCP has in flight, so the client
-/// ignores the narrow window.
-const DEFERRED_MAX: usize = 64 << 20;
+/// With this many the connection ends. A client that obeys its windows gets no further than
+/// `DEFERRED_HIGH` and its credit. The rest is for the overhead of frames.
+const DEFERRED_MAX: usize = 2 * (DEFERRED_HIGH + CREDIT_MAX);
+const WINDOW_UPDATE_BYTES: usize = HEADER_BYTES + 4;
 /// Bytes that are read from the socket at once.
 const READ_BYTES: usize = 32 << 10;
 const SETTINGS_INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
@@ -58,8 +66,9 @@ pub trait Memory: Unpin {
 
     fn try_permit(&self) -> Option<Self::Permit>;
 
-    /// Sets the bytes of deferred frames. Returns whether the connection may have them.
-    fn charge(&mut self, bytes: usize) -> bool;
+    /// Sets the bytes of deferred frames. Once memory is not free, they grow by at most
+    /// [`CREDIT_MAX`].
+    fn charge(&mut self, bytes: usize);
 }
 
 enum Width<P> {
@@ -110,6 +119,7 @@ pub struct ReceiveWindow<IO, M: Memory> {
     protocol: Protocol,
     width: Width<M::Permit>,
     streams: Streams,
+    credit: Credit,
     /// This layer's SETTINGS frames that the client has not acknowledged.
     unacknowledged: u8,
     read: Position,
@@ -134,6 +144,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, M: Memory> ReceiveWindow<IO, M> {
             protocol: Protocol::Unknown(0),
             width: Width::Starting,
             streams: Streams::new(narrow),
+            credit: Credit::new(),
             unacknowledged: 0,
             read: Position::default(),
             input: BytesMut::new(),
@@ -175,15 +186,27 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, M: Memory> ReceiveWindow<IO, M> {
         if has_long_request {
             idle.as_mut().reset(Instant::now() + IDLE);
         }
-        let is_due = idle.as_mut().poll(cx).is_ready()
-            || self.streams.deferred_bytes > DEFERRED_HIGH
-            || !self.memory.is_free();
-        if is_due
-            && let Width::Wide { permit, .. } = std::mem::replace(&mut self.width, Width::Starting)
-        {
-            self.width = Width::Narrowing { _permit: permit };
-            self.announce(self.streams.initial_window);
+        if idle.as_mut().poll(cx).is_ready() {
+            self.narrow();
         }
+        self.narrow_if_short();
+    }
+
+    fn narrow_if_short(&mut self) {
+        if matches!(self.width, Width::Wide { .. })
+            && (self.streams.deferred_bytes > DEFERRED_HIGH || !self.memory.is_free())
+        {
+            self.narrow();
+        }
+    }
+
+    /// The windows have to be wide.
+    fn narrow(&mut self) {
+        let Width::Wide { permit, .. } = std::mem::replace(&mut self.width, Width::Starting) else {
+            unreachable!("only wide windows narrow")
+        };
+        self.width = Width::Narrowing { _permit: permit };
+        self.announce(self.streams.initial_window);
     }
 
     fn announce(&mut self, window: usize) {
@@ -192,15 +215,17 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, M: Memory> ReceiveWindow<IO, M> {
         self.unacknowledged += 1;
     }
 
-    /// Follows the bytes that h2 reads.
-    fn note_read(&mut self, bytes: &[u8]) {
+    /// Follows the bytes that h2 reads. A frame that `was_deferred` has spent its credit already.
+    fn note_read(&mut self, bytes: &[u8], was_deferred: bool) {
         let mut bytes = &bytes[self.protocol.detect(bytes)..];
         while self.protocol == Protocol::Http2
             && let (taken, Some(frame)) = self.read.frames.next(bytes)
         {
             bytes = &bytes[taken..];
             self.read.in_block = frame.leaves_block_open();
-
+            if frame.kind == DATA && !was_deferred {
+                self.credit.spend(self.read.frames.payload as usize);
+            }
             self.streams.delivered(frame, self.read.frames.payload as usize);
             if frame.kind == SETTINGS
                 && frame.flags & ACK != 0
@@ -246,6 +271,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, M: Memory> ReceiveWindow<IO, M> {
                     return Routed::Incomplete;
                 };
                 self.streams.defer(stream, frame);
+                self.credit.spend(length);
             }
             HEADERS if is_behind => return Routed::Blocked,
             SETTINGS
@@ -270,7 +296,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, M: Memory> ReceiveWindow<IO, M> {
             if self.read.is_between_frames() {
                 self.released = self.streams.pop_ready().unwrap_or_default();
             }
-            if self.released.is_empty() {
+            let was_deferred = !self.released.is_empty();
+            if !was_deferred {
                 match self.route() {
                     Routed::Pass(bytes) => transfer(&mut self.input, bytes, buf),
                     Routed::Taken => {}
@@ -288,7 +315,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, M: Memory> ReceiveWindow<IO, M> {
             } else {
                 transfer(&mut self.released, usize::MAX, buf);
             }
-            self.note_read(&buf.filled()[start..]);
+            self.note_read(&buf.filled()[start..], was_deferred);
         }
         Poll::Ready(Ok(()))
     }
@@ -301,16 +328,31 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, M: Memory> ReceiveWindow<IO, M> {
         Poll::Ready(Ok(read.filled().len()))
     }
 
+    /// Returns where the first of h2's grants for the connection begins in `bytes`, which h2 writes
+    /// next, and its increment. h2 offers each control frame whole.
+    fn find_grant(&self, bytes: &[u8]) -> Option<(usize, u32)> {
+        let mut frames = self.written.frames.clone();
+        let mut at = 0;
+        while let (taken, Some(frame)) = frames.next(&bytes[at..]) {
+            at += taken;
+            if (frame.kind, frame.stream) == (WINDOW_UPDATE, 0) {
+                let increment = Increment::default().begin(&bytes[at..])?;
+                return Some((at.checked_sub(HEADER_BYTES)?, increment));
+            }
+        }
+        None
+    }
+
     /// Writes this layer's frames, unless h2 is within one of its own.
     fn poll_output(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while self.written.is_between_frames()
-            && (!self.output.is_empty() || self.streams.discarded > 0)
+        self.credit.withhold(std::mem::take(&mut self.streams.discarded));
+        self.narrow_if_short();
+        if !matches!(self.width, Width::Narrowing { .. })
+            && let Some(increment) = self.credit.grant()
         {
-            if self.output.is_empty() {
-                let increment = self.streams.discarded.min(DEFERRED_MAX);
-                self.streams.discarded -= increment;
-                self.output = frame(WINDOW_UPDATE, 0, 0, &(increment as u32).to_be_bytes());
-            }
+            self.output.extend(frame(WINDOW_UPDATE, 0, 0, &increment.to_be_bytes()));
+        }
+        while self.written.is_between_frames() && !self.output.is_empty() {
             match ready!(Pin::new(&mut self.io).poll_write(cx, &self.output))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 written => drop(self.output.drain(..written)),
@@ -338,15 +380,13 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, M: Memory> AsyncRead for ReceiveWindow<
         if this.is_transparent() {
             let before = buf.filled().len();
             ready!(Pin::new(&mut this.io).poll_read(cx, buf))?;
-            this.note_read(&buf.filled()[before..]);
+            this.note_read(&buf.filled()[before..], false);
             return Poll::Ready(Ok(()));
         }
-        let before = this.streams.deferred_bytes;
         let polled = this.poll_routed(cx, buf);
-        let deferred = this.streams.deferred_bytes;
-        let is_allowed = this.memory.charge(deferred) && deferred <= DEFERRED_MAX;
-        if !is_allowed && deferred > before.max(WIDE_WINDOW) {
-            let text = "too many bytes of requests wait for memory; send fewer at once";
+        this.memory.charge(this.streams.deferred_bytes);
+        if this.streams.deferred_bytes > DEFERRED_MAX {
+            let text = "the client has sent more than its HTTP/2 windows allow";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::QuotaExceeded, text)));
         }
         if this.is_transparent() {
@@ -364,6 +404,15 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, M: Memory> AsyncWrite for ReceiveWindow
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         ready!(this.poll_output(cx))?;
+        let grant = (this.protocol == Protocol::Http2).then(|| this.find_grant(bytes)).flatten();
+        let bytes = match grant {
+            Some((0, increment)) => {
+                this.credit.withhold(increment as usize);
+                return Poll::Ready(Ok(WINDOW_UPDATE_BYTES));
+            }
+            Some((at, _)) => &bytes[..at],
+            None => bytes,
+        };
         let written = ready!(Pin::new(&mut this.io).poll_write(cx, bytes))?;
         if this.protocol == Protocol::Http2 {
             let had_deferred = this.streams.deferred_bytes > 0;

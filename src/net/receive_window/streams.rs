@@ -2,20 +2,24 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use rustc_hash::FxHashMap;
 
-use crate::http2_frames::{DATA, END_STREAM, Frame, HEADER_BYTES, HEADERS, RST_STREAM};
+use crate::http2_frames::{DATA, END_STREAM, Frame, HEADER_BYTES, HEADERS, PADDED, RST_STREAM};
 
 /// The memory of a deferred frame beside its bytes.
 const FRAME_OVERHEAD: usize = 96;
+/// A frame with a payload up to this length is joined with a neighbour like it.
+const JOINED_MAX: usize = 512;
+/// The place of the flags in a frame's header.
+const FLAGS: usize = 4;
 /// Bounds the table while h2 ignores new streams, after its GOAWAY.
 const STREAMS_MAX: usize = 1 << 16;
 
 #[derive(Default)]
 struct Stream {
     window: usize,
-    deferred: VecDeque<Bytes>,
+    deferred: VecDeque<BytesMut>,
 }
 
 /// The streams on which the client may still send.
@@ -81,11 +85,30 @@ impl Streams {
         self.open.get(&id).is_some_and(|stream| length > stream.window)
     }
 
-    /// Keeps a whole frame. It is copied, or a short one would keep a whole read buffer.
+    /// Keeps a whole frame. It is copied, or a short one would keep a whole read buffer. Short frames
+    /// are joined, or their overhead would be a multiple of what the client was granted.
     pub(super) fn defer(&mut self, id: u32, frame: &[u8]) {
         let stream = self.open.get_mut(&id).expect("only frames of open streams are deferred");
-        stream.deferred.push_back(Bytes::copy_from_slice(frame));
-        self.deferred_bytes += frame.len() + FRAME_OVERHEAD;
+        let (header, payload) = frame.split_at(HEADER_BYTES);
+        let is_short = |frame: &[u8]| frame.len() - HEADER_BYTES <= JOINED_MAX;
+        match stream.deferred.back_mut() {
+            Some(last)
+                if last[FLAGS] == 0
+                    && header[FLAGS] & PADDED == 0
+                    && is_short(last)
+                    && is_short(frame) =>
+            {
+                last.extend_from_slice(payload);
+                let length = ((last.len() - HEADER_BYTES) as u32).to_be_bytes();
+                last[..3].copy_from_slice(&length[1..]);
+                last[FLAGS] = header[FLAGS];
+                self.deferred_bytes += payload.len();
+            }
+            _ => {
+                stream.deferred.push_back(frame.into());
+                self.deferred_bytes += frame.len() + FRAME_OVERHEAD;
+            }
+        }
     }
 
     /// A deferred frame that fits now. None has to be split: once its service has read all, h2 keeps more than half of
@@ -96,7 +119,7 @@ impl Streams {
                 && let Some(frame) = deferred.pop_front_if(|it| it.len() - HEADER_BYTES <= *window)
             {
                 self.deferred_bytes -= frame.len() + FRAME_OVERHEAD;
-                return Some(frame);
+                return Some(frame.freeze());
             }
             self.ready.pop_first();
         }

@@ -49,9 +49,8 @@ impl Memory for Arc<Budget> {
         self.permits.clone().try_acquire_owned().ok()
     }
 
-    fn charge(&mut self, bytes: usize) -> bool {
+    fn charge(&mut self, bytes: usize) {
         self.deferred.store(bytes, Relaxed);
-        true
     }
 }
 
@@ -210,4 +209,128 @@ async fn a_client_that_ignores_the_window_is_cut_off() {
     });
     let error = layer.read_to_end(&mut Vec::new()).await.unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::QuotaExceeded);
+}
+
+/// A client like Node.js: it turns all that its windows allow into frames before it reads again.
+struct Greedy {
+    io: tokio::io::DuplexStream,
+    initial_window: i64,
+    connection_window: i64,
+    /// For each stream: the bytes that it has sent less those that updates have granted, and the
+    /// bytes that it has left to send.
+    streams: Vec<(i64, usize)>,
+    frame_bytes: usize,
+}
+
+impl Greedy {
+    async fn open(&mut self, length: usize) {
+        // POST, http, the path /, and the authority "a".
+        let head = [0x83, 0x86, 0x84, 0x01, 0x01, b'a'];
+        let id = 2 * self.streams.len() as u32 + 1;
+        self.io.write_all(&frame(HEADERS, END_HEADERS, id, &head)).await.unwrap();
+        self.streams.push((0, length));
+    }
+
+    /// Returns how many bytes the windows have allowed.
+    async fn send(&mut self) -> usize {
+        let mut frames = Vec::new();
+        let before = self.connection_window;
+        for (id, (used, left)) in (1..).step_by(2).zip(&mut self.streams) {
+            loop {
+                let allowed = (self.initial_window - *used).min(self.connection_window).max(0);
+                let length = (allowed as usize).min(*left).min(self.frame_bytes);
+                if length == 0 {
+                    break;
+                }
+                frames.extend(frame(DATA, 0, id, &vec![7; length]));
+                *left -= length;
+                *used += length as i64;
+                self.connection_window -= length as i64;
+            }
+        }
+        self.io.write_all(&frames).await.expect("the connection stays");
+        (before - self.connection_window) as usize
+    }
+
+    async fn receive(&mut self) {
+        let mut header = [0; HEADER_BYTES];
+        while let Ok(read) =
+            timeout(Duration::from_millis(1), self.io.read_exact(&mut header)).await
+        {
+            read.expect("the connection stays");
+            let (Frame { kind, flags, stream }, length) = Frame::parse(header);
+            let mut payload = vec![0; length as usize];
+            self.io.read_exact(&mut payload).await.unwrap();
+            let number = |bytes: &[u8]| i64::from(u32::from_be_bytes(bytes.try_into().unwrap()));
+            match (kind, stream) {
+                (WINDOW_UPDATE, 0) => self.connection_window += number(&payload),
+                (WINDOW_UPDATE, _) => self.streams[stream as usize / 2].0 -= number(&payload),
+                (SETTINGS, _) if flags & ACK == 0 => {
+                    for setting in payload.chunks(6) {
+                        if setting[..2] == SETTINGS_INITIAL_WINDOW_SIZE {
+                            self.initial_window = number(&setting[2..]);
+                        }
+                    }
+                    self.io.write_all(&frame(SETTINGS, ACK, 0, &[])).await.unwrap();
+                }
+                _ => assert_eq!(kind, SETTINGS),
+            }
+        }
+    }
+
+    async fn send_all_allowed(&mut self) {
+        self.receive().await;
+        while self.send().await > 0 {
+            self.receive().await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_uses_all_its_windows_at_once_stays_connected() {
+    for (calls, length, frame_bytes) in [(150, 1_000_000, PAYLOAD_MAX), (3, 300_000, 3)] {
+        let (io, far) = tokio::io::duplex(1 << 16);
+        let budget = budget();
+        let far = ReceiveWindow::new(far, NARROW, budget.clone());
+        let (sender, mut accepted) = mpsc::unbounded_channel();
+        tokio::spawn(async move {
+            let mut builder = h2::server::Builder::new();
+            builder.initial_window_size(NARROW as u32).initial_connection_window_size(256 << 20);
+            let mut server = builder.handshake::<_, Bytes>(far).await.unwrap();
+            while let Some(Ok(request)) = server.accept().await {
+                sender.send(request).unwrap();
+            }
+        });
+        let streams = Vec::new();
+        let mut client =
+            Greedy { io, initial_window: 65_535, connection_window: 65_535, streams, frame_bytes };
+        client.io.write_all(&[&PREFACE[..], &frame(SETTINGS, 0, 0, &[])].concat()).await.unwrap();
+        client.receive().await;
+        budget.has_long_request.store(true, Relaxed);
+        for _ in 0..calls {
+            client.open(length).await;
+        }
+        client.receive().await;
+        assert_eq!(client.initial_window, WIDE_WINDOW as i64);
+        client.send_all_allowed().await;
+        let deferred = budget.deferred.load(Relaxed);
+        assert!((length..DEFERRED_HIGH + CREDIT_MAX * 11 / 10).contains(&deferred), "{deferred}");
+
+        let service = tokio::spawn(async move {
+            for _ in 0..calls {
+                let (request, respond) = accepted.recv().await.unwrap();
+                let mut body = request.into_body();
+                let mut received = 0;
+                while received < length {
+                    let data = body.data().await.unwrap().unwrap();
+                    body.flow_control().release_capacity(data.len()).unwrap();
+                    received += data.len();
+                }
+                // Dropping them would reset the stream.
+                std::mem::forget((body, respond));
+            }
+        });
+        client.send_all_allowed().await;
+        timeout(IDLE / 2, service).await.expect("all requests arrive").unwrap();
+    }
 }

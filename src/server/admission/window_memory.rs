@@ -30,8 +30,7 @@ impl Memory for WindowMemory {
         self.0.account().try_wide_window()
     }
 
-    fn charge(&mut self, bytes: usize) -> bool {
+    fn charge(&mut self, bytes: usize) {
         self.0.set(bytes);
-        !self.0.account().is_overdrawn()
     }
 }

@@ -85,9 +85,7 @@ impl Memory for Plenty {
         Some(())
     }
 
-    fn charge(&mut self, _: usize) -> bool {
-        true
-    }
+    fn charge(&mut self, _: usize) {}
 }
 
 /// What h2 gets of `bytes` after stream 1 has used up its narrow window.
