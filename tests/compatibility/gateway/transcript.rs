@@ -314,6 +314,8 @@ fn locks_and_elections() -> Vec<Step> {
     vec![
         step("lease/grant", json!({"TTL": 100, "ID": 9})),
         step("lock/lock", json!({"name": b("m"), "lease": "9"})),
+        // A call that finds its lease's key takes a revision, unlike on etcd: see the wire tests.
+        step("lock/unlock", json!({"key": b("m/9")})),
         step("lock/lock", json!({"name": b("m"), "lease": 9})),
         step("lock/unlock", json!({"key": b("m/9")})),
         step("lock/unlock", json!({"key": b("m/9")})),
@@ -326,7 +328,7 @@ fn locks_and_elections() -> Vec<Step> {
         step(
             "election/proclaim",
             json!({
-                "leader": {"name": b("e"), "key": b("e/9"), "rev": "4", "lease": "9"},
+                "leader": {"name": b("e"), "key": b("e/9"), "rev": "6", "lease": "9"},
                 "value": b("w"),
             }),
         ),

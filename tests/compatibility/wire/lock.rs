@@ -190,22 +190,32 @@ async fn a_lock_is_a_key_of_a_lease() {
         assert!(held.value.is_empty(), "{kind:?}");
         // The same lease holds the lock already.
         let again = clients.lock("mylock", 5).await.unwrap();
-        assert_eq!((&again.key[..], revision(again.header)), (&b"mylock/5"[..], 2), "{kind:?}");
+        let at = 2 + claims(kind);
+        assert_eq!((&again.key[..], revision(again.header)), (&b"mylock/5"[..], at), "{kind:?}");
         // Another name is another lock. A name may have any bytes, or be empty.
         let negative = clients.lock("my", -9).await.unwrap();
-        assert_eq!((&negative.key[..], revision(negative.header)), (&b"my/-9"[..], 3), "{kind:?}");
+        assert_eq!(
+            (&negative.key[..], revision(negative.header)),
+            (&b"my/-9"[..], at + 1),
+            "{kind:?}"
+        );
         let nameless = clients.lock("", 5).await.unwrap();
         assert_eq!(&nameless.key[..], b"/5", "{kind:?}");
         let binary = LockRequest { name: Bytes::from_static(b"\xff\0"), lease: 5 };
         let binary = clients.lock.lock(binary).await.unwrap().into_inner();
         assert_eq!(&binary.key[..], b"\xff\0/5", "{kind:?}");
         // Unlocking a missing key succeeds too.
-        assert_eq!(clients.unlock("mylock/5").await, Ok(6), "{kind:?}");
-        assert_eq!(clients.unlock("mylock/5").await, Ok(6), "{kind:?}");
+        assert_eq!(clients.unlock("mylock/5").await, Ok(at + 4), "{kind:?}");
+        assert_eq!(clients.unlock("mylock/5").await, Ok(at + 4), "{kind:?}");
         assert_eq!(clients.unlock("").await, unknown(NO_KEY), "{kind:?}");
         assert_eq!(clients.lock("mylock", 77).await.map(|_| ()), unknown(NO_LEASE), "{kind:?}");
         assert_eq!(clients.api.range(span("mylock/", "mylock0")).await.unwrap().count, 0);
     }
+}
+
+/// The revisions that a call takes if its lease has a key already: see "Locks" in docs/failover.md.
+fn claims(kind: Kind) -> i64 {
+    i64::from(matches!(kind, Kind::Redb | Kind::Memory))
 }
 
 #[tokio::test]
@@ -406,14 +416,15 @@ async fn elections() {
         let told = ("e/1".to_string(), "a".to_string(), 2);
         assert_eq!(clients.leader("e").await, Ok(told), "{kind:?}");
         // Another campaign, first with the same value and then with another value.
-        assert_eq!(clients.campaign("e", 1, "a").await, Ok((2, first.clone())), "{kind:?}");
-        assert_eq!(clients.campaign("e", 1, "b").await, Ok((2, first.clone())), "{kind:?}");
-        let told = ("e/1".to_string(), "b".to_string(), 3);
+        let n = claims(kind);
+        assert_eq!(clients.campaign("e", 1, "a").await, Ok((2 + n, first.clone())), "{kind:?}");
+        assert_eq!(clients.campaign("e", 1, "b").await, Ok((2 + 2 * n, first.clone())), "{kind:?}");
+        let told = ("e/1".to_string(), "b".to_string(), 3 + n);
         assert_eq!(clients.leader("e").await, Ok(told), "{kind:?}");
-        assert_eq!(clients.proclaim(Some(first.clone()), "c").await, Ok(4), "{kind:?}");
+        assert_eq!(clients.proclaim(Some(first.clone()), "c").await, Ok(4 + n), "{kind:?}");
         let wrong = election::LeaderKey { rev: 3, ..first.clone() };
         assert_eq!(clients.proclaim(Some(wrong.clone()), "d").await, unknown(NOT_LEADER));
-        assert_eq!(clients.resign(Some(wrong)).await, Ok(4), "{kind:?}");
+        assert_eq!(clients.resign(Some(wrong)).await, Ok(4 + n), "{kind:?}");
         assert_eq!(clients.proclaim(None, "d").await, unknown(NO_FIELD), "{kind:?}");
         assert_eq!(clients.resign(None).await, unknown(NO_FIELD), "{kind:?}");
         let keyless = election::LeaderKey { key: Bytes::new(), ..first.clone() };
@@ -427,15 +438,19 @@ async fn elections() {
         let second = tokio::spawn(async move { second.campaign("e", 2, "z").await });
         clients.queued("e/2").await;
         assert_eq!(clients.leader("e").await.unwrap().0, "e/1", "{kind:?}");
-        assert_eq!(clients.resign(Some(first.clone())).await, Ok(6), "{kind:?}");
+        assert_eq!(clients.resign(Some(first.clone())).await, Ok(6 + n), "{kind:?}");
         // The header is that of the put of the campaign's own key.
         let elected = soon(second).await.unwrap();
-        assert_eq!(elected, Ok((5, leader_key("e", 2, 5))), "{kind:?}");
+        assert_eq!(elected, Ok((5 + n, leader_key("e", 2, 5 + n))), "{kind:?}");
         assert_eq!(clients.proclaim(Some(first), "d").await, unknown(NOT_LEADER), "{kind:?}");
         assert_eq!(clients.leader("e").await.unwrap().1, "z", "{kind:?}");
 
         let (at, own) = clients.campaign("", -9, "").await.unwrap();
-        assert_eq!((at, own.rev, &own.key[..], own.lease), (7, 7, &b"/-9"[..], -9), "{kind:?}");
+        assert_eq!(
+            (at, own.rev, &own.key[..], own.lease),
+            (7 + n, 7 + n, &b"/-9"[..], -9),
+            "{kind:?}"
+        );
     }
 }
 

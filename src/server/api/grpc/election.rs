@@ -37,11 +37,8 @@ async fn campaign(
     request: election::CampaignRequest,
 ) -> Result<election::CampaignResponse, Status> {
     let election::CampaignRequest { name, lease, value } = request;
-    let entry = caller.enter(Queue::of(&name), lease, value.clone()).await?;
+    let entry = caller.enter(Queue::of(&name), lease, Some(value)).await?;
     let mut contender = entry.contender;
-    if entry.found.is_some_and(|found| found != value) && !contender.proclaim(value).await? {
-        return Err(not_leader());
-    }
     // A candidate whose lease ended while it waited has lost. (etcd would report it as the leader.)
     if let WaitOutcome::Lost = contender.turn().await? {
         return Err(not_leader());

@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::v3lockpb::lock_server;
 use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
@@ -22,7 +21,7 @@ pub struct Lock(pub Arc<Access>);
 
 async fn lock(caller: Caller, request: LockRequest) -> Result<LockResponse, Status> {
     let queue = Queue::of(&request.name);
-    let entry = caller.enter(queue, request.lease, Bytes::new()).await?;
+    let entry = caller.enter(queue, request.lease, None).await?;
     let mut contender = entry.contender;
     match contender.turn().await? {
         WaitOutcome::Head(seen) => {

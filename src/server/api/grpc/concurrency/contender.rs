@@ -7,7 +7,9 @@ use quorate_proto::etcdserverpb::request_op::Request as Op;
 use tonic::Status;
 
 use super::local_client::Caller;
-use super::queue::{Queue, created_at, first_of, get, kvs_of, op, parse, revision};
+use super::queue::{
+    Queue, created_at, first_of, get, keys, kvs_of, modified_at, op, parse, revision,
+};
 use crate::status;
 
 /// The lease of a contender's key.
@@ -65,38 +67,51 @@ enum Predecessor {
     Unknown,
 }
 
+type Header = Option<pb::ResponseHeader>;
+
 /// The result of joining a queue.
 pub struct Entry {
     pub contender: Contender,
-    /// The response header of the transaction that joined the queue.
-    pub header: Option<pb::ResponseHeader>,
-    /// The key's value if it already existed, or `None` if this call created it.
-    pub found: Option<Bytes>,
+    /// The response header of the transaction that created or claimed the key.
+    pub header: Header,
+}
+
+/// The result of one attempt to join a queue.
+pub enum Attempt {
+    Created(Entry),
+    /// An earlier call with the same lease has created the key. It is not this call's yet.
+    Found(Contender),
 }
 
 /// The result of waiting in a queue.
 pub enum WaitOutcome {
     /// The contender is first. The header is from the read that showed this, or `None` if the
     /// contender was first when it joined.
-    Head(Option<pb::ResponseHeader>),
+    Head(Header),
     /// The contender's key is gone, because its lease has ended or a client has deleted it.
     Lost,
 }
 
 /// A client's position in a queue. Dropping it without [`Contender::keep`] deletes its key.
 ///
-/// The key stays if an earlier call with the same lease created it and it was already first,
-/// because that call may have told its client that it holds the lock. The delete also compares the
-/// create revision, so it never removes a newer key of the same lease.
+/// Calls with the same lease share one key, even on different members, as in etcd. A client that
+/// repeats a call relies on that. The cleanup of its first call may be delayed for any time, and
+/// must not delete the key of the second. Three rules ensure that:
 ///
-/// As in etcd, concurrent calls with the same lease share one key, even on different members. To be
-/// safe, a client should use a separate lease for each call, or make its transactions conditional
-/// on the key.
+/// 1. A call that finds the key *claims* it by writing it again. A cleanup deletes the key only if
+///    it still has the mod revision of its own call's claim.
+/// 2. A call wins only if the last claim is its own. Otherwise it claims the key once more.
+/// 3. A call that finds the key first in the queue never cleans up, because another call may have
+///    told its client that it holds the lock.
 pub struct Contender {
     caller: Caller,
     queue: Queue,
     pub key: Bytes,
     pub created: i64,
+    /// The revision at which this call has last written the key.
+    claimed: i64,
+    /// The mod revision with which this call has last seen the key.
+    modified: i64,
     lease: Lease,
     ahead: Predecessor,
     /// Whether dropping this value deletes the key.
@@ -104,16 +119,15 @@ pub struct Contender {
 }
 
 impl Contender {
-    /// Joins `queue`. If the lease already has a key there, takes over that position.
+    /// Creates the lease's key in `queue`, unless it exists.
     pub async fn enter(
         caller: Caller,
         queue: Queue,
         lease: Lease,
         value: Bytes,
-    ) -> Result<Entry, Status> {
+    ) -> Result<Attempt, Status> {
         let key = queue.key(lease.id);
         let put = pb::PutRequest { key: key.clone(), value, lease: lease.id, ..Default::default() };
-        let keys = |range| pb::RangeRequest { keys_only: true, ..range };
         let reply = caller
             .txn(pb::TxnRequest {
                 compare: vec![created_at(&key, 0)],
@@ -122,10 +136,7 @@ impl Contender {
                     op(Op::RequestPut(put)),
                     op(Op::RequestRange(keys(queue.by_creation(SortOrder::Descend, 2)))),
                 ],
-                failure: vec![
-                    op(Op::RequestRange(get(&key))),
-                    op(Op::RequestRange(keys(queue.head()))),
-                ],
+                failure: vec![op(Op::RequestRange(keys(get(&key))))],
             })
             .await?;
         let at = revision(&reply.header);
@@ -134,28 +145,58 @@ impl Contender {
             queue,
             key,
             created: at,
+            claimed: if reply.succeeded { at } else { 0 },
+            modified: at,
             lease,
             ahead: Predecessor::Unknown,
-            abandoned: true,
+            abandoned: reply.succeeded,
         };
-        let mut found = None;
         if reply.succeeded {
             contender.ahead = match kvs_of(reply.responses.get(1)) {
                 [_, before] => Predecessor::Key(parse(before)?.key, at),
                 _ => Predecessor::Nobody,
             };
-        } else {
-            let own = first_of(reply.responses.first())?;
-            let own = own.ok_or_else(|| Status::internal("the transaction lost a key"))?;
-            contender.created = own.create_revision;
-            let head = first_of(reply.responses.get(1))?;
-            if head.is_none_or(|head| head.create_revision == own.create_revision) {
-                contender.ahead = Predecessor::Nobody;
-                contender.abandoned = false;
-            }
-            found = Some(own.value);
+            return Ok(Attempt::Created(Entry { contender, header: reply.header }));
         }
-        Ok(Entry { contender, header: reply.header, found })
+        let own = first_of(reply.responses.first())?;
+        let own = own.ok_or_else(|| Status::internal("the transaction lost a key"))?;
+        contender.created = own.create_revision;
+        contender.modified = own.mod_revision;
+        Ok(Attempt::Found(contender))
+    }
+
+    /// Takes the key over from other calls, with a new `value` if there is one. Returns the response
+    /// header, or `None` if the key was deleted or written since this call has read it. So a claim
+    /// that is delayed takes nothing from a later call.
+    async fn claim(&mut self, value: Option<Bytes>) -> Result<Option<Header>, Status> {
+        let put = pb::PutRequest {
+            key: self.key.clone(),
+            ignore_value: value.is_none(),
+            value: value.unwrap_or_default(),
+            ignore_lease: true,
+            ..Default::default()
+        };
+        let claim = pb::TxnRequest {
+            compare: vec![modified_at(&self.key, self.modified)],
+            success: vec![op(Op::RequestPut(put)), op(Op::RequestRange(keys(self.queue.head())))],
+            failure: vec![],
+        };
+        let reply = self.caller.retry(|| self.caller.txn(claim.clone())).await?;
+        if !reply.succeeded {
+            return Ok(None);
+        }
+        let head = first_of(reply.responses.get(1))?;
+        let is_first = head.is_none_or(|head| head.create_revision == self.created);
+        self.modified = revision(&reply.header);
+        self.claimed = self.modified;
+        self.ahead = if is_first { Predecessor::Nobody } else { Predecessor::Unknown };
+        self.abandoned = !is_first;
+        Ok(Some(reply.header))
+    }
+
+    /// Claims a key that was found. `None` if another call or a cleanup came first.
+    pub async fn take_over(mut self, value: Option<Bytes>) -> Result<Option<Entry>, Status> {
+        Ok(self.claim(value).await?.map(|header| Entry { contender: self, header }))
     }
 
     /// Returns the lease's ID.
@@ -177,7 +218,7 @@ impl Contender {
             let look = pb::TxnRequest {
                 success: vec![
                     op(Op::RequestRange(self.queue.before(self.created))),
-                    op(Op::RequestRange(pb::RangeRequest { keys_only: true, ..get(&self.key) })),
+                    op(Op::RequestRange(keys(get(&self.key)))),
                 ],
                 ..Default::default()
             };
@@ -185,21 +226,24 @@ impl Contender {
             let own = first_of(reply.responses.get(1))?;
             // A different create revision means that the key was deleted and created again, so our
             // position is lost.
-            if own.is_none_or(|own| own.create_revision != self.created) {
+            let Some(own) = own.filter(|own| own.create_revision == self.created) else {
                 self.abandoned = false;
                 return Ok(WaitOutcome::Lost);
-            }
+            };
             match first_of(reply.responses.first())? {
-                None => return Ok(WaitOutcome::Head(reply.header)),
+                None if own.mod_revision == self.claimed => {
+                    return Ok(WaitOutcome::Head(reply.header));
+                }
+                None => {
+                    self.abandoned = false;
+                    self.modified = own.mod_revision;
+                    if let Some(header) = self.claim(None).await? {
+                        return Ok(WaitOutcome::Head(header));
+                    }
+                }
                 Some(before) => self.ahead = Predecessor::Key(before.key, revision(&reply.header)),
             }
         }
-    }
-
-    /// Replaces the value of this contender's key. Returns false if the key is gone.
-    pub async fn proclaim(&self, value: Bytes) -> Result<bool, Status> {
-        let put = self.caller.proclaim(&self.key, self.created, self.lease.id, value).await?;
-        Ok(put.is_some())
     }
 
     /// Hands the key and its lease over to the client, so that they are not cleaned up. Returns the
@@ -217,11 +261,11 @@ impl Drop for Contender {
         if !self.abandoned || self.lease.abandoned {
             return;
         }
-        let (key, created) = (self.key.clone(), self.created);
+        let unclaimed = modified_at(&self.key, self.claimed);
         let what = "the key of an abandoned call could not be deleted";
-        self.caller.in_background(what, key.clone(), move |caller| {
-            let key = key.clone();
-            async move { caller.resign(&key, created).await.map(|_| ()) }
+        self.caller.in_background(what, self.key.clone(), move |caller| {
+            let unclaimed = unclaimed.clone();
+            async move { caller.delete_if(unclaimed).await.map(|_| ()) }
         });
     }
 }

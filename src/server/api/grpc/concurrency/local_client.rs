@@ -15,7 +15,7 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Response, Status};
 
-use super::contender::{Contender, Entry, Lease};
+use super::contender::{Attempt, Contender, Entry, Lease};
 use super::queue::{Queue, created_at, op};
 use crate::access::Access;
 use crate::actors::spawn::task;
@@ -184,14 +184,32 @@ impl Caller {
         Ok(Lease::granted(self.clone(), granted.into_inner().id))
     }
 
-    /// Joins a queue, or returns the position that this lease already has in it.
-    pub async fn enter(&self, queue: Queue, lease: i64, value: Bytes) -> Result<Entry, Status> {
-        let caller = self.clone();
-        let entering = async move {
-            let lease = caller.lease(lease).await?;
-            Contender::enter(caller, queue, lease, value).await
-        };
-        PendingEnqueue(Some(Box::pin(entering))).await
+    /// Joins a queue, or takes over the position that this lease already has in it. A key that is
+    /// taken over keeps its value, unless there is a `value`.
+    pub async fn enter(
+        &self,
+        queue: Queue,
+        lease: i64,
+        value: Option<Bytes>,
+    ) -> Result<Entry, Status> {
+        loop {
+            let caller = self.clone();
+            let queue = queue.clone();
+            let first_value = value.clone().unwrap_or_default();
+            let entering = async move {
+                let lease = caller.lease(lease).await?;
+                Contender::enter(caller, queue, lease, first_value).await
+            };
+            let found = match PendingEnqueue(Some(Box::pin(entering))).await? {
+                Attempt::Created(entry) => return Ok(entry),
+                Attempt::Found(found) => found,
+            };
+            if let Some(entry) =
+                PendingEnqueue(Some(Box::pin(found.take_over(value.clone())))).await?
+            {
+                return Ok(entry);
+            }
+        }
     }
 
     /// Replaces the value of `key` if its create revision is still `created`. Returns the response
@@ -220,10 +238,18 @@ impl Caller {
         key: &Bytes,
         created: i64,
     ) -> Result<Option<pb::ResponseHeader>, Status> {
-        let delete = pb::DeleteRangeRequest { key: key.clone(), ..Default::default() };
+        self.delete_if(created_at(key, created)).await
+    }
+
+    /// Deletes the key of `condition` if it holds.
+    pub async fn delete_if(
+        &self,
+        condition: pb::Compare,
+    ) -> Result<Option<pb::ResponseHeader>, Status> {
+        let delete = pb::DeleteRangeRequest { key: condition.key.clone(), ..Default::default() };
         let reply = self
             .txn(pb::TxnRequest {
-                compare: vec![created_at(key, created)],
+                compare: vec![condition],
                 success: vec![op(Op::RequestDeleteRange(delete))],
                 failure: vec![],
             })
@@ -265,10 +291,10 @@ impl Caller {
 /// A future that joins a queue, and finishes in the background if the client cancels. It has to
 /// finish, because only its result shows which key and lease to clean up. Spawning a task from the
 /// start would cost every lock two more iterations of the event loop.
-struct PendingEnqueue(Option<BoxFuture<'static, Result<Entry, Status>>>);
+struct PendingEnqueue<T: 'static>(Option<BoxFuture<'static, Result<T, Status>>>);
 
-impl Future for PendingEnqueue {
-    type Output = Result<Entry, Status>;
+impl<T> Future for PendingEnqueue<T> {
+    type Output = Result<T, Status>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let work = self.0.as_mut().expect("it is not polled after its end");
@@ -278,7 +304,7 @@ impl Future for PendingEnqueue {
     }
 }
 
-impl Drop for PendingEnqueue {
+impl<T> Drop for PendingEnqueue<T> {
     fn drop(&mut self) {
         if let Some(work) = self.0.take() {
             task(async { drop(work.await) });
@@ -323,7 +349,7 @@ mod tests {
             let work = async move {
                 may_enter.await.ok();
                 tell.send(()).ok();
-                Err::<Entry, _>(status::stopped())
+                Err::<Attempt, _>(status::stopped())
             };
             let mut entering = PendingEnqueue(Some(Box::pin(work)));
             assert!((&mut entering).now_or_never().is_none());

@@ -60,6 +60,11 @@ pub fn get(key: &Bytes) -> pb::RangeRequest {
     pb::RangeRequest { key: key.clone(), ..Default::default() }
 }
 
+/// Leaves the values out of a range.
+pub fn keys(range: pb::RangeRequest) -> pb::RangeRequest {
+    pb::RangeRequest { keys_only: true, ..range }
+}
+
 /// Wraps a request as an operation of a transaction.
 pub fn op(request: Op) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
@@ -73,6 +78,15 @@ pub fn created_at(key: &Bytes, revision: i64) -> pb::Compare {
         key: key.clone(),
         target_union: Some(TargetUnion::CreateRevision(revision)),
         ..Default::default()
+    }
+}
+
+/// Builds the condition that `key` was last written at `revision`.
+pub fn modified_at(key: &Bytes, revision: i64) -> pb::Compare {
+    pb::Compare {
+        target: CompareTarget::Mod as i32,
+        target_union: Some(TargetUnion::ModRevision(revision)),
+        ..created_at(key, revision)
     }
 }
 
