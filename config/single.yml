@@ -403,6 +403,10 @@ quorate:
   # Risk: in a container, a volume that the host mounts late looks like an empty one. Use false there.
   auto-repair-empty: true
 
+  # Let a member without a WAL found a cluster. With false, it acts as with `initial-cluster-state: existing`.
+  # Risk: with true, a member that names only itself serves an empty store after a wipe, until its peers reach it.
+  allow-new-cluster: true
+
   # Repair a member on the root file system although its directory was on a volume before. With false, it waits.
   # Risk: with true, a late mount hides the repaired files. Set it only for the start after a move.
   auto-repair-unmounted: false
@@ -419,12 +423,12 @@ quorate:
   # Risk: do not set it on a member that is meant to stay a learner.
   auto-promote: false
 
-  # Replace a dead leader at once, move the leadership off a slow disk, and send clients elsewhere while cut off
-  # (docs/failover.md). Risk: with false on any voter, every election waits for election-timeout.
+  # Replace a dead leader at once, move the leadership off a slow disk, and send Go clients elsewhere while cut
+  # off (docs/failover.md). Risk: with false on any voter, every election waits for election-timeout.
   fast-failover: true
 
   # A leader hands over to a voter with a higher number. It may be negative.
-  # Risk: a leader that was chosen with move-leader hands over too.
+  # Risk: a leader that was chosen with move-leader hands over too, to its predecessor after a minute.
   leader-priority: 0
 
   # Keep the cluster version, so that the former etcd can take the data directory back (docs/operations/migration.md).

@@ -65,12 +65,14 @@ func all() error {
 		return err
 	}
 	// The part of a pod that kubeadm merges into its own.
-	patch, err := os.ReadFile("../kubeadm/patches/etcd.yaml")
-	if err != nil {
-		return err
-	}
-	if err := yaml.UnmarshalStrict(patch, &corev1.Pod{}); err != nil {
-		return fmt.Errorf("kubeadm/patches/etcd.yaml: %w", err)
+	for _, file := range []string{"kubeadm/patches/etcd.yaml", "kubeadm/patches-existing/etcd.yaml"} {
+		patch, err := os.ReadFile("../" + file)
+		if err != nil {
+			return err
+		}
+		if err := yaml.UnmarshalStrict(patch, &corev1.Pod{}); err != nil {
+			return fmt.Errorf("%s: %w", file, err)
+		}
 	}
 	for _, file := range []string{"kubeadm/etcd.yaml", "kubernetes/proxy.yaml"} {
 		text, err := os.ReadFile("../" + file)

@@ -1,7 +1,7 @@
 # The static pod of a control plane that kubeadm has made, with Quorate in place of etcd:
 # /etc/kubernetes/manifests/etcd.yaml on the machine control-1, which has the address 192.0.2.10.
 #
-# kubeadm writes this file anew when it upgrades. With patches/, it keeps the image, the variable and the startup probe.
+# kubeadm writes this file anew when it upgrades. With patches-existing/, it keeps what Quorate needs.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -47,6 +47,8 @@ spec:
     env:
     # In a container, a host volume that is mounted late looks like a new disk: see deploy/README.md, "kubeadm".
     - {name: QUORATE_AUTO_REPAIR_EMPTY, value: "false"}
+    # An upgrade lets each node name only itself. On an empty directory, it must not found a second cluster.
+    - {name: QUORATE_ALLOW_NEW_CLUSTER, value: "false"}
     ports:
     - {name: probe, containerPort: 2381}
     # A member that waits for the others or repairs itself is alive. A restart would not help it.
@@ -67,7 +69,7 @@ spec:
     resources:
       requests: {cpu: 100m, memory: 256Mi}
     volumeMounts:
-    - {name: etcd-data, mountPath: /var/lib/etcd}
+    - {name: etcd-data, mountPath: /var/lib/etcd, mountPropagation: HostToContainer}
     - {name: etcd-certs, mountPath: /etc/kubernetes/pki/etcd, readOnly: true}
   volumes:
   - name: etcd-data

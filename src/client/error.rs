@@ -28,10 +28,13 @@ const OLDER_USERS: &str = "etcdserver: revision of auth store is old";
 const TOKEN_REFUSED: [&str; 3] =
     ["etcdserver: invalid auth token", OLDER_USERS, "etcdserver: user name is empty"];
 
+/// The answer of a member that cannot serve to a client that moves on.
+const EARLY_REFUSAL: &str = "there is no connection available";
+
 /// A server's answers to a request that it has not looked at: it is cut off or damaged, has no
 /// leader, is a learner, or does not know yet what the whole cluster can do.
 const UNREAD: [&str; 4] = [
-    "there is no connection available",
+    EARLY_REFUSAL,
     "etcdserver: no leader",
     "etcdserver: rpc not supported for learner",
     "etcdserver: not capable",
@@ -137,6 +140,11 @@ impl CallError {
     /// Whether the connection has kept the request from the server.
     pub(super) fn is_unsent(&self) -> bool {
         matches!(self, CallError::NotTaken(_) | CallError::Connect(_))
+    }
+
+    /// Whether the server cannot serve, and asks the client to try another one.
+    pub fn is_early_refusal(&self) -> bool {
+        matches!(self, CallError::Status { code: UNAVAILABLE, message } if message == EARLY_REFUSAL)
     }
 
     fn is_unread(&self) -> bool {

@@ -10,6 +10,8 @@ use crate::backup::Backup;
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Extra {
+    /// Whether a member without a WAL may found a cluster.
+    pub allow_new_cluster: bool,
     /// Whether a member with an empty directory copies the data of a peer.
     pub auto_repair_empty: bool,
     /// Whether a repair goes ahead although a volume of the member seems not to be mounted.
@@ -56,6 +58,7 @@ pub struct Extra {
 impl Default for Extra {
     fn default() -> Self {
         Extra {
+            allow_new_cluster: true,
             auto_repair_empty: true,
             auto_repair_unmounted: false,
             backup_allow_unencrypted: false,

@@ -342,7 +342,7 @@ pub const FLAGS: &[Flag] = &[
     flag("scrub-interval", Group::Own, Key::Same, |c| Slot::Duration(&mut c.extra_mut().scrub_interval), "Time between background scrubs, which verify engine, WAL and snapshots; 0 never scrubs."),
     flag("compare-interval", Group::Own, Key::Same, |c| Slot::Duration(&mut c.extra_mut().compare_interval), "Time between comparisons of keys, leases, users and members with the peers, which raise no alarm; 0 never compares."),
     flag("auto-promote", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().auto_promote), "As a learner, ask to become a voter once this member has caught up."),
-    flag("fast-failover", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().fast_failover), "Replace a dead leader at once, move the leadership off a slow disk, and send clients elsewhere while cut off."),
+    flag("fast-failover", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().fast_failover), "Replace a dead leader at once, move the leadership off a slow disk, and send etcd's Go client elsewhere while cut off."),
     flag("leader-priority", Group::Own, Key::Same, |c| Slot::Int(&mut c.extra_mut().leader_priority), "A leader hands over to a voter with a higher number. It may be negative; members that run etcd count as 0."),
     flag("hold-cluster-version", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().hold_cluster_version), "Keep the cluster version, so that the former etcd can take the data directory back. One member with this flag is enough. It also counts beside --config-file."),
     flag("backup-to", Group::Own, Key::Same, |c| Slot::Text(&mut c.extra_mut().backup.to), "URL for continuous backup, the same on all members: file:///DIR, s3://BUCKET/PREFIX?region=REGION or az://CONTAINER/PREFIX. Empty: no backup."),
@@ -356,6 +356,7 @@ pub const FLAGS: &[Flag] = &[
     flag("backup-allow-unencrypted", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().backup_allow_unencrypted), "Continue an encrypted backup in clear if this member has no --backup-public-key; false refuses to ship."),
     flag("backup-check-interval", Group::Own, Key::Same, |c| Slot::Text(&mut c.extra_mut().backup_check_interval_text), "Time between two checks that the backup has all that a restore of the newest state reads, from 100ms to 1h."),
     flag("backup-check-bytes", Group::Own, Key::Same, |c| Slot::Uint(&mut c.extra_mut().backup_check_bytes), "Bytes a day that the checks download to verify the backup's checksums in rotation; 0 checks only names, sizes and the chain."),
+    flag("allow-new-cluster", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().allow_new_cluster), "Let a member without a WAL found a cluster; false makes it act as with --initial-cluster-state=existing, whatever that flag says."),
 ];
 
 #[cfg(test)]

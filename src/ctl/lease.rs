@@ -77,8 +77,10 @@ async fn renew(session: &Session, id: i64) -> Result<Option<pb::LeaseKeepAliveRe
         stream.send_message(&pb::LeaseKeepAliveRequest { id })?;
         match stream.message().await {
             Ok(Some(reply)) => return Ok(Some(reply).filter(|reply| reply.ttl > 0)),
-            Err(error) if !error.connection_lost() => return Err(error.into()),
-            // The server has gone. Another may answer.
+            Err(error) if !error.connection_lost() && !error.is_early_refusal() => {
+                return Err(error.into());
+            }
+            // The server has gone, or is cut off. Another may answer.
             Ok(None) | Err(_) => breathe().await,
         }
     }

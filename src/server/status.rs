@@ -134,20 +134,21 @@ pub fn is_not_serving(status: &Status) -> bool {
 
 /// The answer of a damaged member to a call that it has not begun.
 pub fn damaged_before(method: Method) -> Status {
-    retried_elsewhere(method, damaged())
+    match method {
+        // The Go client repeats other calls after any `Unavailable`, or not by itself.
+        Method::Put
+        | Method::DeleteRange
+        | Method::Txn
+        | Method::Compact
+        | Method::Authenticate => no_connection(),
+        _ => damaged(),
+    }
 }
 
+/// The refusal after which etcd's Go client repeats any unary call, also a write or a login, at its
+/// next endpoint. The call must have had no effect.
 pub fn no_connection() -> Status {
     Status::unavailable("there is no connection available")
-}
-
-/// Words an `Unavailable` refusal so that clients repeat the call. It must have had no effect.
-pub fn retried_elsewhere(method: Method, refusal: Status) -> Status {
-    match method {
-        // Only with this text does etcd's Go client repeat a write at its next endpoint.
-        Method::Put | Method::DeleteRange | Method::Txn | Method::Compact => no_connection(),
-        _ => refusal,
-    }
 }
 
 /// The answer to a call that finds no capacity, since clients tie up too much of this member
@@ -340,7 +341,7 @@ impl From<RequestError> for Status {
             RequestError::Transferring => proposal_dropped(),
             RequestError::NoLeader => deadline_exceeded(),
             RequestError::NotServing => {
-                let mut status = no_leader();
+                let mut status = no_connection();
                 status.set_source(std::sync::Arc::new(error));
                 status
             }

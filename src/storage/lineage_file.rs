@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate_core::repair::lineage::Lineage;
+use quorate_core::repair::trust::Founding;
 use quorate_core::types::MemberId;
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +15,8 @@ use crate::{FileError, above, create_dir_durably, remove, sync_parent, write_dur
 /// The name of the file in `member`.
 pub const LINEAGE: &str = "lineage";
 
-/// The content of the file. A founded cluster has the default, and no file.
+/// The content of the file. A member that has founded its cluster with others has the default, and
+/// no file.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct SavedLineage {
     pub lineage: Lineage,
@@ -24,6 +26,8 @@ pub struct SavedLineage {
     pub joined: BTreeSet<MemberId>,
     /// The member whose copy an operator has accepted in place of this one.
     pub awaits: Option<MemberId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub founding: Option<Founding>,
 }
 
 impl From<Lineage> for SavedLineage {

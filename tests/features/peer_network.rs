@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix::prelude::*;
+use engine_api::{Batch, Durability, Engine, Table};
 use futures_util::StreamExt;
 use quorate::actors::exit::{Exit, Reason};
 use quorate::actors::peer_messages::{Liveness, Members, Send};
@@ -17,10 +18,12 @@ use quorate::actors::spawn::{Mailbox, arbiter};
 use quorate::api::listener::{self, BoundSocket, ListenerServices, Workers};
 use quorate::config::Url;
 use quorate::core::bbolt::Reader;
+use quorate::core::bbolt::{self, ExportTarget, write_tables};
 use quorate::core::command::{Command, LoggedCommand};
 use quorate::core::membership::{MemberRecord, Membership};
 use quorate::core::raft::failover::Announcement;
 use quorate::core::raft::{MSG_APP, MSG_HEARTBEAT, MSG_PROP, MSG_SNAP};
+use quorate::core::snap::V2Membership;
 use quorate::core::types::{ClusterId, MemberId};
 use quorate::metrics::Metrics;
 use quorate::peer::client::Dialer;
@@ -118,11 +121,15 @@ impl Export for Canned {
         db.rewind().unwrap();
         let size = self.0.len() as u64;
         let crc32c = crc32c::crc32c(&self.0) ^ u32::from(self.0 == DAMAGED_ON_DISK);
+        // A real database comes as from etcd 3.8, without data.
+        let is_real = bbolt::Reader::open(&self.0[..]).is_ok();
+        let snapshot =
+            if is_real { Snapshot { data: Default::default(), ..canned() } } else { canned() };
         Box::pin(async move {
             match size {
                 0 => Err(ExportError::Empty),
                 _ => Ok(ExportedSnapshot {
-                    snapshot: canned(),
+                    snapshot,
                     db: SpoolFile { file: db, size, crc32c }.into(),
                     has_v2_keys: false,
                 }),
@@ -814,6 +821,30 @@ fn a_snapshot_arrives_with_its_database() {
         assert_eq!(a.metric("etcd_network_snapshot_send_inflights_total{To=\"2\"}"), 0.0);
         assert_eq!(b.metric("etcd_network_snapshot_receive_success{From=\"1\"}"), 1.0);
         assert_eq!(b.metric("etcd_network_snapshot_receive_inflights_total{From=\"1\"}"), 0.0);
+    });
+}
+
+#[test]
+fn a_snapshot_without_data_gets_the_members_of_its_database() {
+    run(async {
+        let ((a, url_a), (b, url_b)) = (listening(), listening());
+        let both = [(1, &*url_a), (2, &*url_b)];
+        let members = membership(CLUSTER, 1, &both, &[]);
+        let mut rows = Batch::default();
+        for member in members.members() {
+            let id = MemberId(member.id).to_string();
+            rows.put(Table::Members, id, serde_json::to_vec(member).unwrap());
+        }
+        let engine = engine_memory::Memory::default();
+        engine.commit(&rows, Durability::Durable).unwrap();
+        let mut database = Vec::new();
+        write_tables(&*engine.view().unwrap(), ExportTarget::Member, &mut database).unwrap();
+        let expected = V2Membership::from(&members);
+        let a = Node::with(a, members, OPTIONS, database);
+        let mut b = Node::start(b, membership(CLUSTER, 2, &both, &[]));
+        a.send(vec![snapshot_message(1, 2)]);
+        let snapshot = b.messages(1).await.remove(0).snapshot.unwrap();
+        assert_eq!(V2Membership::from_v2_store(&snapshot.data).unwrap(), expected);
     });
 }
 

@@ -1,4 +1,5 @@
-# kubeadm changes the static pod of etcd by this patch, in `kubeadm init`, `join` and `upgrade` with --patches DIR.
+# kubeadm changes the static pod of etcd by this patch, in `kubeadm init --patches DIR`.
+# For `join` and `upgrade`, use ../patches-existing.
 # The command stays as it is, because the image has the name `etcd` for `quorate`.
 spec:
   containers:
@@ -13,3 +14,6 @@ spec:
     startupProbe:
       httpGet: {path: /livez}
       failureThreshold: 60
+    # So the member notices a volume that the host mounts late, and exits to be started on it.
+    volumeMounts:
+    - {name: etcd-data, mountPath: /var/lib/etcd, mountPropagation: HostToContainer}

@@ -31,6 +31,10 @@ const OWN: [HeaderName; 5] = [
     header::TRANSFER_ENCODING,
 ];
 
+/// The header with which etcd's Go client marks its calls. A member that cannot serve refuses
+/// marked calls early, and holds all others.
+const CLIENT_VERSION: HeaderName = HeaderName::from_static("client-api-version");
+
 /// How often a call is repeated because users or roles have changed. etcd's client has the same limit.
 const REFUSED_MAX: usize = 100;
 /// The pause before each such attempt but the first.
@@ -45,11 +49,13 @@ pub struct Channel {
     /// Requests without their bodies, by path and time limit, with the token of the last login. A caller has only a few
     /// different requests.
     requests: Vec<(&'static str, Option<Duration>, Request<()>)>,
+    /// Whether the caller has another server to try, should this one refuse the next call.
+    pub(super) moves_on: bool,
 }
 
 impl Channel {
     pub(super) fn new(connection: Arc<Connection>, live: ActiveConnection) -> Self {
-        Channel { connection, live, requests: Vec::new() }
+        Channel { connection, live, requests: Vec::new(), moves_on: false }
     }
 
     pub fn endpoint(&self) -> &Endpoint {
@@ -139,6 +145,9 @@ impl Channel {
         let mut request = self.request(path, limit);
         for (name, value) in headers.iter().filter(|(name, _)| !OWN.contains(name)) {
             request.headers_mut().append(name, value.clone());
+        }
+        if self.moves_on {
+            request.headers_mut().entry(CLIENT_VERSION).or_insert(HeaderValue::from_static("3.7"));
         }
         self.live.open.sender.send_request(request, false).map_err(CallError::NotTaken)
     }

@@ -37,6 +37,9 @@ const IDLE_MAX: usize = 64;
 /// A request that the server has certainly not taken is sent again: on a new connection, and then to the next endpoint.
 /// If the server has refused to look at it, it goes to the next endpoint at once. A request that may have been executed
 /// is sent again only if it reads.
+///
+/// A call is marked as one that moves on, except at its last server. If all servers refuse it, the
+/// first one is asked again, and then holds it as etcd would.
 #[derive(Clone)]
 pub struct Client(Arc<Inner>);
 
@@ -207,6 +210,8 @@ struct RetryState<'a> {
     is_renewed: bool,
     /// Whether `rest` has got back a server that lost its connection.
     has_returned: bool,
+    /// Whether `rest` has got back a server that refused the call because of its mark.
+    was_refused: bool,
     /// Whether the call has its result.
     is_done: bool,
 }
@@ -225,7 +230,10 @@ impl RetryState<'_> {
     async fn channel(&mut self) -> Result<Channel, ClientError> {
         loop {
             match self.server.channel(&self.client.dialer).await {
-                Ok(channel) => return Ok(channel),
+                Ok(mut channel) => {
+                    channel.moves_on = self.has_next();
+                    return Ok(channel);
+                }
                 Err(error) => {
                     if let Some(last) = self.go_on(error) {
                         return Err(last);
@@ -233,6 +241,10 @@ impl RetryState<'_> {
                 }
             }
         }
+    }
+
+    fn has_next(&self) -> bool {
+        self.rest.as_ref().map_or(self.client.servers.len() > 1, |rest| !rest.is_empty())
     }
 
     /// The result of the call, after an attempt over `used`. `None` if there is to be another attempt.
@@ -275,6 +287,10 @@ impl RetryState<'_> {
         if self.repeatable && error.connection_lost() && !self.has_returned {
             // After the other servers, it is asked once more, on a new connection.
             self.has_returned = true;
+            rest.push_back(server);
+        }
+        if error.is_early_refusal() && !rest.is_empty() && !self.was_refused {
+            self.was_refused = true;
             rest.push_back(server);
         }
         let is_harmless = error.is_before_execution() || self.repeatable && error.is_of_endpoint();
@@ -353,6 +369,7 @@ impl Client {
             repeatable,
             is_renewed: false,
             has_returned: false,
+            was_refused: false,
             is_done: false,
         }
     }

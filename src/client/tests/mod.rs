@@ -510,6 +510,30 @@ async fn a_write_that_a_server_has_refused_to_look_at_goes_to_another() {
     }
 }
 
+#[tokio::test]
+async fn a_call_is_marked_only_while_there_is_another_server_to_ask() {
+    for (servers, expected) in [(1, &[false][..]), (3, &[true, true, true, false])] {
+        let marks = Arc::new(std::sync::Mutex::new(Vec::new()));
+        let mut all = Vec::new();
+        for _ in 0..servers {
+            let marks = marks.clone();
+            let cut_off = move |asked: &Asked| {
+                let is_marked = asked.header("client-api-version").is_some();
+                marks.lock().unwrap().push(is_marked);
+                if is_marked {
+                    Answer::Status(14, "there is no connection available")
+                } else {
+                    message(&pb::PutResponse::default())
+                }
+            };
+            all.push(Server::start(None, cut_off).await);
+        }
+        let client = client(Options::default(), &all.iter().collect::<Vec<_>>());
+        client.call(methods::PUT, &put()).await.unwrap();
+        assert_eq!(*marks.lock().unwrap(), expected);
+    }
+}
+
 /// TLS of a server that demands certificates of `ca`, which is written to `ca.crt`.
 fn demanding(ca: &Authority, dir: &Path) -> quorate_net::tls::Server {
     let own = ca.issue(&Leaf::named("server")).write(dir, "server");

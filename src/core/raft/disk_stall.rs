@@ -91,7 +91,8 @@ impl DiskStallDetector {
         self.silent > self.patience
     }
 
-    /// The leader's reaction now, asked at each tick. `others` are all voters except the leader.
+    /// The leader's reaction now, asked at each tick. `others` are all voters except the leader, the best
+    /// successor first.
     ///
     /// The leader goes on while no quorum of the others is known to have the entries on disk that its own disk has not
     /// taken. Then no other member could lead either, and linearizable reads are still answered.
@@ -113,7 +114,7 @@ impl DiskStallDetector {
         if others.iter().filter(able).count() < quorum {
             return LeaderAction::GoOn;
         }
-        let best = others.iter().filter(able).max_by_key(|voter| voter.matched);
+        let best = others.iter().find(able);
         self.asked_at = Some(self.silent);
         best.map_or(LeaderAction::GoOn, |voter| LeaderAction::HandOver(voter.id))
     }
@@ -184,9 +185,9 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_hands_over_to_who_has_most_and_steps_down_if_that_fails() {
+    fn a_leader_hands_over_to_the_best_successor_and_steps_down_if_that_fails() {
         let mut watch = DiskStallDetector::new(ELECTION);
-        let others = [voter(2, 8), voter(3, 9)];
+        let others = [voter(3, 8), voter(2, 9)];
         silent(&mut watch, ELECTION);
         assert_eq!(watch.decide(TAIL, &others), LeaderAction::GoOn);
         watch.tick(true);
@@ -211,11 +212,11 @@ mod tests {
             // The other disks have taken no more than this disk, or one of them has not.
             (&[voter(2, 5), voter(3, 5)], LeaderAction::GoOn),
             (&[voter(2, 9), voter(3, 5)], LeaderAction::GoOn),
-            (&[voter(2, 6), voter(3, 6)], LeaderAction::HandOver(3)),
+            (&[voter(3, 6), voter(2, 6)], LeaderAction::HandOver(3)),
             // The leader has not heard from one voter.
             (&[voter(2, 9), Voter { active: false, ..voter(3, 9) }], LeaderAction::GoOn),
             (&[voter(2, 9), voter(3, 9), voter(4, 5), voter(5, 5)], LeaderAction::GoOn),
-            (&[voter(2, 7), voter(3, 9), voter(4, 8), voter(5, 5)], LeaderAction::HandOver(3)),
+            (&[voter(5, 5), voter(3, 7), voter(4, 8), voter(2, 9)], LeaderAction::HandOver(3)),
         ];
         for (others, expected) in cases {
             let mut watch = DiskStallDetector::new(ELECTION);
@@ -233,6 +234,6 @@ mod tests {
         silent(&mut watch, ELECTION + 1);
         let whole = Tail { last: 9, persisted: 9 };
         assert_eq!(watch.decide(whole, &[voter(2, 8), voter(3, 9)]), LeaderAction::GoOn);
-        assert_eq!(watch.decide(whole, &[voter(2, 9), voter(3, 9)]), LeaderAction::HandOver(3));
+        assert_eq!(watch.decide(whole, &[voter(3, 9), voter(2, 9)]), LeaderAction::HandOver(3));
     }
 }

@@ -69,11 +69,6 @@ impl Lineage {
     pub fn has_given_up(self, entry: Position) -> bool {
         self.rollback.is_some_and(|rollback| entry.term < rollback.term)
     }
-
-    /// Whether a peer of `theirs` may stop this member, or give it a copy.
-    pub fn heeds(self, theirs: Lineage) -> bool {
-        self.restore.is_none() || self.restore == theirs.restore
-    }
 }
 
 /// What a member tells its peers about its lineage.

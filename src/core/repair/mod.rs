@@ -9,6 +9,8 @@
 //! - To replace its WAL too: also a committed barrier, or an accepted rollback.
 //! - To fill an empty directory: a peer knows that it has run, none misses its volume, and a
 //!   barrier is committed.
+//! - To stop as a lone founder: the member list of a peer that dials it has its URL as a member that
+//!   has run. To replace its data then: also that it holds nothing of a client's.
 //! - To delete the files of an earlier repair in advance: a donor is ready, only this frees enough
 //!   space, and newer files exist.
 //! - To cut off a torn tail that a full disk cannot keep: a sync mark before it.
@@ -25,6 +27,8 @@ pub mod trust;
 pub mod witness;
 
 use std::fmt;
+
+use crate::types::{ClusterId, MemberId};
 
 /// What a member can no longer trust. A repair of a later kind includes the earlier kinds.
 #[derive(
@@ -64,8 +68,24 @@ pub struct Finding {
 
 /// How the cause of a rollback begins. Marks keep a finding as text, so this is part of their format.
 const ROLLED_BACK: &str = "the data directory was rolled back";
+/// The same for a lone founder without data, which belongs to another cluster.
+const FOUNDED_APART: &str = "this member has founded a cluster in an empty directory";
 
 impl Finding {
+    /// A lone founder holds nothing of a client's, and has run in the `cluster` of `peer` before.
+    pub fn founded_apart(cluster: ClusterId, peer: MemberId) -> Self {
+        let cause = format_args!(
+            "{FOUNDED_APART}, but member {peer} knows it as a member of cluster {cluster}: its WAL is \
+             lost, or --data-dir or --wal-dir is wrong"
+        );
+        Finding::new(DamageKind::Wal, cause)
+    }
+
+    /// Whether [`Finding::founded_apart`] has made it.
+    pub fn is_founded_apart(&self) -> bool {
+        self.kind == DamageKind::Wal && self.cause.starts_with(FOUNDED_APART)
+    }
+
     /// The files pass their checksums, but are older than what the member has acknowledged.
     pub fn rollback(evidence: impl fmt::Display) -> Self {
         Finding::new(DamageKind::Wal, format_args!("{ROLLED_BACK} or wiped: {evidence}"))

@@ -1,10 +1,97 @@
-//! Decides whose raft messages a member takes, and whose word can stop it.
+//! Decides whose raft messages a member takes, and who may stop or overwrite it.
+//!
+//! All such rules are here: [`may_stop_or_overwrite`] for the peers of a member, and
+//! [`Founder::is_contested_by`] for a cluster that a lone founder does not know.
+
+use serde::{Deserialize, Serialize};
 
 use super::Finding;
-use super::lineage::{Claim, Lineage};
+use super::lineage::{Claim, Lineage, RestoreId};
 use super::witness::{Position, Report};
-use crate::membership::MemberRecord;
-use crate::types::MemberId;
+use crate::membership::{MemberRecord, Membership};
+use crate::types::{ClusterId, MemberId};
+
+/// The state of the member that decides, and what it knows of the peer in that state.
+#[derive(Clone, Copy, Debug)]
+pub enum Situation {
+    /// Its raft runs. `is_listed`: see [`is_listed`].
+    Running { is_listed: bool },
+    /// It is damaged, and has no whole WAL. So it may know no peer but those that dial it.
+    WalLost,
+    /// It is damaged, but its WAL is whole. `has_run`: the peer lists it as a member that has run.
+    WalWhole { has_run: bool },
+    /// The same, but its WAL has only a restore, whose identity it has not derived yet.
+    JustRestored { has_run: bool },
+}
+
+/// Whether the word of a peer may stop this member, and whether its copy may replace this member's
+/// data. `ours` and `theirs` are the restores that the two descend from.
+pub fn may_stop_or_overwrite(
+    ours: Option<RestoreId>,
+    theirs: Option<RestoreId>,
+    situation: Situation,
+) -> bool {
+    if ours.is_some() && ours != theirs {
+        return false;
+    }
+    match situation {
+        Situation::Running { is_listed } => is_listed,
+        _ if ours.is_some() => true,
+        Situation::WalLost => true,
+        // Without an identity, the member goes by whether both agree that it has run.
+        Situation::WalWhole { has_run } => has_run || theirs.is_none(),
+        Situation::JustRestored { has_run } => !has_run,
+    }
+}
+
+/// Whether `peer` counts as a member for `own`. After a start without a WAL every peer does, until
+/// the raft log adds `own`.
+pub fn is_listed(members: &Membership, own: MemberId, peer: MemberId) -> bool {
+    members.get(peer).is_some() || members.get(own).is_none()
+}
+
+/// What a member knows about having founded its cluster alone.
+///
+/// Such a member may really be one of a larger cluster, whose directory was empty at a start.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Founding {
+    /// It has done so in an empty directory, and was not restored or forced since.
+    Alone,
+    /// Member `peer` of `cluster` has shown that it belongs there. It must not serve.
+    Contested { cluster: ClusterId, peer: MemberId },
+}
+
+/// A member that another cluster dials.
+#[derive(Clone, Copy, Debug)]
+pub struct Founder<'a> {
+    pub founding: Option<Founding>,
+    pub members: &'a Membership,
+}
+
+impl Founder<'_> {
+    /// Whether no operator has ever shown that this member is meant to be a cluster of its own, by a
+    /// restore, by force, or by adding a member.
+    pub fn may_be_contested(&self) -> bool {
+        self.founding == Some(Founding::Alone)
+            && self.members.members().count() + self.members.removed().count() == 1
+    }
+
+    /// Whether `list`, the members of `peer`, shows that this member has run in that cluster before.
+    /// `is_own` tells the record with its peer URL. IDs do not count, because a founder computes new
+    /// ones.
+    pub fn is_contested_by(
+        &self,
+        peer: MemberId,
+        list: &[MemberRecord],
+        is_own: impl Fn(&MemberRecord) -> bool,
+    ) -> bool {
+        // A dial may name this member's own URL, and then gets its own list.
+        let lists_peer = list.iter().any(|member| member.id == peer.0 && !is_own(member));
+        let has_run = |member: &MemberRecord| is_own(member) && !member.client_urls.is_empty();
+        self.may_be_contested() && lists_peer && list.iter().any(has_run)
+    }
+}
 
 /// The member that decides.
 #[derive(Clone, Copy, Debug)]
@@ -92,9 +179,10 @@ impl Receiver {
         if theirs.rollback.is_some() && theirs.rollback < self.lineage.rollback {
             return Verdict::Refuse(Distrust::OtherRollback);
         }
-        let is_heeded = sender.is_listed && self.lineage.heeds(theirs);
+        let running = Situation::Running { is_listed: sender.is_listed };
+        let is_trusted = may_stop_or_overwrite(self.lineage.restore, theirs.restore, running);
         match self.rollback(sender.id, sender.claim, sender.report) {
-            Some(finding) if is_heeded => Verdict::RolledBack(finding),
+            Some(finding) if is_trusted => Verdict::RolledBack(finding),
             Some(_) => Verdict::Refuse(Distrust::Witnessed),
             None if self.has_missed_rollback(theirs) => Verdict::Refuse(Distrust::OtherRollback),
             None => Verdict::Admit,
@@ -176,6 +264,64 @@ mod tests {
             is_listed: true,
             has_joined: true,
             was_restored: false,
+        }
+    }
+
+    #[test]
+    fn who_may_stop_or_overwrite_a_member() {
+        use Situation::*;
+        let (one, two) = (Some(RestoreId(1)), Some(RestoreId(2)));
+        // The columns: the restores of this member and of the peer.
+        let restores = [(None, None), (None, one), (one, one), (one, None), (one, two)];
+        for (situation, expected) in [
+            (Running { is_listed: true }, [true, true, true, false, false]),
+            (Running { is_listed: false }, [false, false, false, false, false]),
+            (WalLost, [true, true, true, false, false]),
+            (WalWhole { has_run: true }, [true, true, true, false, false]),
+            (WalWhole { has_run: false }, [true, false, true, false, false]),
+            (JustRestored { has_run: true }, [false, false, true, false, false]),
+            (JustRestored { has_run: false }, [true, true, true, false, false]),
+        ] {
+            let found =
+                restores.map(|(ours, theirs)| may_stop_or_overwrite(ours, theirs, situation));
+            assert_eq!(found, expected, "{situation:?}");
+        }
+    }
+
+    #[test]
+    fn who_may_stop_a_lone_founder() {
+        let record = |&(id, host, has_run): &(u64, &str, bool)| MemberRecord {
+            id,
+            peer_urls: vec![host.to_owned()],
+            client_urls: vec![host.to_owned(); usize::from(has_run)],
+            ..MemberRecord::default()
+        };
+        let alone = Some(Founding::Alone);
+        let own = (1, "own", true);
+        let peer = (2, "peer", true);
+        // How it was founded, its members, its removed members, and the list of member 2.
+        type Listed<'a> = &'a [(u64, &'a str, bool)];
+        let cases: [(_, Listed, &[u64], Listed, _); 9] = [
+            (alone, &[own], &[], &[own, peer], true),
+            (alone, &[own], &[], &[(7, "own", true), peer], true),
+            // It was added there, or only its ID is the same.
+            (alone, &[own], &[], &[(7, "own", false), peer], false),
+            (alone, &[own], &[], &[(1, "other", true), peer], false),
+            // The answer is not that of the member that has dialled.
+            (alone, &[own], &[], &[own], false),
+            (alone, &[own], &[], &[(2, "own", true)], false),
+            (None, &[own], &[], &[own, peer], false),
+            (alone, &[own, (3, "third", false)], &[], &[own, peer], false),
+            (alone, &[own], &[3], &[own, peer], false),
+        ];
+        for (nth, (founding, listed, removed, list, is_contested)) in cases.into_iter().enumerate()
+        {
+            let mut members = Membership::new(ClusterId(9), MemberId(1), 1);
+            members.restore(listed.iter().map(record), removed.iter().copied().map(MemberId));
+            let list: Vec<_> = list.iter().map(record).collect();
+            let founder = Founder { founding, members: &members };
+            let found = founder.is_contested_by(MemberId(2), &list, |it| it.peer_urls == ["own"]);
+            assert_eq!(found, is_contested, "case {nth}");
         }
     }
 

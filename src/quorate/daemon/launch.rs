@@ -1,7 +1,6 @@
 //! Starts the threads and actors of an opened member, and connects them to its peers and ports.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use actix::prelude::*;
 
@@ -16,7 +15,6 @@ use crate::actors::backup::Destination;
 use crate::actors::exit::Exit;
 use crate::actors::lease_audit::AuditExpiries;
 use crate::actors::peer_messages;
-use crate::actors::raft::{EndQuarantine, RaftActor};
 use crate::actors::shared::Shared;
 use crate::actors::spawn::{Arbiters, Mailbox, task};
 use crate::api::grpc;
@@ -24,7 +22,6 @@ use crate::api::grpc::maintenance::Maintenance;
 use crate::api::listener::{Services, Workers};
 use crate::assembly::{self, Dependencies, PeerHandles, StartedMember};
 use crate::auth::token::Tokens;
-use crate::bootstrap::prior_run::InitialMember;
 use crate::config::{Config, Gate, Url};
 use crate::core::mvcc::save_schedule::CHANGES_MIN;
 use crate::core::types::{Index, MemberId};
@@ -97,15 +94,8 @@ pub(super) fn launch(
     let agreement = Agreement::new(access.member.clone(), dialer.clone());
     let deps = peer_deps(config, &shared, &actors, exit, dialer, snapshots, witness.clone());
     let peer_handler = connect_peers(config, deps, network, remotes, &raft_thread);
-    if let Some(initial_member) = initial_member {
-        let heartbeat = Duration::from_millis(config.raft.heartbeat_ms);
-        task(end_quarantine(
-            initial_member,
-            peer_handler.net.clone(),
-            heartbeat,
-            actors.raft.clone(),
-        ));
-    }
+    let net = peer_handler.net.clone();
+    task(assembly::check_founder(config, process.disk.clone(), initial_member, net, &checks));
 
     let offer = PortServices {
         config,
@@ -150,28 +140,6 @@ pub(super) fn launch(
 
 async fn stop_if_moved(disk: Arc<PinnedDisk>, exit: Exit) {
     exit.fail("data directory", &assembly::watch_paths(disk).await);
-}
-
-/// Lets a founder vote if no peer knows an earlier run of it, or stops it.
-async fn end_quarantine(
-    initial_member: InitialMember,
-    net: Arc<PeerContext>,
-    heartbeat: Duration,
-    raft: Addr<RaftActor>,
-) {
-    let checked = match initial_member.is_alone() {
-        true => initial_member.wait_for_dials(&net, heartbeat).await,
-        false => {
-            initial_member.with_dials(net.founder_dials.clone()).wait_for_quorum(&net.dialer).await
-        }
-    };
-    match checked {
-        Ok(()) => raft.do_send(EndQuarantine),
-        Err(error) => match error.finding() {
-            Some(finding) => net.exit.damaged(finding),
-            None => net.exit.fail("bootstrap", &error),
-        },
-    }
 }
 
 /// The parts that the network of members is connected to.

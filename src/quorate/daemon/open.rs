@@ -20,7 +20,6 @@ use crate::bootstrap::{self, BootstrapError, Plan, discover};
 use crate::config::{Config, Gate, Url};
 use crate::core::membership::server_version;
 use crate::core::raft::Node;
-use crate::core::repair::{DamageKind, Finding};
 use crate::core::types::Index;
 use crate::engines;
 use crate::peer::client::Dialer;
@@ -74,14 +73,6 @@ pub(super) async fn open(process: &mut Process) -> Result<OpenedMember, StartErr
         Ok(initial_log) => initial_log,
         // The repair needs the lock.
         Err(error) if error.finding().is_some() => return Err(error.into()),
-        // The wiped first member of a grown cluster. Its peers dial it during the repair.
-        Err(error @ BootstrapError::NoCluster(_))
-            if config.cluster.initial.len() == 1 && config.auto_repair() =>
-        {
-            let cause =
-                format!("{error}: there is no WAL, and --initial-cluster names no other member");
-            return Err(StartError::Damaged(Finding::new(DamageKind::Wal, cause)));
-        }
         Err(error) => {
             directory::give_back(&config.member.data_dir);
             return Err(match error {

@@ -1,6 +1,9 @@
 //! Keeps clients, probes and systemd informed from the start of a repair until the member is ready again.
 
+use std::time::Duration;
+
 use actix::Arbiter;
+use tokio::sync::watch;
 
 use super::error::StartError;
 use super::listeners::{Failures, Listeners};
@@ -14,6 +17,8 @@ pub(super) struct Standby {
     /// A thread of its own, because a start blocks the main thread while it installs the copy.
     thread: Arbiter,
     listeners: Listeners,
+    /// Dropping it releases the calls that are held.
+    repairing: watch::Sender<()>,
 }
 
 impl Standby {
@@ -27,21 +32,26 @@ impl Standby {
         thread.spawn(systemd::extend_start_timeout());
         let workers = Workers::new(vec![thread.handle()], ports::connections_max()?);
         let listeners = Listeners::new(thread.handle(), workers, failures);
+        let (repairing, repair) = watch::channel(());
+        let heartbeat = Duration::from_millis(config.raft.heartbeat_ms);
+        let hold = standby::Hold::new(heartbeat, config.raft.request_timeout(), repair);
         for socket in sockets {
             let router = match socket.port {
                 Port::Peer => continue,
                 Port::Metrics => standby::metrics_router(),
                 Port::Client | Port::ClientHttp => {
-                    standby::client_router(|pages| ports::client_rules(&config.listen, pages))
+                    let rules = |pages| ports::client_rules(&config.listen, pages);
+                    standby::client_router(rules, hold.clone())
                 }
             };
             listeners.accept(socket, ListenerServices { grpc: None, http: Some(router) });
         }
-        Ok(Standby { thread, listeners })
+        Ok(Standby { thread, listeners, repairing })
     }
 
     /// Ends its connections, so that their clients connect to the member.
     pub(super) async fn end(self) {
+        drop(self.repairing);
         self.listeners.retire().await;
         self.thread.stop();
     }

@@ -27,6 +27,7 @@ use tonic::{Code, Status};
 
 use self::denial_log::{Denial, DenialLog};
 pub use self::permissions::{Authorize, AuthorizeAt};
+use crate::actors::request::RequestError;
 use crate::actors::shared::PublishedState;
 use crate::audit::AuditLog;
 use crate::auth::identity::{Credentials, Principal};
@@ -162,7 +163,7 @@ impl Access {
         let mut principal = self.known(credentials);
         if principal.is_none()
             && let Some(token) = credentials.token()
-            && self.login_applied(token).await
+            && self.login_applied(token).await?
         {
             principal = self.known(credentials);
         }
@@ -189,8 +190,9 @@ impl Access {
     }
 
     /// Waits until this member has applied the login that has given out `token`. Returns false if
-    /// the token names no login, or if the wait fails.
-    async fn login_applied(&self, token: &str) -> bool {
+    /// the token names no login, or if the wait fails. A refusal is passed on, because another
+    /// member can still accept the token.
+    async fn login_applied(&self, token: &str) -> Result<bool, Status> {
         // Another member may have answered the login already. Then the login's entry was committed before this call,
         // so a read index covers it. Waiting for the index that the token names would be wrong: anyone can write down
         // a far index.
@@ -200,9 +202,19 @@ impl Access {
         } else if let Some(revision) = self.tokens.find(token).and_then(|found| found.revision) {
             self.member.published().auth.revision() < revision
         } else {
-            return false;
+            return Ok(false);
         };
-        !is_behind || self.member.read_index().await.is_ok()
+        if !is_behind {
+            return Ok(true);
+        }
+        loop {
+            match self.member.read_index().await {
+                Err(refusal @ RequestError::NotServing) => return Err(refusal.into()),
+                // As in etcd, the call waits for the member to recover. The token may well be valid.
+                Err(RequestError::TimedOut) if !self.member.is_serving() => {}
+                waited => return Ok(waited.is_ok()),
+            }
+        }
     }
 
     /// Refuses a signed token whose password was replaced before this call, even if this member had not applied that

@@ -317,7 +317,7 @@ fn a_token_of_a_login_that_is_not_applied_here_is_looked_for_once_this_member_is
         access.tokens.changed(&TokenChange::Assigned { username, token: late });
         let applied = PublishedState { applied: Index(9), ..PublishedState::clone(&member.now()) };
         member.shared().published.store(Arc::new(applied));
-        reply.send(Ok(())).unwrap();
+        reply.send(()).unwrap();
         let principal = waiting.await.unwrap().unwrap();
         assert_eq!(principal.at(&member.now().auth).username, "alice");
         // The entry of this token is applied and the token is unknown. So the leader is not asked.
@@ -325,7 +325,7 @@ fn a_token_of_a_login_that_is_not_applied_here_is_looked_for_once_this_member_is
         // The entry of this token does not exist, and its index is far ahead. The wait ends with the leader's answer,
         // not with the entry.
         let waiting = ask(token("dave", u64::MAX));
-        up_to_date().await.send(Ok(())).unwrap();
+        up_to_date().await.send(()).unwrap();
         assert!(text(waiting.await.unwrap()).ends_with(BAD));
         // A wait without an answer ends with a refusal as well. The login may be the entry after the index it names.
         let waiting = ask(token("dave", 9));
@@ -483,7 +483,7 @@ async fn behind<T>(
         tokio::task::yield_now().await;
     };
     change_users(&guarded.access.member, change);
-    reply.send(Ok(())).unwrap();
+    reply.send(()).unwrap();
     call.await
 }
 

@@ -195,7 +195,7 @@ async fn periodic(
     let (reply, known) = oneshot::channel();
     deps.raft.do_send(Requests { proposals: Vec::new(), reads: vec![reply] });
     let known = tokio::time::timeout(options.request_timeout, known).await;
-    if !matches!(known, Ok(Ok(Ok(())))) {
+    if !matches!(known, Ok(Ok(()))) {
         return Err(RoundError::ReadIndex);
     }
     let second = own_hash(&deps.shared).await?;
@@ -489,7 +489,7 @@ mod tests {
             }
             for read in requests.reads {
                 *self.reads.lock().unwrap() += 1;
-                read.send(Ok(())).ok();
+                read.send(()).ok();
             }
         }
     }

@@ -46,8 +46,8 @@ pub enum RequestError {
     LeaderFailed,
     #[error("request took longer than the request timeout, in which the leader was out of reach")]
     ConnectionLost,
-    /// See `Shared::is_serving`. Clients repeat the call elsewhere, so this must never be the
-    /// result of a proposal that can still commit.
+    /// Only for the callers in `member/refusal.rs`. They repeat the call elsewhere, so this must
+    /// never be the result of a proposal that can still commit.
     #[error("this member is cut off from its peers, or its disk does not answer")]
     NotServing,
     #[error("what was committed took too long to apply")]
@@ -73,16 +73,6 @@ impl From<&ProposeError> for RequestError {
     }
 }
 
-/// Why a read got no index: see [`RequestError::NotServing`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct NotServing;
-
-impl From<NotServing> for RequestError {
-    fn from(_: NotServing) -> Self {
-        RequestError::NotServing
-    }
-}
-
 /// Gets its reply once this member has applied all entries that were committed before the request.
 /// A transport actor sends one waiter for all reads of a batch.
-pub type ReadWaiter = oneshot::Sender<Result<(), NotServing>>;
+pub type ReadWaiter = oneshot::Sender<()>;

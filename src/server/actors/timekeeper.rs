@@ -136,7 +136,7 @@ impl State {
     async fn read_index(&self) -> bool {
         let (waiter, applied) = oneshot::channel();
         self.raft.do_send(Requests { reads: vec![waiter], ..Requests::default() });
-        matches!(timeout(self.request_timeout, applied).await, Ok(Ok(Ok(()))))
+        matches!(timeout(self.request_timeout, applied).await, Ok(Ok(())))
     }
 
     async fn save(self: Rc<Self>) {

@@ -6,6 +6,7 @@
 
 mod checks;
 mod directory;
+mod founder;
 mod paths;
 mod publish;
 mod start;
@@ -15,6 +16,7 @@ pub use directory::evidence::{accept_live_copy, check_ledger, check_wal_dir};
 pub use directory::{
     DirectoryError, MemberStorage, RecoveredMember, installer, read_directory, restore_node,
 };
+pub use founder::check_founder;
 pub use paths::watch_paths;
 pub use publish::publish;
 pub use start::{Dependencies, PeerHandles, StartedMember, announcement, start};

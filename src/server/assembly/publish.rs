@@ -109,10 +109,6 @@ pub async fn publish(member: &Arc<Member>, peers: &dyn Peers, config: &Config) -
             %error,
             "failed to publish local member to cluster through raft"
         );
-        if matches!(error, RequestError::NotServing) {
-            let serves = member.leader_or_none_that(|_| member.is_serving());
-            tokio::time::timeout(config.raft.request_timeout(), serves).await.ok();
-        }
         if !matches!(error, RequestError::TimedOut | RequestError::NoLeader) {
             // The refusal came without any wait, so the next try pauses first.
             tokio::time::sleep(PUBLISH_PAUSE).await;

@@ -18,7 +18,7 @@ pub struct ClientCert {
 }
 
 /// Metadata that marks a call that came as JSON. The certificate of such a call is the gateway's, not the user's.
-static FROM_GATEWAY: HeaderName = HeaderName::from_static("grpcgateway-accept");
+pub static FROM_GATEWAY: HeaderName = HeaderName::from_static("grpcgateway-accept");
 
 static TOKEN: HeaderName = HeaderName::from_static("token");
 

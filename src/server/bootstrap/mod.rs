@@ -8,10 +8,12 @@
 pub mod discover;
 pub mod force_new_cluster;
 pub mod join;
+pub mod lone_founder;
 pub mod new_cluster;
 pub mod prior_run;
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use quorate_discovery::DiscoveryError;
@@ -24,8 +26,9 @@ use crate::config::{ClusterState, Config, ConfigError};
 use crate::core::membership::Version;
 use crate::core::raft::confchange::ConfChangeError;
 use crate::core::repair::{DamageKind, Finding};
-use crate::core::types::{Index, MemberId};
+use crate::core::types::{ClusterId, Index, MemberId};
 use crate::peer::client::Dialer;
+use crate::storage::FileError;
 use crate::storage::initial_log::{InitialLog, MemberIdError};
 use crate::storage::wal::WalError;
 
@@ -69,8 +72,22 @@ pub enum BootstrapError {
          --initial-cluster-state=existing, so that it gets the data of the others"
     )]
     NotRestored(MemberId),
+    #[error(
+        "this member has founded a cluster of its own in {dir}, but member {peer} of cluster {cluster} lists its peer \
+         URL as a member that has run. It does not serve, and keeps the writes that it has acknowledged alone. If it \
+         is meant to be a cluster of its own, and that list is wrong, start it once with --force-new-cluster. \
+         Otherwise check that its volume is mounted, and that --data-dir and --wal-dir are right. If its earlier data \
+         is lost, move this directory and any --wal-dir away, and start it with --allow-new-cluster=false and \
+         --auto-repair-empty=true, so that it gets the data of the others",
+        dir = dir.display()
+    )]
+    Contested { dir: PathBuf, cluster: ClusterId, peer: MemberId },
+    #[error(transparent)]
+    File(#[from] FileError),
     #[error("cannot fetch cluster info from peer urls: {0}")]
     NoCluster(#[source] RemoteError),
+    #[error("{0}")]
+    NoWalAndNoPeer(String),
     #[error("error validating peerURLs {existing}: {error}")]
     Mismatch { existing: String, error: MatchError },
     #[error("incompatible with current running cluster")]
@@ -96,10 +113,30 @@ pub enum BootstrapError {
 }
 
 impl BootstrapError {
+    /// Turns the failed join of a member that names only itself into damage. It has lost its WAL,
+    /// and its peers dial it during the repair.
+    #[must_use]
+    pub fn of_joining(self, config: &Config) -> Self {
+        let names_no_peer = config.cluster.initial.len() == 1;
+        if !matches!(self, Self::NoCluster(_)) || !names_no_peer || !config.auto_repair() {
+            return self;
+        }
+        let forbidden = match config.cluster.state {
+            ClusterState::New => ", --allow-new-cluster is false (a new cluster needs true once)",
+            ClusterState::Existing => "",
+        };
+        // The text begins with etcd's, which tools match.
+        Self::NoWalAndNoPeer(format!(
+            "{self}: there is no WAL{forbidden}, and --initial-cluster names no other member to ask"
+        ))
+    }
+
     /// The damage that this error shows. A member that was restored alone has none: a repair would undo the restore.
     pub fn finding(&self) -> Option<Finding> {
         match self {
-            Self::AlreadyBootstrapped(_) => Some(Finding::new(DamageKind::Wal, self)),
+            Self::AlreadyBootstrapped(_) | Self::NoWalAndNoPeer(_) => {
+                Some(Finding::new(DamageKind::Wal, self))
+            }
             Self::Wal(error) => error.finding(),
             _ => None,
         }
@@ -122,8 +159,8 @@ impl Plan {
     pub fn of(config: &Config, has_log: bool) -> Self {
         match config.cluster.state {
             _ if has_log => Plan::Restart,
-            ClusterState::New => Plan::NewCluster,
-            ClusterState::Existing => Plan::Join,
+            ClusterState::New if config.extra().allow_new_cluster => Plan::NewCluster,
+            ClusterState::New | ClusterState::Existing => Plan::Join,
         }
     }
 }
@@ -141,7 +178,10 @@ pub async fn initial_log(
             None
         }
         Plan::NewCluster => Some(new_cluster::found(config, dialer).await?),
-        Plan::Join => Some(join::join(config, dialer, own_version, &resolve).await?),
+        Plan::Join => {
+            let joined = join::join(config, dialer, own_version, &resolve).await;
+            Some(joined.map_err(|error| error.of_joining(config))?)
+        }
     })
 }
 

@@ -13,7 +13,7 @@
 //! Until a quorum confirms that a founder is new, it is in quarantine: its raft node drops all
 //! messages and does not campaign. So its WAL stays in term 1, and a restart repeats the check
 //! without further state on disk. The first start of a single founder waits 0.3 s for a dial from a
-//! member that it has forgotten.
+//! member that it has forgotten. `lone_founder.rs` deals with later dials, and with other IDs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,7 +26,7 @@ use crate::config::{Url, url};
 use crate::core::membership::{ChangeContext, MemberRecord};
 use crate::core::raft::confchange;
 use crate::core::repair::lineage::RestoreId;
-use crate::core::repair::trust::{self, Distrust};
+use crate::core::repair::trust::{self, Distrust, Situation};
 use crate::core::types::{ClusterId, MemberId};
 use crate::logging::rate_limit::Seldom;
 use crate::peer::client::Dialer;
@@ -241,15 +241,16 @@ impl InitialMember {
             if cluster.id != self.cluster_id {
                 continue;
             }
-            let is_heeded = !self.is_restored || cluster.restore() == self.restore;
+            let listed = Situation::Running { is_listed: true };
+            let is_trusted = trust::may_stop_or_overwrite(self.restore, cluster.restore(), listed);
             match self.agrees(MemberId(peer), &cluster) {
-                Ok(true) if is_heeded || cluster.restore().is_none() => {}
+                Ok(true) if is_trusted || cluster.restore().is_none() => {}
                 Ok(true) => {
                     self.obstacle = Some(format!("member {peer:x}: {}", Distrust::OtherRestore));
                     continue;
                 }
                 Ok(false) => continue,
-                Err(error) if is_heeded => return Err(error),
+                Err(error) if is_trusted => return Err(error),
                 Err(error) => {
                     self.obstacle = Some(error.to_string());
                     continue;

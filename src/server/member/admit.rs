@@ -21,8 +21,8 @@ impl Member {
     /// Waits until a write may be proposed. Keep the reservation until the write has its result.
     ///
     /// # Errors
-    /// The wait fails if the member fails, stops serving, or applies nothing for a whole request
-    /// timeout.
+    /// The wait fails if the member fails, sends the caller elsewhere, or applies nothing for a
+    /// whole request timeout.
     pub async fn admit_write(&self, flow: Flow, cost: Cost) -> Result<Reservation, RequestError> {
         let pool = self.scheduler().writes(cost.lane());
         if self.shared.apply_lag() <= APPLY_LAG_DELAY
@@ -51,9 +51,9 @@ impl Member {
         loop {
             if self.has_failed() {
                 return Err(RequestError::Stopped);
-            } else if !self.is_serving() {
-                return Err(RequestError::NotServing);
-            } else if self.published().applied != applied {
+            }
+            self.check_serving()?;
+            if self.published().applied != applied {
                 (applied, since) = (self.published().applied, Instant::now());
             } else if since.elapsed() >= self.limits.request_timeout {
                 return Err(match self.shared.apply_lag() > APPLY_LAG_DELAY {

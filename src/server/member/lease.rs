@@ -82,29 +82,18 @@ impl Member {
                     RenewResult::NotPrimary => {}
                 }
             } else {
-                match self.unless_isolated(self.leader.renew(id, deadline)).await {
-                    Ok(Some(ttl)) => return Ok(ttl),
-                    Ok(None) => {}
-                    // After `no leader`, etcd's Go client would give up leases that require one.
-                    Err(error) if status::is_not_serving(&error) => {
-                        tokio::time::sleep(self.limits.heartbeat).await;
-                        return Err(status::no_connection());
-                    }
-                    Err(error) => return Err(error),
+                let forwarded = self.leader.renew(id, deadline);
+                if let Some(ttl) = self.unless_isolated(forwarded).await? {
+                    return Ok(ttl);
                 }
             }
             pause_before_retry(deadline).await?;
         }
     }
 
-    /// Waits for the leader's answer, or until this member finds that it is cut off.
+    /// Waits for the leader's answer. A stalled disk does not matter here, only being cut off.
     async fn unless_isolated<T>(&self, answer: LeaderFuture<'_, T>) -> Result<Option<T>, Status> {
-        let isolated = self.shared.leader_or_none_that(|_| self.shared.is_isolated());
-        tokio::select! {
-            biased;
-            answer = answer => Ok(answer?),
-            _ = isolated => Err(RequestError::NotServing.into()),
-        }
+        Ok(self.unless(|| self.shared.is_isolated(), answer).await??)
     }
 
     /// Renews a lease locally. The caller must have checked [`Member::leads`].

@@ -2,7 +2,7 @@
 //!
 //! `state.rs` reads the published state, `admit.rs` and `propose.rs` submit requests to raft,
 //! `lease.rs` renews leases, `reconfig.rs` changes the membership, `watch.rs` opens watch streams,
-//! and `defragment.rs` releases disk space.
+//! `defragment.rs` releases disk space, and `refusal.rs` sends clients to other members.
 
 mod admit;
 mod defragment;
@@ -11,6 +11,7 @@ mod lease;
 mod peer_queries;
 mod propose;
 mod reconfig;
+mod refusal;
 mod state;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -25,6 +26,7 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use quorate_proto::etcdserverpb as pb;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -33,6 +35,7 @@ pub use self::digest::NoDigest;
 pub use self::lease::NotPrimary;
 pub use self::peer_queries::{Leader, LeaderFuture, NoAnswer, RETRY};
 pub use self::reconfig::{ChangeError, NOT_LEARNER, peer_urls};
+pub use self::refusal::refusable;
 pub use self::usage::UsageGuard;
 pub use self::watch::WatchStream;
 use crate::actors::applier::{Applier, Checkpoint};
@@ -55,6 +58,7 @@ use crate::core::mvcc::hash::KvHash;
 use crate::core::mvcc::{ReadError, ValueReader};
 use crate::core::quota::Quota;
 use crate::core::raft::Status as RaftStatus;
+use crate::core::raft::failover::Refusals;
 use crate::core::types::{Index, MemberId, Term};
 use crate::metrics::Metrics;
 
@@ -73,7 +77,7 @@ pub struct RequestLimits {
     pub heartbeat: Duration,
     /// Whether to reject membership changes that would break the quorum.
     pub strict_reconfig: bool,
-    /// Whether refusals are made so that clients retry on another member.
+    /// Whether a member that cannot serve refuses the clients that then try another member.
     pub fast_failover: bool,
     /// Whether to renew a known lease without waiting for committed entries to be applied.
     pub fast_keep_alive: bool,
@@ -124,6 +128,9 @@ pub struct Member {
     next_stream: AtomicU64,
     /// The total size of pending proposals.
     proposed_bytes: AtomicUsize,
+    refusals: Mutex<Refusals>,
+    /// When linearizable reads last timed out.
+    read_round_failed: Mutex<Option<Instant>>,
     defragmentation: defragment::Defragmentation,
     usage: usage::Sketches,
     v2_gets: v2::GetCounts,
@@ -133,6 +140,8 @@ impl Member {
     pub fn new(deps: Dependencies, limits: RequestLimits) -> Arc<Self> {
         let Dependencies { shared, actors, transports, leader, exit, metrics } = deps;
         Arc::new(Member {
+            read_round_failed: Mutex::new(None),
+            refusals: Mutex::new(Refusals::new(limits.heartbeat, limits.request_timeout)),
             shared,
             usage: usage::Sketches::default(),
             limits,

@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::Member;
+use super::{Member, refusal};
 use crate::actors::monitor::QuotaExceeded;
 use crate::actors::raft::AwaitApplied;
 use crate::actors::request::{AppliedReply, ProposalResult, RequestError};
@@ -83,6 +83,9 @@ async fn await_result(submitted: Result<Submitted<'_>, RequestError>) -> Proposa
             Err(member.timeout_cause(started))
         }
     };
+    if !matches!(result, Err(RequestError::NotServing)) {
+        refusal::mark_executed();
+    }
     if let Some(trace) = trace {
         trace.arrived();
     }
@@ -141,10 +144,7 @@ impl Member {
         request: Command,
         encode: impl FnOnce(LoggedCommand) -> Bytes,
     ) -> Result<Submitted<'_>, RequestError> {
-        if !self.is_serving() {
-            self.metrics.proposals_failed.increment(1);
-            return Err(RequestError::NotServing);
-        }
+        self.check_serving().inspect_err(|_| self.metrics.proposals_failed.increment(1))?;
         let first = self.limits.priority_revoke && matches!(request, Command::LeaseRevoke(_));
         if self.shared.apply_lag() > if first { PRIORITY_LAG_MAX } else { APPLY_LAG_MAX } {
             return Err(RequestError::TooManyRequests);
@@ -160,7 +160,7 @@ impl Member {
         let (reply, result) = oneshot::channel();
         let pending = PendingGuard::new(self, data.len()).ok_or(RequestError::TooManyRequests)?;
         let trace = self.shared.tracer.as_ref().and_then(|tracer| tracer.follow(id));
-        self.transports.send(Propose { id, data, reply });
+        self.transports.send(Propose { id, data, reply, is_refusable: refusal::is_refusable() });
         Ok(Submitted { pending, result, trace, kind, started })
     }
 
@@ -206,17 +206,38 @@ impl Member {
     /// Waits until this member has applied all that the cluster committed before this call. A read
     /// that follows is linearizable.
     pub async fn read_index(self: &Arc<Self>) -> Result<(), RequestError> {
-        if !self.is_serving() {
-            self.metrics.read_indexes_failed.increment(1);
-            return Err(RequestError::NotServing);
-        }
+        self.check_serving().inspect_err(|_| self.metrics.read_indexes_failed.increment(1))?;
         let _step = spans::step(self.shared.tracer.as_ref(), "read_index");
         if self.shared.is_current() {
             return Ok(());
         }
+        let started = Instant::now();
+        match self.ask_read_index().await {
+            Err(RequestError::TimedOut) => Box::pin(self.await_next_round(started)).await,
+            known => known,
+        }
+    }
+
+    async fn ask_read_index(&self) -> Result<(), RequestError> {
         let (reply, known) = oneshot::channel();
         self.transports.send(Read(reply));
-        known.await.unwrap_or(Err(RequestError::Stopped))
+        self.unless(|| !self.is_serving(), known).await?.unwrap_or(Err(RequestError::Stopped))
+    }
+
+    /// Holds a read from `started`, which has waited a request timeout, for as long as etcd would.
+    /// etcd runs one read-index round at a time, each with that timeout. So a read that arrives
+    /// during a round that fails still has the whole next one.
+    async fn await_next_round(&self, started: Instant) -> Result<(), RequestError> {
+        let failed = self.read_round_failed.lock().filter(|failed| *failed > started);
+        let end = failed.map_or_else(Instant::now, |failed| failed + self.limits.request_timeout);
+        if failed.is_some()
+            && let Ok(known) = timeout_at(end, self.ask_read_index()).await
+            && !matches!(known, Err(RequestError::TimedOut))
+        {
+            return known;
+        }
+        *self.read_round_failed.lock() = Some(end);
+        Err(RequestError::TimedOut)
     }
 
     /// Waits until the WAL's committed entries are replayed after startup.
@@ -236,7 +257,7 @@ impl Member {
         let waiting = async {
             let sent = self.actors.raft.send(AwaitApplied(reply)).await;
             sent.map_err(|_| RequestError::Stopped)?;
-            applied.await.map_err(|_| RequestError::Stopped)?.map_err(RequestError::from)
+            applied.await.map_err(|_| RequestError::Stopped)
         };
         tokio::time::timeout(APPLIED_WAIT, waiting).await.unwrap_or(Err(RequestError::NotApplied))
     }

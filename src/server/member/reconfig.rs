@@ -285,9 +285,8 @@ impl Member {
         allowed: ConfChangeCheck,
     ) -> Result<(), RequestError> {
         allowed()?;
-        if !self.is_serving() {
-            return Err(RequestError::NotServing);
-        }
+        self.check_serving()?;
+        super::refusal::mark_executed();
         change.id = self.shared.next_id();
         let (kind, node) = (change.r#type(), MemberId(change.node_id));
         let (reply, answer) = oneshot::channel();

@@ -138,6 +138,12 @@ impl Member {
         self.shared.is_serving()
     }
 
+    /// How long this member has not been serving. `None` while it serves.
+    pub fn not_serving_for(&self) -> Option<Duration> {
+        let since = self.shared.not_serving_since()?;
+        Some(self.uptime().saturating_sub(Duration::from_millis(since.0)))
+    }
+
     /// How much longer a call that requires a leader may wait for one. Every leadership transfer
     /// leaves a short gap, so a member has one election timeout to find its next leader.
     pub fn leader_grace(&self) -> Duration {

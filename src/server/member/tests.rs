@@ -166,21 +166,63 @@ fn above_the_apply_lag_a_proposal_is_refused_at_once() {
 }
 
 #[test]
-fn a_fenced_member_refuses_what_it_could_not_answer() {
+fn a_fenced_member_refuses_only_refusable_callers() {
     actix::System::new().block_on(async {
         let silent = silent(Duration::from_millis(20));
         let member = &silent.member;
         member.shared.raft.leader.store(1, Ordering::Release);
-        assert!(member.shared.set_fenced(true) && !member.shared.set_fenced(true));
-        assert!(matches!(member.propose_own(put(1)).await, Err(RequestError::NotServing)));
-        assert!(matches!(member.read_index().await, Err(RequestError::NotServing)));
-        let change = member.change_conf(raftpb::ConfChange::default(), Box::new(|| Ok(()))).await;
-        assert!(matches!(change, Err(RequestError::NotServing)));
+        member.shared.set_fenced(true);
+        refusable(true, async {
+            assert!(matches!(member.propose_own(put(1)).await, Err(RequestError::NotServing)));
+            assert!(matches!(member.read_index().await, Err(RequestError::NotServing)));
+            let change = member.change_conf(raftpb::ConfChange::default(), Box::new(|| Ok(())));
+            assert!(matches!(change.await, Err(RequestError::NotServing)));
+        })
+        .await;
         assert!(silent.requests.take().await.is_empty());
-        // The member accepts requests again as soon as the disk recovers.
-        member.shared.set_fenced(false);
         assert!(matches!(member.propose_own(put(1)).await, Err(RequestError::TimedOut)));
+        assert!(matches!(member.read_index().await, Err(RequestError::TimedOut)));
     });
+}
+
+#[test]
+fn a_waiting_read_is_refused_when_the_member_stops_serving() {
+    actix::System::new().block_on(async {
+        let silent = silent(Duration::from_secs(60));
+        let member = &silent.member;
+        let cut_off = async { member.shared.set_isolated(true) };
+        let (read, _) = tokio::join!(biased; refusable(true, member.read_index()), cut_off);
+        assert!(matches!(read, Err(RequestError::NotServing)));
+    });
+}
+
+#[test]
+fn a_read_that_arrives_during_a_failing_round_waits_for_the_next_one() {
+    actix::System::new().block_on(async {
+        tokio::time::pause();
+        let silent = silent(Duration::from_secs(7));
+        let began = Instant::now();
+        let fails_at = async |second| {
+            tokio::time::sleep(Duration::from_secs(second)).await;
+            assert!(matches!(silent.member.read_index().await, Err(RequestError::TimedOut)));
+            began.elapsed().as_secs()
+        };
+        let failed = futures_util::future::join_all([0, 1, 6, 8, 30].map(fails_at)).await;
+        assert_eq!(failed, [7, 14, 14, 21, 37]);
+    });
+}
+
+/// The client would repeat the whole call.
+#[test]
+fn a_call_is_not_refused_after_its_first_proposal() {
+    actix::System::new().block_on(refusable(true, async {
+        let silent = silent(Duration::from_millis(20));
+        let member = &silent.member;
+        member.shared.raft.leader.store(1, Ordering::Release);
+        assert!(matches!(member.propose_own(put(1)).await, Err(RequestError::TimedOut)));
+        member.shared.set_fenced(true);
+        assert!(matches!(member.read_index().await, Err(RequestError::TimedOut)));
+    }));
 }
 
 #[test]

@@ -8,9 +8,10 @@ use actix::prelude::*;
 use arc_swap::ArcSwap;
 use http::{HeaderMap, HeaderValue};
 use quorate_proto::raftpb::Message as RaftMessage;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use super::client::Dialer;
+use super::raft_routes::{member_id, text_of};
 use super::snapshot::Snapshots;
 use super::witness::Witness;
 use super::{announcement, headers, v2_api_support};
@@ -117,8 +118,30 @@ pub struct PeerContext {
     /// The first member that has dialled this one by its cluster ID and member ID, but was not known here.
     pub unknown_peer: OnceLock<MemberId>,
     pub founder_dials: FounderDials,
+    /// The latest attempt to open a stream, from any cluster.
+    pub last_dial: watch::Sender<Option<Dial>>,
     headers: Vec<(&'static str, HeaderValue)>,
     head_lines: String,
+}
+
+/// What a peer says of itself when it dials. Nothing of it is proved.
+#[derive(Clone, Debug)]
+pub struct Dial {
+    pub from: MemberId,
+    pub urls: Vec<Url>,
+}
+
+impl Dial {
+    /// Diallers name themselves, so their URLs need a bound.
+    const URLS_MAX: usize = 4;
+
+    pub(super) fn of(headers: &HeaderMap) -> Option<Dial> {
+        let urls = text_of(headers, "X-PeerURLs")?.split(',').take(Dial::URLS_MAX);
+        Some(Dial {
+            from: member_id(text_of(headers, "X-Server-From")?)?,
+            urls: urls.filter_map(|url| Url::parse(url).ok()).collect(),
+        })
+    }
 }
 
 /// The parts that the network is connected to.
@@ -173,6 +196,7 @@ impl PeerContext {
             strangers: Seldom::every(STRANGERS_TOLD_EVERY),
             held_back: Seldom::every(STRANGERS_TOLD_EVERY),
             unknown_peer: OnceLock::new(),
+            last_dial: watch::Sender::new(None),
             founder_dials: Arc::default(),
             head_lines,
             headers: headers.map(|(name, value)| (name, header(&value))).into(),

@@ -14,7 +14,7 @@ use http_body_util::{BodyExt, Limited};
 use prost::Message as _;
 
 use super::codec::{self, MESSAGE_BYTES_MAX, StreamKind};
-use super::context::{MIN_CLUSTER_VERSION, PeerContext};
+use super::context::{Dial, MIN_CLUSTER_VERSION, PeerContext};
 use super::network::{AddRemote, Attach, AttachResult, Network};
 use super::snapshot::Incoming;
 use super::stream::stream_writer;
@@ -27,6 +27,7 @@ use crate::core::raft::MSG_SNAP;
 use crate::core::repair::lineage::Claim;
 use crate::core::repair::trust::Distrust;
 use crate::core::types::MemberId;
+use crate::logging::with_causes;
 use crate::metrics::InFlight;
 
 /// The metric label of a sender whose request did not name it.
@@ -268,7 +269,7 @@ async fn snapshot(
         refuse(net, status, &text)
     };
     let mut incoming = Incoming::new(request.into_body(), net.options.read_timeout);
-    let message = match incoming.message().await {
+    let mut message = match incoming.message().await {
         Ok(message) => message,
         Err(error) => {
             let text = format!("failed to decode raft message ({error})");
@@ -305,6 +306,10 @@ async fn snapshot(
             return failed(&from, StatusCode::INTERNAL_SERVER_ERROR, text);
         }
     };
+    if let Err(error) = net.snapshots.complete(&mut message, index).await {
+        let text = format!("failed to read KV snapshot ({})", with_causes(&error));
+        return failed(&from, StatusCode::BAD_REQUEST, text);
+    }
     net.metrics.peer_received_bytes.with(&[&from]).increment(bytes);
     tracing::info!(
         "local-member-id" = %net.local,
@@ -336,6 +341,9 @@ async fn stream(
     let refuse = |status, text: &str| introduced(refuse(net, status, text));
     if method != Method::GET {
         return introduced(with_cluster(net, method_not_allowed("GET")));
+    }
+    if let Some(dial) = Dial::of(&headers) {
+        net.last_dial.send_replace(Some(dial));
     }
     if let Some(response) = refuse_cluster(net, &headers) {
         return introduced(response);

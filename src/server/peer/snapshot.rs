@@ -101,6 +101,20 @@ pub struct Snapshots {
 }
 
 impl Snapshots {
+    /// Fills in the data of a received snapshot that has none, once its database is on disk.
+    pub(super) async fn complete(
+        &self,
+        message: &mut RaftMessage,
+        index: u64,
+    ) -> std::io::Result<()> {
+        if let Some(snapshot) = message.snapshot.as_mut().filter(|it| it.data.is_empty()) {
+            let dir = self.dir.clone();
+            let data = tokio::task::spawn_blocking(move || dir.data_of_db(index)).await?;
+            snapshot.data = data.map_err(std::io::Error::other)?.into();
+        }
+        Ok(())
+    }
+
     /// Sends the databases that `export` makes, and receives databases into `dir`.
     pub fn new(export: Box<dyn Export>, dir: SnapDir) -> Self {
         Snapshots { export, dir, sending: AtomicUsize::new(0), receiving: Mutex::default() }

@@ -12,7 +12,7 @@ use crate::core::repair::Finding;
 use crate::core::repair::lineage::{AcceptedRollback, Claim, Lineage};
 use crate::core::repair::mounts::{Directory, Mounts};
 use crate::core::repair::policy::{self, Health, Need, Obstacle, Offer, Peer};
-use crate::core::repair::trust::{self, Receiver};
+use crate::core::repair::trust::{self, Receiver, Situation};
 use crate::core::repair::witness::Position;
 use crate::core::types::{ClusterId, MemberId};
 use crate::peer::client::Dialer;
@@ -44,11 +44,13 @@ impl<'a> Cluster<'a> {
         mut survey: Survey,
         saved: SavedLineage,
     ) -> Self {
-        // A member that has always been alone believes in a rollback only in the run in which it
-        // has founded its cluster. So its directory was empty.
+        // Release 0.4.0 has marked a lone founder with its old IDs as rolled back.
         let is_always_alone =
             survey.is_sole_voter() && survey.members.len() + survey.removed.len() == 1;
-        if finding.is_rollback()
+        if finding.is_founded_apart() {
+            // Its directory was empty, so the IDs in it may not be those of its cluster.
+            survey = Survey { is_empty: true, ..Survey::default() };
+        } else if finding.is_rollback()
             && is_always_alone
             && !survey.is_restored
             && saved == SavedLineage::default()
@@ -121,7 +123,7 @@ impl<'a> Cluster<'a> {
                 !state.members.iter().any(|it| self.survey.removed.contains(&MemberId(it.id)))
             })
             .map(|(url, state)| {
-                let is_foreign = !state.members.is_empty() && !self.heeds(&state);
+                let is_foreign = !state.members.is_empty() && !self.trusts(&state);
                 (url, if is_foreign { PeerState::only(Health::Unsupported) } else { state })
             })
             .collect();
@@ -147,20 +149,17 @@ impl<'a> Cluster<'a> {
     }
 
     /// Whether `state` is of a peer that may stop or overwrite this member.
-    fn heeds(&self, state: &PeerState) -> bool {
-        let (ours, theirs) = (self.saved.lineage, state.claim.lineage);
-        if !ours.heeds(theirs) {
-            return false;
-        }
-        if ours.restore.is_some() || !self.survey.has_whole_wal {
-            return true;
-        }
-        // Without an identity, the member goes by whether both agree that it has run.
+    fn trusts(&self, state: &PeerState) -> bool {
         let has_run = self.recorded.is_some_and(|own| trust::has_run(&state.members, own));
-        if self.survey.is_restored && self.survey.last_term.0 == FOUNDING_TERM {
-            return !has_run;
-        }
-        has_run || theirs.restore.is_none()
+        let situation = if !self.survey.has_whole_wal {
+            Situation::WalLost
+        } else if self.survey.is_restored && self.survey.last_term.0 == FOUNDING_TERM {
+            Situation::JustRestored { has_run }
+        } else {
+            Situation::WalWhole { has_run }
+        };
+        let theirs = state.claim.lineage.restore;
+        trust::may_stop_or_overwrite(self.saved.lineage.restore, theirs, situation)
     }
 
     /// The finding, if a peer knows that a WAL which ends at `log_end` is outdated.

@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::cluster::Cluster;
 use super::{LOG_EVERY, Repair};
-use crate::bootstrap::{ALREADY_BOOTSTRAPPED, BootstrapError};
-use crate::config::ClusterState;
+use crate::bootstrap::{ALREADY_BOOTSTRAPPED, BootstrapError, Plan};
 use crate::core::repair::mounts::Directory;
 use crate::core::repair::policy::Health;
 use crate::core::repair::{DamageKind, Finding};
@@ -59,7 +58,7 @@ impl Repair {
         let config = &self.deps.config;
         let may_join = cluster.survey.is_empty
             && finding.cause.contains(ALREADY_BOOTSTRAPPED)
-            && config.cluster.state == ClusterState::Existing
+            && Plan::of(config, false) == Plan::Join
             && config.check_join().is_ok();
         // A peer that lags may not know that the marked ID has run.
         let new_id =

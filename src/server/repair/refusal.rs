@@ -100,7 +100,14 @@ impl Remedies<'_> {
         };
         let mark = self.dir.marks().path(finding.kind);
         let remedy = self.for_copies(finding) + &remedy;
-        if finding.kind != DamageKind::Engine && self.dir.disk.exists(&mark).unwrap_or(false) {
+        if finding.is_founded_apart() {
+            format!(
+                "{remedy}. If it is meant to be an empty cluster of its own, run `rm {}`, and start it once with \
+                 --force-new-cluster",
+                path(&mark)
+            )
+        } else if finding.kind != DamageKind::Engine && self.dir.disk.exists(&mark).unwrap_or(false)
+        {
             format!(
                 "{remedy}. If its files are the best that are left, stop all other members, run `rm {}`, and \
                  start it once with --force-new-cluster",

@@ -21,10 +21,14 @@ pub use self::scrub::{DAMAGED_SNAPSHOT, checksum_index};
 use super::FileError;
 use crate::disk::{DiskFile, OpenMode, SharedDisk, read_file};
 use crate::spool::SYNC_BYTES;
-use quorate_core::bbolt::ReadAt;
+use quorate_core::apply::StoredState;
+use quorate_core::bbolt::{ReadAt, Reader};
+use quorate_core::membership::Membership;
 use quorate_core::snap::{
-    SnapDamage, SnapName, db_name, decode, frame, outline, parse_db_name, place_of_data,
+    SnapDamage, SnapName, V2Membership, db_name, decode, frame, outline, parse_db_name,
+    place_of_data,
 };
+use quorate_core::types::{ClusterId, MemberId};
 use quorate_telemetry::metrics::Metrics;
 
 /// Larger data goes to the disk piece by piece, past the system's cache. Otherwise its sync would
@@ -314,6 +318,20 @@ impl SnapDir {
         let path = self.dir.join(db_name(index));
         let there = self.disk.exists(&path).map_err(FileError::at("examine", &path))?;
         Ok(there.then_some(path))
+    }
+
+    /// The members in the database received for the snapshot at `index`, as the data of a snapshot.
+    /// From 3.8 on, etcd sends its snapshots without data.
+    pub fn data_of_db(&self, index: u64) -> Result<Vec<u8>, FileError> {
+        let path = self.dir.join(db_name(index));
+        let read = || {
+            let file = self.disk.open(&path, OpenMode::Read)?;
+            let database = Reader::open(file).map_err(io::Error::other)?;
+            let blank = Membership::new(ClusterId(0), MemberId(0), 0);
+            let stored = StoredState::read(&database, blank).map_err(io::Error::other)?;
+            Ok(V2Membership::from(&stored.members).to_v2_store())
+        };
+        read().map_err(FileError::at("read the members in", &path))
     }
 
     /// Removes received databases for snapshots below `index`, and their checksums. Returns the databases.

@@ -425,7 +425,7 @@ catalogue! {
     disk_stalls: Counter = "quorate_disk_stalls_total", [], NONE,
         "Times that the WAL waited for the disk longer than an election timeout.";
     isolated: Gauge = "quorate_isolated", [], NONE,
-        "1 while this member sends clients elsewhere, because it reaches neither a leader nor a quorum, else 0.";
+        "1 while this member cannot serve, because it reaches neither a leader nor a quorum, else 0.";
     leader_moves: CounterVec = "quorate_leader_moves_total", ["cause"], NONE,
         "Fast elections that this member won (link_down), and transfers that it began (stalled_disk, slow_disk, priority).";
     proposals_retried: Counter = "quorate_proposals_retried_total", [], NONE,

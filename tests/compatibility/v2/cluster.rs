@@ -99,7 +99,5 @@ fn statistics_members_and_a_lost_quorum_are_told_as_by_etcd() {
         let lives = [Program::etcd(), Program::Quorate].map(|of| scope.spawn(|| life(of)));
         lives.map(|life| life.join().unwrap())
     });
-    // An intended difference: a member without a quorum refuses calls instead of holding them.
-    let etcd: Vec<_> = etcd.iter().map(|it| it.replace("request timed out", "no leader")).collect();
     assert!(quorate == etcd, "Quorate: {quorate:#?}\netcd: {etcd:#?}");
 }

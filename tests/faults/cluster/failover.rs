@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_proto::etcdserverpb as pb;
 use quorate_proto::health::HealthCheckRequest;
 use quorate_proto::health::health_check_response::ServingStatus;
 use quorate_proto::health::health_client::HealthClient;
@@ -60,25 +61,37 @@ async fn health(cluster: &Cluster, node: usize) -> ServingStatus {
 }
 
 #[test]
-fn a_member_that_is_cut_off_sends_clients_elsewhere_unless_that_is_switched_off() {
+fn a_member_that_is_cut_off_refuses_only_marked_calls_unless_that_is_switched_off() {
     with_own_cluster(async {
         let own_args = vec![vec![], vec!["--fast-failover=false".to_owned()], vec![]];
         let options = Options { own_args, ..Options::brisk() };
         let mut cluster = Cluster::start(Program::Quorate, 3, options).await;
         (0..2).for_each(|node| cluster.net.part(&[node], &others(node)));
         has_metric(&cluster, 0, "quorate_isolated", 1.0).await;
-        let client = cluster.client(0);
+        let client = cluster.client(0).moving_on();
         let put = client.put("refused", "").await.unwrap_err();
         assert_eq!(
             (put.code(), put.message()),
             (Code::Unavailable, "there is no connection available")
         );
-        assert_eq!(client.get("refused").await.unwrap_err().message(), "etcdserver: no leader");
+        assert_eq!(client.get("refused").await.unwrap_err().message(), put.message());
         client.local_revision().await.expect("a serializable read");
-        assert_eq!(health(&cluster, 0).await, ServingStatus::NotServing);
 
-        let held = cluster.client_within(1, 3 * cluster.options.election()).put("held", "").await;
-        assert_ne!(held.unwrap_err().code(), Code::Unavailable);
+        let limit = 3 * cluster.options.election();
+        let unmarked = cluster.client_within(0, limit);
+        let switched_off = cluster.client_within(1, limit).moving_on();
+        for client in [unmarked, switched_off] {
+            let (put, get) = tokio::join!(client.put("held", ""), client.get("held"));
+            assert_eq!(
+                [put.unwrap_err().code(), get.unwrap_err().code()],
+                [Code::DeadlineExceeded; 2]
+            );
+        }
+        wait_for("the health check to fail", async || match health(&cluster, 0).await {
+            ServingStatus::NotServing => Ok(()),
+            other => Err(format!("{other:?}")),
+        })
+        .await;
         assert_eq!(health(&cluster, 1).await, ServingStatus::Serving);
 
         cluster.net.heal();
@@ -87,6 +100,24 @@ fn a_member_that_is_cut_off_sends_clients_elsewhere_unless_that_is_switched_off(
         assert!(
             cluster.by_any("a get", async |client| client.get("refused").await).await.is_none()
         );
+    });
+}
+
+#[test]
+fn ctl_renews_a_lease_beside_a_member_that_is_cut_off() {
+    with_own_cluster(async {
+        let cluster = Cluster::start(Program::Quorate, 3, Options::calm()).await;
+        let request = pb::LeaseGrantRequest { ttl: 600, id: 0 };
+        let id = cluster.client(1).lease.lease_grant(request).await.unwrap().into_inner().id;
+        cluster.let_lead(1).await;
+        cluster.net.part(&[0], &others(0));
+        has_metric(&cluster, 0, "quorate_isolated", 1.0).await;
+        let endpoints = cluster.client_ports().into_iter().map(|port| format!("127.0.0.1:{port}"));
+        let mut renew = std::process::Command::new(Program::Quorate.path());
+        renew.args(["ctl", "--endpoints", &Vec::from_iter(endpoints).join(",")]);
+        renew.args(["lease", "keep-alive", "--once", &format!("{id:x}")]);
+        let output = tokio::task::spawn_blocking(move || renew.output()).await.unwrap().unwrap();
+        assert!(output.status.success(), "{output:?}");
     });
 }
 

@@ -18,7 +18,7 @@ use crate::kit::scenario::{measured, metric, others, outage_max, page};
 
 /// The time that a single sync of the WAL hangs. The test needs a few seconds of it, and a busy
 /// machine may pause.
-const HANGS: Duration = Duration::from_secs(10);
+const HANGS: Duration = Duration::from_secs(15);
 
 async fn hang(cluster: &Cluster, node: Node) -> Instant {
     cluster.fail(node, "walBeforeSync", &format!("1*sleep({})", HANGS.as_millis())).await;
@@ -115,8 +115,8 @@ fn a_leader_whose_disk_hangs_is_replaced_and_comes_back() {
         assert!(replaced <= outage_max(&cluster.options), "no other leader for {replaced:?}");
         recorder.progress(60).await;
 
-        // The old leader refuses everything at once, except reads of possibly old data.
-        let client = cluster.client(old);
+        // The old leader refuses a client that moves on, except for reads of possibly old data.
+        let client = cluster.client(old).moving_on();
         wait_for("the member to know", || async {
             match client.put("!fenced", "").await {
                 Err(status) if status.message() == "there is no connection available" => Ok(()),
@@ -127,9 +127,10 @@ fn a_leader_whose_disk_hangs_is_replaced_and_comes_back() {
         let read = client.get("!fenced").await.expect_err("what it has not applied it cannot tell");
         assert_eq!(read.code(), Code::Unavailable, "{read}");
         client.local_revision().await.expect("an old read");
-        assert_eq!(page(cluster, old, "/health").await.0, 503);
         assert_eq!(page(cluster, old, "/livez").await.0, 200);
         assert_eq!(metric(cluster, old, "quorate_disk_stalled").await, 1.0);
+        // As on etcd, this waits for the request timeout.
+        assert_eq!(page(cluster, old, "/health").await.0, 503);
         assert!(hung.elapsed() < HANGS, "it was not looked at in time");
 
         cluster.wait_serving(old).await;

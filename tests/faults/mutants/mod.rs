@@ -1,7 +1,7 @@
 //! The patches beside this file. Each is a bug, and names the test that notices it. Numbers up to 17 are bugs that
 //! releases of etcd have had, by the record of its robustness tests and its issues. The others are slips that are
 //! easily made where Quorate decides about correctness. From 50 on, each removes a safety rule of the repair,
-//! and from 80 on, one of the continuous backup.
+//! and from 80 on, one of the continuous backup, of failover, of locks or of lone founders.
 //!
 //! `scripts/mutate` applies each patch to a copy of the code and runs its test. This module only checks that each patch
 //! still fits the code at a single place, and that its test exists.

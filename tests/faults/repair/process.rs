@@ -11,6 +11,7 @@ use tonic::Code;
 use super::*;
 use crate::kit::page::fetch;
 use crate::kit::rig::run;
+use crate::kit::scenario::page;
 
 const READY: &str = "ready to serve client requests";
 
@@ -163,10 +164,14 @@ fn a_member_that_waits_for_help_answers_its_ports_and_systemd() {
         for path in ["/livez", "/health?serializable=true", "/version", "/metrics"] {
             fetch(address, path).expect(path);
         }
-        for path in ["/readyz", "/health", "/v2/keys/a", "/v3/kv/range"] {
+        for path in ["/readyz", "/health"] {
             let head = fetch(address, path).expect_err(path).to_string();
             assert!(head.contains(" 503 "), "{path}: {head}");
         }
+        // These are held for the request timeout first.
+        let (v2, json) =
+            tokio::join!(page(&cluster, B, "/v2/keys/a"), page(&cluster, B, "/v3/kv/range"));
+        assert_eq!([v2.0, json.0], [503; 2]);
         let second = cluster.command(B).env_remove("GOFAIL_HTTP").output().unwrap();
         let said = String::from_utf8_lossy(&second.stderr);
         assert!(said.contains("is in use by process") && !said.contains(DAMAGED), "{said}");

@@ -1,7 +1,9 @@
 //! A member that has lost its volume comes back under its old command line, however the cluster has changed since.
 
 use super::faults::{flip_value, wipe};
-use super::{A, B, C, all_agree, direct, filled, is_repaired, repairs, restart_with};
+use super::{
+    A, B, C, all_agree, direct, filled, gives_up, has, is_repaired, put, repairs, restart_with,
+};
 use crate::kit::rig::cluster::{Cluster, Initial};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::wait_for;
@@ -102,6 +104,75 @@ fn as_the_first_member_that_has_founded_the_cluster_again_while_the_others_were_
         cluster.run_until(A, "ready to serve client requests").await;
         cluster.heal();
         is_repaired(&mut cluster, A, 1).await;
+    });
+}
+
+/// A grown cluster whose member B names only itself, as after `kubeadm upgrade`. So it computes new
+/// IDs. All members are down, and B is wiped.
+async fn upgraded_by_kubeadm() -> Cluster {
+    let mut cluster = changeable(1).await;
+    grow(&mut cluster, false).await;
+    grow(&mut cluster, false).await;
+    all_agree(&cluster).await;
+    [A, B, C].into_iter().for_each(|node| cluster.kill(node));
+    cluster.members[B].initial_cluster = cluster.initial_cluster(&[B]);
+    cluster.members[B].initial = Initial::New;
+    wipe(&cluster.members[B]);
+    cluster
+}
+
+#[test]
+fn as_a_lone_founder_with_new_ids() {
+    with_own_cluster(async {
+        let mut cluster = upgraded_by_kubeadm().await;
+        cluster.members[B].args.push("--auto-repair-empty=false".to_owned());
+        cluster.heal();
+        gives_up(&mut cluster, B, "--auto-repair-empty is false").await;
+        cluster.members[B].args.pop();
+        cluster.run(B);
+        is_repaired(&mut cluster, B, 1).await;
+    });
+}
+
+#[test]
+fn as_a_member_that_may_not_found_a_cluster() {
+    with_own_cluster(async {
+        let mut cluster = upgraded_by_kubeadm().await;
+        cluster.members[B].args.push("--allow-new-cluster=false".to_owned());
+        cluster.run(B);
+        gives_up(&mut cluster, B, "--allow-new-cluster is false").await;
+        // They have to be dialling when it looks for them.
+        [A, C].into_iter().for_each(|node| cluster.run(node));
+        cluster.wait_ready().await;
+        cluster.run(B);
+        is_repaired(&mut cluster, B, 1).await;
+    });
+}
+
+#[test]
+fn but_not_over_writes_that_it_has_acknowledged_alone() {
+    with_own_cluster(async {
+        const CONTESTED: &str = "start it once with --force-new-cluster";
+        let mut cluster = upgraded_by_kubeadm().await;
+        cluster.run(B);
+        put(&cluster, B, "apart").await;
+        restart_with(&mut cluster, B, |_| {}).await;
+        cluster.wait_serving(B).await;
+        cluster.heal();
+        gives_up(&mut cluster, B, CONTESTED).await;
+        [A, C].into_iter().for_each(|node| cluster.kill(node));
+        cluster.run(B);
+        gives_up(&mut cluster, B, CONTESTED).await;
+
+        cluster.members[B].args.push("--force-new-cluster".to_owned());
+        cluster.run(B);
+        assert!(has(&cluster, B, "apart").await);
+        cluster.members[B].args.pop();
+        [A, C].into_iter().for_each(|node| cluster.run(node));
+        cluster.terminate(B).await;
+        cluster.run_until(B, "request cluster ID mismatch").await;
+        put(&cluster, B, "later").await;
+        assert_eq!(repairs(&cluster.members[B]), 0);
     });
 }
 

@@ -401,10 +401,11 @@ impl History {
                 ));
             }
         }
-        // Every value is written by one call alone.
+        // Every value is written by one call alone. The keys of locks have none.
         let mut values = BTreeMap::new();
         for (revision, changes) in &self.revisions {
-            for kv in changes.iter().filter_map(|change| change.put.as_ref()) {
+            let puts = changes.iter().filter_map(|change| change.put.as_ref());
+            for kv in puts.filter(|kv| !kv.key.starts_with(b"lock/")) {
                 if let Some(first) = values.insert((kv.key.clone(), kv.value.clone()), revision) {
                     return Err(format!(
                         "{:?} was written at revision {first} and again at {revision}",

@@ -47,12 +47,18 @@ pub enum Kind {
     Restores,
     /// Whole clusters that are put back to different moments
     Rollbacks,
+    /// A member that names only itself, and finds its directory empty
+    Founders,
+    /// Locks whose calls are abandoned and repeated
+    Locks,
+    /// A preferred member that fails again and again
+    Priorities,
 }
 
 /// What a run is like.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// `None` lets the last digit of the seed choose.
+    /// `None` lets the seed choose.
     pub kind: Option<Kind>,
     /// How long the faults of [`Kind::Faults`] strike.
     pub life: Duration,
@@ -74,6 +80,13 @@ pub fn run(seed: u64, options: &Options) -> Result<Report, Violation> {
         (Some(Kind::Mounts), _) | (None, 7) => operator::lives::mounts(seed),
         (Some(Kind::Restores), _) | (None, 8) => operator::lives::restores(seed),
         (Some(Kind::Rollbacks), _) | (None, 9) => operator::lives::rollbacks(seed),
+        (Some(Kind::Founders), _) => operator::founders::life(seed),
+        (Some(Kind::Locks), _) => operator::locks::life(seed),
+        (Some(Kind::Priorities), _) => operator::priorities::life(seed),
+        (None, 6) => {
+            let kinds = [Kind::Founders, Kind::Locks, Kind::Priorities];
+            run(seed, &Options { kind: Some(kinds[(seed / 10 % 3) as usize]), ..options })
+        }
         _ => on_own_thread(seed, move || scenario::run(seed, &options)),
     }
 }

@@ -15,6 +15,9 @@ use tonic::{Code, Request, Status};
 
 use crate::world::{Failure, World};
 
+/// The header of a client that tries another member after a refusal.
+pub const MARK: &str = "client-api-version";
+
 /// A caller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum User {
@@ -36,6 +39,8 @@ impl User {
     /// A request that this user makes.
     pub fn asks<T>(self, body: T) -> Request<T> {
         let mut request = Request::new(body);
+        // As etcd's Go client does, so that a member that cannot serve refuses the call.
+        request.metadata_mut().insert(MARK, "3.7".parse().expect("it is ASCII"));
         let name = match self {
             User::Anyone => return request,
             User::Root => "root",

@@ -327,6 +327,9 @@ impl World {
                 match error {
                     _ if expected.is_some() => {}
                     _ if standing == Standing::Former => self.count("former member ended"),
+                    _ if standing == Standing::Apart => {
+                        self.machines.borrow_mut()[at].damage.last_error = Some(error.to_string());
+                    }
                     StartError::CannotJoin(_) => self.count("joining has to wait"),
                     StartError::Refused(error) => judge::refusal(self, at, &error)?,
                     error => return Err(error.to_string()),

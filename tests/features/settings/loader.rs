@@ -538,7 +538,8 @@ fn a_file_with_wrong_values_is_refused_by_key() {
              wal-direct-io, auto-repair, scrub-interval, compare-interval, auto-promote, fast-failover, \
              leader-priority, hold-cluster-version, backup-to, backup-interval, \
              backup-retention, backup-public-key, backup-backlog-bytes, memory-budget-bytes, auto-repair-empty, \
-             auto-repair-unmounted, backup-allow-unencrypted, backup-check-interval, backup-check-bytes)",
+             auto-repair-unmounted, backup-allow-unencrypted, backup-check-interval, backup-check-bytes, \
+             allow-new-cluster)",
         ),
         ("engine: redb\nquorate: {engine: redb}", "engine is set twice"),
         (

@@ -28,6 +28,8 @@ pub struct Client {
     pub maintenance: MaintenanceClient<Channel>,
     /// The longest duration of a call.
     pub deadline: Duration,
+    /// See [`Client::moving_on`].
+    moves_on: bool,
 }
 
 /// A watch stream; it ends when the sender is dropped.
@@ -55,7 +57,21 @@ impl Client {
             lease: LeaseClient::new(channel.clone()),
             maintenance: MaintenanceClient::new(channel),
             deadline,
+            moves_on: false,
         }
+    }
+
+    /// Marks its gets and puts as etcd's Go client does, so that a member that cannot serve refuses them.
+    pub fn moving_on(self) -> Client {
+        Client { moves_on: true, ..self }
+    }
+
+    fn request<T>(&self, body: T) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(body);
+        if self.moves_on {
+            request.metadata_mut().insert("client-api-version", "3.7".parse().unwrap());
+        }
+        request
     }
 
     /// The answer to `call` within the deadline.
@@ -70,11 +86,11 @@ impl Client {
     }
 
     pub async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
-        self.within(self.kv.clone().range(request)).await
+        self.within(self.kv.clone().range(self.request(request))).await
     }
 
     pub async fn put_request(&self, request: pb::PutRequest) -> Result<pb::PutResponse, Status> {
-        self.within(self.kv.clone().put(request)).await
+        self.within(self.kv.clone().put(self.request(request))).await
     }
 
     pub async fn delete_range(

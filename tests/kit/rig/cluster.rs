@@ -133,6 +133,10 @@ impl Member {
     pub fn runs(&self) -> bool {
         self.process.is_some()
     }
+
+    pub fn process_id(&self) -> u32 {
+        self.process.as_ref().expect("it runs").id()
+    }
 }
 
 /// A running cluster; its processes and its files end with it.
@@ -226,8 +230,7 @@ impl Cluster {
     /// The command that starts member `node`.
     pub fn command(&self, node: Node) -> Command {
         let member = &self.members[node];
-        let client_scheme = self.scheme(|secure| secure.client.is_some());
-        let client = format!("{client_scheme}://127.0.0.1:{}", member.client_port);
+        let client = self.client_url(node);
         let peer_scheme = self.scheme(|secure| secure.peers);
         let listen_peer = format!("{peer_scheme}://127.0.0.1:{}", member.peer_port);
         let program = self.options.own_programs.get(node).unwrap_or(&self.program);
@@ -367,6 +370,11 @@ impl Cluster {
     pub fn client_within(&self, node: Node, deadline: Duration) -> Client {
         let connector = self.options.secure.as_ref().and_then(|secure| secure.client.clone());
         Client::new(self.members[node].client_port, deadline, connector)
+    }
+
+    pub fn client_url(&self, node: Node) -> String {
+        let scheme = self.scheme(|secure| secure.client.is_some());
+        format!("{scheme}://127.0.0.1:{}", self.members[node].client_port)
     }
 
     pub fn client_ports(&self) -> Vec<u16> {

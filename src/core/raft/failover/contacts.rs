@@ -1,4 +1,4 @@
-//! Tracks how long each other voter has been silent, to tell whether this member is cut off.
+//! Tracks the other voters' messages and links, to tell whether this member is cut off.
 
 use std::collections::BTreeMap;
 
@@ -8,11 +8,18 @@ pub struct Contacts {
     silent: BTreeMap<u64, usize>,
     /// The ticks since a leader was last known. `None` before the first leader.
     leaderless: Option<usize>,
+    /// The links that went down within the last election timeout, and the ticks since then.
+    dropped: BTreeMap<u64, usize>,
 }
 
 impl Contacts {
     pub fn new(election_ticks: usize) -> Self {
-        Contacts { election_ticks, silent: BTreeMap::new(), leaderless: None }
+        Contacts {
+            election_ticks,
+            silent: BTreeMap::new(),
+            leaderless: None,
+            dropped: BTreeMap::new(),
+        }
     }
 
     /// `others` are the other voters. A new one counts as just heard.
@@ -21,11 +28,26 @@ impl Contacts {
         for id in others {
             *self.silent.entry(*id).or_default() += 1;
         }
+        self.dropped.retain(|id, ticks| {
+            *ticks += 1;
+            *ticks <= self.election_ticks && others.contains(id)
+        });
         self.leaderless = if has_leader { Some(0) } else { self.leaderless.map(|ticks| ticks + 1) };
     }
 
     pub fn heard(&mut self, id: u64) {
         self.silent.entry(id).and_modify(|ticks| *ticks = 0);
+    }
+
+    pub fn link_down(&mut self, id: u64) {
+        self.dropped.insert(id, 0);
+    }
+
+    /// Whether the links to a quorum have not just gone down. If they have, the network has failed
+    /// and not the leader, which may be heard again in a moment.
+    pub fn has_steady_quorum(&self) -> bool {
+        let steady = self.silent.keys().filter(|id| !self.dropped.contains_key(id)).count();
+        2 * (steady + 1) > self.silent.len() + 1
     }
 
     /// A new leader starts afresh, because followers do not talk to each other.
@@ -61,6 +83,18 @@ mod tests {
             heard.iter().for_each(|id| contacts.heard(*id));
         }
         contacts.is_isolated()
+    }
+
+    #[test]
+    fn links_that_drop_together_leave_no_steady_quorum_for_an_election_timeout() {
+        let contacts = &mut Contacts::new(10);
+        for (dropped, is_steady) in [(2, true), (3, true), (4, false)] {
+            contacts.link_down(dropped);
+            pass(contacts, 1, &[], true);
+            assert_eq!(contacts.has_steady_quorum(), is_steady);
+        }
+        pass(contacts, 10, &[], true);
+        assert!(contacts.has_steady_quorum());
     }
 
     #[test]

@@ -3,7 +3,8 @@
 //! A follower suspects its leader when the connections to it have closed, and a redial has failed.
 //! That proves nothing: a leader with a blocked port still posts heartbeats. So the leader also has
 //! to be silent. Then the follower asks for pre-votes, which raise no term, and which members that
-//! still hear the leader ignore. Only a majority that has lost the leader replaces it.
+//! still hear the leader ignore. Only a majority that has lost the leader replaces it. A follower
+//! whose links to the other followers have closed as well blames the network, and does not ask.
 //!
 //! All followers notice at once, and a split vote would cost an election timeout. So they back the
 //! one with the highest [`Rank`].

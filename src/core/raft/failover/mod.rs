@@ -7,13 +7,17 @@
 //! | `FastElection` | when to replace a leader before the election timeout |
 //! | `Contacts` | whether this member is cut off from a quorum |
 //! | `Placement` | when a working leader hands over, and to whom |
+//! | `Probations` | which members have failed too recently to be given the leadership |
 //! | `MoveBackoff` | how often a slow disk may move the leadership |
+//! | [`Refusals`] | how long a member that cannot serve waits before it refuses a call |
 
 mod backoff;
 mod contacts;
 mod fast_election;
 mod pending;
 mod placement;
+mod probation;
+mod refusals;
 
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +26,7 @@ pub use fast_election::lease_extension_ms;
 pub(super) use fast_election::{FastElection, Rank};
 pub use pending::{Attempt, PendingProposals};
 pub(super) use placement::{Follower, Placement};
+pub use refusals::{Call, Refusal, Refusals};
 
 use crate::types::MemberId;
 

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use super::MoveCause;
 use super::backoff::MoveBackoff;
+use super::probation::Probations;
 use crate::raft::Config;
 
 /// A member is slow after this many late election timeouts in a row.
@@ -31,13 +32,16 @@ pub struct Follower {
 struct Lag {
     late_ticks: usize,
     late_timeouts: usize,
-    /// It has to keep up for this many more ticks before its priority counts.
-    probation: usize,
+    /// The last index on its disk, and for how many late ticks that has not moved.
+    stuck: (u64, usize),
 }
 
 impl Lag {
-    fn observe(&mut self, is_late: bool, tick: usize, election_ticks: usize) {
-        self.probation = self.probation.saturating_sub(1);
+    /// `persisted` is the last index on its disk, and `committed` that of the previous tick.
+    fn observe(&mut self, persisted: u64, committed: u64, tick: usize, election_ticks: usize) {
+        let is_late = persisted < committed;
+        let is_stuck = is_late && persisted == self.stuck.0;
+        self.stuck = (persisted, if is_stuck { self.stuck.1 + 1 } else { 0 });
         self.late_ticks += usize::from(is_late);
         if tick.is_multiple_of(election_ticks) {
             let was_late = std::mem::take(&mut self.late_ticks) * LATE_SHARE >= election_ticks;
@@ -53,6 +57,7 @@ impl Lag {
 pub struct Placement {
     config: Config,
     pub backoff: MoveBackoff,
+    pub probations: Probations,
     /// The ticks since this member was elected.
     ticks: usize,
     /// The commit index at the previous tick.
@@ -62,10 +67,12 @@ pub struct Placement {
 }
 
 impl Placement {
-    pub fn new(config: &Config) -> Self {
+    /// `is_new`: the cluster has not had a leader yet.
+    pub fn new(config: &Config, is_new: bool) -> Self {
         Placement {
             config: config.clone(),
             backoff: MoveBackoff::new(config.ticks_per_minute),
+            probations: Probations::new(config.ticks_per_minute, is_new),
             ticks: 0,
             committed: 0,
             own: Lag::default(),
@@ -73,15 +80,10 @@ impl Placement {
         }
     }
 
-    /// Begins a term. The predecessor has just failed or resigned, so it starts on probation.
-    pub fn elected(&mut self, predecessor: u64) {
+    /// Begins a term.
+    pub fn elected(&mut self) {
         (self.ticks, self.committed, self.own) = (0, 0, Lag::default());
         self.followers.clear();
-        self.put_on_probation(predecessor);
-    }
-
-    fn put_on_probation(&mut self, id: u64) {
-        self.followers.entry(id).or_default().probation = self.config.ticks_per_minute;
     }
 
     /// A leader's tick. Returns the voter to hand over to.
@@ -91,15 +93,15 @@ impl Placement {
         persisted: u64,
         followers: &[Follower],
     ) -> Option<(u64, MoveCause)> {
-        let Config { election_ticks, ticks_per_minute, .. } = self.config;
+        let election_ticks = self.config.election_ticks;
         self.ticks += 1;
-        self.own.observe(persisted < self.committed, self.ticks, election_ticks);
+        self.own.observe(persisted, self.committed, self.ticks, election_ticks);
         self.followers.retain(|id, _| followers.iter().any(|it| it.id == *id));
         for follower in followers {
             let lag = self.followers.entry(follower.id).or_default();
-            lag.observe(follower.matched < self.committed, self.ticks, election_ticks);
-            if lag.is_slow() || follower.silent >= election_ticks {
-                lag.probation = ticks_per_minute;
+            lag.observe(follower.matched, self.committed, self.ticks, election_ticks);
+            if lag.is_slow() || follower.silent.max(lag.stuck.1) >= election_ticks {
+                self.probations.failed(follower.id);
             }
         }
         let decision = self.decide(followers);
@@ -107,7 +109,7 @@ impl Placement {
         match decision? {
             (_, MoveCause::SlowDisk) => self.backoff.moved(),
             // A transfer holds up writes, so one that fails is not repeated soon.
-            (to, _) => self.put_on_probation(to),
+            (to, _) => self.probations.failed(to),
         }
         decision
     }
@@ -123,8 +125,9 @@ impl Placement {
             return faster.map(|it| (it.id, MoveCause::SlowDisk));
         }
         let preferred = ready.find(|it| {
-            let Lag { probation, late_timeouts, .. } = self.followers[&it.id];
-            it.priority > Some(self.config.leader_priority) && probation == 0 && late_timeouts == 0
+            it.priority > Some(self.config.leader_priority)
+                && !self.probations.is_on_probation(it.id)
+                && self.followers[&it.id].late_timeouts == 0
         });
         preferred.map(|it| (it.id, MoveCause::Priority))
     }
@@ -138,12 +141,14 @@ impl Placement {
         follower.silent <= self.config.election_ticks.div_ceil(3)
     }
 
-    /// Sorts `followers`, the best successor first.
+    /// Sorts `followers`, the best successor first. One on probation comes after all others that
+    /// are ready.
     pub fn successors(&self, followers: &[Follower]) -> Vec<Follower> {
         let mut sorted = followers.to_vec();
         sorted.sort_by_key(|it| {
-            let priority = self.is_ready(it).then(|| it.priority.unwrap_or_default());
-            Reverse((priority, self.responds(it), it.matched, it.id))
+            let is_proven = !self.probations.is_on_probation(it.id);
+            let rank = self.is_ready(it).then(|| (is_proven, it.priority.unwrap_or_default()));
+            Reverse((rank, self.responds(it), it.matched, it.id))
         });
         sorted
     }
@@ -168,7 +173,7 @@ mod tests {
         fn new(priorities: [i64; 3], fast_failover: bool) -> Leader {
             let leader_priority = priorities[0];
             let config = Config { leader_priority, fast_failover, ..Config::new(MemberId(1), 0) };
-            let placement = Placement::new(&config);
+            let placement = Placement::new(&config, true);
             Leader { placement, committed: 100, behind: [0; 3], silent: [0; 3], priorities }
         }
 
@@ -186,6 +191,7 @@ mod tests {
             (1..=ticks).find_map(|tick| {
                 self.committed += 1;
                 self.placement.backoff.tick();
+                self.placement.probations.tick(&[1, 2, 3]);
                 let (persisted, followers) = (self.committed - self.behind[0], self.followers());
                 let (to, cause) = self.placement.tick(self.committed, persisted, &followers)?;
                 Some((tick, to, cause))
@@ -217,7 +223,7 @@ mod tests {
     #[test]
     fn a_tie_breaker_hands_over_at_once_but_not_to_its_predecessor() {
         let mut leader = Leader::new([-1, 5, 0], false);
-        leader.placement.elected(2);
+        leader.placement.probations.lost_leadership(2);
         assert_eq!(leader.run(5000), Some((10, 3, MoveCause::Priority)));
         assert_eq!(leader.run(5000), Some((590, 2, MoveCause::Priority)));
     }
@@ -231,6 +237,27 @@ mod tests {
             (leader.silent[1], leader.behind[1]) = (0, 0);
             assert!(matches!(leader.run(5000), Some((600..=610, 2, MoveCause::Priority))));
         }
+    }
+
+    #[test]
+    fn a_preferred_voter_whose_disk_stalls_briefly_is_on_probation() {
+        let mut leader = Leader::new([0, 1, 0], true);
+        for behind in 2..15 {
+            leader.behind[1] = behind;
+            assert_eq!(leader.run(1), None);
+        }
+        leader.behind[1] = 0;
+        assert_eq!(leader.run(5000), Some((600, 2, MoveCause::Priority)));
+    }
+
+    #[test]
+    fn a_voter_on_probation_is_the_successor_only_if_no_other_is_ready() {
+        let mut leader = Leader::new([0, 1, -1], true);
+        leader.placement.probations.failed(2);
+        leader.run(1);
+        assert_eq!(leader.placement.successors(&leader.followers())[0].id, 3);
+        leader.behind[2] = 5;
+        assert_eq!(leader.placement.successors(&leader.followers())[0].id, 2);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Feeds the decisions in `raft/failover/`, and carries them out with the raft crate.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use quorate_proto::raftpb;
@@ -15,26 +16,34 @@ use crate::types::MemberId;
 
 pub(super) struct Failover {
     is_fast: bool,
+    priority: i64,
     /// Each peer's last announcement. It outlasts the connection, so that a dead leader counts.
     announced: BTreeMap<u64, Announcement>,
     contacts: Contacts,
     placement: Placement,
     election: Option<FastElection>,
-    /// The last other member that led, and the ticks since its last message as the leader.
-    last_leader: (u64, usize),
+    /// The ticks since the last message of a leader.
+    leader_silent: usize,
+    /// The last member that led, which may be this one; 0 before the first.
+    predecessor: u64,
+    /// Whether the next heartbeats carry the probations. Once in a tick is enough.
+    shares_probations: bool,
     /// Waits for [`Node::take_move`].
     moved: Option<LeaderMove>,
 }
 
 impl Failover {
-    pub(super) fn new(config: &Config) -> Self {
+    pub(super) fn new(config: &Config, is_new_cluster: bool) -> Self {
         Failover {
             is_fast: config.fast_failover,
+            priority: config.leader_priority,
             announced: BTreeMap::new(),
             contacts: Contacts::new(config.election_ticks),
-            placement: Placement::new(config),
+            placement: Placement::new(config, is_new_cluster),
             election: None,
-            last_leader: (0, 0),
+            leader_silent: 0,
+            predecessor: 0,
+            shares_probations: false,
             moved: None,
         }
     }
@@ -46,17 +55,48 @@ impl Failover {
     /// This member, `id`, has become the leader of `term`.
     pub(super) fn elected(&mut self, id: u64, term: u64) {
         self.contacts.elected();
-        self.placement.elected(self.last_leader.0);
+        self.placement.elected();
+        if let Some((before, Ordering::Greater)) = self.leader_changed(id, id) {
+            self.placement.probations.lost_leadership(before);
+        }
         if let Some(won) = self.election.take().filter(|it| it.has_begun() && it.term + 1 == term) {
             let (from, to) = (won.leader, MemberId(id));
             self.moved = Some(LeaderMove { cause: MoveCause::LinkDown, from, to });
         }
     }
 
-    /// Adds the backoff of moves to the message that makes a successor.
-    pub(super) fn pass_on_backoff(&self, messages: &mut [raftpb::Message]) {
-        for message in messages.iter_mut().filter(|it| it.r#type == MsgTimeoutNow as u32) {
-            message.context = self.placement.backoff.encode();
+    fn heard_leader(&mut self, own: u64, leader: u64) {
+        self.leader_silent = 0;
+        self.leader_changed(own, leader);
+    }
+
+    /// Puts the predecessor of `leader` on probation, whether it has failed, stopped or was drained,
+    /// unless it has made way for a higher priority. Returns it, and how its priority compares.
+    fn leader_changed(&mut self, own: u64, leader: u64) -> Option<(u64, Ordering)> {
+        let before = std::mem::replace(&mut self.predecessor, leader);
+        if before == 0 || before == leader {
+            return None;
+        }
+        let priority =
+            |id| if id == own { self.priority } else { self.announced_by(id).leader_priority };
+        let order = priority(before).cmp(&priority(leader));
+        if order != Ordering::Less {
+            self.placement.probations.failed(before);
+        }
+        Some((before, order))
+    }
+
+    /// Adds what later leaders need to know to a leader's `messages`.
+    pub(super) fn annotate(&mut self, messages: &mut [raftpb::Message]) {
+        let shares_probations = self.shares_probations;
+        for message in messages {
+            if message.r#type == MsgTimeoutNow as u32 {
+                message.context = self.placement.backoff.encode();
+            } else if message.r#type == MsgHeartbeat as u32 && shares_probations {
+                let entry = |data| raftpb::Entry { data, ..Default::default() };
+                message.entries.extend(self.placement.probations.encode().map(entry));
+                self.shares_probations = false;
+            }
         }
     }
 }
@@ -69,6 +109,11 @@ impl Node {
 
     /// The connections to `peer` have closed, and a redial has failed. A false report is harmless.
     pub fn report_link_down(&mut self, peer: MemberId) {
+        self.failover.contacts.link_down(peer.0);
+        // A peer that has never connected may just be starting with the cluster.
+        if self.failover.announced.contains_key(&peer.0) {
+            self.failover.placement.probations.failed(peer.0);
+        }
         if peer == self.leader() && self.role() == Role::Follower {
             let election = FastElection::new(peer, self.raw.raft.term, self.election_ticks);
             self.failover.election = Some(election);
@@ -91,6 +136,16 @@ impl Node {
     /// on time: after a pause of this thread, the disk's answers may still be in the mailbox.
     pub fn place_leader(&mut self) {
         self.failover.placement.backoff.tick();
+        if self.failover.contacts.is_isolated() {
+            self.failover.placement.probations.lost_touch();
+        } else if self.raw.raft.leader_id != 0 {
+            let voters = self.voter_ids();
+            self.failover.placement.probations.tick(&voters);
+        }
+        // Without priorities, heartbeats stay exactly etcd's.
+        let Failover { announced, priority, .. } = &self.failover;
+        self.failover.shares_probations =
+            announced.values().any(|it| it.leader_priority != *priority);
         if !self.is_leader() || self.raw.raft.lead_transferee.is_some() {
             return;
         }
@@ -124,16 +179,21 @@ impl Node {
         self.other_voters().into_iter().filter_map(follower).collect()
     }
 
+    fn voter_ids(&self) -> Vec<u64> {
+        self.raw.raft.prs().conf().voters().ids().iter().collect()
+    }
+
     fn other_voters(&self) -> Vec<u64> {
-        let voters = self.raw.raft.prs().conf().voters().ids();
-        voters.iter().filter(|id| *id != self.id).collect()
+        let mut voters = self.voter_ids();
+        voters.retain(|id| *id != self.id);
+        voters
     }
 
     pub(super) fn tick_failover(&mut self) {
         let others = self.other_voters();
         let (raft, failover) = (&mut self.raw.raft, &mut self.failover);
         failover.contacts.tick(&others, raft.leader_id != 0);
-        failover.last_leader.1 += 1;
+        failover.leader_silent += 1;
         // Leases rely on this bound. The crate postpones its own check with each transfer.
         if raft.state == StateRole::Leader && !failover.contacts.has_quorum() {
             raft.become_follower(raft.term, 0);
@@ -142,8 +202,9 @@ impl Node {
         // Any voter may lead next, and then has to extend the leases.
         let all_agree = others.iter().all(|id| failover.announced_by(*id).fast_elections);
         let is_allowed = failover.is_fast && raft.pre_vote && raft.promotable() && all_agree;
+        let is_allowed = is_allowed && failover.contacts.has_steady_quorum();
         failover.election.take_if(|election| election.is_over() || !is_allowed);
-        let silent = failover.last_leader.1;
+        let silent = failover.leader_silent;
         if failover.election.as_mut().is_some_and(|election| election.tick(raft.term, silent)) {
             // Even a member that cannot stand has to forget the leader, or it ignores votes.
             raft.leader_id = 0;
@@ -166,7 +227,11 @@ impl Node {
         }
         match kind {
             MsgAppend | MsgHeartbeat | MsgSnapshot if is_current => {
-                self.failover.last_leader = (message.from, 0);
+                self.failover.heard_leader(self.id, message.from);
+                if let (MsgHeartbeat, [entry]) = (kind, &message.entries[..]) {
+                    let voters = self.voter_ids();
+                    self.failover.placement.probations.merge(&entry.data, &voters);
+                }
             }
             MsgTimeoutNow if is_current => {
                 self.failover.placement.backoff.inherit(&message.context)

@@ -148,7 +148,8 @@ impl Node {
             voted,
             pending: VecDeque::new(),
             disk: DiskStallDetector::new(config.election_ticks),
-            failover: Failover::new(config),
+            // The entries that found a cluster have term 1, and its first leader a later one.
+            failover: Failover::new(config, last_term <= 1),
             backlog_bytes_max: BACKLOG_BYTES_MAX,
             released: Vec::new(),
             last_number: 0,
@@ -195,14 +196,11 @@ impl Node {
     fn lead_without_disk(&mut self) {
         let raft = &self.raw.raft;
         let tail = Tail { last: raft.raft_log.last_index(), persisted: raft.raft_log.persisted };
-        let learners = raft.prs().conf().learners();
-        let voters = raft.prs().iter().filter(|(id, _)| !learners.contains(id));
-        let others = voters.filter(|(id, _)| **id != self.id).map(|(&id, progress)| Voter {
-            id,
-            matched: progress.matched,
-            active: progress.recent_active,
-        });
-        let others: Vec<Voter> = others.collect();
+        let voter = |MemberId(id)| {
+            let progress = raft.prs().get(id)?;
+            Some(Voter { id, matched: progress.matched, active: progress.recent_active })
+        };
+        let others: Vec<Voter> = self.successors().into_iter().filter_map(voter).collect();
         match self.disk.decide(tail, &others) {
             LeaderAction::GoOn => {}
             LeaderAction::HandOver(to) => self.move_leader(MemberId(to), MoveCause::StalledDisk),

@@ -34,7 +34,7 @@ impl Node {
     pub fn output(&mut self) -> Output {
         let mut output = self.next_output();
         output.messages = join(output.messages, self.raw.raft.max_msg_size);
-        self.failover.pass_on_backoff(&mut output.messages);
+        self.failover.annotate(&mut output.messages);
         output
     }
 
@@ -116,7 +116,7 @@ impl Node {
         self.raw.raft.msgs = kept;
         output.messages.extend(free.into_iter().map(outgoing));
         output.messages = join(output.messages, self.raw.raft.max_msg_size);
-        self.failover.pass_on_backoff(&mut output.messages);
+        self.failover.annotate(&mut output.messages);
         for read in std::mem::take(&mut self.raw.raft.read_states) {
             self.answer_read(&read, &mut output.reads);
         }

@@ -15,7 +15,6 @@ impl RaftActor {
         }
         self.publish_isolation();
         if !self.deps.shared.is_serving() {
-            self.refuse_reads();
             self.refuse_proposals();
         }
     }
@@ -31,7 +30,7 @@ impl RaftActor {
                 logger = "raft",
                 "local-member-id" = %shared.member_id,
                 hint = "check that the other members run, and the network to their peer URLs",
-                "this member reaches neither a leader nor a quorum, and sends clients elsewhere"
+                "this member reaches neither a leader nor a quorum, and cannot serve"
             );
         } else {
             tracing::info!(

@@ -20,7 +20,7 @@ impl RaftActor {
         let from = MemberId(message.from);
         match self.node.step(message) {
             Ok(()) => {}
-            Err(error) if error.proves_loss() && self.deps.shared.heeds(from) => {
+            Err(error) if error.proves_loss() && self.deps.shared.trusts(from) => {
                 self.deps.exit.damaged(Finding::rollback(error));
                 return false;
             }

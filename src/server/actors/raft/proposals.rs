@@ -1,5 +1,5 @@
-//! Proposes writes and membership changes to the raft node. Without a leader, and during a
-//! leadership transfer, they stay queued.
+//! Proposes writes and membership changes to the raft node. Without a leader, during a
+//! leadership transfer, and while this follower's disk hangs, they stay queued.
 //!
 //! Queued writes are proposed together, because each proposal costs every follower a message and an
 //! fsync. While the leader's WAL is busy, writes accumulate here: see `Node::may_gather`.
@@ -48,6 +48,10 @@ pub(super) struct Proposals {
     pub(super) backlog_bytes_max: usize,
 }
 
+fn data_bytes(message: &raftpb::Message) -> usize {
+    message.entries.iter().map(|entry| entry.data.len()).sum()
+}
+
 impl Proposals {
     pub(super) fn new(backlog_bytes_max: usize) -> Self {
         Proposals { backlog_bytes_max, ..Proposals::default() }
@@ -59,13 +63,13 @@ impl Proposals {
     }
 
     pub(super) fn push_forwarded(&mut self, message: raftpb::Message) {
-        self.bytes += message.entries.iter().map(|entry| entry.data.len()).sum::<usize>();
+        self.bytes += data_bytes(&message);
         self.forwarded.push(message);
     }
 
-    fn drop_forwarded(&mut self) {
-        self.forwarded.clear();
-        self.bytes = self.queued.iter().map(|proposal| proposal.data.len()).sum();
+    fn take_forwarded(&mut self) -> Vec<raftpb::Message> {
+        self.bytes -= self.forwarded.iter().map(data_bytes).sum::<usize>();
+        std::mem::take(&mut self.forwarded)
     }
 
     pub(super) fn take_waiters(&mut self) -> Vec<(u64, Waiter, Option<Attempt>)> {
@@ -103,20 +107,17 @@ impl RaftActor {
         // Other members' callers cannot cancel here, so their writes wait only for one election.
         let is_overdue = proposals.held_ticks > 2 * self.node.election_ticks();
         if is_overdue || proposals.bytes > proposals.backlog_bytes_max {
-            proposals.drop_forwarded();
+            proposals.take_forwarded();
         }
     }
 
-    /// Fails what has not been proposed, so that its clients try another member. Callers whose
-    /// entries may still commit keep waiting.
+    /// Fails the queued writes whose clients try another member. Callers whose entries may still
+    /// commit keep waiting.
     pub(super) fn refuse_proposals(&mut self) {
-        for proposal in self.proposals.queued.drain(..) {
+        for proposal in self.proposals.queued.extract_if(.., |it| it.reply.is_refusable()) {
             self.proposals.bytes -= proposal.data.len();
             self.metrics.proposals_failed.increment(1);
             proposal.reply.answer(Err(RequestError::NotServing));
-        }
-        for change in self.proposals.changes.drain(..) {
-            answer(change.reply, Err(RequestError::NotServing));
         }
     }
 
@@ -152,17 +153,17 @@ impl RaftActor {
     /// Proposes all queued writes, forwarded ones first. None may be left behind: a stream of
     /// `LeaderProposals`, which never wait, could keep the WAL busy and starve them.
     pub(super) fn propose_all(&mut self) {
-        if self.node.is_fenced() {
-            // This member could not apply them, so their callers would never learn the outcome.
-            self.refuse_proposals();
-        }
         if self.node.awaits_leader() {
             return;
         }
-        self.proposals.bytes = 0;
-        for message in std::mem::take(&mut self.proposals.forwarded) {
+        for message in self.proposals.take_forwarded() {
             self.step(message);
         }
+        if self.node.is_fenced() {
+            // This member could not apply them, so they would take effect without an answer.
+            return;
+        }
+        self.proposals.bytes = 0;
         let mut proposals = std::mem::take(&mut self.proposals.queued);
         proposals.retain(|proposal| !proposal.reply.is_closed());
         while !proposals.is_empty() {
@@ -198,6 +199,9 @@ impl RaftActor {
 
     /// Proposes queued conf changes, until one has to wait for a leader or for an earlier change.
     pub(super) fn propose_changes(&mut self) {
+        if self.node.is_fenced() {
+            return;
+        }
         while let Some(next) = self.proposals.changes.pop_front() {
             if next.reply.is_closed() {
                 continue;

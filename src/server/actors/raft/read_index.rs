@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::{AwaitApplied, RaftActor};
 use crate::actors::answer;
-use crate::actors::request::{NotServing, ReadWaiter};
+use crate::actors::request::ReadWaiter;
 use crate::core::types::Index;
 
 /// A round is retried after this long without a response.
@@ -47,7 +47,7 @@ impl Reads {
     pub(super) fn applied(&mut self, index: Index) {
         while let Some((_, waiters)) = self.unapplied.pop_front_if(|(needed, _)| *needed <= index) {
             for waiter in waiters {
-                answer(waiter, Ok(()));
+                answer(waiter, ());
             }
         }
     }
@@ -84,7 +84,7 @@ impl RaftActor {
     fn when_applied(&mut self, index: Index, waiters: Vec<ReadWaiter>) {
         if index <= self.deps.shared.published.load().applied {
             for waiter in waiters {
-                answer(waiter, Ok(()));
+                answer(waiter, ());
             }
             return;
         }
@@ -115,19 +115,6 @@ impl RaftActor {
                 self.node.forget_read(round.context);
                 self.reads.round = None;
             }
-        }
-    }
-
-    /// Fails all waiting reads, so that their clients try another member.
-    pub(super) fn refuse_reads(&mut self) {
-        let round = self.reads.round.take().map(|round| {
-            self.node.forget_read(round.context);
-            round.waiters
-        });
-        let unapplied = self.reads.unapplied.drain(..).map(|(_, waiters)| waiters);
-        let waiting = unapplied.chain(round).flatten().chain(self.reads.queued.drain(..));
-        for waiter in waiting {
-            answer(waiter, Err(NotServing));
         }
     }
 

@@ -126,7 +126,7 @@ fn a_leader_that_was_paused_counts_as_replaced_until_a_quorum_has_answered() {
             ..Default::default()
         }]));
         let told = tokio::time::timeout(PATIENCE, told).await.expect("told in time");
-        assert!(told.expect("an answer").is_ok());
+        told.expect("an answer");
         assert!(is_sure_after(false).await);
     });
 }

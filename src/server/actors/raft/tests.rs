@@ -85,7 +85,7 @@ fn what_is_not_in_the_log_is_neither_acknowledged_nor_applied() {
         let (waiter, told) = oneshot::channel();
         rig.raft.do_send(AwaitApplied(waiter));
         let told = tokio::time::timeout(PATIENCE, told).await.expect("told in time");
-        assert!(told.expect("an answer").is_ok());
+        told.expect("an answer");
         assert_eq!(rig.shared.published.load().applied, Index(index));
         let answer = |sent: &raftpb::Message| (sent.r#type, sent.index);
         assert!(rig.acted().await.iter().any(|sent| answer(sent) == (MSG_APP_RESP, index)));
@@ -114,7 +114,7 @@ fn a_read_waits_until_the_index_that_it_was_told_is_applied() {
         assert!(told.try_recv().is_err(), "answered before entry {index} was there");
         rig.append(vec![raftpb::Entry { term: 1, index, ..Default::default() }]);
         let told = tokio::time::timeout(PATIENCE, told).await.expect("told in time");
-        assert!(told.expect("an answer").is_ok());
+        told.expect("an answer");
         assert_eq!(rig.shared.published.load().applied, Index(index));
         rig.stop().await;
     });
@@ -150,7 +150,7 @@ fn whoever_waits_for_the_applier_is_told() {
             // This follows the append in the mailbox, so raft knows that the entry is committed.
             rig.raft.do_send(AwaitApplied(waiter));
             let told = tokio::time::timeout(PATIENCE, told).await.expect("told in time");
-            assert!(told.expect("an answer").is_ok());
+            told.expect("an answer");
             assert!(rig.shared.published.load().applied >= committed);
         }
         let status = rig.raft.send(GetStatus).await.unwrap();
@@ -276,7 +276,7 @@ fn the_log_says_that_a_change_of_the_members_is_committed() {
         let (waiter, told) = oneshot::channel();
         rig.raft.do_send(AwaitApplied(waiter));
         let told = tokio::time::timeout(PATIENCE, told).await.expect("told in time");
-        assert!(told.expect("an answer").is_ok());
+        told.expect("an answer");
         // A barrier: the WAL writer handles its messages in order.
         rig.wal.send(Release(Index(0))).await.unwrap();
         let log = wal::read(&OsDisk, &dir.path().join("wal"), |_| Default::default());

@@ -50,6 +50,7 @@ use crate::core::mvcc::hash::KvHash;
 use crate::core::mvcc::{ReadError, ValueReader};
 use crate::core::reconfig::{Connectivity, STABLE_AFTER};
 use crate::core::repair::lineage::{Claim, Lineage};
+use crate::core::repair::trust::{self, Situation};
 use crate::core::repair::witness::{Ledger, Report};
 use crate::core::types::{ClusterId, Index, MemberId, Revision, Term};
 use crate::core::watch::StreamId;
@@ -206,21 +207,16 @@ impl Shared {
         Claim { lineage: self.lineage, term: self.published.load().term }
     }
 
-    /// Whether `id` counts as a member. After a start without a WAL every peer does, until the raft
-    /// log adds this member, or while it is alone in a cluster that it has just bootstrapped. It
-    /// may be the wiped first member of a cluster whose other members were down.
+    /// See [`trust::is_listed`].
     pub fn lists(&self, id: MemberId) -> bool {
-        let members = &self.published.load().members;
-        let has_just_founded = self.committed_at_start == Index(1)
-            && self.lineage.restore.is_none()
-            && members.members().count() + members.removed().count() == 1;
-        members.get(id).is_some() || members.get(self.member_id).is_none() || has_just_founded
+        trust::is_listed(&self.published.load().members, self.member_id, id)
     }
 
-    /// Whether peer `id` is trusted enough that its evidence of data loss stops this member.
-    pub fn heeds(&self, id: MemberId) -> bool {
-        self.lists(id)
-            && (self.lineage.restore.is_none() || self.same_restore.lock().get(&id) == Some(&true))
+    /// Whether the word of peer `id` may stop this member.
+    pub fn trusts(&self, id: MemberId) -> bool {
+        let ours = self.lineage.restore;
+        let theirs = ours.filter(|_| self.same_restore.lock().get(&id) == Some(&true));
+        trust::may_stop_or_overwrite(ours, theirs, Situation::Running { is_listed: self.lists(id) })
     }
 
     /// How well this member is connected to member `id`.

@@ -43,14 +43,15 @@ pub struct RaftView {
     announced: AtomicU64,
     /// Wakes those tasks.
     changed: Notify,
-    /// The times of the last election and of the last loss of a leader.
-    times: Mutex<LeaderTimes>,
+    times: Mutex<Times>,
 }
 
 #[derive(Clone, Copy, Default)]
-struct LeaderTimes {
+struct Times {
+    /// The last election, and the last loss of a leader.
     elected: Option<Uptime>,
     lost: Option<Uptime>,
+    not_serving_since: Option<Uptime>,
 }
 
 impl Shared {
@@ -98,14 +99,17 @@ impl Shared {
         self.raft.isolated.load(Ordering::Acquire)
     }
 
-    /// Whether this member takes writes and linearizable reads.
+    /// Whether this member can answer writes and linearizable reads.
     pub fn is_serving(&self) -> bool {
         !self.is_fenced() && !self.is_isolated()
     }
 
-    /// Returns whether the value changed.
-    pub fn set_fenced(&self, fenced: bool) -> bool {
-        self.set_flag(&self.raft.fenced, fenced)
+    pub fn not_serving_since(&self) -> Option<Uptime> {
+        self.raft.times.lock().not_serving_since
+    }
+
+    pub fn set_fenced(&self, fenced: bool) {
+        self.set_flag(&self.raft.fenced, fenced);
     }
 
     /// Returns whether the value changed.
@@ -116,6 +120,10 @@ impl Shared {
     fn set_flag(&self, flag: &AtomicBool, value: bool) -> bool {
         let changed = flag.swap(value, Ordering::AcqRel) != value;
         if changed {
+            let mut times = self.raft.times.lock();
+            let since = times.not_serving_since.unwrap_or_else(|| self.now());
+            times.not_serving_since = (!self.is_serving()).then_some(since);
+            drop(times);
             // Wakes the callers that wait for another leader.
             self.raft.changed.notify_waiters();
         }

@@ -41,6 +41,8 @@ pub struct Propose {
     pub id: u64,
     pub data: Bytes,
     pub reply: oneshot::Sender<ProposalResult>,
+    /// See [`Waiter::is_refusable`].
+    pub is_refusable: bool,
 }
 
 /// A linearizable read. The reply comes when this member has applied the read index.
@@ -122,13 +124,12 @@ impl Transport {
         let (waiter, result) = oneshot::channel();
         task(async move {
             let result = tokio::time::timeout(read_timeout, result).await;
-            if matches!(result, Err(_) | Ok(Ok(Err(_)))) {
+            if result.is_err() {
                 metrics.read_indexes_failed.increment(reads.len() as u64);
             }
             for Read(reply) in reads {
                 let result = match result {
-                    Ok(Ok(Ok(()))) => Ok(()),
-                    Ok(Ok(Err(refusal))) => Err(RequestError::from(refusal)),
+                    Ok(Ok(())) => Ok(()),
                     Ok(Err(_)) => Err(RequestError::Stopped),
                     Err(_) => Err(RequestError::TimedOut),
                 };
@@ -180,10 +181,8 @@ impl Handler<Flush> for Transport {
             return;
         }
         let this = Arc::new(ctx.address());
-        let proposals = proposals.into_iter().map(|Propose { id, data, reply }| Proposal {
-            id,
-            data,
-            reply: Waiter::via(this.clone(), reply),
+        let proposals = proposals.into_iter().map(|Propose { id, data, reply, is_refusable }| {
+            Proposal { id, data, reply: Waiter::via(this.clone(), reply, is_refusable) }
         });
         let reads = if reads.is_empty() { Vec::new() } else { vec![self.share_read_index(reads)] };
         self.deps.raft.do_send(Requests { proposals: proposals.collect(), reads });

@@ -30,11 +30,12 @@ pub struct Waiter {
     reply: oneshot::Sender<ProposalResult>,
     /// `None` for an actor's own proposal. In an `Arc`, because cloning an `Addr` allocates.
     transport: Option<Arc<Addr<Transport>>>,
+    is_refusable: bool,
 }
 
 impl From<oneshot::Sender<ProposalResult>> for Waiter {
     fn from(reply: oneshot::Sender<ProposalResult>) -> Self {
-        Waiter { reply, transport: None }
+        Waiter { reply, transport: None, is_refusable: false }
     }
 }
 
@@ -42,8 +43,14 @@ impl Waiter {
     pub(super) fn via(
         transport: Arc<Addr<Transport>>,
         reply: oneshot::Sender<ProposalResult>,
+        is_refusable: bool,
     ) -> Self {
-        Waiter { reply, transport: Some(transport) }
+        Waiter { reply, transport: Some(transport), is_refusable }
+    }
+
+    /// Whether the caller would rather try another member than wait for this one to recover.
+    pub fn is_refusable(&self) -> bool {
+        self.is_refusable
     }
 
     /// Whether the caller has timed out or was cancelled.

@@ -4,7 +4,6 @@ use parking_lot::Mutex;
 
 use super::*;
 use crate::actors::lease::LeaseManager;
-use crate::actors::request::NotServing;
 use crate::actors::spawn::Mailbox;
 
 struct Recorder(Vec<Requests>);
@@ -77,7 +76,7 @@ fn transports(raft: &FakeRaft) -> Transports {
 
 fn propose(transports: &Transports, id: u64) -> oneshot::Receiver<ProposalResult> {
     let (reply, result) = oneshot::channel();
-    transports.send(Propose { id, data: Bytes::new(), reply });
+    transports.send(Propose { id, data: Bytes::new(), reply, is_refusable: false });
     result
 }
 
@@ -101,9 +100,9 @@ fn the_requests_of_all_ready_calls_reach_raft_in_order_as_one_message() {
         let [Requests { proposals, reads }] = &mut sent[..] else { panic!("not one message") };
         assert_eq!(proposals.iter().map(|it| it.id).collect::<Vec<_>>(), [1, 2, 3]);
         assert_eq!(reads.len(), 1);
-        answer(reads.remove(0), Err(NotServing));
+        answer(reads.remove(0), ());
         for call in calls {
-            assert!(matches!(call.unwrap().1.await, Ok(Err(RequestError::NotServing))));
+            assert!(matches!(call.unwrap().1.await, Ok(Ok(()))));
         }
     });
 }
@@ -118,7 +117,7 @@ fn a_later_read_waits_for_its_own_read_index_until_it_times_out() {
         let first = read(&transports);
         let waiter = raft.take_read().await.unwrap();
         let second = read(&transports);
-        answer(waiter, Ok(()));
+        answer(waiter, ());
         assert!(matches!(first.await, Ok(Ok(()))));
         assert!(matches!(second.await, Ok(Err(RequestError::TimedOut))));
     });

@@ -10,11 +10,10 @@ use tonic::Status;
 use tonic::metadata::MetadataMap;
 
 use crate::api::grpc::deadline;
+use crate::auth::identity::FROM_GATEWAY;
 
 const PREFIX: &str = "grpc-metadata-";
 const TIMEOUT: &str = "grpc-timeout";
-/// Tells the services to ignore the certificate: it would be the gateway's.
-const FROM_GATEWAY: HeaderName = HeaderName::from_static("grpcgateway-accept");
 const GATEWAY_AUTHORIZATION: HeaderName = HeaderName::from_static("grpcgateway-authorization");
 
 /// Names that are reserved for gRPC, so that a client cannot set them.
@@ -30,7 +29,7 @@ pub fn of(headers: &HeaderMap) -> Result<MetadataMap, Status> {
     let mut metadata = HeaderMap::with_capacity(4);
     let accepted = headers.get(http::header::ACCEPT).cloned();
     metadata
-        .insert(FROM_GATEWAY, accepted.unwrap_or_else(|| http::HeaderValue::from_static("*/*")));
+        .insert(&FROM_GATEWAY, accepted.unwrap_or_else(|| http::HeaderValue::from_static("*/*")));
     for (name, value) in headers {
         if name == AUTHORIZATION {
             metadata.append(AUTHORIZATION, value.clone());

@@ -26,7 +26,7 @@ use crate::admission::{first_key, flow_of, labels_of, metered_body};
 use crate::auth::identity::{Credentials, Principal};
 use crate::core::admission::top::Usage;
 use crate::core::admission::{Cost, Flow};
-use crate::member::{Member, UsageGuard};
+use crate::member::{Member, UsageGuard, refusable};
 use crate::metrics::{GrpcCall, Method};
 use crate::spans::{self, Trace};
 use crate::status;
@@ -34,7 +34,6 @@ use crate::status;
 /// A response of at least this many bytes is charged to its connection even before it is encoded.
 const EARLY_CHARGE_MIN: usize = 16 << 10;
 
-static VERSION: HeaderName = HeaderName::from_static("client-api-version");
 static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 
 /// The headers of a call, and information about its connection.
@@ -133,7 +132,7 @@ fn check_can_serve(
     method: Method,
     counted: bool,
 ) -> Result<(), Status> {
-    let version = match metadata.as_ref().get(&VERSION) {
+    let version = match metadata.as_ref().get(&failover::CLIENT_VERSION) {
         None => None,
         // Any UTF-8 is valid here, but tonic's `to_str` accepts only visible ASCII.
         Some(value) => match std::str::from_utf8(value.as_bytes()) {
@@ -231,6 +230,7 @@ where
 {
     let mut call = UnaryCall::begin(access, method, on_learner(&body), origin, &body)?;
     let trace = call.trace.clone();
+    let is_refusable = call.refusable.is_some();
     let result = {
         // Pinned here, because each wrapper that took this large future by value would copy it.
         let running = pin!(async {
@@ -241,6 +241,7 @@ where
             let principal = call.authorize(&body).await?;
             run(body, principal).await
         });
+        let running = refusable(is_refusable, running);
         spans::within(trace.as_ref(), within(deadline::timeout(origin.metadata), running)).await
     };
     match result {
@@ -249,8 +250,10 @@ where
             Ok((reply, charge))
         }
         Err(status) => {
-            let status = Box::pin(failover::send_elsewhere(&access.member, method, origin, status));
-            Err(call.fail(status.await))
+            if let Some(refused) = call.refusable.filter(|_| status::is_not_serving(&status)) {
+                Box::pin(refused.pause(&access.member, origin)).await;
+            }
+            Err(call.fail(status))
         }
     }
 }
@@ -265,6 +268,7 @@ struct UnaryCall<'c> {
     started: Instant,
     excerpt: slow_log::Excerpt,
     request_bytes: usize,
+    refusable: Option<failover::Refusable>,
     audit: Option<Box<CallRecord>>,
     used: UsageGuard<'c>,
     trace: Option<Arc<Trace>>,
@@ -291,7 +295,8 @@ impl<'c> UnaryCall<'c> {
             .map(|auditor| auditor.begin(access, method, credentials, message));
         let accepted =
             accepted.and_then(|()| audit.as_mut().map_or(Ok(()), |record| record.check_writable()));
-        let labels = labels_of(origin.account(), first_key(message));
+        let key = first_key(message);
+        let labels = labels_of(origin.account(), key);
         let call = UnaryCall {
             access,
             origin,
@@ -299,6 +304,7 @@ impl<'c> UnaryCall<'c> {
             started,
             excerpt: slow_log::Excerpt::of(message),
             request_bytes,
+            refusable: failover::Refusable::of(member, method, origin, key, request_bytes),
             audit,
             used: UsageGuard { member, labels, usage: Usage::request(request_bytes) },
             trace,

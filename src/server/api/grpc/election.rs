@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 use super::call::{RequestContext, open_stream, unary};
 use super::concurrency::{Caller, Changes, Queue, WaitOutcome, parse, told};
 use super::deadline::Deadline;
-use super::response_stream::{AbortableStream, MeteredStream, Responses, stopped_or_unchanging};
+use super::response_stream::{AbortableStream, MeteredStream, Responses, stopped_or_leaderless};
 use crate::access::Access;
 use crate::metrics::Method;
 use crate::status;
@@ -219,7 +219,7 @@ impl election_server::Election for Election {
         request: Request<election::LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let (call, _) = open_stream(&self.0, Method::Observe, &request, false).await?;
-        let end = stopped_or_unchanging(&self.0.member, request.metadata());
+        let end = stopped_or_leaderless(&self.0.member, request.metadata());
         let deadline = Deadline::of(request.metadata());
         let caller = Caller::of(&self.0, RequestContext::of(&request));
         let request = request.into_inner();

@@ -1,11 +1,23 @@
-//! How unary calls get through a leader change, or move on to another member.
+//! How calls get through a leader change, or move on to another member.
 
+use std::hash::BuildHasher;
+use std::time::Duration;
+
+use http::HeaderName;
+use rustc_hash::FxBuildHasher;
 use tonic::Status;
 
-use super::call::{InternalCall, RequestContext, requires_leader};
-use crate::member::Member;
+use super::call::{InternalCall, RequestContext};
+use super::deadline;
+use crate::auth::identity::FROM_GATEWAY;
+use crate::core::raft::failover::Call;
+use crate::member::{Member, refusable};
 use crate::metrics::Method;
 use crate::status;
+
+/// etcd's Go client sends this header with every call, and so does Quorate's client while it has
+/// another endpoint to try.
+pub static CLIENT_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 
 /// Waits for a leader, for at most [`Member::leader_grace`].
 pub async fn await_leader(member: &Member) -> Result<(), Status> {
@@ -14,23 +26,61 @@ pub async fn await_leader(member: &Member) -> Result<(), Status> {
     in_time.map(drop).map_err(|_| status::no_leader())
 }
 
-/// Turns the refusal of a member that is not serving into one that etcd's Go client retries on its
-/// next endpoint. Returns any other error unchanged.
-pub async fn send_elsewhere(
+/// Whether the client is known to repeat a refused call at its next endpoint.
+pub fn moves_on(member: &Member, origin: RequestContext<'_>) -> bool {
+    let headers = origin.metadata.as_ref();
+    member.limits().fast_failover
+        && headers.contains_key(&CLIENT_VERSION)
+        && !headers.contains_key(&FROM_GATEWAY)
+        // The outer call of an internal one may have had an effect already.
+        && origin.extensions.get::<InternalCall>().is_none()
+}
+
+/// Handles one request of a stream. If the client [`moves_on`], a refusal is delayed, because the Go
+/// client opens its next stream at once, and does so without a limit.
+pub async fn in_stream<T>(
     member: &Member,
-    method: Method,
-    origin: RequestContext<'_>,
-    error: Status,
-) -> Status {
-    // The outer call of an internal one may have had an effect already.
-    let is_internal = origin.extensions.get::<InternalCall>().is_some();
-    let is_refusal = member.limits().fast_failover && status::is_not_serving(&error);
-    if !is_refusal || is_internal || requires_leader(origin.metadata) {
-        return error;
+    moves_on: bool,
+    request: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    let answer = refusable(moves_on, request).await;
+    if answer.as_ref().is_err_and(status::is_not_serving) {
+        Box::pin(tokio::time::sleep(member.limits().heartbeat)).await;
     }
-    // Otherwise a client with only this endpoint would use up its 100 attempts in 2.5 s.
-    tokio::time::sleep(member.limits().heartbeat).await;
-    status::retried_elsewhere(method, error)
+    answer
+}
+
+/// A unary call that may be refused, with what is needed to recognize its retry.
+#[derive(Clone, Copy)]
+pub struct Refusable {
+    identity: u64,
+    arrived: Duration,
+}
+
+impl Refusable {
+    /// Values are left out of the identity, because their hash would cost every call.
+    pub fn of(
+        member: &Member,
+        method: Method,
+        origin: RequestContext<'_>,
+        key: &[u8],
+        request_bytes: usize,
+    ) -> Option<Self> {
+        // A call that waits for other clients has many steps, and is never refused as a whole.
+        (!method.waits() && moves_on(member, origin)).then(|| {
+            let connection = origin.account().map(|account| account.id());
+            let identity =
+                FxBuildHasher.hash_one((connection, method as usize, key, request_bytes));
+            Refusable { identity, arrived: member.uptime() }
+        })
+    }
+
+    /// Waits until the refusal is due.
+    pub async fn pause(self, member: &Member, origin: RequestContext<'_>) {
+        let Refusable { identity, arrived } = self;
+        let deadline = deadline::timeout(origin.metadata).map(|timeout| arrived + timeout);
+        member.pause_before_refusal(Call { identity, arrived, deadline }).await;
+    }
 }
 
 #[cfg(test)]
@@ -38,30 +88,29 @@ mod tests {
     use tonic::Extensions;
     use tonic::metadata::MetadataMap;
 
-    use super::super::call::tests::{member, with_leader};
+    use super::super::call::tests::member;
     use super::*;
-    use crate::actors::request::RequestError;
     use crate::core::types::MemberId;
 
     #[test]
-    fn only_a_write_that_was_never_proposed_is_sent_elsewhere() {
+    fn only_a_marked_grpc_call_moves_on() {
         actix::System::new().block_on(async {
-            tokio::time::pause();
             let member = member(false).member;
-            let is_retried = async |metadata, extensions, error| {
-                let origin = RequestContext { metadata: &metadata, extensions: &extensions };
-                let answer = send_elsewhere(&member, Method::Put, origin, error).await;
-                answer.message() == "there is no connection available"
+            let moves_on = |headers: &[&'static str], extensions: &Extensions| {
+                let mut metadata = MetadataMap::new();
+                for name in headers {
+                    metadata.insert(*name, "true".parse().unwrap());
+                }
+                moves_on(&member, RequestContext { metadata: &metadata, extensions })
             };
-            let (plain, outer) = (MetadataMap::new, Extensions::new);
-            let refusal = || Status::from(RequestError::NotServing);
-            assert!(is_retried(plain(), outer(), refusal()).await);
-            assert!(!is_retried(plain(), outer(), status::no_leader()).await);
-            assert!(!is_retried(plain(), outer(), RequestError::ConnectionLost.into()).await);
-            assert!(!is_retried(with_leader(), outer(), refusal()).await);
-            let mut internal = Extensions::new();
-            internal.insert(InternalCall);
-            assert!(!is_retried(plain(), internal, refusal()).await);
+            let mut extensions = Extensions::new();
+            assert!(moves_on(&["client-api-version"], &extensions));
+            assert!(moves_on(&["client-api-version", "hasleader"], &extensions));
+            assert!(!moves_on(&[], &extensions));
+            assert!(!moves_on(&["hasleader"], &extensions));
+            assert!(!moves_on(&["client-api-version", "grpcgateway-accept"], &extensions));
+            extensions.insert(InternalCall);
+            assert!(!moves_on(&["client-api-version"], &extensions));
         });
     }
 

@@ -28,7 +28,10 @@ const WATCH_POLL: Duration = Duration::from_millis(100);
 impl Health {
     fn serving(&self) -> ServingStatus {
         let member = &self.access.member;
-        let refuses = member.limits().fast_failover && !member.is_serving();
+        // Until held calls time out, a member that cannot serve is no worse than etcd. Clients that
+        // check the health may have no other endpoint, and would fail their calls at once.
+        let is_lasting = member.not_serving_for() >= Some(member.limits().request_timeout);
+        let refuses = member.limits().fast_failover && is_lasting;
         if refuses || member.is_stopping() || (self.stops_on_defrag && member.is_defragmenting()) {
             ServingStatus::NotServing
         } else {
@@ -81,6 +84,8 @@ impl pb::health_server::Health for Health {
         let unknown = !request.service.is_empty();
         let states = stream::unfold((self.clone(), None), move |(health, last)| async move {
             loop {
+                let serves = health.access.member.is_serving();
+                let polls = health.stops_on_defrag || !serves;
                 let now = if unknown { ServingStatus::ServiceUnknown } else { health.serving() };
                 if last != Some(now) {
                     let reply = pb::HealthCheckResponse { status: now as i32 };
@@ -89,9 +94,9 @@ impl pb::health_server::Health for Health {
                 let member = &health.access.member;
                 tokio::select! {
                     () = member.stopped() => return None,
-                    _ = member.leader_or_none_that(|_| health.serving() != now), if !unknown => {}
-                    // Nothing announces a defragmentation.
-                    () = tokio::time::sleep(WATCH_POLL), if health.stops_on_defrag && !unknown => {}
+                    _ = member.leader_or_none_that(|_| member.is_serving() != serves), if !unknown => {}
+                    // Nothing announces a defragmentation, or that an outage has lasted.
+                    () = tokio::time::sleep(WATCH_POLL), if polls && !unknown => {}
                 }
             }
         });

@@ -17,6 +17,7 @@ use super::call::{
     ChargedResponse, RequestContext, open_session, response, run_unary, whole_response,
 };
 use super::deadline::Deadline;
+use super::failover;
 use super::read::{Answer, reserve_whole};
 use super::request_buffer::RequestBuffer;
 use super::request_stream::RequestStream;
@@ -91,7 +92,8 @@ impl Lease {
         let id = request.id;
         let (credentials, auditor) = (sender.credentials.borrowed(), sender.auditor.as_ref());
         let principal =
-            audit::let_in(&self.0, auditor, Method::LeaseKeepAlive, credentials, &request).await;
+            audit::let_in(&self.0, auditor, Method::LeaseKeepAlive, credentials, &request);
+        let principal = failover::in_stream(&self.0.member, sender.moves_on, principal).await;
         let user = principal.as_ref().ok().and_then(Principal::user);
         self.0.member.record_usage(&labels.with_user(user), Usage::request(request.encoded_len()));
         principal.inspect_err(|status| {
@@ -100,7 +102,8 @@ impl Lease {
         })?;
         // As in etcd, the reply has the revision from before the renewal.
         let header = self.0.member.current_header();
-        let ttl = self.0.member.keep_alive(LeaseId(id)).await?;
+        let renewal = self.0.member.keep_alive(LeaseId(id));
+        let ttl = failover::in_stream(&self.0.member, sender.moves_on, renewal).await?;
         Ok(pb::LeaseKeepAliveResponse { header, id, ttl })
     }
 
@@ -179,6 +182,8 @@ type Renewal = BoxFuture<'static, Result<pb::LeaseKeepAliveResponse, Status>>;
 struct Sender {
     credentials: Credentials<String>,
     auditor: Option<Auditor>,
+    /// See [`failover::moves_on`].
+    moves_on: bool,
 }
 
 /// Turns a stream of keep-alive requests into a stream of responses.
@@ -262,7 +267,11 @@ impl Lease {
         let deadline = Deadline::of(&metadata);
         let replies = KeepAlives {
             lease: self.clone(),
-            sender: Arc::new(Sender { credentials, auditor: Auditor::of(&self.0, origin) }),
+            sender: Arc::new(Sender {
+                credentials,
+                auditor: Auditor::of(&self.0, origin),
+                moves_on: failover::moves_on(&self.0.member, origin),
+            }),
             labels: labels_of(origin.account(), b""),
             trace,
             received: call.receiver(),

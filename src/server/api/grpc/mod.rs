@@ -47,6 +47,7 @@ pub mod unary;
 pub mod watch;
 
 pub use self::call::{ChargedResponse, InternalCall, RequestContext};
+pub use self::failover::CLIENT_VERSION;
 pub use self::request_buffer::RequestBuffer;
 pub use self::response_stream::Responses;
 pub use self::tonic_routes::TonicRoutes;

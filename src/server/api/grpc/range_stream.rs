@@ -10,7 +10,7 @@ use tonic::{Extensions, Request, Status};
 
 use super::call::{self, AnyMessage, RequestContext, open_stream, requires_leader};
 use super::deadline::{self, Deadline, within};
-use super::failover::{await_leader, send_elsewhere};
+use super::failover::await_leader;
 use super::kv::Kv;
 use super::read::{Answer, Reader};
 use super::response_stream::{AbortableStream, MeteredStream, Responses, StreamItem, leaderless};
@@ -99,8 +99,6 @@ pub(super) async fn open(
         Ok(())
     };
     if let Err(status) = within(deadline::timeout(&metadata), ready).await {
-        let origin = RequestContext { metadata: &metadata, extensions: &extensions };
-        let status = send_elsewhere(&kv.0.member, Method::RangeStream, origin, status).await;
         call.finish(status.code());
         return Err(status);
     }

@@ -12,9 +12,9 @@ use prost::Message;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
-use super::call::requires_leader;
+use super::call::{RequestContext, requires_leader};
 use super::deadline::Deadline;
-use super::failover::await_leader;
+use super::failover::{await_leader, moves_on};
 use super::unary;
 use crate::core::types::MemberId;
 use crate::member::Member;
@@ -67,14 +67,23 @@ pub fn stopped_or_leaderless(
     stopped_or(member, leaderless(member, metadata))
 }
 
-/// Like [`stopped_or_leaderless`], for streams that report changes. A member whose disk hangs (it
-/// is *fenced*) applies no changes, so that also counts as having no leader.
+/// Like [`stopped_or_leaderless`], for watches. A member whose disk hangs (it is *fenced*) applies
+/// no changes. So it ends the stream of a client that requires a leader and is known to resume its
+/// watches at another member.
 pub fn stopped_or_unchanging(
     member: &Arc<Member>,
-    metadata: &MetadataMap,
+    origin: RequestContext<'_>,
 ) -> impl Future<Output = Status> + Send + use<> {
-    let without = |member: &Member, leader: MemberId| leader.0 == 0 || member.is_fenced();
-    stopped_or(member, without_leader(member, metadata, without))
+    let leaderless = leaderless(member, origin.metadata);
+    let moves_on = requires_leader(origin.metadata) && moves_on(member, origin);
+    let watched = member.clone();
+    stopped_or(member, async move {
+        tokio::select! {
+            biased;
+            status = leaderless => status,
+            () = stays(&watched, |_| watched.is_fenced()), if moves_on => status::no_connection(),
+        }
+    })
 }
 
 /// Resolves to an error if the call requires a leader and there has been none for too long. No
@@ -83,7 +92,19 @@ pub fn leaderless(
     member: &Arc<Member>,
     metadata: &MetadataMap,
 ) -> impl Future<Output = Status> + Send + use<> {
-    without_leader(member, metadata, |_, leader| leader.0 == 0)
+    let member = member.clone();
+    let requires_leader = requires_leader(metadata);
+    let began_leaderless = member.leader().is_none();
+    async move {
+        if !requires_leader {
+            return std::future::pending().await;
+        }
+        if began_leaderless && let Err(status) = await_leader(&member).await {
+            return status;
+        }
+        stays(&member, |leader| leader.0 == 0).await;
+        status::no_leader()
+    }
 }
 
 fn stopped_or<E: Future<Output = Status> + Send>(
@@ -100,29 +121,14 @@ fn stopped_or<E: Future<Output = Status> + Send>(
     }
 }
 
-/// `without` decides whether the member's current state counts as having no leader.
-fn without_leader(
-    member: &Arc<Member>,
-    metadata: &MetadataMap,
-    without: fn(&Member, MemberId) -> bool,
-) -> impl Future<Output = Status> + Send + use<> {
-    let member = member.clone();
-    let requires_leader = requires_leader(metadata);
-    let began_leaderless = member.leader().is_none();
-    async move {
-        if !requires_leader {
-            return std::future::pending().await;
-        }
-        if began_leaderless && let Err(status) = await_leader(&member).await {
-            return status;
-        }
-        loop {
-            member.leader_or_none_that(|leader| without(&member, leader)).await;
-            let back = member.leader_or_none_that(|leader| !without(&member, leader));
-            let patience = NO_LEADER_TIMEOUTS * member.limits().election;
-            if tokio::time::timeout(patience, back).await.is_err() {
-                return status::no_leader();
-            }
+/// Resolves once `holds`, which gets the leader or 0, has been true for [`NO_LEADER_TIMEOUTS`].
+async fn stays(member: &Member, holds: impl Fn(MemberId) -> bool) {
+    loop {
+        member.leader_or_none_that(&holds).await;
+        let ended = member.leader_or_none_that(|leader| !holds(leader));
+        let limit = NO_LEADER_TIMEOUTS * member.limits().election;
+        if tokio::time::timeout(limit, ended).await.is_err() {
+            return;
         }
     }
 }
@@ -252,21 +258,31 @@ mod tests {
     /// A member whose disk hangs can still forward keep-alives, but its watchers would get no
     /// events.
     #[test]
-    fn only_streams_of_changes_leave_a_fenced_member() {
+    fn only_watches_that_resume_elsewhere_leave_a_fenced_member() {
         actix::System::new().block_on(async {
             let member = member(false).member;
             member.shared().set_leader(MemberId(2));
             let mut leases = Box::pin(stopped_or_leaderless(&member, &with_leader()));
-            let mut careless = Box::pin(stopped_or_unchanging(&member, &MetadataMap::new()));
-            let mut careful = Box::pin(stopped_or_unchanging(&member, &with_leader()));
+            let watch = |headers: &[&'static str]| {
+                let mut request = tonic::Request::new(());
+                for name in headers {
+                    request.metadata_mut().insert(*name, "true".parse().unwrap());
+                }
+                Box::pin(stopped_or_unchanging(&member, RequestContext::of(&request)))
+            };
+            let mut careless = watch(&["client-api-version"]);
+            let mut unmarked = watch(&["hasleader"]);
+            let mut careful = watch(&["client-api-version", "hasleader"]);
             member.shared().set_fenced(true);
             let fenced = Instant::now();
             tokio::select! {
-                status = &mut careful => {
-                    assert_eq!(status.message(), status::no_leader().message());
-                }
+                biased;
                 _ = &mut leases => panic!("there is a leader"),
                 _ = &mut careless => panic!("never asked for a leader"),
+                _ = &mut unmarked => panic!("may not resume its watches"),
+                status = &mut careful => {
+                    assert_eq!(status.message(), status::no_connection().message());
+                }
             }
             assert!(fenced.elapsed() >= NO_LEADER_TIMEOUTS * member.limits().election);
         });

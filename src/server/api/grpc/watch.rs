@@ -21,6 +21,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::audit::{self, Auditor};
 use super::call::{RequestContext, open_session, remote};
 use super::deadline::Deadline;
+use super::failover;
 use super::read::{Encoding, Gzip, put_json};
 use super::request_buffer::RequestBuffer;
 use super::request_stream::RequestStream;
@@ -40,6 +41,7 @@ use crate::core::watch::{self, CancelReason};
 use crate::member::{Member, WatchStream};
 use crate::metrics::{Method, Metrics};
 use crate::scheduler::Scheduler;
+use crate::status;
 
 #[derive(Clone)]
 pub struct Watch(pub Arc<Access>);
@@ -363,8 +365,9 @@ impl Watch {
         let (call, credentials, trace) = open_session(&access, Method::Watch, origin, false)?;
         let account = origin.account().cloned();
         let (remote, auditor) = (remote(request.extensions()), Auditor::of(&access, origin));
-        let stopped = stopped_or_unchanging(&member, request.metadata());
-        let (unreadable, told) = oneshot::channel();
+        let stopped = stopped_or_unchanging(&member, origin);
+        let moves_on = failover::moves_on(&member, origin);
+        let (fail, told) = oneshot::channel();
         let end = Box::pin(async move {
             tokio::select! {
                 biased;
@@ -387,7 +390,7 @@ impl Watch {
                     Ok(request) => request,
                     Err(status) => {
                         // Sending fails only if the client has already disconnected.
-                        unreadable.send(status).ok();
+                        fail.send(status).ok();
                         return;
                     }
                 };
@@ -408,8 +411,14 @@ impl Watch {
                             Method::Watch,
                             credentials,
                             create,
-                        )
-                        .await;
+                        );
+                        let permission =
+                            failover::in_stream(&access.member, moves_on, permission).await;
+                        if permission.as_ref().is_err_and(status::is_not_serving) {
+                            // A cancelled watcher would be gone for good, but a stream is opened again.
+                            fail.send(status::no_connection()).ok();
+                            return;
+                        }
                         let user = permission.as_ref().ok().and_then(Principal::user);
                         let labels = labels_of(account.as_ref(), &create.key).with_user(user);
                         access.member.record_usage(&labels, Usage::request(create.encoded_len()));

@@ -4,10 +4,11 @@ use quorate_proto::{raftpb, walpb};
 
 use super::{DirectoryError, MemberStorage, evidence};
 use crate::config::Config;
+use crate::core::repair::trust::Founding;
 use crate::core::repair::{DamageKind, Finding};
 use crate::core::types::Index;
 use crate::storage::initial_log::InitialLog;
-use crate::storage::lineage_file::LineageFile;
+use crate::storage::lineage_file::{LineageFile, SavedLineage};
 use crate::storage::snap_dir::SavedData;
 use crate::storage::snap_fallback::{self, Fallback};
 use crate::storage::wal::{self, InspectedWal, RecoveredWal, WalLog, newest};
@@ -52,9 +53,12 @@ pub(super) fn create(
         );
         return Err(Finding::new(DamageKind::Wal, cause).into());
     }
+    // Each founder has one entry, and a member that joins has none.
+    let is_alone = initial_log.entries.len() == 1;
+    let founding = (is_alone && !config.cluster.force_new).then_some(Founding::Alone);
     // First, so that no crash leaves the new log with the lineage of another.
     LineageFile::new(member_storage.disk.clone(), &config.member.data_dir)
-        .write(&initial_log.lineage.into())?;
+        .write(&SavedLineage { founding, ..initial_log.lineage.into() })?;
     initial_log.write_log(&member_storage.disk, &wal_dir, member_storage.wal)?;
     Ok(())
 }

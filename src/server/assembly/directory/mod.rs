@@ -19,7 +19,7 @@ use engine_api::{Durability, Engine, EngineError, Table, View};
 use quorate_proto::raftpb;
 
 use crate::actors::spawn::{hand_over, together};
-use crate::bootstrap::BootstrapError;
+use crate::bootstrap::{BootstrapError, lone_founder};
 use crate::config::{Config, Url};
 use crate::core::apply::{RestoredMachine, StateMachine, StoredState};
 use crate::core::lease::min_ttl;
@@ -194,6 +194,11 @@ pub fn read_directory(
     member_storage: &MemberStorage,
     initial_log: Option<&InitialLog>,
 ) -> Result<RecoveredMember, DirectoryError> {
+    let file = LineageFile::new(member_storage.disk.clone(), &config.member.data_dir);
+    if initial_log.is_none() {
+        lone_founder::check_start(config, &file)?;
+    }
+    let was_run_by_etcd = v2_state::was_run_by_etcd(config, member_storage);
     member_storage.installer.clean()?;
     if initial_log.is_none() {
         log::check_engine_is_there(config, member_storage)?;
@@ -218,6 +223,9 @@ pub fn read_directory(
     );
     let mut state = State::new(judged, read?);
     let log::OpenedWal { log, recovered, mut snapshot, data } = opened?;
+    if was_run_by_etcd && data.is_none() {
+        v2_state::save_if_absent(config, member_storage, &mut snapshot, &state.machine.members)?;
+    }
     // Before the engine is replaced: the file may be damaged.
     let v2 = v2_state::read(
         config,
@@ -254,7 +262,6 @@ pub fn read_directory(
     machine.members.cluster_id = cluster_id;
     machine.v2 = v2_state::replay(config, &machine, v2, &recovered.entries, member_storage.now)?;
     let remotes = initial_log.map_or_else(Vec::new, |initial_log| initial_log.remotes.clone());
-    let file = LineageFile::new(member_storage.disk.clone(), &config.member.data_dir);
     if is_of_restore(&recovered.hard_state) {
         identify_restore(&file, &machine, &*engine)?;
     }
@@ -668,6 +675,32 @@ mod tests {
         std::fs::remove_file(snapshots.dir().with_extension("copy")).unwrap();
         let RecoveredWal { start, entries, .. } = open(newest).recovered;
         assert_eq!((start.index(), entries.len()), (older, 30));
+    }
+
+    #[test]
+    fn a_directory_of_etcd_needs_no_snapshot_file_while_the_v2_api_is_off() {
+        let (_dir, mut config, snapshots, index) = received(engines::etcds().unwrap());
+        let right = read(&config, &snapshots).unwrap().machine;
+        let name = SnapName { term: right.term().0, index };
+        std::fs::remove_file(snapshots.dir().join(name.to_string())).unwrap();
+        std::fs::remove_file(snapshots.dir().with_extension("copy")).unwrap();
+        let is_refused = |config: &Config| {
+            matches!(read(config, &snapshots), Err(DirectoryError::SnapshotLost { .. }))
+        };
+        let run_etcd = |config: &Config| {
+            crate::storage::wal::remove_mark(&OsDisk, &config.member.wal_dir()).unwrap()
+        };
+        assert!(is_refused(&config), "Quorate may have kept keys in that file");
+        run_etcd(&config);
+        config.listen.v2 = true;
+        assert!(is_refused(&config));
+        run_etcd(&config);
+        config.listen.v2 = false;
+        for _ in 0..2 {
+            let mut found = read(&config, &snapshots).unwrap();
+            check(&mut found, index);
+            assert_eq!(found.machine.members, right.members);
+        }
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! The state of the v2 API in a data directory. Only the snapshot and the WAL behind it hold this
 //! state.
 
+use std::path::PathBuf;
+
 use quorate_proto::raftpb;
 
 use super::{DirectoryError, MemberStorage};
@@ -11,6 +13,7 @@ use crate::core::membership::Membership;
 use crate::core::snap::{SnapName, V2Membership};
 use crate::core::v2::{ReplayError, Store, Timestamp};
 use crate::storage::snap_dir::SavedData;
+use crate::storage::wal::SYNC_MARK;
 
 /// The state in a file that nobody has checked yet.
 pub(super) struct UncheckedState {
@@ -23,6 +26,32 @@ pub(super) struct UncheckedState {
 pub(super) fn read_ahead(member_storage: &MemberStorage) -> Option<UncheckedState> {
     let data = member_storage.snapshots.open_newest_unchecked().ok()??;
     Some(UncheckedState { name: data.name, store: Store::recover_from(&data).ok()? })
+}
+
+/// Whether etcd was the last to write the directory. It deletes Quorate's sync mark when it starts.
+/// This has to be asked before the WAL is opened.
+pub(super) fn was_run_by_etcd(config: &Config, member_storage: &MemberStorage) -> bool {
+    let has = |path: PathBuf| member_storage.disk.exists(&path).ok();
+    has(config.member.wal_dir().join(SYNC_MARK)) == Some(false)
+        && has(member_storage.snapshots.dir().join("db")) == Some(true)
+}
+
+/// Writes the snapshot file that etcd leaves out from 3.8 on, with the `members` of its database.
+/// Nothing can be lost by that, because etcd refuses keys of the v2 API from 3.6 on.
+pub(super) fn save_if_absent(
+    config: &Config,
+    member_storage: &MemberStorage,
+    snapshot: &mut raftpb::Snapshot,
+    members: &Membership,
+) -> Result<(), DirectoryError> {
+    let index = snapshot.metadata.as_ref().map_or(0, |metadata| metadata.index);
+    let has_no_v2 = members.cluster_version.is_some_and(|it| (it.major, it.minor) >= (3, 6));
+    if index > 0 && snapshot.data.is_empty() && has_no_v2 && !config.listen.v2 {
+        snapshot.data = V2Membership::from(members).to_v2_store().into();
+        let path = member_storage.snapshots.save(snapshot)?.path;
+        tracing::info!(path = %path.display(), "wrote the snapshot file that etcd has left out");
+    }
+    Ok(())
 }
 
 /// The state in a snapshot, whose data may still be in its file. This file is sound.

@@ -111,7 +111,7 @@ impl Joined {
     /// Whether `list`, the answer of `peer`, shows that `sender` has joined.
     fn shows_joined(&self, peer: MemberId, list: &RemoteCluster, sender: MemberId) -> bool {
         if peer != sender {
-            let is_known = self.shared.heeds(peer) || (list.lineage.is_none() && self.has(peer));
+            let is_known = self.shared.trusts(peer) || (list.lineage.is_none() && self.has(peer));
             return is_known && has_run(&list.members, sender);
         }
         // This release would name the restore, so it has founded the cluster without the data.

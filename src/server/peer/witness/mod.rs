@@ -137,7 +137,7 @@ impl Witness {
     /// Whether this member believes `from` that it was removed. The cluster before a restore may have removed its ID.
     pub(super) fn believes_removal(&self, from: MemberId) -> bool {
         let believes = self.shared.lineage.restore.is_none()
-            || self.shared.heeds(from)
+            || self.shared.trusts(from)
             || self.joined.has(from);
         if !believes {
             self.joined.examine(from);

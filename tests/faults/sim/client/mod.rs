@@ -21,7 +21,7 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use tokio::time::Instant;
 
 use crate::history::{Read, Watched, Write};
-use crate::users::{Access, User, is_denied};
+use crate::users::{Access, MARK, User, is_denied};
 use crate::world::{Failure, World};
 
 /// Keys that all clients share.
@@ -36,6 +36,8 @@ pub struct Client {
     pub world: Rc<World>,
     pub random: fastrand::Rng,
     pub name: usize,
+    /// Whether it marks its puts. If not, a member that cannot serve holds them.
+    pub moves_on: bool,
     user: User,
     written: usize,
     /// The leases of this client, with their TTLs.
@@ -54,7 +56,15 @@ impl Client {
             true if name < SUPERVISOR && random.u32(0..3) == 0 => User::Alice,
             true => User::Root,
         };
-        Client { world: world.clone(), random, name, user, written: 0, leases: Vec::new() }
+        Client {
+            world: world.clone(),
+            random,
+            name,
+            moves_on: true,
+            user,
+            written: 0,
+            leases: Vec::new(),
+        }
     }
 
     /// Compares an answer with the user's permissions.
@@ -115,6 +125,7 @@ impl Client {
 
     /// Calls until `end`.
     pub async fn run(mut self, end: Instant) {
+        self.moves_on = self.name.is_multiple_of(2);
         while Instant::now() < end {
             self.call().await;
             let pause = self.random.u64(0..60);
@@ -150,8 +161,12 @@ impl Client {
         };
         let request =
             pb::PutRequest { key: key.clone(), value: value.clone(), lease, ..Default::default() };
+        let mut request = user.asks(request);
+        if !self.moves_on {
+            request.metadata_mut().remove(MARK);
+        }
         let put = self.world.call(at, |access| async move {
-            Kv(access).put(user.asks(request)).await.map(tonic::Response::into_inner)
+            Kv(access).put(request).await.map(tonic::Response::into_inner)
         });
         let put = put.await;
         self.judge("write", may, &put);

@@ -25,6 +25,7 @@ pub(crate) fn lineage(
         Standing::Current if !machine.has_lineage || machine.damage.loss.is_some() => {}
         Standing::Current if due.is_none_or(|due| due == own) => world.lineage.set(Some(own)),
         Standing::Current => return Err(format!("it starts with {own:?} instead of {due:?}")),
+        Standing::Apart => {}
         _ if due == Some(own) => machine.set_standing(Standing::Current),
         Standing::Awaiting => return Err("it starts without the accepted copy".into()),
         Standing::Former => {}

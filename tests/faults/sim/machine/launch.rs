@@ -8,7 +8,6 @@ use std::time::Duration;
 use quorate::actors::exit::{Exit, Reason};
 use quorate::actors::monitor::Monitor;
 use quorate::actors::peer_messages::MAILBOX;
-use quorate::actors::raft::EndQuarantine;
 use quorate::actors::shared::{PublishedState, Shared};
 use quorate::actors::spawn::{Mailbox, Threads};
 use quorate::assembly::{
@@ -16,12 +15,12 @@ use quorate::assembly::{
 };
 use quorate::auth::token::Tokens;
 use quorate::bootstrap::prior_run::InitialMember;
-use quorate::config::{Config, Gate};
+use quorate::config::{Config, Gate, Url};
 use quorate::core::raft::Node;
 use quorate::core::repair::witness::Position;
 use quorate::core::types::Index;
 use quorate::metrics::Metrics;
-use quorate::peer::context::{self, PeerContext, RaftHandle};
+use quorate::peer::context::{self, Dial, PeerContext, RaftHandle};
 use quorate::peer::hashkv::HashClient;
 use quorate::peer::questions;
 use quorate::peer::snapshot::{FromEngine, Snapshots};
@@ -34,7 +33,7 @@ use tokio::time::Instant;
 
 use super::threads::Loops;
 use super::{Event, Process, Start, StartError, WorldClock};
-use crate::network::{Port, Wire};
+use crate::network::{Network, Port, Wire};
 
 /// The index is saved after so few changes that a short life has starts with it and without it.
 const INDEX_CHANGES: u64 = 20;
@@ -75,6 +74,7 @@ impl Start {
         let index = node.last_index();
         let log_end = Position { term: node.term_at(index).unwrap_or_default(), index };
         let snapshots = storage.snapshots.clone();
+        let disk = storage.disk.clone();
         let StartedMember { access, actors, monitor, .. } =
             assembly::start(config, storage, found, node, parts, &mut loops);
         let checks = Checks {
@@ -111,11 +111,18 @@ impl Start {
         tasks.spawn_local(witness.clone().examine_peers(dialer.clone()));
         let (moved, exit) = (assembly::watch_paths(self.pinned.clone()), checks.exit.clone());
         tasks.spawn_local(async move { exit.fail("data directory", &moved.await) });
-        if let Some(founder) = founder {
+        if founder.is_some() {
             self.note_unknown_dialers(&shared, &net, &witness);
-            let heartbeat = Duration::from_millis(config.raft.heartbeat_ms);
-            tasks.spawn_local(end_quarantine(founder, net.clone(), heartbeat, checks.clone()));
         }
+        if shared.published.load().members.members().count() <= 1 {
+            tasks.spawn_local(note_dials(
+                self.network.clone(),
+                self.at,
+                self.url.clone(),
+                net.clone(),
+            ));
+        }
+        tasks.spawn_local(assembly::check_founder(config, disk, founder, net.clone(), &checks));
         let reporter = self.has_witnesses.then(|| witness.clone());
         tasks.spawn_local(serve(
             config.clone(),
@@ -172,6 +179,7 @@ impl Start {
         for peer in self.network.peers_of(&self.url) {
             let id = peer.shared.member_id;
             if self.network.connects(peer.at, self.at)
+                && peer.shared.cluster_id == shared.cluster_id
                 && shared.published.load().members.get(id).is_none()
                 && witness.check_restore(id, peer.shared.claim()).is_ok()
             {
@@ -222,22 +230,17 @@ impl Start {
     }
 }
 
-async fn end_quarantine(
-    founder: InitialMember,
-    net: Arc<PeerContext>,
-    heartbeat: Duration,
-    checks: Checks,
-) {
-    let checked = match founder.is_alone() {
-        true => founder.wait_for_dials(&net, heartbeat).await,
-        false => founder.wait_for_quorum(&checks.dialer).await,
-    };
-    match checked {
-        Ok(()) => checks.actors.raft.do_send(EndQuarantine),
-        Err(error) => match error.finding() {
-            Some(finding) => checks.exit.damaged(finding),
-            None => checks.exit.fail("bootstrap", &error),
-        },
+/// The simulator has no streams, so this stands in for the dials that a lone member gets from the
+/// members that list its URL.
+async fn note_dials(network: Arc<Network>, at: usize, url: Url, net: Arc<PeerContext>) {
+    while net.members.load().members().count() <= 1 {
+        for peer in network.peers_of(&url) {
+            if peer.at != at && network.connects(peer.at, at) {
+                let dial = Dial { from: peer.shared.member_id, urls: vec![peer.url.clone()] };
+                net.last_dial.send_replace(Some(dial));
+            }
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 

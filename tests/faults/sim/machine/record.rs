@@ -22,6 +22,8 @@ pub struct Record {
     pub scrubs: usize,
     /// A part of the error with which a script expects its process to end. `None` again once it has.
     pub expected_error: Option<&'static str>,
+    /// The error with which the last process of a member that is [`Standing::Apart`] has ended.
+    pub last_error: Option<String>,
     /// Its next repair loses power at this change of the disk.
     pub power_lost_at: Rc<Cell<Option<u64>>>,
 }
@@ -34,6 +36,8 @@ pub enum Standing {
     Former,
     /// The same, but its member may only start with the accepted copy.
     Awaiting,
+    /// Its member may have founded a cluster of its own. Clients do not call it, and it may fail.
+    Apart,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -213,7 +213,10 @@ impl Start {
         let initial_log = match plan {
             Plan::Restart => None,
             Plan::NewCluster => Some(new_cluster::found(config, dialer).await?),
-            Plan::Join => Some(join::join(config, dialer, server_version(), &address_of).await?),
+            Plan::Join => {
+                let joined = join::join(config, dialer, server_version(), &address_of).await;
+                Some(joined.map_err(|error| error.of_joining(config))?)
+            }
         };
         let (engines, now) = (self.engines.clone(), self.calendar.now());
         let storage = storage(self.pinned.clone(), engines, self.is_unchecked, self.wal, now)?;

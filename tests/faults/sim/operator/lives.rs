@@ -22,11 +22,11 @@ fn founded(random: &mut Rng) -> Layout {
     Layout::Founded(if random.u32(0..4) == 0 { 5 } else { 3 })
 }
 
-async fn pause(random: &mut Rng, max_ms: u64) {
+pub(super) async fn pause(random: &mut Rng, max_ms: u64) {
     sleep(Duration::from_millis(random.u64(0..max_ms))).await;
 }
 
-fn shuffled(places: impl IntoIterator<Item = usize>, random: &mut Rng) -> Vec<usize> {
+pub(super) fn shuffled(places: impl IntoIterator<Item = usize>, random: &mut Rng) -> Vec<usize> {
     let mut places = Vec::from_iter(places);
     random.shuffle(&mut places);
     places
@@ -72,7 +72,7 @@ async fn faults(world: &Rc<World>) {
     }
 }
 
-fn mend(world: &World) {
+pub(super) fn mend(world: &World) {
     world.network.heal();
     world.network.set_weather(Weather::FAIR);
 }

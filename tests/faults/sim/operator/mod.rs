@@ -3,7 +3,10 @@
 //! [`Operator`] has their steps, which tests script and [`lives`] chooses at random. A restore and a rollback give up a
 //! part of the history. Members that still have it are [`Standing::Former`], and all others pass the usual checks.
 
+pub mod founders;
 pub mod lives;
+pub mod locks;
+pub mod priorities;
 mod restore;
 mod rollback;
 mod volumes;

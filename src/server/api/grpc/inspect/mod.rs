@@ -243,7 +243,7 @@ mod tests {
                     break reply;
                 }
             };
-            read_index.send(Ok(())).unwrap();
+            read_index.send(()).unwrap();
             assert_eq!(slices.recv().await, Some(()));
 
             // The transport drops the call when its client resets the stream.

@@ -1,14 +1,21 @@
 //! Scripted leader changes. The simulator checks that no write is applied twice, and that no lease
 //! ends early.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate::access::Access;
+use quorate::api::grpc::kv::Kv;
 use quorate::api::grpc::lease::Lease;
 use quorate::core::types::{LeaseId, MemberId};
+use quorate::member::refusable;
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::kv_server::Kv as _;
 use quorate_proto::etcdserverpb::lease_server::Lease as _;
+use quorate_sim::machine::Machine;
 use quorate_sim::operator::{Layout, Operator};
+use quorate_sim::users::User;
 use quorate_sim::world::Failure;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep};
@@ -19,10 +26,6 @@ const TICK: Duration = Duration::from_millis(100);
 
 fn id(operator: &Operator, at: usize) -> MemberId {
     operator.machine(at).id.expect("it has run")
-}
-
-fn leads(operator: &Operator, at: usize) -> bool {
-    operator.world.process(at).is_some_and(|process| process.shared.is_leading())
 }
 
 /// Makes a member the leader, and waits until all know it.
@@ -38,7 +41,8 @@ fn put(operator: &Operator, at: usize) -> JoinHandle<bool> {
 }
 
 async fn read(operator: &Operator, at: usize) -> Result<(), Failure> {
-    operator.world.call(at, async |access| Ok(access.member.read_index().await?)).await
+    let read = async |access: Arc<Access>| Ok(refusable(true, access.member.read_index()).await?);
+    operator.world.call(at, read).await
 }
 
 async fn grant(operator: &Operator, ttl: i64) -> i64 {
@@ -50,8 +54,9 @@ async fn grant(operator: &Operator, ttl: i64) -> i64 {
 
 async fn renew(operator: &Operator, at: usize, lease: i64) -> bool {
     let (world, asked) = (&operator.world, Instant::now());
-    let renewed =
-        world.call(at, async move |access| access.member.keep_alive(LeaseId(lease)).await);
+    let renewed = world.call(at, async move |access| {
+        refusable(true, access.member.keep_alive(LeaseId(lease))).await
+    });
     let Ok(ttl @ 1..) = renewed.await else { return false };
     world.history.borrow_mut().lease_renewed(lease, ttl, asked);
     true
@@ -184,8 +189,8 @@ async fn renew_at_a_deposed_leader(operator: &Operator, then: impl AsyncFn(usize
             }
         };
         let electing = async {
-            operator.until("an election", || leads(operator, 1) || leads(operator, 2)).await;
-            then(if leads(operator, 1) { 1 } else { 2 }, lease).await;
+            operator.until("an election", || operator.leads(1) || operator.leads(2)).await;
+            then(if operator.leads(1) { 1 } else { 2 }, lease).await;
         };
         tokio::join!(renewing, electing);
         let member = operator.world.process(1).unwrap().access.member.clone();
@@ -245,7 +250,7 @@ fn an_isolated_member_refuses_only_what_it_has_not_proposed() {
         let asked = Instant::now();
         assert!(!put(operator, 2).await.unwrap());
         assert!(read(operator, 2).await.is_err() && !renew(operator, 2, lease).await);
-        assert!((2 * TICK..3 * TICK).contains(&asked.elapsed()), "{:?}", asked.elapsed());
+        assert!((TICK..2 * TICK).contains(&asked.elapsed()), "{:?}", asked.elapsed());
         assert_eq!(operator.world.history.borrow().refused.len(), 1, "refused writes");
         operator.world.network.heal();
         assert!(proposed.await.unwrap());
@@ -253,25 +258,126 @@ fn an_isolated_member_refuses_only_what_it_has_not_proposed() {
     });
 }
 
+/// Begins a put of a client that is not known to try another member.
+fn unmarked_put(operator: &Operator, at: usize) -> JoinHandle<bool> {
+    let mut client = operator.client();
+    client.moves_on = false;
+    spawn_local(async move { client.put_at(at).await })
+}
+
+/// Makes unmarked calls on member 2 once `fail` has struck, and requires that all succeed.
+async fn calls_are_held(operator: &Operator, fail: impl Fn(), notices_after: Duration) {
+    lead(operator, 0).await;
+    let lease = LeaseId(grant(operator, 60).await);
+    fail();
+    operator.put(0, 1).await;
+    sleep(notices_after).await;
+    assert!(!operator.world.process(2).unwrap().shared.is_serving());
+    let read = operator.world.call(2, async |access| Ok(access.member.read_index().await?));
+    let renewal = operator.world.call(2, async move |access| access.member.keep_alive(lease).await);
+    let recovery = async {
+        sleep(20 * TICK).await;
+        operator.world.network.heal();
+    };
+    let (put, read, renewal, ()) = tokio::join!(unmarked_put(operator, 2), read, renewal, recovery);
+    assert!(
+        matches!((&put, &read, &renewal), (Ok(true), Ok(()), Ok(60))),
+        "{put:?} {read:?} {renewal:?}"
+    );
+    operator.finish().await;
+}
+
+#[test]
+fn a_member_that_is_cut_off_holds_unmarked_calls_until_it_is_back() {
+    operate_three(async |it| calls_are_held(it, || it.world.isolate(2), 31 * TICK).await);
+}
+
+#[test]
+fn a_member_whose_disk_hangs_holds_unmarked_calls_until_it_is_back() {
+    operate_three(async |operator| {
+        let hang = || operator.world.stop(2, Some("wal"), 35 * TICK);
+        calls_are_held(operator, hang, 15 * TICK).await;
+    });
+}
+
+#[test]
+fn without_fast_failover_a_hung_disk_refuses_no_marked_call() {
+    let prepare = |machine: &mut Machine| machine.config.extra_mut().fast_failover = false;
+    operate(Layout::Founded(3), prepare, async |operator| {
+        lead(operator, 0).await;
+        operator.world.stop(2, Some("wal"), 35 * TICK);
+        operator.put(0, 1).await;
+        sleep(15 * TICK).await;
+        assert!(put(operator, 2).await.unwrap());
+    });
+}
+
+/// etcd's Go client gives a call 100 attempts, 25 ms apart.
+#[test]
+fn a_client_with_one_endpoint_does_not_run_out_of_attempts() {
+    operate_three(async |operator| {
+        operator.world.isolate(2);
+        sleep(A_WHILE).await;
+        let attempts = async {
+            for _ in 0..100 {
+                let request =
+                    User::Anyone.asks(pb::RangeRequest { key: "k".into(), ..Default::default() });
+                match operator.world.call(2, async |access| Kv(access).range(request).await).await {
+                    Err(refusal) => assert!(refusal.is_refusal(), "{refusal:?}"),
+                    Ok(_) => return true,
+                }
+                sleep(TICK / 4).await;
+            }
+            false
+        };
+        let recovery = async {
+            sleep(Duration::from_secs(30)).await;
+            operator.world.network.heal();
+        };
+        assert!(tokio::join!(attempts, recovery).0);
+    });
+}
+
+#[test]
+fn links_that_are_all_back_within_half_a_second_depose_no_leader() {
+    operate_three(async |operator| {
+        lead(operator, 0).await;
+        let term = || operator.world.process(0).unwrap().shared.term();
+        let before = term();
+        for at in operator.all() {
+            operator.world.isolate(at);
+            operator.world.network.close_links(id(operator, at));
+        }
+        sleep(4 * TICK).await;
+        // The followers find each other before they find the leader.
+        operator.world.network.heal();
+        operator.world.isolate(0);
+        sleep(TICK * 3 / 2).await;
+        operator.world.network.heal();
+        sleep(A_WHILE).await;
+        assert!(operator.leads(0) && term() == before);
+    });
+}
+
 #[test]
 fn a_tie_breaker_hands_over_and_the_preferred_member_leads_again_after_a_minute() {
-    let prepare = |machine: &mut quorate_sim::machine::Machine| {
+    let prepare = |machine: &mut Machine| {
         machine.config.extra_mut().leader_priority = 1 - machine.name[1..].parse::<i64>().unwrap();
     };
     operate(Layout::Founded(3), prepare, async |operator| {
-        operator.until("the preferred member leads", || leads(operator, 0)).await;
+        operator.until("the preferred member leads", || operator.leads(0)).await;
         // Only the tie-breaker has the last entry, so it has to win.
         operator.world.network.lose_appends(Some(1));
         operator.put(0, 1).await;
         operator.stop([0]);
         operator.world.network.lose_appends(None);
-        operator.until("the tie-breaker leads", || leads(operator, 2)).await;
+        operator.until("the tie-breaker leads", || operator.leads(2)).await;
         sleep(A_WHILE).await;
-        assert!(leads(operator, 1));
+        assert!(operator.leads(1));
         operator.start([0]);
         sleep(Duration::from_secs(55)).await;
-        assert!(leads(operator, 1));
+        assert!(operator.leads(1));
         sleep(Duration::from_secs(10)).await;
-        assert!(leads(operator, 0));
+        assert!(operator.leads(0));
     });
 }

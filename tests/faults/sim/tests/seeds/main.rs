@@ -2,7 +2,10 @@
 
 mod backup;
 mod failover;
+mod founders;
+mod locks;
 mod mounts;
+mod priorities;
 mod repair;
 mod restores;
 mod rollbacks;
@@ -230,7 +233,8 @@ fn simulated_clusters_keep_their_promises() {
     }
 }
 
-const PROCEDURES: [Kind; 3] = [Kind::Mounts, Kind::Restores, Kind::Rollbacks];
+const PROCEDURES: [Kind; 6] =
+    [Kind::Mounts, Kind::Restores, Kind::Rollbacks, Kind::Founders, Kind::Locks, Kind::Priorities];
 
 /// The seeds of each procedure. `SIM_PROCEDURES` overrides it.
 const PROCEDURE_SEEDS: u64 = 16;
@@ -244,8 +248,13 @@ const EXPECTED_OF_PROCEDURES: &[&str] = &[
     "fault: power lost in accept-rollback",
     "fault: volume not mounted",
     "former member repaired",
+    "founder contested",
+    "founder repaired",
+    "lock call abandoned",
+    "lock held",
     "member ended by a mount",
     "member restored",
+    "preferred member leads again",
     "rollback accepted",
     "volume mounted late",
 ];

@@ -1,0 +1,56 @@
+//! Lets a founder into its cluster, or stops it because it has run before.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Checks;
+use crate::actors::raft::EndQuarantine;
+use crate::bootstrap::lone_founder::LoneFounder;
+use crate::bootstrap::prior_run::InitialMember;
+use crate::config::Config;
+use crate::peer::context::PeerContext;
+use crate::storage::disk::SharedDisk;
+use crate::storage::lineage_file::LineageFile;
+
+/// Ends the quarantine of `initial`, a founder that has not voted yet. For a member that has founded
+/// its cluster alone, it runs for as long as it has no other member.
+pub fn check_founder(
+    config: &Config,
+    disk: SharedDisk,
+    initial: Option<InitialMember>,
+    net: Arc<PeerContext>,
+    checks: &Checks,
+) -> impl Future<Output = ()> + use<> {
+    let heartbeat = Duration::from_millis(config.raft.heartbeat_ms);
+    let is_forced = config.cluster.force_new;
+    let raft = checks.actors.raft.clone();
+    let file = LineageFile::new(disk, &config.member.data_dir);
+    let shared = checks.shared.clone();
+    let lone = LoneFounder::new(config, file, shared, net.clone(), raft.clone(), checks.log_end);
+    async move {
+        if let Some(initial) = initial {
+            let checked = if initial.is_alone() && is_forced {
+                Ok(())
+            } else if initial.is_alone() {
+                initial.wait_for_dials(&net, heartbeat).await
+            } else {
+                initial.with_dials(net.founder_dials.clone()).wait_for_quorum(&net.dialer).await
+            };
+            if let Err(error) = checked {
+                return match error.finding() {
+                    Some(finding) => net.exit.damaged(finding),
+                    None => net.exit.fail("bootstrap", &error),
+                };
+            }
+            if let Some(lone) = &lone
+                && lone.examine_last_dial().await
+            {
+                return;
+            }
+            raft.do_send(EndQuarantine);
+        }
+        if let Some(lone) = lone {
+            lone.run().await;
+        }
+    }
+}

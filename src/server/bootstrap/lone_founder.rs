@@ -1,0 +1,157 @@
+//! Keeps a member whose directory was empty at a start from serving as a second cluster.
+//!
+//! With kubeadm, each member's `--initial-cluster` names only itself. After a late mount or a wipe,
+//! it founds a cluster, mostly with new IDs. Its real peers keep dialling it. A dial proves nothing,
+//! so the founder asks the dialler for its members, and `core::repair::trust` judges the answer.
+//!
+//! A founder that holds nothing of a client's is repaired as an empty directory. Any other keeps its
+//! data, and refuses to start until an operator has decided.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use actix::Addr;
+use tokio::time::{sleep, timeout};
+
+use super::BootstrapError;
+use super::prior_run::find_own;
+use crate::actors::raft::{GetStatus, RaftActor};
+use crate::actors::shared::Shared;
+use crate::actors::spawn::blocking;
+use crate::config::{Config, url};
+use crate::core::membership::MemberRecord;
+use crate::core::repair::Finding;
+use crate::core::repair::trust::{Founder, Founding};
+use crate::core::types::{ClusterId, Index, MemberId};
+use crate::peer::cluster_info;
+use crate::peer::context::PeerContext;
+use crate::storage::lineage_file::LineageFile;
+
+/// The pause between two questions. A peer that proves nothing dials until it is stopped.
+const PAUSE: Duration = Duration::from_millis(250);
+/// How long the applier has for its last entries. After that, they count as a client's writes.
+const LAST_ENTRIES: Duration = Duration::from_secs(5);
+const APPLIED_POLL: Duration = Duration::from_millis(10);
+
+/// Refuses the start of a founder that was contested. `--force-new-cluster` ends all doubt for good.
+pub fn check_start(config: &Config, file: &LineageFile) -> Result<(), BootstrapError> {
+    if config.cluster.force_new {
+        file.update(|saved| saved.founding = None)?;
+    }
+    match file.read()?.founding {
+        Some(Founding::Contested { cluster, peer }) => Err(contested(config, cluster, peer)),
+        _ => Ok(()),
+    }
+}
+
+fn contested(config: &Config, cluster: ClusterId, peer: MemberId) -> BootstrapError {
+    BootstrapError::Contested { dir: config.member.data_dir.clone(), cluster, peer }
+}
+
+/// A running member that has founded its cluster alone.
+pub struct LoneFounder {
+    config: Config,
+    file: LineageFile,
+    shared: Arc<Shared>,
+    net: Arc<PeerContext>,
+    raft: Addr<RaftActor>,
+    /// The last index in the raft log when this member started.
+    log_end: Index,
+}
+
+impl LoneFounder {
+    /// `None` for any other member.
+    pub fn new(
+        config: &Config,
+        file: LineageFile,
+        shared: Arc<Shared>,
+        net: Arc<PeerContext>,
+        raft: Addr<RaftActor>,
+        log_end: Index,
+    ) -> Option<Self> {
+        let is_alone = file.read().is_ok_and(|saved| saved.founding == Some(Founding::Alone));
+        is_alone.then(|| LoneFounder { config: config.clone(), file, shared, net, raft, log_end })
+    }
+
+    /// Examines each dial, until the member is stopped or has got a second member.
+    pub async fn run(self) {
+        let mut dials = self.net.last_dial.subscribe();
+        while !self.examine_last_dial().await {
+            sleep(PAUSE).await;
+            if dials.changed().await.is_err() || !self.judge(|it| it.may_be_contested()) {
+                return;
+            }
+        }
+    }
+
+    fn judge(&self, rule: impl FnOnce(Founder<'_>) -> bool) -> bool {
+        let members = &self.shared.published.load().members;
+        rule(Founder { founding: Some(Founding::Alone), members })
+    }
+
+    /// Asks the peer that has dialled last. Returns whether its answer has stopped the member.
+    pub async fn examine_last_dial(&self) -> bool {
+        let Some(dial) = self.net.last_dial.borrow().clone() else { return false };
+        let Ok(cluster) = cluster_info::cluster(&self.net.dialer, &dial.urls, false).await else {
+            return false;
+        };
+        // Until the raft log is applied, the state may lack members and acknowledged writes.
+        self.applied(self.log_end).await;
+        let own_urls = &self.config.cluster.advertise_peer_urls;
+        let is_own =
+            |member: &MemberRecord| find_own(std::slice::from_ref(member), own_urls).is_some();
+        let is_contested = self.judge(|it| it.is_contested_by(dial.from, &cluster.members, is_own));
+        if is_contested {
+            tracing::warn!(
+                "remote-peer-id" = %dial.from,
+                "remote-peer-urls" = url::join(&dial.urls),
+                "remote-peer-cluster-id" = %cluster.id,
+                "a peer lists this lone founder as a member of its own cluster"
+            );
+            self.stop(cluster.id, dial.from).await;
+        }
+        is_contested
+    }
+
+    async fn applied(&self, index: Index) {
+        while self.shared.published.load().applied < index {
+            sleep(APPLIED_POLL).await;
+        }
+    }
+
+    async fn stop(&self, cluster: ClusterId, peer: MemberId) {
+        let exit = &self.shared.exit;
+        exit.halt();
+        if !self.may_hold_writes().await {
+            return exit.damaged(Finding::founded_apart(cluster, peer));
+        }
+        let file = self.file.clone();
+        let verdict = Some(Founding::Contested { cluster, peer });
+        if let Ok(Err(error)) =
+            blocking(move || file.update(|saved| saved.founding = verdict)).await
+        {
+            tracing::warn!(%error, "cannot record that this member must not serve");
+        }
+        exit.fail("bootstrap", &contested(&self.config, cluster, peer));
+    }
+
+    /// Whether a repair could destroy what a client has written. Raft must have been halted.
+    async fn may_hold_writes(&self) -> bool {
+        // Once raft has answered, it commits nothing more, so no later write is acknowledged.
+        let is_settled = async {
+            self.raft.send(GetStatus).await.ok()?;
+            let committed = Index(self.shared.raft.committed.load(Ordering::Acquire));
+            self.applied(committed).await;
+            Some(())
+        };
+        if timeout(LAST_ENTRIES, is_settled).await != Ok(Some(())) {
+            return true;
+        }
+        let now = self.shared.published.load();
+        now.store.revision() > 1
+            || !now.leases.is_empty()
+            || now.auth.revision() > 1
+            || now.v2.is_used()
+    }
+}
