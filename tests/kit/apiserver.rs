@@ -1,6 +1,7 @@
 //! A real kube-apiserver that stores its objects in a [`Cluster`], and a client of its REST API.
 //!
-//! A test begins with `needs::require!(KubeApiserver)`, and starts its cluster with [`Deck::options`].
+//! A test begins with `needs::require!(KubeApiserver)`, and starts its cluster with [`Deck::options`]
+//! or without TLS.
 
 use std::fs;
 use std::process::Command;
@@ -56,7 +57,7 @@ impl ApiServer {
         let own = deck.signer.issue(&Leaf::named("kube-apiserver")).write(path, "apiserver");
         fs::write(path.join("tokens"), format!("{TOKEN},admin,admin,system:masters\n")).unwrap();
         let members: Vec<_> =
-            cluster.client_ports().iter().map(|port| format!("https://127.0.0.1:{port}")).collect();
+            (0..cluster.members.len()).map(|node| cluster.client_url(node)).collect();
         let mut command = Command::new(needs::path("kube-apiserver"));
         command.env_clear().current_dir(path).args([
             format!("--etcd-servers={}", members.join(",")),

@@ -13,6 +13,7 @@
 //! - cut: bytes are no longer taken from the sender, as when no packet gets through. The ends notice by their timeouts.
 //!   When the link is back, connections that were cut are reset, so withheld bytes are lost, not late. A connection
 //!   made while the link is cut seems open to the dialler, but gets no answer.
+//! - reset: connections are reset at once, and so is each new one, as when a proxy restarts.
 //! - delay: each piece is delivered later, by this time.
 //! - loss: a lost packet loses no bytes. It holds back all bytes behind it until it is sent again, after 200 ms, then
 //!   400 ms, then 800 ms. A new connection whose first packets are lost is refused.
@@ -21,6 +22,7 @@ use std::collections::HashMap;
 use std::io;
 use std::net::{SocketAddr, SocketAddrV4};
 use std::os::fd::AsRawFd;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
@@ -41,6 +43,7 @@ use super::random::Random;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Rule {
     pub cut: bool,
+    pub reset: bool,
     pub delay: Duration,
     /// The share of packets, and of new connections, that are lost.
     pub loss_percent: u64,
@@ -63,6 +66,7 @@ struct State {
     /// The processes of members that run, and of guests.
     processes: RwLock<HashMap<u32, Node>>,
     random: Mutex<Random>,
+    resets: AtomicUsize,
 }
 
 /// The network; it ends with this value.
@@ -80,6 +84,7 @@ impl Net {
             rules: watch::Sender::new(Rules::default()),
             processes: RwLock::default(),
             random: Mutex::new(Random::new(seed)),
+            resets: AtomicUsize::new(0),
         });
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let handle = runtime.handle().clone();
@@ -160,6 +165,11 @@ impl Net {
     pub fn part(&self, these: &[Node], those: &[Node]) {
         self.cut(these, those);
         self.cut(those, these);
+    }
+
+    /// The number of connections that rules have reset so far.
+    pub fn resets(&self) -> usize {
+        self.state.resets.load(Ordering::Relaxed)
     }
 
     /// Takes all rules away.
@@ -296,6 +306,7 @@ async fn serve(
         // These connections end with a reset, not in order. This call fails only if the socket is gone.
         dialler.set_zero_linger().ok();
         member.set_zero_linger().ok();
+        state.resets.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -330,6 +341,9 @@ async fn take(
     let mut last = Instant::now();
     loop {
         let rule = rule_of(&rules.borrow_and_update(), from, to);
+        if rule.reset {
+            return Err(WAS_CUT.into());
+        }
         if rule.cut {
             let back = rules.wait_for(|rules| !rule_of(rules, from, to).cut).await;
             // Without a network there is no connection either.

@@ -1,0 +1,36 @@
+"""The application of etcd3gw in the parity suite: with_etcd3gw.py NAME ENDPOINT."""
+
+import sys
+import threading
+from collections.abc import Iterable, Mapping
+from typing import Any
+from urllib.parse import urlsplit
+
+from etcd3gw.client import Etcd3Client
+
+from application import LEASE_SECONDS, run, say
+
+
+def report(events: Iterable[Mapping[str, Any]]) -> None:
+    for event in events:
+        say(f"event {event['kv']['value'].decode()}")
+    say("lost watch it has ended")
+
+
+def main() -> None:
+    name = sys.argv[1]
+    host, port = urlsplit(sys.argv[2]).netloc.split(":")
+    client = Etcd3Client(host, int(port))
+    lock = client.lock(name, ttl=LEASE_SECONDS)
+    if not lock.acquire():
+        sys.exit("the lock is taken")
+    say(f"holds lock {lock.key}")
+    events, _cancel = client.watch("marker")
+    say("holds watch")
+    threading.Thread(target=report, args=(events,), daemon=True).start()
+    key = f"{name}/key"
+    run(lambda: client.put(key, "value"), lambda: client.get(key), lock.refresh)
+
+
+if __name__ == "__main__":
+    main()
