@@ -7,7 +7,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use divan::{Bencher, counter::ItemsCount};
 use engine_api::{Batch, Durability, Engine, Options, Table};
-use engine_built_in as engines;
 use quorate_core::mvcc::encoding::revision_key;
 use quorate_core::types::Revision;
 
@@ -19,7 +18,7 @@ fn main() {
 }
 
 fn names() -> Vec<&'static str> {
-    engines::ALL.iter().map(|engine| engine.name()).collect()
+    engine_built_in::ALL.iter().map(|engine| engine.name()).collect()
 }
 
 fn key(row: i64) -> Bytes {
@@ -45,7 +44,7 @@ struct Filled {
 }
 
 fn filled(name: &str) -> Filled {
-    let built_in = engines::find(name).expect("a name of the registry");
+    let built_in = engine_built_in::find(name).expect("a name of the registry");
     let dir = tempfile::tempdir().expect("a directory");
     let place = built_in.dir(dir.path()).unwrap_or_else(|| dir.path().to_path_buf());
     let engine = built_in.open(&place, &Options::defaults(built_in.about)).expect("it opens");

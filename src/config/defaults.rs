@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use engine_built_in as engines;
 use quorate_core::lease::CHECKPOINT_INTERVAL_MS;
 
 use crate::*;
@@ -89,7 +88,7 @@ fn listen() -> Listen {
 
 fn storage() -> Storage {
     Storage {
-        engine: engines::DEFAULT,
+        engine: engine_built_in::DEFAULT,
         engine_options: BTreeMap::new(),
         quota_bytes: Some(DEFAULT_QUOTA_BYTES),
         quota_physical: PhysicalQuota::Derived,

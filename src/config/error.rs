@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use super::duration::GoDuration;
 use super::notice;
 use super::yaml::YamlError;
-use engine_built_in as engines;
 
 /// An error in flags, variables or the configuration file. If etcd has a text for a rule, the error has this text.
 #[derive(thiserror::Error, Debug)]
@@ -176,7 +175,7 @@ pub enum ConfigError {
     NotPositive { flag: &'static str, value: i64 },
     #[error("--{flag} must name at least one URL")]
     NoUrls { flag: &'static str },
-    #[error("unknown engine {name:?} (supported are {})", engines::names())]
+    #[error("unknown engine {name:?} (supported are {})", engine_built_in::names())]
     Engine { name: String },
     #[error("quorate: engine-options: {0}")]
     EngineOption(#[from] engine_api::OptionError),

@@ -21,7 +21,6 @@ use super::types::{
     ProxyMode, Retention, Rotation,
 };
 use super::url::{self, Scheme, Url, UrlError};
-use engine_built_in as engines;
 
 use super::{
     Config, DEFAULT_CLIENT_URL, DEFAULT_NAME, DEFAULT_PEER_URL, DEFAULT_QUOTA_BYTES, PhysicalQuota,
@@ -353,9 +352,9 @@ pub(super) fn resolve(
     }
     config.storage.engine = match &*config.given.engine {
         // The data directory may hold another engine: its options are judged once the member has looked there.
-        "" => engines::DEFAULT,
+        "" => engine_built_in::DEFAULT,
         name => {
-            let engine = engines::find(name);
+            let engine = engine_built_in::find(name);
             let engine = engine.ok_or_else(|| ConfigError::Engine { name: name.to_owned() })?;
             Options::new(engine.about, &config.storage.engine_options)?;
             engine

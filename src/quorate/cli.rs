@@ -7,10 +7,10 @@ use std::net::UdpSocket;
 use std::path::Path;
 use std::process::ExitCode;
 
-use crate::config::{self, Asked, Config, ConfigError, Notice, Surroundings, Telling, help};
-use crate::logging::{self, LogError, Logging};
+use quorate_config::{Asked, Config, ConfigError, Notice, Surroundings, Telling, help};
+use quorate_telemetry::logging::{self, LogError, Logging};
 
-pub use crate::core::membership::{ETCD_VERSION, server_version};
+pub use quorate_core::membership::{ETCD_VERSION, server_version};
 
 /// The program that the command line names.
 #[derive(PartialEq, Eq, Debug)]
@@ -60,16 +60,16 @@ pub fn run_ctl(args: &[OsString]) -> Option<ExitCode> {
     let (program, rest) = match rest {
         _ if name == "etcdctl" => ("etcdctl", rest),
         [first, rest @ ..]
-            if first == "console" && !name.to_str().is_some_and(crate::utl::is_link) =>
+            if first == "console" && !name.to_str().is_some_and(quorate_utl::is_link) =>
         {
             end_by_signals();
-            return Some(crate::ctl::run_console(rest));
+            return Some(quorate_ctl::run_console(rest));
         }
         [first, rest @ ..] if first == "ctl" => ("quorate ctl", rest),
         _ => return None,
     };
     end_by_signals();
-    Some(crate::ctl::run(program, rest.to_vec(), crate::utl::run))
+    Some(quorate_ctl::run(program, rest.to_vec(), quorate_utl::run))
 }
 
 /// The program that the whole command line names: by the binary's own name, if a link calls it as a tool of etcd, else as
@@ -77,7 +77,7 @@ pub fn run_ctl(args: &[OsString]) -> Option<ExitCode> {
 pub fn called(args: &[String]) -> Program<'_> {
     let (own, rest) = args.split_first().map_or(("", args), |(own, rest)| (&**own, rest));
     let name = own.rsplit('/').next().unwrap_or(own);
-    if crate::utl::is_link(name) { Program::Linked(name, rest) } else { program(rest) }
+    if quorate_utl::is_link(name) { Program::Linked(name, rest) } else { program(rest) }
 }
 
 /// Runs the program that `args` name. `args` begin with the binary's own name. `serve` runs a member until it ends.
@@ -89,24 +89,24 @@ pub fn run(args: &[String], serve: fn(Config, Logging) -> ExitCode) -> ExitCode 
     match called(args) {
         // `Program` is released, and cannot get a variant for it.
         Program::Serve([first, rest @ ..]) if first == "console" => {
-            crate::ctl::run_console(&Vec::from_iter(rest.iter().map(OsString::from)))
+            quorate_ctl::run_console(&Vec::from_iter(rest.iter().map(OsString::from)))
         }
         Program::Serve([first, rest @ ..]) if first == "rehearse" => {
-            crate::rehearse::run(rest, crate::daemon::DRY_RUN)
+            quorate_rehearse::run(rest, crate::daemon::DRY_RUN)
         }
         Program::Serve(flags) => {
             answer_first_word(args, serve).unwrap_or_else(|| start(args, flags, serve))
         }
-        Program::Bench(args) => crate::bench::run(args.iter().map(Into::into)),
+        Program::Bench(args) => quorate_bench::run(args.iter().map(Into::into)),
         Program::LocalCluster(args) => crate::local_cluster::run(args),
-        Program::Engines(args) => crate::engines::list::run(args),
+        Program::Engines(args) => engine_built_in::list::run(args),
         Program::Ctl(args) => {
             let args = args.iter().map(OsString::from).collect();
-            crate::ctl::run("quorate ctl", args, crate::utl::run)
+            quorate_ctl::run("quorate ctl", args, quorate_utl::run)
         }
-        Program::Utl(args) => crate::utl::run(args),
+        Program::Utl(args) => quorate_utl::run(args),
         Program::Proxy(_) => proxy(args),
-        Program::Linked(name, args) => crate::utl::run_as(name, args),
+        Program::Linked(name, args) => quorate_utl::run_as(name, args),
         Program::Other(name) => {
             let text = format!("there is no program {name}: use quorate --proxy=on\n");
             say(std::io::stderr(), &text);
@@ -134,7 +134,7 @@ fn answer_first_word(args: &[String], serve: fn(Config, Logging) -> ExitCode) ->
             Some(ExitCode::SUCCESS)
         }
         _ => {
-            let tools = [("ctl", crate::ctl::command()), ("utl", crate::utl::command())];
+            let tools = [("ctl", quorate_ctl::command()), ("utl", quorate_utl::command())];
             let meant: Vec<_> = tools
                 .iter()
                 .filter(|(_, commands)| commands.find_subcommand(word).is_some())
@@ -159,7 +159,7 @@ fn end_by_signals() {
 fn start(args: &[String], flags: &[String], serve: fn(Config, Logging) -> ExitCode) -> ExitCode {
     let surroundings = Surroundings { env: environment(), default_host: &default_host };
     let mut notices = Vec::new();
-    let config = match config::load(flags, &surroundings, &mut notices) {
+    let config = match quorate_config::load(flags, &surroundings, &mut notices) {
         Ok(Asked::Serve(config)) => config,
         Ok(Asked::Help) => {
             say(std::io::stderr(), help::USAGE);
@@ -189,7 +189,7 @@ fn start(args: &[String], flags: &[String], serve: fn(Config, Logging) -> ExitCo
 
 /// Runs a proxy. It logs to stderr as a member does, whatever the environment says.
 fn proxy(args: &[String]) -> ExitCode {
-    let program = match crate::proxy::Program::parse(args) {
+    let program = match quorate_proxy::Program::parse(args) {
         Ok(program) => program,
         Err(refusal) if refusal.is_help => {
             say(std::io::stdout(), &refusal.text);
@@ -202,7 +202,7 @@ fn proxy(args: &[String]) -> ExitCode {
     };
     let mut log = Config::default().log;
     if program.is_verbose() {
-        log.level = config::LogLevel::Debug;
+        log.level = quorate_config::LogLevel::Debug;
     }
     let greeting = format!(
         "Point clients to {} (Quorate {} {})\n",
@@ -229,11 +229,13 @@ fn install_log(args: &[String], config: &Config) -> Result<Logging, LogError> {
     }
     let mut greeting = format!(
         "Point clients to {} (Quorate {}, data in {})\n",
-        config::url::join(&config.cluster.advertise_client_urls),
+        quorate_config::url::join(&config.cluster.advertise_client_urls),
         env!("CARGO_PKG_VERSION"),
         config.member.data_dir.display()
     );
-    if let Some(url) = console_url(config).filter(|_| config.proxy.mode == config::ProxyMode::Off) {
+    if let Some(url) =
+        console_url(config).filter(|_| config.proxy.mode == quorate_config::ProxyMode::Off)
+    {
         greeting += &format!("The console is at {url}\n");
     }
     Logging::install_for_people(&config.log, &greeting)
@@ -261,7 +263,7 @@ fn log_args(args: &[String]) {
     // A password on the command line is no secret to this machine, but the log may leave it.
     let mut hidden = false;
     let is_secret =
-        |name: &str| crate::config::flags::find(name).is_some_and(|flag| flag.is_secret());
+        |name: &str| quorate_config::flags::find(name).is_some_and(|flag| flag.is_secret());
     let shown = args.iter().map(|arg| {
         let name = arg.trim_start_matches('-');
         if std::mem::take(&mut hidden) {
@@ -296,7 +298,7 @@ fn refuse(args: &[String], error: &ConfigError, notices: &[Notice]) -> ExitCode 
             notices.iter().for_each(Notice::log);
             match error {
                 ConfigError::Shadowed(variable) => {
-                    crate::fatal!(
+                    quorate_telemetry::fatal!(
                         { "environment-variable" = variable },
                         "conflicting environment variable is shadowed by corresponding \
                          command-line flag (either unset environment variable or disable flag)"

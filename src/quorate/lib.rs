@@ -11,27 +11,20 @@
 //!
 //! The crates `engine-api` and `engine-conformance`, for an engine of your own, and `quorate-proto`, etcd's messages,
 //! keep their public items too. `tests/compatibility/released` uses all of them as another program would.
-//!
-//! # Inside
-//!
-//! All other modules are parts of the server. They are public for its tests and its simulator, and may change in any
-//! release. A module imports only from lower layers: `core` (pure) ← `actors` ← `member` ← `api` ← the daemon.
-//! ARCHITECTURE.md has the layers, and a map of the code.
 
 pub mod cli;
 pub mod daemon;
+#[doc(hidden)]
 pub mod local_cluster;
+#[doc(hidden)]
 pub mod signals;
+mod unstable;
 
+#[doc(inline)]
 pub use engine_built_in as engines;
-pub use quorate_bench as bench;
+#[doc(inline)]
 pub use quorate_config as config;
-pub use quorate_core as core;
-pub use quorate_ctl as ctl;
-pub use quorate_proxy as proxy;
-pub use quorate_rehearse as rehearse;
-pub use quorate_server::{
-    access, actors, admission, api, assembly, audit, auth, backup, bootstrap, fatal, logging,
-    member, metrics, peer, repair, scheduler, socket, spans, status, storage, tls,
-};
-pub use quorate_utl as utl;
+#[doc(inline)]
+pub use quorate_telemetry::logging;
+#[doc(hidden)]
+pub use unstable::*;

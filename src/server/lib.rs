@@ -1,7 +1,7 @@
 //! A member of a cluster: its actors, client API and peer network. The crate `quorate` runs it as a process.
 //!
-//! A module imports only from lower layers: `core` (pure) ← `storage` ← `actors` ← `member` ← `api` ← `assembly`.
-//! ARCHITECTURE.md has the layers, and a map of the code. All but [`quorate_telemetry::logging`] may change in any release.
+//! A module imports only from lower layers: `actors` ← `member` ← `api` ← `assembly`.
+//! ARCHITECTURE.md has the layers, and a map of the code. All of this crate may change in any release.
 
 pub mod access;
 pub mod actors;
@@ -18,10 +18,3 @@ pub mod scheduler;
 pub mod socket;
 pub mod status;
 pub mod tls;
-
-pub use engine_built_in as engines;
-pub use quorate_backup as backup;
-pub use quorate_config as config;
-pub use quorate_core as core;
-pub use quorate_storage as storage;
-pub use quorate_telemetry::{fatal, logging, metrics, profiler, spans};

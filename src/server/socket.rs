@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use quorate_telemetry::logging;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::server::TlsStream;
 
 use crate::auth::identity::ClientCert;
-use crate::logging;
 use crate::tls::san::{self, Sans};
 use crate::tls::{self, Handshakes};
 
@@ -372,6 +372,8 @@ impl Security {
 mod tests {
     use std::sync::Arc;
 
+    use quorate_config::Config;
+    use quorate_telemetry::metrics::Metrics;
     use rustls::ClientConfig;
     use rustls::crypto::aws_lc_rs;
     use rustls::pki_types::pem::PemObject;
@@ -380,8 +382,6 @@ mod tests {
     use tokio_rustls::TlsConnector;
 
     use super::*;
-    use crate::config::Config;
-    use crate::metrics::Metrics;
     use crate::tls::tests::pki::{Authority, Issued, Leaf, replace};
 
     const PATIENCE: Duration = Duration::from_secs(20);

@@ -1,19 +1,19 @@
 //! The errors that clients get: etcd's codes and texts. Clients match on the text.
 
+use quorate_core::apply::ApplyError;
+use quorate_core::auth::AuthError;
+use quorate_core::downgrade::DowngradeError;
+use quorate_core::lease::LeaseError;
+use quorate_core::membership::MembershipError;
+use quorate_core::mvcc::ReadError;
+use quorate_core::mvcc::txn::TxnError;
+use quorate_core::reconfig::ReconfigError;
+use quorate_core::validate::CheckError;
+use quorate_telemetry::metrics::Method;
 use tonic::{Code, Status};
 
 use crate::actors::damage::EngineFailure;
 use crate::actors::request::RequestError;
-use crate::core::apply::ApplyError;
-use crate::core::auth::AuthError;
-use crate::core::downgrade::DowngradeError;
-use crate::core::lease::LeaseError;
-use crate::core::membership::MembershipError;
-use crate::core::mvcc::ReadError;
-use crate::core::mvcc::txn::TxnError;
-use crate::core::reconfig::ReconfigError;
-use crate::core::validate::CheckError;
-use crate::metrics::Method;
 
 macro_rules! statuses {
     ($($(#[$doc:meta])* $name:ident = $code:ident $text:literal;)*) => {

@@ -24,20 +24,20 @@ use std::time::Instant;
 use clap::CommandFactory;
 use clap::error::ErrorKind;
 use engine_api::Options;
-
-use engine_built_in::{self as engines, BuiltIn};
+use engine_built_in as engines;
+use engine_built_in::BuiltIn;
+use quorate_config::slot::parse_options;
 use quorate_core::membership::ETCD_VERSION;
-use quorate_server::config::slot::parse_options;
-
-use arguments::{Cli, ConvertArgs, EngineTask, SnapshotTask, Task, with_two_dashes};
-use error::UtlError;
-use output::{Format, formatted, print, tell};
-use progress::TerminalProgress;
 use quorate_storage::offline::check::{Isolate, check};
 use quorate_storage::offline::convert::{Converted, convert};
 use quorate_storage::offline::error::OfflineError;
 use quorate_storage::offline::job::Job;
 use quorate_storage::offline::restore::restore;
+
+use arguments::{Cli, ConvertArgs, EngineTask, SnapshotTask, Task, with_two_dashes};
+use error::UtlError;
+use output::{Format, formatted, print, tell};
+use progress::TerminalProgress;
 use signals::{end_by_signal, is_signalled, note_signals};
 use snapshot::restore;
 
@@ -178,7 +178,8 @@ fn run_task(cli: Cli, program: &str) -> Result<ExitCode, UtlError> {
             print_converted(&converted, json)?;
         }
         Task::Completion(args) => {
-            let engines: Vec<&str> = engines::ALL.iter().map(|engine| engine.name()).collect();
+            let engines: Vec<&str> =
+                engine_built_in::ALL.iter().map(|engine| engine.name()).collect();
             let choices = [
                 ("write-out", &["fields", "json", "simple", "table"][..]),
                 ("engine", &engines[..]),
@@ -198,8 +199,11 @@ fn run_task(cli: Cli, program: &str) -> Result<ExitCode, UtlError> {
 /// The engine of this name, with these options.
 fn engine(name: &str, options: &str) -> Result<(&'static BuiltIn, Options), UtlError> {
     let refused = |what: String| UtlError::Refused(what);
-    let engine = engines::find(name).ok_or_else(|| {
-        refused(format!("--engine: unknown engine {name:?} (supported are {})", engines::names()))
+    let engine = engine_built_in::find(name).ok_or_else(|| {
+        refused(format!(
+            "--engine: unknown engine {name:?} (supported are {})",
+            engine_built_in::names()
+        ))
     })?;
     let given =
         parse_options(options).map_err(|what| refused(format!("--engine-options: {what}")))?;

@@ -1,6 +1,5 @@
 //! etcd's files, checked against a real etcd: it reads Quorate's files, and Quorate reads its files.
 
-use crate::kit::etcd::Etcd;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write;
@@ -10,19 +9,21 @@ use std::process::Command;
 use std::sync::Arc;
 
 use prost::Message;
-use quorate::core::bbolt::{
+use quorate_core::bbolt::{
     BucketSource, DigestWriter, PAGE_BYTES, Pairs, Reader, verify_digest, write_compact,
 };
-use quorate::core::snap::{V2Member, V2Membership, decode};
-use quorate::core::wal::RecordKind;
-use quorate::storage::disk::{Disk, DiskFile, OpenMode, OsDisk, SharedDisk};
-use quorate::storage::lock::{DataDirLock, LockError};
-use quorate::storage::snap_dir::SnapDir;
-use quorate::storage::wal::{self, InspectedWal, RecoveredWal, WalError, WalLog, WalOptions};
+use quorate_core::snap::{V2Member, V2Membership, decode};
+use quorate_core::wal::RecordKind;
 use quorate_proto::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, PutRequest};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::{leasepb, raftpb, walpb};
+use quorate_storage::disk::{Disk, DiskFile, OpenMode, OsDisk, SharedDisk};
+use quorate_storage::lock::{DataDirLock, LockError};
+use quorate_storage::snap_dir::SnapDir;
+use quorate_storage::wal::{self, InspectedWal, RecoveredWal, WalError, WalLog, WalOptions};
 use tempfile::TempDir;
+
+use crate::kit::etcd::Etcd;
 
 type Content = BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, Vec<u8>>>;
 

@@ -1,8 +1,6 @@
 //! The start of members, as processes: founding a cluster, joining, restarting, `--force-new-cluster`, and
 //! `local-cluster`. A real etcd takes part where it can.
 
-use crate::kit::process::wait_for;
-use crate::kit::{Process, member_flags, ports};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -14,11 +12,14 @@ use std::sync::{Arc, Mutex};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use prost::Message as _;
-use quorate::core::membership::{cluster_id, member_id};
 use quorate::daemon::NOT_STARTED;
-use quorate::storage::disk::OsDisk;
-use quorate::storage::wal::{self, RecoveredWal};
+use quorate_core::membership::{cluster_id, member_id};
 use quorate_proto::{raftpb, walpb};
+use quorate_storage::disk::OsDisk;
+use quorate_storage::wal::{self, RecoveredWal};
+
+use crate::kit::process::wait_for;
+use crate::kit::{Process, member_flags, ports};
 
 /// Free ports of the loopback device, all different.
 fn free<const N: usize>() -> [SocketAddr; N] {
@@ -259,7 +260,7 @@ fn a_founder_whose_data_is_lost_is_refused() {
     let ids = [own, id_of(&[&waiting.url()])];
     let metadata = walpb::Metadata {
         node_id: Some(own),
-        cluster_id: Some(cluster_id(ids.map(quorate::core::types::MemberId)).0),
+        cluster_id: Some(cluster_id(ids.map(quorate_core::types::MemberId)).0),
     };
     assert_eq!(wal.metadata, metadata);
 }
@@ -468,7 +469,7 @@ fn a_real_etcd_tells_who_joins() {
     let args = [initial.as_str(), "--initial-cluster-state=existing"];
     let refusal = setup.quorate(&args).refusal();
     let (id, url) = (id_of(&[&etcd_setup.peer_url()]), etcd_setup.peer_url());
-    let cluster = cluster_id([quorate::core::types::MemberId(id)]);
+    let cluster = cluster_id([quorate_core::types::MemberId(id)]);
     assert_eq!(
         refusal,
         format!(

@@ -11,33 +11,32 @@ use std::time::{Duration, Instant};
 use actix::prelude::*;
 use engine_api::{Batch, Durability, Engine, Table};
 use futures_util::StreamExt;
-use quorate::actors::exit::{Exit, Reason};
-use quorate::actors::peer_messages::{Liveness, Members, Send};
-use quorate::actors::raft::{Link, SnapshotDone, Step, Unreachable};
-use quorate::actors::spawn::{Mailbox, arbiter};
-use quorate::api::listener::{self, BoundSocket, ListenerServices, Workers};
-use quorate::config::Url;
-use quorate::core::bbolt::Reader;
-use quorate::core::bbolt::{self, ExportTarget, write_tables};
-use quorate::core::command::{Command, LoggedCommand};
-use quorate::core::membership::{MemberRecord, Membership};
-use quorate::core::raft::failover::Announcement;
-use quorate::core::raft::{MSG_APP, MSG_HEARTBEAT, MSG_PROP, MSG_SNAP};
-use quorate::core::snap::V2Membership;
-use quorate::core::types::{ClusterId, MemberId};
-use quorate::metrics::Metrics;
-use quorate::peer::client::Dialer;
-use quorate::peer::context::{Dependencies, Options, PeerContext, RaftHandle};
-use quorate::peer::network::{GetPeer, Network};
-use quorate::peer::raft_routes::{self, PeerHandler};
-use quorate::peer::snapshot::{Export, Snapshots};
-use quorate::socket::Security;
-use quorate::storage::disk::OsDisk;
-use quorate::storage::export::{ExportError, ExportedSnapshot};
-use quorate::storage::snap_dir::SnapDir;
-use quorate::storage::spool::SpoolFile;
+use quorate_config::Url;
+use quorate_core::bbolt::{self, ExportTarget, Reader, write_tables};
+use quorate_core::command::{Command, LoggedCommand};
+use quorate_core::membership::{MemberRecord, Membership};
+use quorate_core::raft::failover::Announcement;
+use quorate_core::raft::{MSG_APP, MSG_HEARTBEAT, MSG_PROP, MSG_SNAP};
+use quorate_core::snap::V2Membership;
+use quorate_core::types::{ClusterId, MemberId};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::{ConfState, Entry, Message as RaftMessage, Snapshot, SnapshotMetadata};
+use quorate_server::actors::exit::{Exit, Reason};
+use quorate_server::actors::peer_messages::{Liveness, Members, Send};
+use quorate_server::actors::raft::{Link, SnapshotDone, Step, Unreachable};
+use quorate_server::actors::spawn::{Mailbox, arbiter};
+use quorate_server::api::listener::{self, BoundSocket, ListenerServices, Workers};
+use quorate_server::peer::client::Dialer;
+use quorate_server::peer::context::{Dependencies, Options, PeerContext, RaftHandle};
+use quorate_server::peer::network::{GetPeer, Network};
+use quorate_server::peer::raft_routes::{self, PeerHandler};
+use quorate_server::peer::snapshot::{Export, Snapshots};
+use quorate_server::socket::Security;
+use quorate_storage::disk::OsDisk;
+use quorate_storage::export::{ExportError, ExportedSnapshot};
+use quorate_storage::snap_dir::SnapDir;
+use quorate_storage::spool::SpoolFile;
+use quorate_telemetry::metrics::Metrics;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -317,7 +316,7 @@ impl Node {
     fn files(&self) -> Vec<String> {
         let entries = std::fs::read_dir(self.dir.path()).unwrap();
         let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
-        names.filter(|name| quorate::storage::snap_dir::checksum_index(name).is_none()).collect()
+        names.filter(|name| quorate_storage::snap_dir::checksum_index(name).is_none()).collect()
     }
 
     /// `None` for a counter with labels that has not counted yet.

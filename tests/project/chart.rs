@@ -299,7 +299,7 @@ fn the_backup_reaches_the_members_and_a_restore_goes_before_them() {
     }
     let words = ["command", "args"].map(|part| restore[part].as_array().unwrap().clone()).concat();
     let words: Vec<&str> = words.iter().map(|word| word.as_str().unwrap()).collect();
-    quorate::utl::command().try_get_matches_from(&words[1..]).unwrap();
+    quorate_utl::command().try_get_matches_from(&words[1..]).unwrap();
     for (flag, variable) in [
         ("initial-cluster", "ETCD_INITIAL_CLUSTER"),
         ("initial-advertise-peer-urls", "ETCD_INITIAL_ADVERTISE_PEER_URLS"),
@@ -399,7 +399,7 @@ fn without_a_memory_limit_the_budget_follows_the_request() {
 
 #[test]
 fn the_default_volume_has_room_for_a_repair_at_the_default_quotas() {
-    use quorate::core::repair::policy::{Need, repair_bytes};
+    use quorate_core::repair::policy::{Need, repair_bytes};
     needs::require!(Program("helm"));
     let release = Release::of(json!({}));
     let size = release.claim()["resources"]["requests"]["storage"].as_str().unwrap();

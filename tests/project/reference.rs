@@ -6,12 +6,11 @@ use std::path::Path;
 use std::{env, fs};
 
 use clap::{Arg, Command};
-use quorate::config::flags::{DEPRECATED, FILE_ONLY, FLAGS, Flag, Group, IGNORED};
-use quorate::config::slot::Slot;
-use quorate::config::{Config, Gate};
-use quorate::metrics::{AT_ZERO, CATALOGUE, Description};
-use quorate::{bench, ctl, proxy, utl};
+use quorate_config::flags::{DEPRECATED, FILE_ONLY, FLAGS, Flag, Group, IGNORED};
+use quorate_config::slot::Slot;
+use quorate_config::{Config, Gate};
 use quorate_flags::command::is_switch;
+use quorate_telemetry::metrics::{AT_ZERO, CATALOGUE, Description};
 
 const REWRITE: &str = "REWRITE_REFERENCE=1 cargo test --test server reference::";
 
@@ -189,13 +188,13 @@ values are written. For `quorate local-cluster`, `quorate engines` and `ctl` wit
 #[test]
 fn the_page_of_commands_is_current() {
     let tools = [
-        ("ctl", ctl::command()),
-        ("console", ctl::console_command()),
-        ("rehearse", quorate::rehearse::command()),
-        ("utl", utl::command()),
-        ("bench", bench::command()),
+        ("ctl", quorate_ctl::command()),
+        ("console", quorate_ctl::console_command()),
+        ("rehearse", quorate_rehearse::command()),
+        ("utl", quorate_utl::command()),
+        ("bench", quorate_bench::command()),
     ];
-    let proxies = proxy::command();
+    let proxies = quorate_proxy::command();
     let tools = tools.iter().map(|(name, tool)| (*name, tool));
     let mut page = COMMANDS_HEAD.to_owned();
     for (name, command) in tools.chain(proxies.get_subcommands().map(|p| (p.get_name(), p))) {

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use engine_shared::scope::Scope;
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
+use quorate_core::repair::{DamageKind, Finding};
 
 use super::restart::Restart;
-use crate::core::repair::{DamageKind, Finding};
 
 /// Time for the main thread to hand leadership over and restart. It may wait for a lock of the crashed thread instead.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -140,11 +140,10 @@ mod tests {
     use std::process::Command;
 
     use nix::sys::resource::{Resource, setrlimit};
+    use quorate_storage::disk::{OsDisk, PinnedDisk};
+    use quorate_storage::repair::Marks;
 
     use super::*;
-    use crate::engines;
-    use crate::storage::disk::{OsDisk, PinnedDisk};
-    use crate::storage::repair::Marks;
 
     /// Names the crash of a child process.
     const CASE: &str = "CRASH_TEST_CASE";
@@ -158,8 +157,11 @@ mod tests {
         let (marks, sockets) = (Marks::new(Arc::new(OsDisk), Path::new(".")), Vec::new().into());
         end_on_panic();
         let disk = PinnedDisk::new(Arc::new(OsDisk), Path::new("."), Path::new("wal"));
-        watch_engine("files".into(), Restart::new(disk, marks, engines::DEFAULT, &sockets, 0))
-            .unwrap();
+        watch_engine(
+            "files".into(),
+            Restart::new(disk, marks, engine_built_in::DEFAULT, &sockets, 0),
+        )
+        .unwrap();
         let (place, how) = case.split_once(' ').unwrap();
         let crash: fn() = match how {
             "panic" => || panic!("a bad page"),

@@ -5,19 +5,19 @@ use std::path::Path;
 use std::time::Duration;
 
 use engine_api::{EngineError, Options};
+use engine_built_in::BuiltIn;
+use quorate_config::Config;
+use quorate_core::apply::StoredState;
+use quorate_core::membership::Membership;
+use quorate_core::types::{ClusterId, MemberId};
+use quorate_storage::disk::{Disk, OsDisk};
+use quorate_storage::lock::{DataDirLock, LockError};
+use quorate_storage::offline::directory::target::{CONVERTING, RESTORING};
+use quorate_storage::repair::DAMAGED;
+use quorate_storage::wal;
 use tokio::time::{Instant, sleep};
 
 use super::error::StartError;
-use crate::config::Config;
-use crate::core::apply::StoredState;
-use crate::core::membership::Membership;
-use crate::core::types::{ClusterId, MemberId};
-use crate::engines::{self, BuiltIn};
-use crate::storage::disk::{Disk, OsDisk};
-use crate::storage::lock::{DataDirLock, LockError};
-use crate::storage::offline::directory::target::{CONVERTING, RESTORING};
-use crate::storage::repair::DAMAGED;
-use crate::storage::wal;
 
 /// How long a start waits for the process that uses the directory. A member that is started anew at once needs it, because
 /// the process before may still be writing its last bytes.
@@ -48,14 +48,14 @@ pub(super) async fn lock(disk: &dyn Disk, config: &Config) -> Result<DataDirLock
 pub(super) fn engine(config: &Config) -> Result<&'static BuiltIn, StartError> {
     let data_dir = &config.member.data_dir;
     check_owner(data_dir)?;
-    let present = engines::present(data_dir)
+    let present = engine_built_in::present(data_dir)
         .map_err(|source| StartError::Dir { path: data_dir.join("member"), source })?;
     if let [_, _, ..] = &present[..] {
         return Err(several_engines(config, &present));
     }
     let configured = config.storage.engine;
     // Under the hold, etcd has to be able to read the directory of a new or wiped member too.
-    let for_etcd = engines::etcds().filter(|_| {
+    let for_etcd = engine_built_in::etcds().filter(|_| {
         config.extra().hold_cluster_version && config.storage.engine_options.is_empty()
     });
     match present.first() {
@@ -73,7 +73,7 @@ pub(super) fn engine(config: &Config) -> Result<&'static BuiltIn, StartError> {
 /// The engine that an interrupted repair has moved aside.
 fn under_repair(data_dir: &Path) -> Option<&'static BuiltIn> {
     let kept = data_dir.join("member").join(DAMAGED);
-    engines::ALL
+    engine_built_in::ALL
         .iter()
         .copied()
         .find(|engine| engine.home_in(&kept).is_some_and(|home| home.path().exists()))
@@ -138,7 +138,7 @@ pub(super) fn applied_index(engine: &BuiltIn, dir: &Path) -> Result<u64, EngineE
 }
 
 fn other_engine(data_dir: &Path, found: &BuiltIn, configured: &BuiltIn) -> StartError {
-    let origin = match engines::etcds().is_some_and(|etcds| etcds == found) {
+    let origin = match engine_built_in::etcds().is_some_and(|etcds| etcds == found) {
         true => format!("engine {}, or was written by etcd", found.name()),
         false => format!("engine {}", found.name()),
     };

@@ -2,14 +2,15 @@
 
 use std::path::Path;
 
+use quorate_config::Config;
+use quorate_server::tls;
+use quorate_telemetry::logging::with_causes;
+use quorate_telemetry::metrics::Metrics;
+
 use super::error::StartError;
 use super::{available_memory, ports, start};
-use crate::config::Config;
-use crate::logging::with_causes;
-use crate::metrics::Metrics;
-use crate::{rehearse, tls};
 
-pub(crate) const DRY_RUN: rehearse::Daemon = rehearse::Daemon {
+pub(crate) const DRY_RUN: quorate_rehearse::Daemon = quorate_rehearse::Daemon {
     check: |config, scratch| check(config, scratch).map_err(|error| with_causes(&error)),
     available_memory: available_memory::bytes,
 };

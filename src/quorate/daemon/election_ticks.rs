@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix::Addr;
-
-use crate::actors::raft::{AdvanceTicks, RaftActor};
-use crate::config::Raft;
-use crate::config::duration::GoDuration;
-use crate::member::Member;
+use quorate_config::Raft;
+use quorate_config::duration::GoDuration;
+use quorate_server::actors::raft::{AdvanceTicks, RaftActor};
+use quorate_server::member::Member;
 
 /// How often a starting member looks how many others it can reach.
 const REACHABLE_POLL: Duration = Duration::from_millis(50);

@@ -2,20 +2,20 @@
 
 use std::path::PathBuf;
 
-use crate::actors::damage::EngineFailure;
-use crate::api::listener::BindError;
-use crate::assembly::DirectoryError;
-use crate::bootstrap::BootstrapError;
-use crate::config::ConfigError;
-use crate::core::membership::REPLACE_MEMBER;
-use crate::core::repair::{DamageKind, Finding};
-use crate::logging::with_causes;
-use crate::storage::FileError;
-use crate::storage::disk::DirectoryMoved;
-use crate::storage::lock::LockError;
-use crate::storage::snap_dir::SnapError;
-use crate::storage::wal::{SYNC_MARK, WalError};
-use crate::tls::TlsError;
+use quorate_config::ConfigError;
+use quorate_core::membership::REPLACE_MEMBER;
+use quorate_core::repair::{DamageKind, Finding};
+use quorate_server::actors::damage::EngineFailure;
+use quorate_server::api::listener::BindError;
+use quorate_server::assembly::DirectoryError;
+use quorate_server::bootstrap::BootstrapError;
+use quorate_server::tls::TlsError;
+use quorate_storage::FileError;
+use quorate_storage::disk::DirectoryMoved;
+use quorate_storage::lock::LockError;
+use quorate_storage::snap_dir::SnapError;
+use quorate_storage::wal::{SYNC_MARK, WalError};
+use quorate_telemetry::logging::with_causes;
 
 /// The step that failed, and its reason.
 #[derive(thiserror::Error, Debug)]

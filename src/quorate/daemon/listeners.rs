@@ -4,11 +4,11 @@ use std::io;
 use std::time::Duration;
 
 use actix::ArbiterHandle;
+use quorate_server::actors::spawn::task;
+use quorate_server::api::listener::{self, ListenerServices, Workers};
 use tokio::sync::{mpsc, watch};
 
 use super::ports::{METRICS_HEADROOM, Port, Socket};
-use crate::actors::spawn::task;
-use crate::api::listener::{self, ListenerServices, Workers};
 
 /// Time for the first request of a connection that was just accepted. An earlier close would fail a probe.
 const FIRST_REQUEST: Duration = Duration::from_millis(50);

@@ -28,9 +28,9 @@ use std::mem::ManuallyDrop;
 use std::process::ExitCode;
 
 use nix::sys::signal::{SigHandler, Signal};
+use quorate_config::Config;
+use quorate_telemetry::logging::Logging;
 
-use crate::config::Config;
-use crate::logging::Logging;
 use crate::signals;
 use error::StartError;
 
@@ -61,7 +61,7 @@ pub fn run(mut config: Config, _logging: Logging) -> ExitCode {
         tracing::warn!(%error, "signals do not end this process before it serves");
     }
     if let Err(error) = failpoint::start() {
-        crate::fatal!(error, "cannot set failpoints");
+        quorate_telemetry::fatal!(error, "cannot set failpoints");
         return ExitCode::FAILURE;
     }
     memory::use_small_pages();
@@ -122,7 +122,7 @@ async fn serve_as_proxy(config: &Config, peer_urls: Vec<String>) -> ExitReason {
 }
 
 fn not_started(error: &StartError) -> ExitReason {
-    crate::fatal!(error = %error.with_remedy(), "{NOT_STARTED}");
+    quorate_telemetry::fatal!(error = %error.with_remedy(), "{NOT_STARTED}");
     ExitReason::Failed
 }
 

@@ -3,34 +3,33 @@
 use std::sync::Arc;
 
 use engine_api::{Engine, EngineError, Reclaim};
+use quorate_config::{Config, Gate, Url};
+use quorate_core::membership::server_version;
+use quorate_core::raft::Node;
+use quorate_core::types::Index;
 use quorate_discovery::DiscoveryError;
+use quorate_server::actors::damage::EngineFailure;
+use quorate_server::actors::exit::{Exit, Reason};
+use quorate_server::actors::integrity::{self, Peers};
+use quorate_server::actors::read_ahead::read_ahead;
+use quorate_server::actors::shared::{self, PublishedState, Shared};
+use quorate_server::assembly::{self, MemberStorage, RecoveredMember};
+use quorate_server::bootstrap::prior_run::InitialMember;
+use quorate_server::bootstrap::{self, BootstrapError, Plan, discover};
+use quorate_server::peer::client::Dialer;
+use quorate_server::peer::hashkv::HashClient;
+use quorate_server::scheduler::Scheduler;
+use quorate_storage::disk::SharedDisk;
+use quorate_storage::initial_log::{FOUNDING_TERM, InitialLog};
+use quorate_storage::lock::DataDirLock;
+use quorate_storage::snap_dir::SnapDir;
+use quorate_storage::wal::{self, WalOptions};
+use quorate_telemetry::spans::{self, Tracer};
 use tokio::sync::mpsc;
 
 use super::error::StartError;
 use super::start::Process;
 use super::{available_memory, directory, report};
-use crate::actors::damage::EngineFailure;
-use crate::actors::exit::{Exit, Reason};
-use crate::actors::integrity::{self, Peers};
-use crate::actors::read_ahead::read_ahead;
-use crate::actors::shared::{self, PublishedState, Shared};
-use crate::assembly::{self, MemberStorage, RecoveredMember};
-use crate::bootstrap::prior_run::InitialMember;
-use crate::bootstrap::{self, BootstrapError, Plan, discover};
-use crate::config::{Config, Gate, Url};
-use crate::core::membership::server_version;
-use crate::core::raft::Node;
-use crate::core::types::Index;
-use crate::engines;
-use crate::peer::client::Dialer;
-use crate::peer::hashkv::HashClient;
-use crate::scheduler::Scheduler;
-use crate::spans::{self, Tracer};
-use crate::storage::disk::SharedDisk;
-use crate::storage::initial_log::{FOUNDING_TERM, InitialLog};
-use crate::storage::lock::DataDirLock;
-use crate::storage::snap_dir::SnapDir;
-use crate::storage::wal::{self, WalOptions};
 
 /// A member that is about to run.
 pub(super) struct OpenedMember {
@@ -152,7 +151,7 @@ fn without_cluster(config: &Config, error: DiscoveryError) -> StartError {
 
 pub(super) fn wal_options(config: &Config) -> WalOptions {
     let mut options = WalOptions { cached: !config.wal_direct_io(), ..WalOptions::default() };
-    if !crate::storage::disk::gains_from_zeros(&config.member.wal_dir()) {
+    if !quorate_storage::disk::gains_from_zeros(&config.member.wal_dir()) {
         options.zero_ahead_bytes = 0;
     }
     options
@@ -164,7 +163,7 @@ fn member_storage(
     lock: &mut DataDirLock,
 ) -> Result<MemberStorage, StartError> {
     let snapshots = SnapDir::open(disk.clone(), &config.member.snap_dir())?;
-    if engines::etcds() == Some(config.storage.engine) {
+    if engine_built_in::etcds() == Some(config.storage.engine) {
         // It locks its file itself, and would find it locked.
         lock.release_db();
     }
@@ -307,7 +306,7 @@ mod tests {
     #[test]
     fn a_member_starts_even_if_it_cannot_be_defragmented() {
         let dir = tempfile::tempdir().expect("a directory for the test");
-        let bbolt = engines::find("bbolt").expect("it is built in");
+        let bbolt = engine_built_in::find("bbolt").expect("it is built in");
         let engine = bbolt.open(dir.path(), &Options::defaults(bbolt.about)).expect("it is new");
         for bytes in [4 << 20, 1] {
             let mut batch = Batch::default();

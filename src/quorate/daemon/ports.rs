@@ -4,25 +4,24 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use axum::Router;
+use quorate_config::{Config, Listen, Origins, Tls, Url};
+use quorate_server::access::Access;
+use quorate_server::api::console;
+use quorate_server::api::gateway::Gateway;
+use quorate_server::api::http::audit::log_denials;
+use quorate_server::api::http::page_source::HttpMember;
+use quorate_server::api::http::pages::{PageSource, client_router, metrics_router};
+use quorate_server::api::http::pprof;
+use quorate_server::api::http::rules::ClientRules;
+use quorate_server::api::listener::{self, BoundSocket, ListenerServices, Services};
+use quorate_server::api::v2::{self, discovery};
+use quorate_server::peer::raft_routes::PeerHandler;
+use quorate_server::peer::v2_api_support::Agreement;
+use quorate_server::socket::{ListenerTls, Security};
+use quorate_server::{peer, tls};
+use quorate_telemetry::metrics::Metrics;
 
 use super::error::StartError;
-use crate::access::Access;
-use crate::api::console;
-use crate::api::gateway::Gateway;
-use crate::api::http::audit::log_denials;
-use crate::api::http::page_source::HttpMember;
-use crate::api::http::pages::{PageSource, client_router, metrics_router};
-use crate::api::http::pprof;
-use crate::api::http::rules::ClientRules;
-use crate::api::listener::{self, BoundSocket, ListenerServices, Services};
-use crate::api::v2::{self, discovery};
-use crate::config::{Config, Listen, Origins, Tls, Url};
-use crate::metrics::Metrics;
-use crate::peer;
-use crate::peer::raft_routes::PeerHandler;
-use crate::peer::v2_api_support::Agreement;
-use crate::socket::{ListenerTls, Security};
-use crate::tls;
 
 /// File descriptors for files and outgoing connections, and for the two allowances below.
 const RESERVED_FILES: u64 = 150;

@@ -4,17 +4,17 @@ use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorate_config::{Config, Origins, ProxyMode, Tls, Url};
 use quorate_proxy::forward::{Listener, Security, Settings};
+use quorate_server::api::listener::{self, BoundSocket};
+use quorate_server::bootstrap::discover;
+use quorate_server::tls;
+use quorate_storage::disk::OsDisk;
+use quorate_storage::lock::DataDirLock;
+use quorate_telemetry::metrics::Metrics;
 
 use super::error::StartError;
 use super::{directory, ports};
-use crate::api::listener::{self, BoundSocket};
-use crate::bootstrap::discover;
-use crate::config::{Config, Origins, ProxyMode, Tls, Url};
-use crate::metrics::Metrics;
-use crate::storage::disk::OsDisk;
-use crate::storage::lock::DataDirLock;
-use crate::tls;
 
 /// The file that a member locks.
 const LOCK: &str = "lock";

@@ -12,14 +12,14 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::{Mutex, OnceLock};
 
+use engine_built_in::BuiltIn;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::prctl;
 use nix::sys::signal::{SigSet, Signal};
+use quorate_core::repair::{DamageKind, Finding};
 use serde::{Deserialize, Serialize};
 
 use super::ports::{Socket, socket_of};
-use crate::core::repair::{DamageKind, Finding};
-use crate::engines::{self, BuiltIn};
 use crate::signals;
 
 /// Holds a [`Handoff`] as JSON.
@@ -85,7 +85,7 @@ pub unsafe fn enable_reexec() {
         let kind = DamageKind::ALL.into_iter().find(|kind| kind.name() == handoff.kind);
         *INHERITED.lock().expect("a panic aborts") = Some(Inherited {
             execs: handoff.execs,
-            engine: engines::find(&handoff.engine),
+            engine: engine_built_in::find(&handoff.engine),
             finding: kind.map(|kind| Finding::new(kind, &handoff.cause)),
             sockets: handoff.sockets.into_iter().filter_map(adopt).collect(),
         });

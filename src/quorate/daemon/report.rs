@@ -2,16 +2,15 @@
 
 use std::sync::Arc;
 
+use quorate_config::validate::initial_text;
+use quorate_config::{Config, Discovery, Gate, MetricsDetail, Url, url};
+use quorate_core::membership::ETCD_VERSION;
 use quorate_discovery::DiscoveryError;
-
-use crate::actors::shared::Shared;
-use crate::config::validate::initial_text;
-use crate::config::{Config, Discovery, Gate, MetricsDetail, Url, url};
-use crate::core::membership::ETCD_VERSION;
-use crate::logging::{List, list};
-use crate::member::Member;
-use crate::metrics::Metrics;
-use crate::peer::cluster_info;
+use quorate_server::actors::shared::Shared;
+use quorate_server::member::Member;
+use quorate_server::peer::cluster_info;
+use quorate_telemetry::logging::{List, list};
+use quorate_telemetry::metrics::Metrics;
 
 fn urls(urls: &[Url]) -> List {
     list(urls.iter().map(Url::as_str))

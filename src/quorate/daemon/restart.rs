@@ -4,13 +4,14 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, Weak, mpsc};
 use std::time::Duration;
 
+use engine_built_in::BuiltIn;
+use quorate_core::repair::Finding;
+use quorate_server::actors::exit::Exit;
+use quorate_storage::disk::PinnedDisk;
+use quorate_storage::repair::Marks;
+
 use super::ports::Socket;
 use super::reexec;
-use crate::actors::exit::Exit;
-use crate::core::repair::Finding;
-use crate::engines::BuiltIn;
-use crate::storage::disk::PinnedDisk;
-use crate::storage::repair::Marks;
 
 /// The most execs in a row without a ready member in between. The limits of a repair do not count a crash before it.
 const EXECS_MAX: u32 = 5;
@@ -79,7 +80,7 @@ impl Restart {
     pub(super) fn exec(&self, finding: &Finding) {
         // The finding is not about the files that the next process would open.
         if let Some(error) = self.disk.moved() {
-            crate::fatal!(%error, "member stopped");
+            quorate_telemetry::fatal!(%error, "member stopped");
             return;
         }
         let execs = self.execs.load(Ordering::Relaxed);
@@ -92,7 +93,7 @@ impl Restart {
             }
         };
         let hint = "the next start tries to repair it; `quorate utl check DIR` says more";
-        crate::fatal!(
+        quorate_telemetry::fatal!(
             error = finding.cause,
             reason,
             hint,

@@ -4,7 +4,22 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix::prelude::*;
+use quorate_core::repair::Finding;
+use quorate_server::actors::applier::SaveIndex;
+use quorate_server::actors::backup::{BackupShipper, ShipRest};
+use quorate_server::actors::exit::Reason;
+use quorate_server::actors::integrity::Peers;
+use quorate_server::actors::monitor::Monitor;
+use quorate_server::actors::raft::{DropWaiters, SaveCommit};
+use quorate_server::actors::shared::Shared;
+use quorate_server::actors::spawn::{Arbiters, Mailbox, blocking, task};
+use quorate_server::actors::wal_writer::{Close, WalWriter};
+use quorate_server::api::listener::ListenerServices;
+use quorate_server::assembly;
+use quorate_server::member::{Actors, Member};
+use quorate_server::peer::witness::Witness;
 use quorate_signals::StopSignals;
+use quorate_telemetry::logging::with_causes;
 use tokio::sync::{mpsc, oneshot};
 
 use super::election_ticks::advance_ticks;
@@ -13,21 +28,6 @@ use super::ports::Port;
 use super::start::Process;
 use super::systemd::notify_ready;
 use super::{ExitReason, report};
-use crate::actors::applier::SaveIndex;
-use crate::actors::backup::{BackupShipper, ShipRest};
-use crate::actors::exit::Reason;
-use crate::actors::integrity::Peers;
-use crate::actors::monitor::Monitor;
-use crate::actors::raft::{DropWaiters, SaveCommit};
-use crate::actors::shared::Shared;
-use crate::actors::spawn::{Arbiters, Mailbox, blocking, task};
-use crate::actors::wal_writer::{Close, WalWriter};
-use crate::api::listener::ListenerServices;
-use crate::assembly;
-use crate::core::repair::Finding;
-use crate::logging::with_causes;
-use crate::member::{Actors, Member};
-use crate::peer::witness::Witness;
 use crate::signals;
 
 /// How long a member that its own raft refuses waits for the reason.
@@ -98,7 +98,7 @@ impl Daemon {
         let mut signals = match StopSignals::install() {
             Ok(signals) => signals,
             Err(error) => {
-                crate::fatal!(%error, "cannot handle signals");
+                quorate_telemetry::fatal!(%error, "cannot handle signals");
                 return ExitReason::Failed;
             }
         };
@@ -182,7 +182,7 @@ impl Daemon {
             Some(Reason::Failed { part, error }) => {
                 let hint =
                     "if the error is about damaged data, `quorate utl check DIR` says what to do";
-                crate::fatal!(part, error, hint, "member stopped");
+                quorate_telemetry::fatal!(part, error, hint, "member stopped");
                 ExitReason::Failed
             }
             Some(Reason::Damaged(_)) | None => ExitReason::Failed,
@@ -282,6 +282,6 @@ impl Daemon {
 
 /// A member that has lost a listener must not look as if it served.
 fn listener_ended(error: &std::io::Error) -> ExitReason {
-    crate::fatal!(error = %with_causes(error), "listener failed");
+    quorate_telemetry::fatal!(error = %with_causes(error), "listener failed");
     ExitReason::Failed
 }

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use actix::Arbiter;
+use quorate_config::Config;
+use quorate_server::api::listener::{ListenerServices, Workers};
+use quorate_server::api::standby;
 use tokio::sync::watch;
 
 use super::error::StartError;
 use super::listeners::{Failures, Listeners};
 use super::ports::{self, Port, Socket};
 use super::systemd;
-use crate::api::listener::{ListenerServices, Workers};
-use crate::api::standby;
-use crate::config::Config;
 
 pub(super) struct Standby {
     /// A thread of its own, because a start blocks the main thread while it installs the copy.

@@ -6,34 +6,33 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use engine_api::Options;
+use quorate_config::{Config, ConfigError, Gate, url};
+use quorate_core::repair::Finding;
+use quorate_server::actors::backup::Destination;
+use quorate_server::actors::shared;
+use quorate_server::api::listener::{ListenerServices, Workers};
+use quorate_server::audit::AuditLog;
+use quorate_server::auth::token::{SystemClock, Tokens};
+use quorate_server::bootstrap::{self, Plan, discover};
+use quorate_server::peer::client::Dialer;
+use quorate_server::repair::{self, Repair};
+use quorate_server::{assembly, tls};
+use quorate_storage::disk::{OsDisk, PinnedDisk};
+use quorate_storage::lock::DataDirLock;
+use quorate_storage::repair::Marks;
+use quorate_storage::wal;
+use quorate_telemetry::logging::with_causes;
+use quorate_telemetry::metrics::Metrics;
+use quorate_telemetry::spans::Tracer;
 use tokio::sync::mpsc;
 
 use super::error::StartError;
 use super::listeners::{Failures, Listeners};
-use super::open;
 use super::ports::{self, Port, Socket};
 use super::restart::Restart;
 use super::serve::Daemon;
 use super::standby::Standby;
-use super::{crash, directory, launch, memory, reexec, report};
-use crate::actors::backup::Destination;
-use crate::actors::shared;
-use crate::api::listener::{ListenerServices, Workers};
-use crate::audit::AuditLog;
-use crate::auth::token::{SystemClock, Tokens};
-use crate::bootstrap::{self, Plan, discover};
-use crate::config::{Config, ConfigError, Gate, url};
-use crate::core::repair::Finding;
-use crate::logging::with_causes;
-use crate::metrics::Metrics;
-use crate::peer::client::Dialer;
-use crate::repair::{self, Repair};
-use crate::spans::Tracer;
-use crate::storage::disk::{OsDisk, PinnedDisk};
-use crate::storage::lock::DataDirLock;
-use crate::storage::repair::Marks;
-use crate::storage::wal;
-use crate::{assembly, engines, tls};
+use super::{crash, directory, launch, memory, open, reexec, report};
 
 /// Dialling a peer fails after this and an election timeout together.
 const PEER_DIAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -195,7 +194,7 @@ fn prepare(config: &Config) -> Result<Config, StartError> {
     // The log begins with the settings, also if the next line says why they do not suit.
     report::settings(&config);
     let engine = engine?;
-    if engine != engines::DEFAULT
+    if engine != engine_built_in::DEFAULT
         && config.given.engine.is_empty()
         && !config.extra().hold_cluster_version
     {
@@ -275,13 +274,13 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory for the test");
         let mut config = Config::default();
         config.member.data_dir = dir.path().to_owned();
-        let lmdb = engines::find("lmdb").expect("it is built in");
+        let lmdb = engine_built_in::find("lmdb").expect("it is built in");
         let option = lmdb.about.options[0];
         config.storage.engine_options.insert(option.name.into(), option.default.into());
 
         let refused = prepare(&config).expect_err("a new member has the default engine");
         let text = with_causes(&refused);
-        assert!(text.contains(&format!("of engine {}", engines::DEFAULT.name())), "{text}");
+        assert!(text.contains(&format!("of engine {}", engine_built_in::DEFAULT.name())), "{text}");
 
         std::fs::create_dir_all(lmdb.dir(dir.path()).expect("it has files")).expect("made");
         let prepared = prepare(&config).expect("the option is one of lmdb");

@@ -9,11 +9,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use nix::sys::signal::Signal;
+use quorate_config::flags;
 use quorate_flags::value::{list, or_default};
 
 use super::LocalError;
-use crate::config::flags;
-use crate::engines;
 
 /// The distance of each member's port from the first member's port. The numbers of a well-known example come first.
 /// Nine members fit above etcd's own ports.
@@ -109,7 +108,9 @@ impl Layout {
             let given = engines.len();
             return Err(LocalError::Count { flag: "engines", given, members: count });
         }
-        if let Some(name) = engines.iter().flatten().find(|name| engines::find(name).is_none()) {
+        if let Some(name) =
+            engines.iter().flatten().find(|name| engine_built_in::find(name).is_none())
+        {
             return Err(LocalError::Engine(name.clone()));
         }
         let members = (1..).zip(client.into_iter().zip(peer)).zip(engines);

@@ -20,8 +20,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 pub use self::layout::{Invocation, Layout, MemberSpec};
+use quorate_telemetry::logging::terminal::{rewrite, wants_colour};
+
 use self::layout::{MEMBERS_MAX, Table};
-use crate::logging::terminal::{rewrite, wants_colour};
 
 /// The text of `--help`.
 pub const USAGE: &str = "\

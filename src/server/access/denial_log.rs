@@ -7,9 +7,8 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use quorate_telemetry::metrics::Method;
 use rustc_hash::FxHashMap;
-
-use crate::metrics::Method;
 
 /// The pause between two lines about the same user.
 const PAUSE: Duration = Duration::from_secs(60);

@@ -2,16 +2,16 @@
 
 use std::time::Instant;
 
+use quorate_core::apply::Reply;
+use quorate_core::auth::AuthError;
+use quorate_core::auth::access::AccessRequest;
+use quorate_core::auth::password::Stamp;
+use quorate_core::command::Command;
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 
 use super::{Access, Principal};
 use crate::auth::token::{Issue, IssueError};
-use crate::core::apply::Reply;
-use crate::core::auth::AuthError;
-use crate::core::auth::access::AccessRequest;
-use crate::core::auth::password::Stamp;
-use crate::core::command::Command;
 use crate::status;
 
 /// Characters of a user name that the log shows after a failed login: a name can be as long as a request.

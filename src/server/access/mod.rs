@@ -27,17 +27,18 @@ use tonic::{Code, Status};
 
 use self::denial_log::{Denial, DenialLog};
 pub use self::permissions::{Authorize, AuthorizeAt};
+use quorate_core::auth::AuthError;
+use quorate_core::auth::access::{AccessRequest, RequiredPermission, need};
+use quorate_core::mvcc::{ReadError, ValueReader};
+use quorate_telemetry::metrics::Method;
+
 use crate::actors::request::RequestError;
 use crate::actors::shared::PublishedState;
 use crate::audit::AuditLog;
 use crate::auth::identity::{Credentials, Principal};
 use crate::auth::passwords::Passwords;
 use crate::auth::token::{Bearer, Tokens};
-use crate::core::auth::AuthError;
-use crate::core::auth::access::{AccessRequest, RequiredPermission, need};
-use crate::core::mvcc::{ReadError, ValueReader};
 use crate::member::Member;
-use crate::metrics::Method;
 use crate::status;
 
 /// Whether `principal` has the permissions of `need` in the state `now`.

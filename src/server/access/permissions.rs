@@ -1,15 +1,14 @@
 //! The permission that the request of each method needs, and the place where it is checked.
 //!
-//! [`crate::core::auth::access`] says which permission a request needs. A method can only be served if its request is
+//! [`quorate_core::auth::access`] says which permission a request needs. A method can only be served if its request is
 //! [`Authorize`], and every case of [`AuthorizeAt`] is a decision. So no method is open by mistake.
 
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::{health, quoratepb, v3electionpb, v3lockpb};
+use quorate_core::auth::access::AccessRequest;
+use quorate_core::types::LeaseId;
+use quorate_core::validate;
+use quorate_proto::{etcdserverpb as pb, health, quoratepb, v3electionpb, v3lockpb};
 use tonic::Status;
 
-use crate::core::auth::access::AccessRequest;
-use crate::core::types::LeaseId;
-use crate::core::validate;
 use crate::member::peer_urls;
 use crate::status;
 

@@ -2,6 +2,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use engine_api::Batch;
+use quorate_config::{AuthToken, JwtOptions};
+use quorate_core::apply::{StateMachine, TokenChange};
+use quorate_core::auth::AuthStore;
+use quorate_core::auth::password::{Salt, Stamp};
+use quorate_core::membership::{Membership, Version};
+use quorate_core::types::{ClusterId, Index, LeaseId, MemberId};
 use quorate_proto::authpb::{Permission, UserAddOptions, permission};
 use quorate_proto::health;
 use tonic::Extensions;
@@ -11,12 +17,6 @@ use super::*;
 use crate::actors::applier::TokenSink as _;
 use crate::auth::identity::ClientCert;
 use crate::auth::token::{Issue, SystemClock};
-use crate::config::{AuthToken, JwtOptions};
-use crate::core::apply::{StateMachine, TokenChange};
-use crate::core::auth::AuthStore;
-use crate::core::auth::password::{Salt, Stamp};
-use crate::core::membership::{Membership, Version};
-use crate::core::types::{ClusterId, Index, LeaseId, MemberId};
 use crate::member::tests::{Silent, silent_over};
 
 const TIMEOUT: Duration = Duration::from_millis(30);

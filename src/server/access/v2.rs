@@ -4,12 +4,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
+use quorate_core::v2::{self, Accounts, User};
 use tonic::Status;
 
 use super::Access;
 use crate::audit::Notes;
 use crate::auth::identity::ClientCert;
-use crate::core::v2::{self, Accounts, User};
 
 /// The sender of a request.
 enum Sender {

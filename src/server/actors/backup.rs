@@ -15,23 +15,23 @@ use std::time::Duration;
 use actix::prelude::*;
 use async_trait::async_trait;
 use futures_util::future::LocalBoxFuture;
+use quorate_backup::keys::PublicKey;
+use quorate_backup::ship::{
+    self, RESTORED_FILE, Role, Shipper, SnapshotWriter, Source, SpooledSnapshot, StateAt, Tap,
+};
+use quorate_backup::store::{Location, SharedStore};
+use quorate_config::Config;
+use quorate_core::backup::upkeep::Thresholds;
+use quorate_core::backup::{Point, UnixMs, digest};
+use quorate_core::bbolt::WriteError;
+use quorate_core::compare::State;
+use quorate_core::mvcc::restore::stored_revision;
+use quorate_storage::disk::{SharedDisk, read_file};
+use quorate_storage::export::write_snapshot;
 
 use crate::actors::applier::Applier;
 use crate::actors::shared::Shared;
 use crate::actors::snapshot_export::with_flushed;
-use crate::backup::keys::PublicKey;
-use crate::backup::ship::{
-    self, RESTORED_FILE, Role, Shipper, SnapshotWriter, Source, SpooledSnapshot, StateAt, Tap,
-};
-use crate::backup::store::{Location, SharedStore};
-use crate::config::Config;
-use crate::core::backup::upkeep::Thresholds;
-use crate::core::backup::{Point, UnixMs, digest};
-use crate::core::bbolt::WriteError;
-use crate::core::compare::State;
-use crate::core::mvcc::restore::stored_revision;
-use crate::storage::disk::{SharedDisk, read_file};
-use crate::storage::export::write_snapshot;
 
 /// When estimating the cost of a state digest, this many bytes of v2 data count as one item.
 const V2_BYTES_PER_ITEM: u64 = 200;

@@ -16,12 +16,12 @@ use std::time::Duration;
 use actix::prelude::*;
 use engine_api::{Batch, Durability, Engine};
 use failpoint::failpoint;
+use quorate_core::types::Index;
+use quorate_telemetry::metrics::Metrics;
 
 use crate::actors::exit::Exit;
 use crate::actors::shared::Shared;
 use crate::actors::spawn::blocks_here;
-use crate::core::types::Index;
-use crate::metrics::Metrics;
 
 /// The bytes of rows per step of the checksum migration, and the pause between steps. A commit may
 /// have to wait for one step.

@@ -20,8 +20,14 @@ use actix::prelude::*;
 use engine_api::Engine;
 use engine_shared::ONE_AT_A_TIME;
 use failpoint::failpoint;
+use quorate_core::autocompact::AutoCompaction;
+use quorate_core::command::{Command, LoggedCommand};
+use quorate_core::mvcc::compact::ScheduledCompaction;
+use quorate_core::mvcc::hash::{CompactionHashes, KvHash, KvHasher};
+use quorate_core::mvcc::{ReadError, ValueReader};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::AlarmType;
+use quorate_telemetry::metrics::{Metrics, RequestKind};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -31,12 +37,6 @@ use crate::actors::raft::{RaftActor, Requests};
 use crate::actors::request::Proposal;
 use crate::actors::shared::Shared;
 use crate::actors::spawn::blocking;
-use crate::core::autocompact::AutoCompaction;
-use crate::core::command::{Command, LoggedCommand};
-use crate::core::mvcc::compact::ScheduledCompaction;
-use crate::core::mvcc::hash::{CompactionHashes, KvHash, KvHasher};
-use crate::core::mvcc::{ReadError, ValueReader};
-use crate::metrics::{Metrics, RequestKind};
 
 /// A compaction has taken effect. The revisions that it superseded are to be dropped.
 #[derive(Message)]
@@ -305,7 +305,7 @@ impl Compactor {
         self.metrics.db_compaction_last.set(unix_time().as_secs_f64().floor());
         tracing::info!(
             "scheduled-compact-revision" = at,
-            took = %crate::config::duration::GoDuration::from(took),
+            took = %quorate_config::duration::GoDuration::from(took),
             "finished scheduled compaction"
         );
         self.queue.pop_front();
@@ -351,8 +351,9 @@ impl Compactor {
             let done = tokio::time::timeout(self.options.request_timeout, done);
             let asked = Instant::now();
             ctx.spawn(done.into_actor(self).map(move |done, this, _| {
+                use quorate_core::apply::ApplyError;
+
                 use crate::actors::request::RequestError;
-                use crate::core::apply::ApplyError;
                 let success = matches!(
                     done,
                     Ok(Ok(Ok(_) | Err(RequestError::Apply(ApplyError::Compacted { .. }))))
@@ -493,12 +494,12 @@ impl Handler<AwaitCompaction> for Compactor {
 #[cfg(test)]
 mod tests {
     use engine_api::Table;
+    use quorate_core::mvcc::compact::FINISHED;
     use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
     use quorate_proto::etcdserverpb::{AlarmRequest, DeleteRangeRequest};
 
     use super::*;
     use crate::actors::test_support::{PATIENCE, Rig, compact, put};
-    use crate::core::mvcc::compact::FINISHED;
 
     async fn checkpoint(rig: &mut Rig) {
         rig.applied().await;
@@ -540,7 +541,7 @@ mod tests {
                     rig.applier.clone(),
                     Context::<RaftActor>::new().address(),
                     Options { batch_limit: 1, sleep, request_timeout, hashed_bytes_max },
-                    AutoCompaction::new(crate::core::autocompact::Retention::Off),
+                    AutoCompaction::new(quorate_core::autocompact::Retention::Off),
                     None,
                 );
                 compactor.queue.extend([10, 20, 30, 40].map(|at| Job::new(at, Some(at - 10))));

@@ -4,14 +4,13 @@
 use std::io::ErrorKind::{InvalidData, UnexpectedEof};
 
 use engine_api::EngineError;
-
-use crate::core::apply::Fatal;
-use crate::core::bbolt::{BboltError, WriteError};
-use crate::core::event::HistoryError;
-use crate::core::mvcc::ReadError;
-use crate::storage::export::ExportError;
-use crate::storage::install::InstallError;
-use crate::storage::repair::is_read_error;
+use quorate_core::apply::Fatal;
+use quorate_core::bbolt::{BboltError, WriteError};
+use quorate_core::event::HistoryError;
+use quorate_core::mvcc::ReadError;
+use quorate_storage::export::ExportError;
+use quorate_storage::install::InstallError;
+use quorate_storage::repair::is_read_error;
 
 /// An error of a running member that may come from its engine.
 pub trait EngineFailure: std::error::Error {

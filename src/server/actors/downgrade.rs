@@ -10,6 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use quorate_core::command::{Command, LoggedCommand};
+use quorate_core::downgrade::is_complete;
+use quorate_core::membership::Version;
 use quorate_proto::membershippb::DowngradeInfoSetRequest;
 use tokio::sync::oneshot;
 
@@ -18,9 +21,6 @@ use crate::actors::monitor::server_versions;
 use crate::actors::raft::{RaftActor, Requests};
 use crate::actors::request::Proposal;
 use crate::actors::shared::Shared;
-use crate::core::command::{Command, LoggedCommand};
-use crate::core::downgrade::is_complete;
-use crate::core::membership::Version;
 
 /// The parts that the actor is connected to.
 #[derive(Clone)]

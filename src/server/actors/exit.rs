@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use quorate_core::repair::{DamageKind, Finding};
+use quorate_telemetry::logging::with_causes;
 use tokio::sync::mpsc;
 
 use crate::actors::damage::EngineFailure;
-use crate::core::repair::{DamageKind, Finding};
-use crate::logging::with_causes;
 
 /// Why the member stops by itself.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -12,6 +12,15 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use futures_util::future::{BoxFuture, join_all};
+use quorate_config::duration::GoDuration;
+use quorate_core::command::{Command, LoggedCommand};
+use quorate_core::integrity::{
+    self, CompactionCheck, CompactionVerdict, InitialCheckResult, MemberHash, Mismatch,
+    MismatchKind, NoHash, PeerAnswer, PeriodicVerdict, StartVerdict,
+};
+use quorate_core::membership::{MemberRecord, Version};
+use quorate_core::mvcc::hash::KvHash;
+use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use tokio::sync::oneshot;
@@ -20,15 +29,6 @@ use crate::actors::raft::Requests;
 use crate::actors::request::{Proposal, ProposalResult};
 use crate::actors::shared::Shared;
 use crate::actors::spawn::blocking;
-use crate::config::duration::GoDuration;
-use crate::core::command::{Command, LoggedCommand};
-use crate::core::integrity::{
-    self, CompactionCheck, CompactionVerdict, InitialCheckResult, MemberHash, Mismatch,
-    MismatchKind, NoHash, PeerAnswer, PeriodicVerdict, StartVerdict,
-};
-use crate::core::membership::{MemberRecord, Version};
-use crate::core::mvcc::hash::KvHash;
-use crate::core::types::MemberId;
 
 /// Queries to other members. Each has its own timeout, so callers need none.
 pub trait Peers: Send + Sync + 'static {
@@ -427,12 +427,13 @@ mod tests {
     use std::sync::Mutex;
     use std::time::Instant;
 
+    use quorate_core::apply::Reply;
+    use quorate_core::membership::Membership;
+    use quorate_core::types::ClusterId;
+
     use super::*;
     use crate::actors::request::AppliedReply;
     use crate::actors::shared::tests::Bench;
-    use crate::core::apply::Reply;
-    use crate::core::membership::Membership;
-    use crate::core::types::ClusterId;
 
     const PATIENCE: Duration = Duration::from_secs(20);
     const INTERVAL: Duration = Duration::from_millis(5);

@@ -24,7 +24,17 @@ use actix::prelude::*;
 use failpoint::failpoint;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
+use quorate_core::apply::LeaseChange;
+use quorate_core::auth::access::Caller;
+use quorate_core::command::{Command, LoggedCommand};
+use quorate_core::lease::{
+    CHECKPOINT_BATCH, EXPIRY_TICK_MS, LeaseTable, Lessor, LessorError, LessorOptions, Renewal,
+    RevokeWindow,
+};
+use quorate_core::raft::failover::lease_extension_ms;
+use quorate_core::types::{LeaseId, Term};
 use quorate_proto::etcdserverpb as pb;
+use quorate_telemetry::metrics::{Metrics, RequestKind};
 use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
 
@@ -35,16 +45,6 @@ use crate::actors::request::{Proposal, ProposalResult};
 use crate::actors::shared::Shared;
 use crate::actors::spawn::task;
 use crate::audit::AuditLog;
-use crate::core::apply::LeaseChange;
-use crate::core::auth::access::Caller;
-use crate::core::command::{Command, LoggedCommand};
-use crate::core::lease::{
-    CHECKPOINT_BATCH, EXPIRY_TICK_MS, LeaseTable, Lessor, LessorError, LessorOptions, Renewal,
-    RevokeWindow,
-};
-use crate::core::raft::failover::lease_extension_ms;
-use crate::core::types::{LeaseId, Term};
-use crate::metrics::{Metrics, RequestKind};
 
 /// Applied grants, revokes and checkpoints, in raft log order.
 #[derive(Message)]
@@ -423,11 +423,12 @@ mod tests {
     use std::sync::atomic::Ordering;
     use std::time::Instant;
 
+    use quorate_core::lease::REVOKES_IN_FLIGHT;
+
     use super::*;
     use crate::actors::shared::tests::Bench;
     use crate::actors::spawn::Mailbox;
     use crate::actors::test_support::{PATIENCE, Rig, checkpoint, grant};
-    use crate::core::lease::REVOKES_IN_FLIGHT;
 
     /// A lagging applier also sends `Promoted` for older terms.
     #[test]
@@ -446,7 +447,7 @@ mod tests {
                 shared.set_leader(if leading {
                     shared.member_id
                 } else {
-                    crate::core::types::MemberId(0)
+                    quorate_core::types::MemberId(0)
                 });
                 manager.do_send(Promoted(Term(term)));
                 assert_eq!(keeps().await, expected, "term {term}, leading: {leading}");

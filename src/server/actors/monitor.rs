@@ -13,8 +13,15 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use futures_util::future::join_all;
+use quorate_core::alarm::Alarms;
+use quorate_core::command::{Command, LoggedCommand};
+use quorate_core::membership::{MemberRecord, Version};
+use quorate_core::quota::{Limit, Quota, Recovery, Sizes};
+use quorate_core::types::{Index, MemberId, Term};
+use quorate_core::{cluster_version, v2};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::membershippb::ClusterVersionSetRequest;
+use quorate_telemetry::metrics::{Metrics, OpenFiles, RequestKind};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -22,14 +29,6 @@ use crate::actors::integrity::Peers;
 use crate::actors::raft::{RaftActor, Requests};
 use crate::actors::request::Proposal;
 use crate::actors::shared::{PublishedState, Shared};
-use crate::core::alarm::Alarms;
-use crate::core::cluster_version;
-use crate::core::command::{Command, LoggedCommand};
-use crate::core::membership::{MemberRecord, Version};
-use crate::core::quota::{Limit, Quota, Recovery, Sizes};
-use crate::core::types::{Index, MemberId, Term};
-use crate::core::v2;
-use crate::metrics::{Metrics, OpenFiles, RequestKind};
 
 /// Shorter than a usual Prometheus scrape interval.
 const GAUGE_INTERVAL: Duration = Duration::from_secs(1);

@@ -10,11 +10,10 @@ use std::sync::Arc;
 
 use actix::prelude::*;
 use parking_lot::Mutex;
+use quorate_core::membership::Membership;
+use quorate_core::types::MemberId;
 use quorate_proto::raftpb;
 use tokio::time::Instant;
-
-use crate::core::membership::Membership;
-use crate::core::types::MemberId;
 
 /// Raft messages for other members, in sending order. An undeliverable message is dropped, and raft
 /// is told with `Unreachable`.

@@ -12,8 +12,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_storage::page_cache::ReadAheadQueue;
+
 use crate::actors::spawn::{blocking, task};
-use crate::storage::page_cache::ReadAheadQueue;
 
 /// The approximate startup time per key without a saved index, on a fast disk. Waiting longer would
 /// cancel the benefit of the saved index.

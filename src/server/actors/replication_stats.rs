@@ -5,11 +5,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use prost::Message as _;
+use quorate_core::raft::{MSG_APP, MSG_APP_RESP};
+use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message;
 use tokio::time::Instant;
-
-use crate::core::raft::{MSG_APP, MSG_APP_RESP};
-use crate::core::types::MemberId;
 
 /// The counters since the start. The raft actor owns them, and has none unless the v2 API is
 /// served.

@@ -1,13 +1,13 @@
 //! The request and result types that the transport actors, raft and the applier share.
 
 use bytes::Bytes;
+use quorate_core::apply::{ApplyError, Reply};
+use quorate_core::raft::ProposeError;
+use quorate_core::reconfig::ReconfigError;
+use quorate_core::types::Term;
 use tokio::sync::oneshot;
 
 use crate::actors::transport::Waiter;
-use crate::core::apply::{ApplyError, Reply};
-use crate::core::raft::ProposeError;
-use crate::core::reconfig::ReconfigError;
-use crate::core::types::Term;
 
 /// An encoded command for the raft log, with its request ID and reply channel.
 pub struct Proposal {

@@ -9,14 +9,14 @@ use bytes::Bytes;
 use engine_api::EngineError;
 use engine_shared::files::free_bytes;
 use futures_util::{Stream, stream};
+use quorate_core::bbolt::ExportTarget;
+use quorate_storage::export::{ExportError, ExportedSnapshot, produce_snapshot};
+use quorate_storage::outgoing::{Database, Producer, STALL_TIMEOUT};
 use tokio::sync::oneshot;
 
 use crate::actors::applier::{Applier, Flush};
 use crate::actors::shared::{PublishedState, Shared};
 use crate::actors::spawn::{blocking, blocks_here};
-use crate::core::bbolt::ExportTarget;
-use crate::storage::export::{ExportError, ExportedSnapshot, produce_snapshot};
-use crate::storage::outgoing::{Database, Producer, STALL_TIMEOUT};
 
 /// Exports a snapshot for a peer, with at least all entries that were applied before this call. Its
 /// temporary file goes into `dir`, and is removed on failure.
@@ -118,18 +118,17 @@ mod tests {
     use std::time::{Duration, Instant};
 
     use engine_api::{Table, View};
+    use quorate_core::bbolt::{Reader, write_tables};
+    use quorate_core::cluster_version::CLUSTER_VERSION;
+    use quorate_core::command::Command;
+    use quorate_core::meta::CONSISTENT_INDEX;
+    use quorate_core::mvcc::compact::FINISHED;
+    use quorate_core::snap::V2Membership;
+    use quorate_core::storage_version::STORAGE_VERSION;
     use quorate_proto::etcdserverpb as pb;
 
     use super::*;
     use crate::actors::test_support::{LEADER, LOCAL, PATIENCE, Rig, TERM, compact, grant, put};
-    use crate::core::bbolt::Reader;
-    use crate::core::bbolt::write_tables;
-    use crate::core::cluster_version::CLUSTER_VERSION;
-    use crate::core::command::Command;
-    use crate::core::meta::CONSISTENT_INDEX;
-    use crate::core::mvcc::compact::FINISHED;
-    use crate::core::snap::V2Membership;
-    use crate::core::storage_version::STORAGE_VERSION;
 
     type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 

@@ -21,20 +21,20 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use failpoint::failpoint;
+use quorate_core::membership::Membership;
+use quorate_core::types::{Index, Term};
+use quorate_core::v2::StoreSnapshot;
 use quorate_proto::{raftpb, walpb};
+use quorate_storage::disk::SharedDisk;
+use quorate_storage::snap_dir::{SavedSnapshot, SnapDir, SnapError};
+use quorate_storage::wal;
+use quorate_telemetry::metrics::Metrics;
 
 use crate::actors::applier::SnapshotRecorded;
 use crate::actors::exit::Exit;
 use crate::actors::shared::Shared;
 use crate::actors::spawn::blocking;
 use crate::actors::wal_writer::{Release, SaveSnapshot, WalWriter};
-use crate::core::membership::Membership;
-use crate::core::types::{Index, Term};
-use crate::core::v2::StoreSnapshot;
-use crate::metrics::Metrics;
-use crate::storage::disk::SharedDisk;
-use crate::storage::snap_dir::{SavedSnapshot, SnapDir, SnapError};
-use crate::storage::wal;
 
 /// The engine is durable up to `index`. `members` and `v2` are the state at that index.
 #[derive(Message)]
@@ -291,10 +291,11 @@ impl Handler<WriteNext> for Snapshotter {
 
 #[cfg(test)]
 mod tests {
+    use quorate_core::v2::{Path, Store, Timestamp};
+    use quorate_storage::disk::OsDisk;
+
     use super::*;
     use crate::actors::test_support::{Rig, put};
-    use crate::core::v2::{Path, Store, Timestamp};
-    use crate::storage::disk::OsDisk;
 
     /// Both begin at index 0, so any snapshot makes the first one obsolete.
     const SEGMENTS: [&str; 2] =

@@ -8,7 +8,22 @@ use actix::prelude::*;
 use bytes::Bytes;
 use engine_api::Engine;
 use prost::Message as _;
+use quorate_core::apply::{StateMachine, TokenChange};
+use quorate_core::autocompact::{AutoCompaction, Retention};
+use quorate_core::command::{Command, LoggedCommand};
+use quorate_core::lease::LessorOptions;
+use quorate_core::membership::{ChangeContext, MemberRecord, Membership};
+use quorate_core::quota::Quota;
+use quorate_core::raft::{
+    Config, MSG_APP, MSG_HEARTBEAT, MSG_HEARTBEAT_RESP, MSG_SNAP, Node, RestoredState,
+};
+use quorate_core::types::{ClusterId, Index, MemberId, Term};
+use quorate_core::watch::{Hub, HubOptions};
 use quorate_proto::{etcdserverpb as pb, membershippb, raftpb, walpb};
+use quorate_storage::disk::{OsDisk, SharedDisk};
+use quorate_storage::snap_dir::SnapDir;
+use quorate_storage::test_support::{installer, version};
+use quorate_storage::wal::WalLog;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::actors::applier::{self, Applier, Checkpoint};
@@ -24,21 +39,6 @@ use crate::actors::snapshotter::{self, Snapshotter};
 use crate::actors::spawn::Mailbox;
 use crate::actors::wal_writer::{Close, WalWriter};
 use crate::actors::watch::WatchHub;
-use crate::core::apply::{StateMachine, TokenChange};
-use crate::core::autocompact::{AutoCompaction, Retention};
-use crate::core::command::{Command, LoggedCommand};
-use crate::core::lease::LessorOptions;
-use crate::core::membership::{ChangeContext, MemberRecord, Membership};
-use crate::core::quota::Quota;
-use crate::core::raft::{
-    Config, MSG_APP, MSG_HEARTBEAT, MSG_HEARTBEAT_RESP, MSG_SNAP, Node, RestoredState,
-};
-use crate::core::types::{ClusterId, Index, MemberId, Term};
-use crate::core::watch::{Hub, HubOptions};
-use crate::storage::disk::{OsDisk, SharedDisk};
-use crate::storage::snap_dir::SnapDir;
-use crate::storage::test_support::{installer, version};
-use crate::storage::wal::WalLog;
 
 /// The member under test, and the leader that the test plays.
 pub const LOCAL: u64 = 1;
@@ -421,5 +421,5 @@ pub const TERM: Term = Term(1);
 
 /// The path in `dir` of the database received for `index`.
 pub fn db_path(dir: &Path, index: u64) -> PathBuf {
-    dir.join("snap").join(crate::core::snap::db_name(index))
+    dir.join("snap").join(quorate_core::snap::db_name(index))
 }

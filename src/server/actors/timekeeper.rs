@@ -1,4 +1,4 @@
-//! The timekeeper: records when this member applied which revision (`core::revision_times`).
+//! The timekeeper: records when this member applied which revision (`quorate_core::revision_times`).
 //!
 //! in:  `GetTimes`, `SampleTimes` and `SaveTimes` from member/times.rs
 //! out: `Requests` (read index) to actors/raft/mod.rs
@@ -13,21 +13,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use quorate_config::Config;
+use quorate_core::backup::UnixMs;
+use quorate_core::raft::Node;
+use quorate_core::repair::witness::Position;
+use quorate_core::revision_times::{
+    Identity, RevisionAt, RevisionTimes, SAMPLE_MS, Sample, Unknown,
+};
+use quorate_storage::disk::SharedDisk;
+use quorate_storage::times_file::TimesFile;
 use tokio::sync::{Mutex, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::actors::raft::{RaftActor, Requests};
 use crate::actors::shared::Shared;
 use crate::actors::spawn::{blocking, task};
-use crate::config::Config;
-use crate::core::backup::UnixMs;
-use crate::core::raft::Node;
-use crate::core::repair::witness::Position;
-use crate::core::revision_times::{
-    Identity, RevisionAt, RevisionTimes, SAMPLE_MS, Sample, Unknown,
-};
-use crate::storage::disk::SharedDisk;
-use crate::storage::times_file::TimesFile;
 
 /// The pause after a failed write.
 const WRITE_RETRY: Duration = Duration::from_secs(60);

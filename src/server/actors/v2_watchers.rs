@@ -8,15 +8,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use actix::prelude::*;
+use quorate_core::v2::{self, BACKLOG_MAX, Delivery, Error, Event, Stats, Store, WatcherId};
+use quorate_core::watch::window;
+use quorate_telemetry::metrics::Metrics;
 use rustc_hash::FxHashMap;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::actors::answer;
 use crate::actors::applier::Applier;
 use crate::actors::watch::{NO_FLOW, spare};
-use crate::core::v2::{self, BACKLOG_MAX, Delivery, Error, Event, Stats, Store, WatcherId};
-use crate::core::watch::window;
-use crate::metrics::Metrics;
 use crate::scheduler::{Pool, Reservation};
 
 /// An event and its memory reservation, shared by all its watchers.
@@ -220,10 +220,11 @@ impl Handler<GetStats> for Applier {
 
 #[cfg(test)]
 mod tests {
+    use quorate_core::command::{Command, V2Request};
+    use quorate_core::v2::Path;
+
     use super::*;
     use crate::actors::test_support::{PATIENCE, Rig, put};
-    use crate::core::command::{Command, V2Request};
-    use crate::core::v2::Path;
 
     fn set(path: &str, value: &str) -> Command {
         Command::V2(V2Request {

@@ -19,12 +19,11 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use bytes::Bytes;
 use engine_api::{Batch, Op, Table};
 use parking_lot::{Mutex, RwLock};
+use quorate_core::mvcc::encoding::{parse_revision_key, peek};
+use quorate_core::mvcc::{ReadCache, Snapshot};
+use quorate_core::types::Revision;
 use quorate_proto::KeyValueBytes;
 use rustc_hash::{FxBuildHasher, FxHashMap};
-
-use crate::core::mvcc::encoding::{parse_revision_key, peek};
-use crate::core::mvcc::{ReadCache, Snapshot};
-use crate::core::types::Revision;
 
 /// Enough for about 100,000 small values. More memory is better spent on the page cache.
 const CAPACITY_MAX: usize = 48 << 20;
@@ -207,10 +206,11 @@ impl ReadCache for ValueCache {
 mod tests {
     use std::ops::Range;
 
+    use quorate_core::mvcc::Store;
+    use quorate_core::mvcc::encoding::revision_key;
+
     use super::*;
     use crate::actors::shared::tests::Bench;
-    use crate::core::mvcc::Store;
-    use crate::core::mvcc::encoding::revision_key;
 
     const BUDGET: usize = 1 << 20;
     /// The cache holds 2048 values of this size.

@@ -9,14 +9,14 @@
 
 use actix::prelude::*;
 use failpoint::failpoint;
+use quorate_core::types::Index;
 use quorate_proto::{raftpb, walpb};
+use quorate_storage::snap_dir::{SnapDir, SnapError};
+use quorate_storage::wal::{Extent, WalError, WalLog};
+use quorate_telemetry::metrics::Metrics;
 
 use crate::actors::exit::Exit;
 use crate::actors::snapshotter;
-use crate::core::types::Index;
-use crate::metrics::Metrics;
-use crate::storage::snap_dir::{SnapDir, SnapError};
-use crate::storage::wal::{Extent, WalError, WalLog};
 
 /// Appends entries and hard state to the WAL.
 #[derive(Message)]
@@ -163,7 +163,7 @@ impl WalWriter {
             self.metrics.wal_fsync_seconds.record(took);
             if took.as_millis() >= 1000 {
                 tracing::warn!(
-                    took = %crate::config::duration::GoDuration::from(took),
+                    took = %quorate_config::duration::GoDuration::from(took),
                     "expected-duration" = "1s",
                     "slow fdatasync"
                 );
@@ -318,12 +318,12 @@ mod tests {
     use std::path::Path;
     use std::sync::Arc;
 
+    use quorate_storage::disk::{Disk, Fault, MemDisk};
+    use quorate_storage::wal::{self, RecoveredWal, WalOptions};
     use tokio::sync::mpsc;
 
     use super::*;
     use crate::actors::exit::Reason;
-    use crate::storage::disk::{Disk, Fault, MemDisk};
-    use crate::storage::wal::{self, RecoveredWal, WalOptions};
 
     const WAL: &str = "/m/wal";
     const SNAP: &str = "/m/snap";

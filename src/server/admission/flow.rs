@@ -2,11 +2,11 @@
 
 use std::hash::BuildHasher as _;
 
+use quorate_core::admission::Flow;
 use rustc_hash::FxBuildHasher;
 
 use super::memory_budget::Account;
 use crate::auth::identity::Principal;
-use crate::core::admission::Flow;
 
 /// The flow of a v3 call. While authentication is off, all callers are one user.
 pub fn flow_of(principal: &Principal, account: Option<&Account>) -> Flow {

@@ -4,14 +4,13 @@ use std::any::Any;
 use std::sync::Arc;
 
 use http::Extensions;
-use quorate_proto::etcdserverpb as pb;
+use quorate_core::admission::top::{Labels, Name};
 use quorate_proto::etcdserverpb::request_op::Request as Op;
-use quorate_proto::quoratepb;
+use quorate_proto::{etcdserverpb as pb, quoratepb};
 
 use super::memory_budget::Account;
 use crate::audit::Client;
 use crate::auth::identity::ClientCert;
-use crate::core::admission::top::{Labels, Name};
 
 /// Names a new connection by its IP address and its certificate. The account keeps them, because it is all that a JSON
 /// call learns of its connection.

@@ -6,10 +6,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_core::admission::{Pace, Sample, StallDetector, Wait};
 use quorate_net::connection_guard::SendState;
 use tokio::sync::Notify;
-
-use crate::core::admission::{Pace, Sample, StallDetector, Wait};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 

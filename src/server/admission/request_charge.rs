@@ -16,12 +16,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use hyper::body::{Body, Frame};
+use quorate_core::admission::ConnectionLimits;
 use tokio::time::{Sleep, sleep};
 use tonic::Status;
 
 use super::memory_budget::{Account, Charge};
 use super::progress::{ClientWait, Direction};
-use crate::core::admission::ConnectionLimits;
 use crate::scheduler::Reservation;
 use crate::status;
 
@@ -203,11 +203,11 @@ pub fn length_max(body: &impl Body, limit: usize) -> usize {
 mod tests {
     use std::task::Waker;
 
+    use quorate_telemetry::metrics::Metrics;
     use tokio::time::timeout;
 
     use super::*;
     use crate::admission::memory_budget::Budget;
-    use crate::metrics::Metrics;
 
     const LONG: usize = 1 << 20;
 

@@ -11,7 +11,11 @@ use axum::response::Response;
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use parking_lot::Mutex;
+use quorate_core::membership::ETCD_VERSION;
+use quorate_core::raft::failover::{Call, Refusals};
+use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb::AlarmType;
+use quorate_telemetry::metrics::{Method, Metrics};
 use rustc_hash::FxBuildHasher;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -22,10 +26,6 @@ use super::http::pages::{self, PageSource, ReadFuture};
 use super::http::rules::ClientRules;
 use super::{gateway, v2};
 use crate::admission::memory_budget::Account;
-use crate::core::membership::ETCD_VERSION;
-use crate::core::raft::failover::{Call, Refusals};
-use crate::core::types::MemberId;
-use crate::metrics::{Method, Metrics};
 use crate::status;
 
 /// Delays refusals for the clients that would fare worse with a quick one than with a stopped etcd.

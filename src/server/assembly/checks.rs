@@ -4,6 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::Actor;
+use quorate_config::{Config, Gate};
+use quorate_core::membership::server_version;
+use quorate_core::repair::DamageKind;
+use quorate_core::types::Index;
+use quorate_storage::disk::OsDisk;
+use quorate_storage::repair::Marks;
 
 use crate::actors::downgrade::{self, DowngradeMonitor};
 use crate::actors::exit::Exit;
@@ -11,17 +17,11 @@ use crate::actors::integrity::{self, CorruptionChecker, Peers};
 use crate::actors::monitor::{AlarmOptions, Monitor};
 use crate::actors::shared::Shared;
 use crate::actors::spawn::{Mailbox, task};
-use crate::config::{Config, Gate};
-use crate::core::membership::server_version;
-use crate::core::repair::DamageKind;
-use crate::core::types::Index;
 use crate::member::{Actors, Member};
 use crate::peer::auto_promote;
 use crate::peer::client::Dialer;
 use crate::peer::compare::Comparison;
 use crate::peer::hashkv::HashClient;
-use crate::storage::disk::OsDisk;
-use crate::storage::repair::Marks;
 
 /// The parts of a member that its background tasks use.
 #[derive(Clone)]

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_config::Config;
+use quorate_storage::disk::SharedDisk;
+use quorate_storage::lineage_file::LineageFile;
+
 use super::Checks;
 use crate::actors::raft::EndQuarantine;
 use crate::bootstrap::lone_founder::LoneFounder;
 use crate::bootstrap::prior_run::InitialMember;
-use crate::config::Config;
 use crate::peer::context::PeerContext;
-use crate::storage::disk::SharedDisk;
-use crate::storage::lineage_file::LineageFile;
 
 /// Ends the quarantine of `initial`, a founder that has not voted yet. For a member that has founded
 /// its cluster alone, it runs for as long as it has no other member.

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_storage::disk::{DirectoryMoved, PinnedDisk};
+
 use crate::actors::spawn::blocking;
-use crate::storage::disk::{DirectoryMoved, PinnedDisk};
 
 const EVERY: Duration = Duration::from_millis(500);
 

@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use failpoint::failpoint;
+use quorate_config::Config;
+use quorate_config::duration::GoDuration;
+use quorate_core::cluster_version;
+use quorate_core::command::{Command, LoggedCommand};
 use quorate_proto::membershippb;
 use tokio::time::Instant;
 
 use crate::actors::integrity::Peers;
 use crate::actors::request::RequestError;
-use crate::config::Config;
-use crate::config::duration::GoDuration;
-use crate::core::cluster_version;
-use crate::core::command::{Command, LoggedCommand};
 use crate::member::Member;
 
 /// The interval at which a joined member checks whether the raft log has reached the entry that

@@ -4,7 +4,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use quorate_backup::ship::Tap;
+use quorate_config::{Config, Gate, Retention};
+use quorate_core::apply::StateMachine;
+use quorate_core::autocompact::{self, AutoCompaction};
+use quorate_core::backup::backlog::Backlog;
+use quorate_core::lease::LessorOptions;
+use quorate_core::mvcc::saved_index::SavePoint;
+use quorate_core::raft::Node;
+use quorate_core::raft::failover::Announcement;
+use quorate_core::types::Index;
+use quorate_core::watch::{Hub, HubOptions};
 use quorate_proto::raftpb;
+use quorate_storage::disk::SharedDisk;
+use quorate_storage::install::Installer;
+use quorate_storage::snap_dir::SnapDir;
+use quorate_storage::wal::WalLog;
+use quorate_telemetry::metrics::Metrics;
 
 use super::{MemberStorage, RecoveredMember};
 use crate::access::Access;
@@ -26,25 +42,9 @@ use crate::actors::transport::{self, Transports};
 use crate::actors::wal_writer::{self, WalWriter};
 use crate::actors::watch::WatchHub;
 use crate::auth::token::Tokens;
-use crate::backup::ship::Tap;
-use crate::config::{Config, Gate, Retention};
-use crate::core::apply::StateMachine;
-use crate::core::autocompact::{self, AutoCompaction};
-use crate::core::backup::backlog::Backlog;
-use crate::core::lease::LessorOptions;
-use crate::core::mvcc::saved_index::SavePoint;
-use crate::core::raft::Node;
-use crate::core::raft::failover::Announcement;
-use crate::core::types::Index;
-use crate::core::watch::{Hub, HubOptions};
 use crate::member::{self, Actors, Member, RequestLimits};
-use crate::metrics::Metrics;
 use crate::peer::client::Dialer;
 use crate::peer::leader_client::LeaderClient;
-use crate::storage::disk::SharedDisk;
-use crate::storage::install::Installer;
-use crate::storage::snap_dir::SnapDir;
-use crate::storage::wal::WalLog;
 
 /// Bytes of applied entries between two snapshots, whatever `snapshot-count` says. A start reads
 /// the WAL after the last snapshot, and holds it in memory for a moment. With an engine on disk, a

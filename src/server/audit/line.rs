@@ -5,10 +5,9 @@ use std::time::SystemTime;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use quorate_telemetry::logging::rfc3339_nanos;
 use serde::Serialize;
 use serde_json::ser::{Formatter, Serializer};
-
-use crate::logging::rfc3339_nanos;
 
 /// Bytes of a key or a name that a line shows. A user or a role has no longer name.
 pub(super) const TEXT_MAX: usize = 1024;

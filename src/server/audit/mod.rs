@@ -23,8 +23,8 @@ use self::output::Output;
 use self::queue::Queue;
 pub use self::record::{Class, Client, Outcome, Record};
 pub use self::subject::{Action, KeyOp, Op, Subject, Txn};
-use crate::config::Audit;
-use crate::metrics::Metrics;
+use quorate_config::Audit;
+use quorate_telemetry::metrics::Metrics;
 
 /// How long a process that ends waits for its last lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);

@@ -7,9 +7,9 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::config::{Audit, Rotation};
-use crate::logging::RotatingFile;
-use crate::logging::rate_limit::Seldom;
+use quorate_config::{Audit, Rotation};
+use quorate_telemetry::logging::RotatingFile;
+use quorate_telemetry::logging::rate_limit::Seldom;
 
 pub(super) trait Output: Send {
     /// Appends some of `bytes`, and returns how many.

@@ -3,8 +3,7 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::{Condvar, Mutex};
-
-use crate::metrics::Metrics;
+use quorate_telemetry::metrics::Metrics;
 
 /// Bytes of unwritten lines above which further lines are dropped.
 pub(super) const BACKLOG_MAX: usize = 16 << 20;

@@ -2,11 +2,11 @@
 //! value.
 
 use bytes::Bytes;
+use quorate_core::lease::{Lease, LeaseTable};
+use quorate_core::types::LeaseId;
 use serde_json::Value;
 
 use super::line::{Excerpt, Line, TEXT_MAX, start_of};
-use crate::core::lease::{Lease, LeaseTable};
-use crate::core::types::LeaseId;
 
 /// Bytes of a line after which further keys go into the next line.
 const KEYS_BYTES: usize = 48 << 10;

@@ -228,8 +228,8 @@ fn the_keys_of_a_huge_lease_are_listed_up_to_a_bound_and_all_counted() {
 
 #[test]
 fn a_revocation_without_an_answer_names_the_keys_that_it_may_have_deleted() {
-    let (rig, id) = (Rig::new(usize::MAX, false), crate::core::types::LeaseId(7));
-    let mut leases = crate::core::lease::LeaseTable::new(1);
+    let (rig, id) = (Rig::new(usize::MAX, false), quorate_core::types::LeaseId(7));
+    let mut leases = quorate_core::lease::LeaseTable::new(1);
     leases.grant(id, 60).unwrap();
     leases.attach(b"k", id).unwrap();
     for outcome in [Outcome::Denied, Outcome::Unknown] {

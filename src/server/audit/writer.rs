@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use memchr::{memchr, memchr_iter, memrchr};
+use quorate_telemetry::logging::rate_limit::Seldom;
+use quorate_telemetry::logging::rfc3339_nanos;
+use quorate_telemetry::metrics::Metrics;
 
 use super::line::Line;
 use super::output::Output;
 use super::queue::{Gap, Queue};
-use crate::logging::rate_limit::Seldom;
-use crate::logging::rfc3339_nanos;
-use crate::metrics::Metrics;
 
 /// The time in which lines gather, and after which a failed write is repeated.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -1,12 +1,12 @@
 //! The caller of a request: the credentials that it shows, and the user that they stand for.
 
 use http::{HeaderName, header};
+use quorate_core::auth::AuthStore;
+use quorate_core::auth::access::Caller;
 use tonic::Extensions;
 use tonic::metadata::MetadataMap;
 
 use super::token::Bearer;
-use crate::core::auth::AuthStore;
-use crate::core::auth::access::Caller;
 
 /// The client as its certificate names it. The listener puts this into the extensions of each HTTP request of a connection
 /// whose client showed a certificate that was verified. That happens only with client-cert-auth.

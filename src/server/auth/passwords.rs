@@ -8,11 +8,11 @@ use std::sync::{Arc, Weak};
 
 use bcrypt::HashParts;
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use quorate_core::auth::password;
 use tokio::sync::oneshot;
 use tonic::Status;
 
 use super::password_cache::PasswordCache;
-use crate::core::auth::password;
 use crate::status;
 
 /// Jobs that may wait for each thread. At the default cost a thread does about twenty a second, so the last job is done

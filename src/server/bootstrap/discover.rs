@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use http::HeaderValue;
 use quorate_client::{KeepAlive, Options, Security};
+use quorate_config::validate::{initial_text, parse_initial};
+use quorate_config::{Config, Discovery, Url};
+use quorate_core::types::MemberId;
 use quorate_discovery::srv::{self, AdvertisedUrl, Domain};
 use quorate_discovery::{DiscoveryError, Location, Registry, v3};
 
 use super::BootstrapError;
-use crate::config::validate::{initial_text, parse_initial};
-use crate::config::{Config, Discovery, Url};
-use crate::core::types::MemberId;
 
 /// The shortest pause between two pings. Servers refuse clients that ping more often, so etcd's client raises a shorter
 /// setting.

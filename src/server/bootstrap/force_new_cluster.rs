@@ -1,12 +1,12 @@
 //! Makes a member the whole cluster, at its operator's request: for a cluster that has lost its quorum for good.
 
+use quorate_core::membership::{ChangeContext, MemberRecord, Membership};
+use quorate_core::raft::confchange;
+use quorate_core::types::{Index, MemberId};
 use quorate_proto::raftpb;
+use quorate_storage::wal::{RecoveredWal, WalLog};
 
 use super::BootstrapError;
-use crate::core::membership::{ChangeContext, MemberRecord, Membership};
-use crate::core::raft::confchange;
-use crate::core::types::{Index, MemberId};
-use crate::storage::wal::{RecoveredWal, WalLog};
 
 /// The peer URL of a member that its own log does not know.
 const UNKNOWN_PEER_URL: &str = "http://localhost:2380";
@@ -148,11 +148,11 @@ pub fn force(
 
 #[cfg(test)]
 mod tests {
+    use quorate_core::types::ClusterId;
     use quorate_proto::walpb;
     use raftpb::ConfChangeType as Type;
 
     use super::*;
-    use crate::core::types::ClusterId;
 
     /// The type of the change, the member's ID, and whether the change is a promotion.
     type Change = (Type, u64, bool);

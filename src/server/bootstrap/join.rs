@@ -6,18 +6,18 @@ use std::io;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use quorate_config::duration::GoDuration;
+use quorate_config::{Config, Url};
+use quorate_core::membership::Version;
+use quorate_core::repair::lineage::Lineage;
+use quorate_core::types::MemberId;
 use quorate_proto::raftpb;
+use quorate_storage::initial_log::InitialLog;
 use tokio::task::JoinSet;
 
 use super::{BootstrapError, prior_run};
-use crate::config::duration::GoDuration;
-use crate::config::{Config, Url};
-use crate::core::membership::Version;
-use crate::core::repair::lineage::Lineage;
-use crate::core::types::MemberId;
 use crate::peer::client::Dialer;
 use crate::peer::cluster_info::{self, RemoteCluster, Versions};
-use crate::storage::initial_log::InitialLog;
 
 /// The time that another member has to answer with the list of members.
 pub const MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -289,9 +289,10 @@ async fn check_versions(
 mod tests {
     use std::cell::RefCell;
 
+    use quorate_core::membership::MemberRecord;
+    use quorate_core::types::ClusterId;
+
     use super::*;
-    use crate::core::membership::MemberRecord;
-    use crate::core::types::ClusterId;
 
     fn initial(members: &[(&str, &[&str])]) -> BTreeMap<String, Vec<Url>> {
         let urls = |urls: &[&str]| urls.iter().map(|url| Url::parse(url).unwrap()).collect();

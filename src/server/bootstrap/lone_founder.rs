@@ -2,7 +2,7 @@
 //!
 //! With kubeadm, each member's `--initial-cluster` names only itself. After a late mount or a wipe,
 //! it founds a cluster, mostly with new IDs. Its real peers keep dialling it. A dial proves nothing,
-//! so the founder asks the dialler for its members, and `core::repair::trust` judges the answer.
+//! so the founder asks the dialler for its members, and `quorate_core::repair::trust` judges the answer.
 //!
 //! A founder that holds nothing of a client's is repaired as an empty directory. Any other keeps its
 //! data, and refuses to start until an operator has decided.
@@ -12,6 +12,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::Addr;
+use quorate_config::{Config, url};
+use quorate_core::membership::MemberRecord;
+use quorate_core::repair::Finding;
+use quorate_core::repair::trust::{Founder, Founding};
+use quorate_core::types::{ClusterId, Index, MemberId};
+use quorate_storage::lineage_file::LineageFile;
 use tokio::time::{sleep, timeout};
 
 use super::BootstrapError;
@@ -19,14 +25,8 @@ use super::prior_run::find_own;
 use crate::actors::raft::{GetStatus, RaftActor};
 use crate::actors::shared::Shared;
 use crate::actors::spawn::blocking;
-use crate::config::{Config, url};
-use crate::core::membership::MemberRecord;
-use crate::core::repair::Finding;
-use crate::core::repair::trust::{Founder, Founding};
-use crate::core::types::{ClusterId, Index, MemberId};
 use crate::peer::cluster_info;
 use crate::peer::context::PeerContext;
-use crate::storage::lineage_file::LineageFile;
 
 /// The pause between two questions. A peer that proves nothing dials until it is stopped.
 const PAUSE: Duration = Duration::from_millis(250);

@@ -16,21 +16,20 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use quorate_config::duration::GoDuration;
+use quorate_config::{ClusterState, Config, ConfigError};
+use quorate_core::membership::Version;
+use quorate_core::raft::confchange::ConfChangeError;
+use quorate_core::repair::{DamageKind, Finding};
+use quorate_core::types::{ClusterId, Index, MemberId};
 use quorate_discovery::DiscoveryError;
+use quorate_storage::FileError;
+use quorate_storage::initial_log::{InitialLog, MemberIdError};
+use quorate_storage::wal::WalError;
 
 use self::join::MatchError;
-use crate::peer::cluster_info::RemoteError;
-
-use crate::config::duration::GoDuration;
-use crate::config::{ClusterState, Config, ConfigError};
-use crate::core::membership::Version;
-use crate::core::raft::confchange::ConfChangeError;
-use crate::core::repair::{DamageKind, Finding};
-use crate::core::types::{ClusterId, Index, MemberId};
 use crate::peer::client::Dialer;
-use crate::storage::FileError;
-use crate::storage::initial_log::{InitialLog, MemberIdError};
-use crate::storage::wal::WalError;
+use crate::peer::cluster_info::RemoteError;
 
 /// How long, and how often, a host name of a first start is looked up.
 pub const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -246,8 +245,9 @@ mod tests {
     use std::cell::Cell;
     use std::io;
 
+    use quorate_config::Url;
+
     use super::*;
-    use crate::config::Url;
 
     /// A first start that advertises an address and is entered under a name.
     fn named() -> Config {

@@ -1,15 +1,15 @@
 //! Founds a cluster: `--initial-cluster-state=new`.
 
+use quorate_config::Config;
+use quorate_config::validate::initial_text;
+use quorate_core::membership::cluster_id;
 use quorate_discovery::DiscoveryError;
+use quorate_storage::initial_log::{InitialLog, founders, initial_log, own};
 
 use super::join::others;
 use super::{BootstrapError, discover, prior_run};
-use crate::config::Config;
-use crate::config::validate::initial_text;
-use crate::core::membership::cluster_id;
 use crate::peer::client::Dialer;
 use crate::peer::cluster_info::RemoteCluster;
-use crate::storage::initial_log::{InitialLog, founders, initial_log, own};
 
 /// Founds the cluster that `config` names. [`super::check_first_start`] has to pass first. The other members need not
 /// answer.

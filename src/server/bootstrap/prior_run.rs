@@ -19,21 +19,21 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_config::{Url, url};
+use quorate_core::membership::{ChangeContext, MemberRecord};
+use quorate_core::raft::confchange;
+use quorate_core::repair::lineage::RestoreId;
+use quorate_core::repair::trust::{self, Distrust, Situation};
+use quorate_core::types::{ClusterId, MemberId};
 use quorate_proto::raftpb;
+use quorate_storage::initial_log::{FOUNDING_TERM, is_of_restore};
+use quorate_storage::wal::RecoveredWal;
+use quorate_telemetry::logging::rate_limit::Seldom;
 
 use super::BootstrapError;
-use crate::config::{Url, url};
-use crate::core::membership::{ChangeContext, MemberRecord};
-use crate::core::raft::confchange;
-use crate::core::repair::lineage::RestoreId;
-use crate::core::repair::trust::{self, Distrust, Situation};
-use crate::core::types::{ClusterId, MemberId};
-use crate::logging::rate_limit::Seldom;
 use crate::peer::client::Dialer;
 use crate::peer::cluster_info::{self, RemoteCluster};
 use crate::peer::context::{FounderDials, PeerContext};
-use crate::storage::initial_log::{FOUNDING_TERM, is_of_restore};
-use crate::storage::wal::RecoveredWal;
 
 /// How long a start waits for a peer. It mostly asks in vain, because founders start at the same time.
 const START_TIMEOUT: Duration = Duration::from_secs(1);
@@ -269,8 +269,9 @@ impl InitialMember {
 
 #[cfg(test)]
 mod tests {
+    use quorate_core::repair::lineage::Lineage;
+
     use super::*;
-    use crate::core::repair::lineage::Lineage;
 
     fn cluster(members: &[u64], have_run: &[u64]) -> RemoteCluster {
         let member = |id: &u64| MemberRecord {

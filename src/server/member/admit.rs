@@ -4,12 +4,12 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use quorate_core::admission::{Cost, Flow};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Member;
 use super::propose::APPLY_LAG_MAX;
 use crate::actors::request::RequestError;
-use crate::core::admission::{Cost, Flow};
 use crate::scheduler::Reservation;
 
 /// Writes wait while more than this many committed entries are unapplied. The margin below
@@ -77,10 +77,10 @@ mod tests {
     use std::sync::atomic::Ordering;
 
     use futures_util::FutureExt;
+    use quorate_core::types::Term;
 
     use super::*;
     use crate::actors::shared::PublishedState;
-    use crate::core::types::Term;
     use crate::member::tests::silent;
 
     const LARGE: Cost = Cost { keys: 1, bytes: 1 << 30 };

@@ -11,12 +11,12 @@ use std::time::Instant;
 use engine_api::Reclaim;
 use failpoint::failpoint;
 use parking_lot::Mutex;
+use quorate_config::duration::GoDuration;
 use tokio::sync::watch;
 use tonic::Status;
 
 use super::Member;
 use crate::actors::spawn::task;
-use crate::config::duration::GoDuration;
 use crate::status;
 
 /// `None` until the defragmentation has finished.

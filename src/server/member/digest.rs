@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine_shared::ONE_AT_A_TIME;
+use quorate_core::compare::{Digests, Part, Slice};
+use quorate_core::types::Index;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
@@ -11,8 +13,6 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Member;
 use crate::actors::applier::StateAt;
 use crate::actors::spawn::blocking;
-use crate::core::compare::{Digests, Part, Slice};
-use crate::core::types::Index;
 
 /// How long a request waits for its index to be applied.
 const APPLY_WAIT: Duration = Duration::from_secs(1);

@@ -4,6 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use failpoint::failpoint;
+use quorate_core::admission::{Cost, Flow, Lane};
+use quorate_core::lease::LessorError;
+use quorate_core::types::LeaseId;
 use quorate_proto::etcdserverpb as pb;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -14,9 +17,6 @@ use crate::actors::lease::{GetTimeToLive, ListLeases, RenewResult, TryRenew};
 use crate::actors::request::RequestError;
 use crate::actors::shared::PublishedState;
 use crate::actors::transport::Renew;
-use crate::core::admission::{Cost, Flow, Lane};
-use crate::core::lease::LessorError;
-use crate::core::types::LeaseId;
 use crate::status;
 
 /// This member does not track lease expiry: it is not the leader, or has not applied the first

@@ -38,6 +38,17 @@ pub use self::reconfig::{ChangeError, NOT_LEARNER, peer_urls};
 pub use self::refusal::refusable;
 pub use self::usage::UsageGuard;
 pub use self::watch::WatchStream;
+use quorate_core::downgrade::{self, DowngradeError};
+use quorate_core::header;
+use quorate_core::membership::{MemberRecord, Version, server_version};
+use quorate_core::mvcc::hash::KvHash;
+use quorate_core::mvcc::{ReadError, ValueReader};
+use quorate_core::quota::Quota;
+use quorate_core::raft::Status as RaftStatus;
+use quorate_core::raft::failover::Refusals;
+use quorate_core::types::{Index, MemberId, Term};
+use quorate_telemetry::metrics::Metrics;
+
 use crate::actors::applier::{Applier, Checkpoint};
 use crate::actors::compactor::{AwaitCompaction, Compactor};
 use crate::actors::damage::EngineFailure;
@@ -51,16 +62,6 @@ use crate::actors::shared::{PublishedState, Shared};
 use crate::actors::timekeeper::Timekeeper;
 use crate::actors::transport::Transports;
 use crate::actors::watch::WatchHub;
-use crate::core::downgrade::{self, DowngradeError};
-use crate::core::header;
-use crate::core::membership::{MemberRecord, Version, server_version};
-use crate::core::mvcc::hash::KvHash;
-use crate::core::mvcc::{ReadError, ValueReader};
-use crate::core::quota::Quota;
-use crate::core::raft::Status as RaftStatus;
-use crate::core::raft::failover::Refusals;
-use crate::core::types::{Index, MemberId, Term};
-use crate::metrics::Metrics;
 
 /// The limits and settings that apply to client requests.
 #[derive(Clone, Copy, Debug)]

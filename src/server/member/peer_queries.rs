@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use quorate_core::membership::MemberRecord;
+use quorate_core::types::{LeaseId, MemberId};
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::ChangeError;
-use crate::core::membership::MemberRecord;
-use crate::core::types::{LeaseId, MemberId};
 use crate::status;
 
 /// The delay before a request to the leader is retried.

@@ -8,7 +8,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_core::auth::access::Caller;
+use quorate_core::command::{Command, LoggedCommand};
+use quorate_core::quota;
+use quorate_core::reconfig::{self, TimeoutCause};
 use quorate_proto::etcdserverpb as pb;
+use quorate_telemetry::metrics::RequestKind;
+use quorate_telemetry::spans::{self, TracedProposal};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -18,12 +24,6 @@ use crate::actors::raft::AwaitApplied;
 use crate::actors::request::{AppliedReply, ProposalResult, RequestError};
 use crate::actors::transport::{Propose, Read};
 use crate::auth::identity::Principal;
-use crate::core::auth::access::Caller;
-use crate::core::command::{Command, LoggedCommand};
-use crate::core::quota;
-use crate::core::reconfig::{self, TimeoutCause};
-use crate::metrics::RequestKind;
-use crate::spans::{self, TracedProposal};
 
 /// Proposals are rejected while more than this many committed entries are unapplied.
 pub(super) const APPLY_LAG_MAX: u64 = 5000;

@@ -2,8 +2,16 @@
 
 use std::sync::Arc;
 
-use quorate_proto::raftpb;
-use quorate_proto::raftpb::ConfChangeType as Type;
+use quorate_config::Url;
+use quorate_config::duration::GoDuration;
+use quorate_core::apply::ApplyError;
+use quorate_core::membership::{
+    ChangeContext, MemberRecord, Membership, MembershipError, member_id,
+};
+use quorate_core::raft::Role;
+use quorate_core::reconfig::{self, ReconfigError};
+use quorate_core::types::MemberId;
+use quorate_proto::raftpb::{self, ConfChangeType as Type};
 use tokio::sync::oneshot;
 use tonic::Status;
 
@@ -11,15 +19,6 @@ use super::{Member, NoAnswer, RETRY};
 use crate::actors::raft::{ChangeConf, ConfChangeCheck, TransferLeader};
 use crate::actors::request::RequestError;
 use crate::actors::shared::Shared;
-use crate::config::Url;
-use crate::config::duration::GoDuration;
-use crate::core::apply::ApplyError;
-use crate::core::membership::{
-    ChangeContext, MemberRecord, Membership, MembershipError, member_id,
-};
-use crate::core::raft::Role;
-use crate::core::reconfig::{self, ReconfigError};
-use crate::core::types::MemberId;
 use crate::status;
 
 /// Why a membership change failed.

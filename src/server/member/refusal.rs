@@ -6,9 +6,10 @@
 
 use std::cell::Cell;
 
+use quorate_core::raft::failover::Call;
+
 use super::Member;
 use crate::actors::request::RequestError;
-use crate::core::raft::failover::Call;
 
 tokio::task_local! {
     /// It belongs to the task, because a call reaches raft through many layers, such as those that

@@ -5,18 +5,18 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use arc_swap::Guard;
+use quorate_core::cluster_version;
+use quorate_core::membership::{Version, server_version};
+use quorate_core::repair::lineage::Claim;
+use quorate_core::types::{ClusterId, Index, MemberId, Term};
+use quorate_core::v2::Timestamp;
+use quorate_telemetry::metrics::Metrics;
+use quorate_telemetry::spans::Tracer;
 
 use super::{Member, RequestLimits};
 use crate::actors::peer_messages::V2Support;
 use crate::actors::shared::{PublishedState, RevisionPin};
-use crate::core::cluster_version;
-use crate::core::membership::{Version, server_version};
-use crate::core::repair::lineage::Claim;
-use crate::core::types::{ClusterId, Index, MemberId, Term};
-use crate::core::v2::Timestamp;
-use crate::metrics::Metrics;
 use crate::scheduler::Scheduler;
-use crate::spans::Tracer;
 
 /// The member and its settings.
 impl Member {

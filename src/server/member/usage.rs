@@ -1,10 +1,10 @@
 //! Records the work that this member does for clients, for `quorate ctl top`.
 
 use parking_lot::Mutex;
+use quorate_core::admission::top::{Labels, Report, Top, Usage};
 use thread_local::ThreadLocal;
 
 use super::Member;
-use crate::core::admission::top::{Labels, Report, Top, Usage};
 
 /// One sketch of the heaviest clients for each thread. Only a report takes another thread's lock.
 #[derive(Default)]

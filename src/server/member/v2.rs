@@ -3,6 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use quorate_core::apply;
+use quorate_core::command::{Command, V2Request};
+use quorate_core::quota::Sizes;
+use quorate_core::v2::{self, Stats, TEXT_BYTES_MAX};
 use tokio::sync::oneshot;
 
 use super::Member;
@@ -10,10 +14,6 @@ use crate::actors::raft::GetAppends;
 use crate::actors::replication_stats::AppendStats;
 use crate::actors::request::RequestError;
 use crate::actors::v2_watchers::{GetStats, StartedWatch, Watch};
-use crate::core::apply;
-use crate::core::command::{Command, V2Request};
-use crate::core::quota::Sizes;
-use crate::core::v2::{self, Stats, TEXT_BYTES_MAX};
 
 /// The estimated size of a v2 node without its path and value.
 const NODE_OVERHEAD: u64 = 256;

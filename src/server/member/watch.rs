@@ -3,13 +3,13 @@
 use std::sync::atomic::Ordering;
 
 use actix::prelude::*;
+use quorate_core::admission::Flow;
+use quorate_core::watch::{CancelReason, StreamId};
 use quorate_proto::etcdserverpb::WatchRequest;
 use tokio::sync::oneshot;
 
 use super::Member;
 use crate::actors::watch::{Close, Outbox, StreamRequest, WatchHub};
-use crate::core::admission::Flow;
-use crate::core::watch::{CancelReason, StreamId};
 
 /// The handle of one client stream, which may carry many watchers.
 #[derive(Clone)]

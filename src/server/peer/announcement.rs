@@ -5,13 +5,13 @@
 //! announced support. A connection for posted messages asks at [`PATH`] first.
 
 use http::StatusCode;
+use quorate_config::Url;
+use quorate_core::raft::failover::Announcement;
+use quorate_core::types::MemberId;
 
 use super::context::PeerContext;
 use super::pipeline::{Connection, PostError};
 use crate::actors::raft::Link;
-use crate::config::Url;
-use crate::core::raft::failover::Announcement;
-use crate::core::types::MemberId;
 
 pub const HEADER: &str = "X-Quorate-Failover";
 /// Returns the header's JSON. etcd and earlier releases answer 404.

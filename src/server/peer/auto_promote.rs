@@ -10,13 +10,13 @@ use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use http::{Request, StatusCode};
 use http_body_util::Full;
+use quorate_core::types::MemberId;
+use quorate_telemetry::logging::with_causes;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::client::{self, Dialer};
 use super::cluster_info;
 use crate::api::http::response::text_error;
-use crate::core::types::MemberId;
-use crate::logging::with_causes;
 use crate::member::Member;
 
 /// The ID is decimal, as in `/members/promote/`.

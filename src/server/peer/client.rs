@@ -15,13 +15,13 @@ use http::{HeaderValue, Request, Response, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
+use quorate_config::Url;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::UnixStream;
 use tokio::task::JoinHandle;
 
 use super::dial;
-use crate::config::Url;
 use crate::tls;
 
 /// The buffer between a socket and rustls, which would make a system call for every 4 KiB.

@@ -5,13 +5,13 @@ use std::fmt;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
+use quorate_config::Url;
+use quorate_core::membership::MemberRecord;
+use quorate_core::repair::lineage::{Claim, Lineage, RestoreId};
+use quorate_core::types::{ClusterId, MemberId};
+use quorate_telemetry::logging::with_causes;
 use serde::Deserialize;
 
-use crate::config::Url;
-use crate::core::membership::MemberRecord;
-use crate::core::repair::lineage::{Claim, Lineage, RestoreId};
-use crate::core::types::{ClusterId, MemberId};
-use crate::logging::with_causes;
 use crate::peer::client::{self, CallError, Dialer};
 use crate::peer::headers;
 use crate::peer::v2_api_support::{self, Count};

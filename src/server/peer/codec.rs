@@ -6,10 +6,9 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message as _;
+use quorate_core::raft::{MSG_APP, MSG_HEARTBEAT};
+use quorate_core::types::MemberId;
 use quorate_proto::raftpb::{Entry, EntryType, Message};
-
-use crate::core::raft::{MSG_APP, MSG_HEARTBEAT};
-use crate::core::types::MemberId;
 
 /// The largest message, or entry, that is accepted from a stream.
 pub const MESSAGE_BYTES_MAX: usize = 512 << 20;

@@ -7,7 +7,17 @@ use std::time::Duration;
 use actix::prelude::*;
 use arc_swap::ArcSwap;
 use http::{HeaderMap, HeaderValue};
+use quorate_config::{Url, url};
+use quorate_core::membership::{ETCD_VERSION, Membership};
+use quorate_core::raft::MSG_PROP;
+use quorate_core::raft::failover::Announcement;
+use quorate_core::repair::lineage::Claim;
+use quorate_core::repair::trust::Distrust;
+use quorate_core::repair::witness::Report;
+use quorate_core::types::{ClusterId, MemberId};
 use quorate_proto::raftpb::Message as RaftMessage;
+use quorate_telemetry::logging::rate_limit::Seldom;
+use quorate_telemetry::metrics::Metrics;
 use tokio::sync::{mpsc, watch};
 
 use super::client::Dialer;
@@ -18,17 +28,6 @@ use super::{announcement, headers, v2_api_support};
 use crate::actors::exit::Exit;
 use crate::actors::peer_messages::Liveness;
 use crate::actors::raft::{Link, SnapshotDone, Step, Unreachable};
-use crate::config::{Url, url};
-use crate::core::membership::ETCD_VERSION;
-use crate::core::membership::Membership;
-use crate::core::raft::MSG_PROP;
-use crate::core::raft::failover::Announcement;
-use crate::core::repair::lineage::Claim;
-use crate::core::repair::trust::Distrust;
-use crate::core::repair::witness::Report;
-use crate::core::types::{ClusterId, MemberId};
-use crate::logging::rate_limit::Seldom;
-use crate::metrics::Metrics;
 
 /// The oldest release that this release works with. Members tell each other.
 pub const MIN_CLUSTER_VERSION: &str = "3.0.0";

@@ -12,6 +12,13 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{HeaderName, HeaderValue, Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
+use quorate_config::Url;
+use quorate_core::integrity::{MemberHash, NoHash};
+use quorate_core::membership::{MemberRecord, Version};
+use quorate_core::mvcc::ReadError;
+use quorate_core::mvcc::hash::KvHash;
+use quorate_core::types::{ClusterId, MemberId};
+use quorate_telemetry::logging::with_causes;
 use serde::{Deserialize, Serialize};
 
 use super::client::{self, Dialer};
@@ -19,13 +26,6 @@ use super::cluster_info;
 use crate::actors::integrity::Peers;
 use crate::actors::spawn::blocking;
 use crate::api::http::response::{method_not_allowed, text_error};
-use crate::config::Url;
-use crate::core::integrity::{MemberHash, NoHash};
-use crate::core::membership::{MemberRecord, Version};
-use crate::core::mvcc::ReadError;
-use crate::core::mvcc::hash::KvHash;
-use crate::core::types::{ClusterId, MemberId};
-use crate::logging::with_causes;
 use crate::member::Member;
 
 const PATH: &str = "/members/hashkv";

@@ -1,10 +1,9 @@
 //! Quorate's headers with a JSON value. etcd and older releases ignore them.
 
 use http::{HeaderMap, HeaderValue};
+use quorate_core::repair::lineage::Claim;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-
-use crate::core::repair::lineage::Claim;
 
 /// The sender's `Claim`.
 pub const LINEAGE: &str = "X-Quorate-Lineage";

@@ -14,8 +14,11 @@ use http::{HeaderValue, Request, StatusCode, header};
 use http_body_util::Full;
 use hyper::client::conn::http1::SendRequest;
 use prost::Message as _;
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::leasepb;
+use quorate_config::Url;
+use quorate_core::membership::MemberRecord;
+use quorate_core::types::{LeaseId, MemberId};
+use quorate_proto::{etcdserverpb as pb, leasepb};
+use quorate_telemetry::logging::with_causes;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -24,10 +27,6 @@ use super::cluster_info;
 use super::renewals::{self, LEASES_MAX, Renewal, Renewals};
 use crate::actors::shared::Shared;
 use crate::actors::spawn::task;
-use crate::config::Url;
-use crate::core::membership::MemberRecord;
-use crate::core::types::{LeaseId, MemberId};
-use crate::logging::with_causes;
 use crate::member::{ChangeError, Leader, LeaderFuture, NOT_LEARNER, NoAnswer, RETRY};
 use crate::status;
 

@@ -134,6 +134,6 @@ fn of_cluster(member: &Member, mut response: Response) -> Response {
 }
 
 async fn probing() -> Response {
-    let now = crate::logging::rfc3339_nanos(std::time::SystemTime::now());
+    let now = quorate_telemetry::logging::rfc3339_nanos(std::time::SystemTime::now());
     format!("{{\"OK\":true,\"Now\":\"{now}\"}}\n").into_response()
 }

@@ -14,6 +14,9 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use actix::prelude::*;
+use quorate_config::{Url, url};
+use quorate_core::membership::Membership;
+use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message as RaftMessage;
 
 use super::context::PeerContext;
@@ -21,9 +24,6 @@ use super::peer::{self, Close, Deliver, Peer, PeerStatus, Urls};
 use super::stream::StreamWriter;
 use super::urls;
 use crate::actors::peer_messages::{Members, Send};
-use crate::config::{Url, url};
-use crate::core::membership::Membership;
-use crate::core::types::MemberId;
 
 /// Senders that this member does not know as members. They name themselves, so their number needs a bound.
 const REMOTES_MAX: usize = 64;

@@ -11,7 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use quorate_config::Url;
+use quorate_core::raft::{MSG_APP, MSG_SNAP, is_stamped_proposal};
+use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message as RaftMessage;
+use quorate_telemetry::metrics::PeerMetrics;
 use tokio::sync::mpsc;
 
 use super::codec::StreamKind;
@@ -24,10 +28,6 @@ use super::urls::SharedUrls;
 use super::v2_api_support;
 use crate::actors::raft::{Link, SnapshotDone, Unreachable};
 use crate::actors::spawn::task;
-use crate::config::Url;
-use crate::core::raft::{MSG_APP, MSG_SNAP, is_stamped_proposal};
-use crate::core::types::MemberId;
-use crate::metrics::PeerMetrics;
 
 /// Forwarded proposals that wait for raft.
 const PROPOSALS_MAX: usize = 4096;
@@ -465,7 +465,7 @@ impl Handler<StreamDown> for Peer {
 
     fn handle(&mut self, StreamDown { kind, error }: StreamDown, _: &mut Self::Context) {
         let (local, remote) = (self.net.local, self.id);
-        let error = crate::logging::with_causes(&error);
+        let error = quorate_telemetry::logging::with_causes(&error);
         let side = self.side(kind);
         let was_up = std::mem::take(&mut side.up);
         if was_up {

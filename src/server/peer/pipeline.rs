@@ -13,15 +13,14 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
 use prost::Message as _;
+use quorate_config::Url;
+use quorate_core::raft::is_stamped_proposal;
+use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message as RaftMessage;
 
 use super::context::PeerContext;
 use super::peer::{Peer, Task};
-use super::v2_api_support;
-use super::{announcement, client};
-use crate::config::Url;
-use crate::core::raft::is_stamped_proposal;
-use crate::core::types::MemberId;
+use super::{announcement, client, v2_api_support};
 
 /// Messages that wait for their turn.
 const QUEUE_MAX: usize = 64;
@@ -252,7 +251,7 @@ impl Peer {
                     }
                     _ => {}
                 }
-                self.lost(&[posted.message], &crate::logging::with_causes(&error));
+                self.lost(&[posted.message], &quorate_telemetry::logging::with_causes(&error));
             }
         }
         self.post(ctx);

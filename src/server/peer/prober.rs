@@ -8,6 +8,10 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::{Request, header};
 use http_body_util::{BodyExt, Limited};
+use quorate_config::Url;
+use quorate_config::duration::GoDuration;
+use quorate_core::types::MemberId;
+use quorate_telemetry::metrics::PeerMetrics;
 use serde::Deserialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -16,10 +20,6 @@ use super::client;
 use super::context::PeerContext;
 use super::pipeline::{Connection, PostError};
 use super::urls::SharedUrls;
-use crate::config::Url;
-use crate::config::duration::GoDuration;
-use crate::core::types::MemberId;
-use crate::metrics::PeerMetrics;
 
 /// The names of etcd's probes in its log: a name for each way to a peer.
 pub const NAMES: [&str; 2] = ["ROUND_TRIPPER_RAFT_MESSAGE", "ROUND_TRIPPER_SNAPSHOT"];
@@ -139,7 +139,7 @@ impl Prober {
         url: &Url,
         kept: Option<Connection>,
     ) -> Result<(Connection, Duration, f64), String> {
-        let said = |error: PostError| crate::logging::with_causes(&error);
+        let said = |error: PostError| quorate_telemetry::logging::with_causes(&error);
         let mut connection = match kept.filter(Connection::is_fresh) {
             Some(connection) => connection,
             None => Connection::open(&self.net, url).await.map_err(said)?,
@@ -184,7 +184,7 @@ mod tests {
     fn times_are_read_as_members_write_them() {
         let at = Duration::from_millis(1_717_200_000_250);
         let go = "2024-06-01T02:00:00.25+02:00";
-        for text in [go, &crate::logging::rfc3339_nanos(UNIX_EPOCH + at)] {
+        for text in [go, &quorate_telemetry::logging::rfc3339_nanos(UNIX_EPOCH + at)] {
             assert_eq!(parse_time(text), Ok(OffsetDateTime::UNIX_EPOCH + at), "{text}");
         }
         for bad in ["", "now", "2024-06-01", "2024-13-01T00:00:00Z", "2024-06-01T00:00:00"] {

@@ -12,6 +12,14 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get};
 use http_body_util::{BodyExt, Limited};
 use prost::Message as _;
+use quorate_config::duration::GoDuration;
+use quorate_core::membership::{ETCD_VERSION, Version};
+use quorate_core::raft::MSG_SNAP;
+use quorate_core::repair::lineage::Claim;
+use quorate_core::repair::trust::Distrust;
+use quorate_core::types::MemberId;
+use quorate_telemetry::logging::with_causes;
+use quorate_telemetry::metrics::InFlight;
 
 use super::codec::{self, MESSAGE_BYTES_MAX, StreamKind};
 use super::context::{Dial, MIN_CLUSTER_VERSION, PeerContext};
@@ -20,15 +28,6 @@ use super::snapshot::Incoming;
 use super::stream::stream_writer;
 use super::{announcement, headers, v2_api_support, witness};
 use crate::api::http::response::{method_not_allowed, text_error};
-use crate::config::duration::GoDuration;
-use crate::core::membership::ETCD_VERSION;
-use crate::core::membership::Version;
-use crate::core::raft::MSG_SNAP;
-use crate::core::repair::lineage::Claim;
-use crate::core::repair::trust::Distrust;
-use crate::core::types::MemberId;
-use crate::logging::with_causes;
-use crate::metrics::InFlight;
 
 /// The metric label of a sender whose request did not name it.
 const UNKNOWN_SENDER: &str = "UNKNOWN_SNAPSHOT_SENDER";

@@ -8,10 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::ThreadId;
 
 use parking_lot::Mutex;
+use quorate_core::types::{LeaseId, Term};
 use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
-
-use crate::core::types::{LeaseId, Term};
 
 /// The path on the peer port. etcd and Quorate 0.2 answer 404.
 pub const PATH: &str = "/quorate/leases";

@@ -34,7 +34,15 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
 use parking_lot::Mutex;
 use prost::Message as _;
+use quorate_config::Url;
+use quorate_config::duration::GoDuration;
+use quorate_core::raft::MSG_SNAP;
+use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message as RaftMessage;
+use quorate_storage::export::{ExportError, ExportedSnapshot};
+use quorate_storage::outgoing::{Database, STALL_TIMEOUT};
+use quorate_storage::snap_dir::{SnapDir, SnapError};
+use quorate_telemetry::logging::with_causes;
 use tokio::sync::mpsc;
 
 use super::codec::{CodecError, MESSAGE_BYTES_MAX, decode_message};
@@ -46,14 +54,6 @@ use crate::actors::applier::Applier;
 use crate::actors::raft::SnapshotDone;
 use crate::actors::shared::Shared;
 use crate::actors::snapshot_export;
-use crate::config::Url;
-use crate::config::duration::GoDuration;
-use crate::core::raft::MSG_SNAP;
-use crate::core::types::MemberId;
-use crate::logging::with_causes;
-use crate::storage::export::{ExportError, ExportedSnapshot};
-use crate::storage::outgoing::{Database, STALL_TIMEOUT};
-use crate::storage::snap_dir::{SnapDir, SnapError};
 
 /// Snapshots on their way at once, to all members: each is a file of the database's size.
 const SENDING_MAX: usize = 16;

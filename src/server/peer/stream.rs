@@ -12,7 +12,15 @@ use actix::prelude::*;
 use bytes::{Buf, Bytes, BytesMut};
 use failpoint::failpoint;
 use hyper::body::Frame;
+use quorate_config::Url;
+use quorate_core::raft::MSG_SNAP;
+use quorate_core::raft::failover::Announcement;
+use quorate_core::repair::lineage::Claim;
+use quorate_core::repair::trust::Distrust;
+use quorate_core::repair::witness::Report;
+use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message;
+use quorate_telemetry::metrics::PeerMetrics;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -24,14 +32,6 @@ use super::peer::{Peer, StreamDown, StreamUp};
 use super::urls::SharedUrls;
 use super::{announcement, headers, raft_routes, witness};
 use crate::actors::raft::Link;
-use crate::config::Url;
-use crate::core::raft::MSG_SNAP;
-use crate::core::raft::failover::Announcement;
-use crate::core::repair::lineage::Claim;
-use crate::core::repair::trust::Distrust;
-use crate::core::repair::witness::Report;
-use crate::core::types::MemberId;
-use crate::metrics::PeerMetrics;
 
 /// Messages that wait for a stream. Raft sends at most 512 appends ahead of a member's answers, so only a member that does
 /// not read reaches this bound.
@@ -428,7 +428,7 @@ impl Reader {
         // A snapshot without its database must not reach raft.
         messages.retain(|message| message.r#type != MSG_SNAP);
         failpoint!("raftDropHeartbeat", |_dropped| {
-            messages.retain(|message| message.r#type != crate::core::raft::MSG_HEARTBEAT);
+            messages.retain(|message| message.r#type != quorate_core::raft::MSG_HEARTBEAT);
         });
         if !messages.is_empty() {
             self.net.raft.step_from_stream(std::mem::take(messages), &self.proposals).await;

@@ -3,8 +3,8 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use crate::config::Url;
-use crate::core::types::MemberId;
+use quorate_config::Url;
+use quorate_core::types::MemberId;
 
 /// A peer's URLs. A URL is used until it fails. All connections to the peer share this choice.
 #[derive(Clone)]

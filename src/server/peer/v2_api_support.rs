@@ -19,7 +19,13 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures_util::future::join_all;
 use http::{HeaderMap, Method, StatusCode, header};
+use quorate_config::Url;
+use quorate_core::command::V2Request;
+use quorate_core::membership::{MemberRecord, Version};
+use quorate_core::types::MemberId;
+use quorate_core::v2;
 use quorate_proto::raftpb::Message as RaftMessage;
+use quorate_telemetry::logging::rate_limit::Seldom;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -31,12 +37,6 @@ use super::pipeline::{Connection, PostError};
 use super::raft_routes::parse_version;
 use crate::actors::peer_messages::V2Support;
 use crate::api::http::response::{method_not_allowed, text_error};
-use crate::config::Url;
-use crate::core::command::V2Request;
-use crate::core::membership::{MemberRecord, Version};
-use crate::core::types::MemberId;
-use crate::core::v2;
-use crate::logging::rate_limit::Seldom;
 use crate::member::Member;
 
 /// The page on the peer port with a [`Count`]. Other servers have no such page.

@@ -8,22 +8,22 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use http::Request;
+use quorate_config::Url;
+use quorate_config::url::Scheme;
+use quorate_core::membership::MemberRecord;
+use quorate_core::repair::lineage::AcceptedRollback;
+use quorate_core::repair::witness::Position;
+use quorate_core::repair::{DamageKind, Finding};
+use quorate_core::types::{MemberId, Term};
 use quorate_proto::raftpb;
+use quorate_storage::FileError;
+use quorate_storage::repair::DamagedDir;
+use quorate_storage::wal::{self, InspectedWal, RecoveredWal, WalError, WalOptions};
 
 use crate::bootstrap::BootstrapError;
 use crate::bootstrap::force_new_cluster::drop_removals;
-use crate::config::Url;
-use crate::config::url::Scheme;
-use crate::core::membership::MemberRecord;
-use crate::core::repair::lineage::AcceptedRollback;
-use crate::core::repair::witness::Position;
-use crate::core::repair::{DamageKind, Finding};
-use crate::core::types::{MemberId, Term};
 use crate::peer::client::{self, CallError, Dialer};
 use crate::peer::cluster_info::peer_urls;
-use crate::storage::FileError;
-use crate::storage::repair::DamagedDir;
-use crate::storage::wal::{self, InspectedWal, RecoveredWal, WalError, WalOptions};
 
 /// How long a peer has to accept a connection.
 pub const DIAL_TIMEOUT: Duration = Duration::from_secs(2);

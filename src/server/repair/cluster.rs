@@ -3,23 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
+use quorate_config::{Config, Url};
+use quorate_core::membership::MemberRecord;
+use quorate_core::repair::Finding;
+use quorate_core::repair::lineage::{AcceptedRollback, Claim, Lineage};
+use quorate_core::repair::mounts::{Directory, Mounts};
+use quorate_core::repair::policy::{self, Health, Need, Obstacle, Offer, Peer};
+use quorate_core::repair::trust::{self, Receiver, Situation};
+use quorate_core::repair::witness::Position;
+use quorate_core::types::{ClusterId, MemberId};
+use quorate_storage::initial_log::FOUNDING_TERM;
+use quorate_storage::lineage_file::SavedLineage;
+use quorate_storage::repair::Survey;
 
 use super::wire::PeerState;
 use crate::bootstrap::prior_run::find_own;
-use crate::config::{Config, Url};
-use crate::core::membership::MemberRecord;
-use crate::core::repair::Finding;
-use crate::core::repair::lineage::{AcceptedRollback, Claim, Lineage};
-use crate::core::repair::mounts::{Directory, Mounts};
-use crate::core::repair::policy::{self, Health, Need, Obstacle, Offer, Peer};
-use crate::core::repair::trust::{self, Receiver, Situation};
-use crate::core::repair::witness::Position;
-use crate::core::types::{ClusterId, MemberId};
 use crate::peer::client::Dialer;
 use crate::peer::cluster_info::{self, peer_urls};
-use crate::storage::initial_log::FOUNDING_TERM;
-use crate::storage::lineage_file::SavedLineage;
-use crate::storage::repair::Survey;
 
 pub(super) struct Cluster<'a> {
     config: &'a Config,

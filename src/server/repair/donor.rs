@@ -18,7 +18,16 @@ use http_body_util::Full;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use prost::Message;
+use quorate_config::Url;
+use quorate_core::command::Command;
+use quorate_core::raft::MSG_SNAP;
+use quorate_core::repair::DamageKind;
+use quorate_core::repair::policy::{Health, Offer};
+use quorate_core::types::MemberId;
 use quorate_proto::{etcdserverpb as pb, raftpb};
+use quorate_storage::export::{ExportError, ExportedSnapshot};
+use quorate_storage::outgoing::Database;
+use quorate_telemetry::logging::with_causes;
 use tokio::sync::mpsc;
 
 use super::wire::{self, CHUNK_BYTES, CopyRequest, PeerState, STALLED};
@@ -28,18 +37,9 @@ use crate::actors::shared::Shared;
 use crate::actors::snapshot_export;
 use crate::actors::spawn::task;
 use crate::api::http::response::text_error;
-use crate::config::Url;
-use crate::core::command::Command;
-use crate::core::raft::MSG_SNAP;
-use crate::core::repair::DamageKind;
-use crate::core::repair::policy::{Health, Offer};
-use crate::core::types::MemberId;
-use crate::logging::with_causes;
 use crate::member::{Actors, Member};
 use crate::peer::client::{self, Dialer};
 use crate::peer::cluster_info::peer_urls;
-use crate::storage::export::{ExportError, ExportedSnapshot};
-use crate::storage::outgoing::Database;
 
 /// The parts of a member that a copy needs.
 pub struct Donor {

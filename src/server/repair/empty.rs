@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 
+use quorate_core::repair::mounts::Directory;
+use quorate_core::repair::policy::Health;
+use quorate_core::repair::{DamageKind, Finding};
+use quorate_storage::disk::mounts;
+use quorate_storage::repair::{DamagedDir, ReplaceError};
+
 use super::cluster::Cluster;
 use super::{LOG_EVERY, Repair};
 use crate::bootstrap::{ALREADY_BOOTSTRAPPED, BootstrapError, Plan};
-use crate::core::repair::mounts::Directory;
-use crate::core::repair::policy::Health;
-use crate::core::repair::{DamageKind, Finding};
-use crate::storage::disk::mounts;
-use crate::storage::repair::{DamagedDir, ReplaceError};
 
 impl Repair {
     /// Marks an empty directory with the ID under which a sound peer knows it.

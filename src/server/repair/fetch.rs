@@ -5,20 +5,20 @@ use std::time::Duration;
 use http::{Request, StatusCode};
 use http_body_util::Full;
 use prost::Message;
+use quorate_config::Url;
+use quorate_core::repair::lineage::Lineage;
+use quorate_core::repair::policy::{Health, Need};
+use quorate_core::types::{ClusterId, MemberId, Term};
 use quorate_proto::raftpb;
+use quorate_storage::repair::ReceivedCopy;
+use quorate_storage::snap_dir::SnapError;
 use tokio::sync::oneshot;
 
 use super::port::Delivery;
 use super::wire::{self, CHUNK_BYTES, CopyRequest, PeerState, STALLED, hex_header};
 use super::{Repair, on_disk};
-use crate::config::Url;
-use crate::core::repair::lineage::Lineage;
-use crate::core::repair::policy::{Health, Need};
-use crate::core::types::{ClusterId, MemberId, Term};
 use crate::peer::client::{self, CallError};
 use crate::peer::snapshot::{Incoming, ReceiveError};
-use crate::storage::repair::ReceivedCopy;
-use crate::storage::snap_dir::SnapError;
 
 /// How often a donor is asked whether it is still making the copy. That takes as long as its data is large.
 const DONOR_POLL: Duration = Duration::from_secs(1);

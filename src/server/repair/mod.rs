@@ -1,7 +1,7 @@
 //! Repairs a damaged member from a peer, before its raft runs. docs/repair.md is the manual.
 //!
 //! [`Repair`] is the damaged side: `cluster.rs` finds a donor, `fetch.rs` gets the copy through `port.rs`, and
-//! `storage::repair` puts it in place. [`donor`] is the other side. `core::repair` decides.
+//! `quorate_storage::repair` puts it in place. [`donor`] is the other side. `quorate_core::repair` decides.
 //!
 //! Every repair from a peer is part of a start: a running member that finds damage executes itself
 //! again (`src/quorate/daemon/reexec.rs`). So a failed checksum, a panic in an engine and a wiped
@@ -86,22 +86,23 @@ use self::fetch::FetchError;
 use self::port::{Port, SharedPort};
 use self::refusal::Remedies;
 pub use self::refusal::{Refusal, RepairError};
+use engine_built_in::Home;
+use quorate_config::{Config, Url};
+use quorate_core::repair::policy::{Health, Need, Offer};
+use quorate_core::repair::witness::Position;
+use quorate_core::repair::{DamageKind, Finding};
+use quorate_core::v2::Timestamp;
+use quorate_storage::disk::{Disk, SharedDisk};
+use quorate_storage::repair::{DamagedDir, ReceivedCopy, ReplaceError, history};
+use quorate_storage::wal::{WalError, WalOptions};
+use quorate_telemetry::logging::rate_limit::Seldom;
+use quorate_telemetry::logging::with_causes;
+use quorate_telemetry::metrics::Metrics;
+
 use self::wire::CopyRequest;
 use crate::actors::spawn::blocking;
 use crate::assembly::check_ledger;
-use crate::config::{Config, Url};
-use crate::core::repair::policy::{Health, Need, Offer};
-use crate::core::repair::witness::Position;
-use crate::core::repair::{DamageKind, Finding};
-use crate::core::v2::Timestamp;
-use crate::engines::Home;
-use crate::logging::rate_limit::Seldom;
-use crate::logging::with_causes;
-use crate::metrics::Metrics;
 use crate::peer::client::Dialer;
-use crate::storage::disk::{Disk, SharedDisk};
-use crate::storage::repair::{DamagedDir, ReceivedCopy, ReplaceError, history};
-use crate::storage::wal::{WalError, WalOptions};
 
 /// The pause between two rounds of questions to the peers.
 const POLL: Duration = Duration::from_millis(250);

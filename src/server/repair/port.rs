@@ -9,12 +9,12 @@ use axum::response::Response;
 use axum::routing::get;
 use http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
+use quorate_core::membership::MemberRecord;
+use quorate_core::repair::policy::Health;
 use tokio::sync::oneshot;
 
 use super::wire::{self, PeerState, hex_header};
 use crate::api::http::response::text_error;
-use crate::core::membership::MemberRecord;
-use crate::core::repair::policy::Health;
 
 /// Dialers name themselves, so their number and their URLs need a bound.
 const DIALERS_MAX: usize = 16;

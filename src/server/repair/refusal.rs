@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::config::{Config, url};
-use crate::core::repair::history::{REPAIRS_MAX, WINDOW_S};
-use crate::core::repair::policy::Obstacle;
-use crate::core::repair::{DamageKind, Finding};
-use crate::core::types::MemberId;
-use crate::storage::repair::{DamagedDir, ReplaceError, history_path};
-use crate::storage::wal::{SYNC_MARK, is_live_copy};
+use quorate_config::{Config, url};
+use quorate_core::repair::history::{REPAIRS_MAX, WINDOW_S};
+use quorate_core::repair::policy::Obstacle;
+use quorate_core::repair::{DamageKind, Finding};
+use quorate_core::types::MemberId;
+use quorate_storage::repair::{DamagedDir, ReplaceError, history_path};
+use quorate_storage::wal::{SYNC_MARK, is_live_copy};
 
 #[derive(thiserror::Error, Debug)]
 pub enum Refusal {

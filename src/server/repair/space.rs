@@ -5,12 +5,13 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use quorate_core::repair::policy::{Need, copy_bytes, repair_bytes};
+use quorate_core::snap::parse_db_name;
+use quorate_storage::repair::{DAMAGED, DamagedDir, ReplaceError};
+use quorate_storage::snap_dir::SnapDir;
+use quorate_storage::{FileError, wal};
+
 use super::{Refusal, Repair};
-use crate::core::repair::policy::{Need, copy_bytes, repair_bytes};
-use crate::core::snap::parse_db_name;
-use crate::storage::repair::{DAMAGED, DamagedDir, ReplaceError};
-use crate::storage::snap_dir::SnapDir;
-use crate::storage::{FileError, wal};
 
 impl Repair {
     /// To be called only once a donor has offered its `live_bytes`.
@@ -104,9 +105,10 @@ fn device(path: &Path) -> Option<u64> {
 mod tests {
     use std::sync::Arc;
 
+    use engine_built_in::Home;
+    use quorate_storage::disk::{OsDisk, SharedDisk};
+
     use super::*;
-    use crate::engines::Home;
-    use crate::storage::disk::{OsDisk, SharedDisk};
 
     const ENGINE: &str = "engine/data";
     const WAL: &str = "wal/0000000000000000-0000000000000000.wal";

@@ -6,15 +6,15 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, StatusCode, header};
 use http_body_util::Full;
+use quorate_config::Url;
+use quorate_core::membership::MemberRecord;
+use quorate_core::repair::lineage::Claim;
+use quorate_core::repair::mounts::Mounts;
+use quorate_core::repair::policy::Health;
+use quorate_core::types::MemberId;
+use quorate_telemetry::logging::with_causes;
 use serde::{Deserialize, Serialize};
 
-use crate::config::Url;
-use crate::core::membership::MemberRecord;
-use crate::core::repair::lineage::Claim;
-use crate::core::repair::mounts::Mounts;
-use crate::core::repair::policy::Health;
-use crate::core::types::MemberId;
-use crate::logging::with_causes;
 use crate::peer::client::{self, Dialer};
 
 /// GET returns a [`PeerState`]. POST takes a [`CopyRequest`].

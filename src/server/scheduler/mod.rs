@@ -1,4 +1,4 @@
-//! The queues in which clients' work waits for memory and for reader threads. `core::admission` decides their order.
+//! The queues in which clients' work waits for memory and for reader threads. `quorate_core::admission` decides their order.
 //!
 //! Raft and the applier never wait here.
 
@@ -11,9 +11,10 @@ use std::sync::Arc;
 use metrics::{Gauge, Histogram};
 
 pub use self::pool::{Pool, Reservation};
+use quorate_core::admission::{Flow, Lane, MemoryPlan};
+use quorate_telemetry::metrics::Metrics;
+
 use self::readers::Readers;
-use crate::core::admission::{Flow, Lane, MemoryPlan};
-use crate::metrics::Metrics;
 
 /// The bytes that a lane may have in raft. A write waits for all that were proposed before it, so the rest waits here,
 /// where the order is fair. Of the smallest writes, this admits fewer than etcd's limit on unapplied entries.

@@ -6,12 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use metrics::Gauge;
 use parking_lot::Mutex;
+use quorate_core::admission::{FairQueue, Flow, Grant, Ticket};
+use quorate_telemetry::metrics::Metrics;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::QueueMetrics;
-use crate::core::admission::{FairQueue, Flow, Grant, Ticket};
-use crate::metrics::Metrics;
 
 /// It takes this many connections to fill a pool.
 const FLOWS_TO_FILL: usize = 4;

@@ -9,10 +9,10 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use quorate_core::admission::{FairQueue, Flow, Grant, Ticket};
 use tokio::sync::oneshot;
 
 use super::QueueMetrics;
-use crate::core::admission::{FairQueue, Flow, Grant, Ticket};
 
 struct Job {
     run: Box<dyn FnOnce() + Send>,

@@ -16,8 +16,8 @@ pub use quorate_net::tls::{
     reason,
 };
 
-use crate::config::{self, Config, Url};
-use crate::metrics::Metrics;
+use quorate_config::{Config, Url};
+use quorate_telemetry::metrics::Metrics;
 
 /// Sessions that a server remembers so that they can be resumed. Go's clients do not resume, so few
 /// use it; each is a few KiB.
@@ -113,7 +113,7 @@ impl Observer for ReloadObserver {
 /// A side's configuration, checked.
 struct Settings {
     side: TlsRole,
-    tls: config::Tls,
+    tls: quorate_config::Tls,
     allowed: AllowedNames,
     policy: Policy,
     /// Certificate and key were made by the member, now or at an earlier start.

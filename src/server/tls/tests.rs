@@ -382,7 +382,7 @@ fn what_contradicts_itself_is_refused_at_the_start() {
 
 #[test]
 fn files_are_read_at_the_start_and_named() {
-    let cases: [(&str, fn(&mut config::Tls, PathBuf), &str, &str); 7] = [
+    let cases: [(&str, fn(&mut quorate_config::Tls, PathBuf), &str, &str); 7] = [
         ("--cert-file", |tls, path| tls.cert_file = path, "", "no certificate in the file"),
         ("--cert-file", |tls, path| tls.key_file = path, "", "no unencrypted private key"),
         ("--trusted-ca-file", |tls, path| tls.trusted_ca_file = path, "x", "no certificate"),
@@ -797,7 +797,7 @@ async fn a_dialler_shows_its_own_certificate_if_it_has_one_and_reloads_it() {
 async fn a_member_makes_its_own_certificate_and_keeps_it() {
     let mut rig = Rig::new();
     for tls in [&mut rig.config.client_tls, &mut rig.config.peer_tls] {
-        *tls = config::Tls { auto: true, ..config::Tls::default() };
+        *tls = quorate_config::Tls { auto: true, ..quorate_config::Tls::default() };
     }
     rig.config.listen.client_urls = vec![
         Url::parse("https://127.0.0.1:2379").unwrap(),
@@ -857,7 +857,7 @@ async fn a_member_makes_its_own_certificate_and_keeps_it() {
     // Members with such certificates take each other's unseen.
     let (from, _) = peers(&rig);
     let mut other = Rig::new();
-    other.config.peer_tls = config::Tls { auto: true, ..config::Tls::default() };
+    other.config.peer_tls = quorate_config::Tls { auto: true, ..quorate_config::Tls::default() };
     let (_, to) = peers(&other);
     assert_eq!(dial(&from, &to, "anything").await, Ok(()));
 }

@@ -6,17 +6,17 @@ use std::path::PathBuf;
 
 use engine_api::Options;
 use engine_built_in::BuiltIn;
+use quorate_config::validate::parse_initial;
+use quorate_config::{Config, Url};
 use quorate_core::membership::MemberRecord;
 use quorate_core::types::MemberId;
 use quorate_ctl::size;
 use quorate_server::bootstrap::resolve;
-use quorate_server::config::validate::parse_initial;
-use quorate_server::config::{Config, Url};
 use quorate_storage::initial_log::{founders, own};
+use quorate_storage::offline::restore::{Plan, Restored};
 
 use crate::arguments::{MemberArgs, RestoreArgs};
 use crate::error::UtlError;
-use quorate_storage::offline::restore::{Plan, Restored};
 
 pub fn plan(args: RestoreArgs) -> Result<Plan, UtlError> {
     let [from] = &args.files[..] else {

@@ -6,12 +6,11 @@ use std::ops::{Bound, ControlFlow};
 use std::path::Path;
 use std::process::Command;
 
-use quorate::core::bbolt::Reader;
-
-use crate::kit::peers;
-use crate::kit::process::copy_dir;
+use quorate_core::bbolt::Reader;
 
 use super::{saved, str, text, utl};
+use crate::kit::peers;
+use crate::kit::process::copy_dir;
 
 /// Output and exit code.
 type Ended = (String, Option<i32>);

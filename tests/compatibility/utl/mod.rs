@@ -11,7 +11,7 @@ mod restore;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use quorate::engines::{ALL, BuiltIn};
+use engine_built_in::{ALL, BuiltIn};
 use quorate_proto::etcdserverpb as pb;
 
 use crate::kit::process::{BINARY, Client, Setup, runtime};

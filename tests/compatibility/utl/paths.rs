@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 
-use quorate::engines::DEFAULT;
+use engine_built_in::DEFAULT;
 
 use super::restore::restore;
 use super::{KEYS, done, persistent, saved, str, utl};

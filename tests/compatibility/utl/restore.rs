@@ -4,13 +4,12 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use quorate::engines::{DEFAULT, names};
-use quorate::storage::offline::directory::target::RESTORING;
-
-use crate::kit::process::{BINARY, Setup, files, limit_file_bytes, runtime};
-use crate::kit::tmpfs::Tmpfs;
+use engine_built_in::{DEFAULT, names};
+use quorate_storage::offline::directory::target::RESTORING;
 
 use super::{KEYS, done, persistent, saved, str, text, utl, with_engine, written};
+use crate::kit::process::{BINARY, Setup, files, limit_file_bytes, runtime};
+use crate::kit::tmpfs::Tmpfs;
 
 /// Restores for a setup, whose flags it repeats.
 pub fn restore(backup: &Path, setup: &Setup, flags: &[&str]) {
@@ -39,7 +38,7 @@ fn every_engine_serves_what_was_restored() {
                 client.put("after", "x").await.unwrap();
             });
             daemon.stop();
-            assert_eq!(quorate::engines::present(&member.data).unwrap(), [engine]);
+            assert_eq!(engine_built_in::present(&member.data).unwrap(), [engine]);
         }
         // The directory of a member that has stopped is as good as a backup.
         if sources.len() == 1 {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quorate::backup::time;
+use quorate_backup::time;
 
 use super::outage::wait_until;
 use super::{OFTEN, Store, assert_has, destroy, id, keys, names, start, write};

@@ -3,9 +3,9 @@
 use std::ops::RangeInclusive;
 
 use prost::Message;
-use quorate::backup::frame::{Content, Encoder, Frame};
-use quorate::backup::payload::Entries;
-use quorate::core::backup::layout::{Name, SnapshotName};
+use quorate_backup::frame::{Content, Encoder, Frame};
+use quorate_backup::payload::Entries;
+use quorate_core::backup::layout::{Name, SnapshotName};
 
 use super::{OFTEN, Store, assert_has, id, moment, number, text, write};
 use crate::kit::scenario::with_own_cluster;

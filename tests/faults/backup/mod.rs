@@ -25,9 +25,8 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use quorate::backup::time;
-use quorate_proto::KeyValue;
-use quorate_proto::etcdserverpb as pb;
+use quorate_backup::time;
+use quorate_proto::{KeyValue, etcdserverpb as pb};
 use serde_json::Value;
 use tempfile::TempDir;
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use quorate::engines::ALL;
+use engine_built_in::ALL;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb as pb;
 

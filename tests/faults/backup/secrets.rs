@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use quorate::backup::frame::{Content, Frame};
+use quorate_backup::frame::{Content, Frame};
 
 use super::restore::api;
 use super::{OFTEN, Store, assert_has, keys, names, start, write};

@@ -6,14 +6,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::backup::keys::PrivateKey;
-use quorate::backup::ship::{
+use quorate_backup::keys::PrivateKey;
+use quorate_backup::ship::{
     Options, Role, Shipper, SnapshotWriter, Source, SpooledSnapshot, StateAt, Tap,
 };
-use quorate::backup::store::{Failure, Listing, MemoryStore, Store, StoreError};
-use quorate::core::backup::backlog::{AppliedEntry, Backlog};
-use quorate::core::backup::upkeep::Thresholds;
-use quorate::core::backup::{Head, Point};
+use quorate_backup::store::{Failure, Listing, MemoryStore, Store, StoreError};
+use quorate_core::backup::backlog::{AppliedEntry, Backlog};
+use quorate_core::backup::upkeep::Thresholds;
+use quorate_core::backup::{Head, Point};
 use quorate_proto::raftpb;
 use tokio::time::{Instant, sleep};
 

@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use engine_api::{Batch, Durability, Engine, Table};
 use prost::Message as _;
-use quorate::core::mvcc::encoding::revision_key;
-use quorate::core::types::Revision;
-use quorate_proto::KeyValue;
-use quorate_proto::etcdserverpb as pb;
+use quorate_core::mvcc::encoding::revision_key;
+use quorate_core::types::Revision;
+use quorate_proto::{KeyValue, etcdserverpb as pb};
 use tonic::{Code, Status};
 
 use crate::kit::rig::client::{Client, revision};
@@ -55,7 +54,7 @@ pub async fn filled(members: usize, args: &[&str]) -> Cluster {
 
 /// The engine of a member that does not run. Its commits have valid checksums, so only a comparison finds them.
 pub fn engine_of(cluster: &Cluster, node: Node) -> Arc<dyn Engine> {
-    let redb = quorate::engines::find("redb").unwrap();
+    let redb = engine_built_in::find("redb").unwrap();
     let dir = redb.dir(&cluster.members[node].data).unwrap();
     redb.open(&dir, &engine_api::Options::defaults(redb.about)).unwrap()
 }

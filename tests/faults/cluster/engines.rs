@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use quorate::engines::{self, BuiltIn};
+use engine_built_in::BuiltIn;
 
 use crate::faults::cluster::members::{add, promote, remove};
 use crate::kit::record::Load;
@@ -61,7 +61,9 @@ fn members_are_replaced_by_members_over_other_engines() {
         let leader = cluster.leader().await;
         fill(&cluster.client(leader), 100, 10).await;
         let mut members = vec![0, 1, 2];
-        for engine in engines::ALL.iter().cycle().skip(1).take(3.max(engines::ALL.len())) {
+        for engine in
+            engine_built_in::ALL.iter().cycle().skip(1).take(3.max(engine_built_in::ALL.len()))
+        {
             let node = cluster.members.len();
             cluster.options.own_args.resize(node + 1, Vec::new());
             cluster.options.own_args[node] = vec![format!("--engine={}", engine.name())];
@@ -110,7 +112,7 @@ fn members_are_converted_one_by_one() {
         return;
     }
     let with_files =
-        engines::ALL.iter().copied().filter(|engine| engine.home(Path::new("")).is_some());
+        engine_built_in::ALL.iter().copied().filter(|engine| engine.home(Path::new("")).is_some());
     let with_files: Vec<&'static BuiltIn> = with_files.collect();
     under_load_of(Load::default(), short_log(), async |cluster, recorder| {
         // Each engine gets its turn on a member.

@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate::storage::disk::OsDisk;
-use quorate::storage::initial_log::FOUNDING_TERM;
-use quorate::storage::wal::verify_tail;
+use quorate_storage::disk::OsDisk;
+use quorate_storage::initial_log::FOUNDING_TERM;
+use quorate_storage::wal::verify_tail;
 
 use crate::kit::process::files;
 use crate::kit::rig::cluster::{Cluster, Options};

@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use quorate::metrics::AT_ZERO;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_telemetry::metrics::AT_ZERO;
 
 use crate::kit::page::{FAMILIES, fetch, parse};
 use crate::kit::rig::client::Client;

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use quorate::engines::{BuiltIn, DEFAULT, etcds};
+use engine_built_in::{BuiltIn, DEFAULT, etcds};
 
 use super::engines::convert;
 use super::members::{add, promote, remove};

@@ -3,7 +3,7 @@
 
 use std::ops::{Bound, ControlFlow};
 
-use quorate::core::bbolt::{DIGEST_BYTES, Reader};
+use quorate_core::bbolt::{DIGEST_BYTES, Reader};
 use quorate_proto::etcdserverpb as pb;
 use tonic::Streaming;
 

@@ -6,8 +6,8 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use engine_api::{Batch, Durability, Table};
-use quorate::core::auth::ENABLED;
-use quorate::core::storage_version::STORAGE_VERSION;
+use quorate_core::auth::ENABLED;
+use quorate_core::storage_version::STORAGE_VERSION;
 
 use crate::kit::etcd::{Etcd, etcdctl};
 use crate::kit::process::{Setup, copy_dir, files, runtime};
@@ -157,7 +157,7 @@ fn a_log_that_ends_before_what_the_engine_has_applied_is_refused() {
     std::fs::write(&path, &older).unwrap();
     refuses(&setup, &["has lost synced records", "etcdctl member add"]);
     // A log of etcd has no mark. The bytes behind its end must not be cleared either.
-    std::fs::remove_file(setup.wal_dir().join(quorate::storage::wal::SYNC_MARK)).unwrap();
+    std::fs::remove_file(setup.wal_dir().join(quorate_storage::wal::SYNC_MARK)).unwrap();
     older[at + 4096..].copy_from_slice(&sound[at + 4096..]);
     std::fs::write(&path, &older).unwrap();
     refuses(&setup, &["applied", &setup.wal_dir().display().to_string()]);
@@ -226,7 +226,7 @@ fn a_directory_of_a_newer_release_is_refused() {
     let setup = filled(&[]);
     let whole = setup.temp.path().join("whole");
     copy_dir(&setup.data, &whole);
-    let engine = quorate::engines::DEFAULT
+    let engine = engine_built_in::DEFAULT
         .open(&setup.engine_dir(), &engine_api::Options::defaults(&engine_redb::ABOUT))
         .unwrap();
     let mut batch = Batch::default();
@@ -244,7 +244,7 @@ fn a_directory_of_a_newer_release_is_refused() {
 fn a_database_that_authentication_protects_is_served_to_its_users_alone() {
     let setup = filled(&[]);
     let enabled = |enabled: u8| {
-        let engine = quorate::engines::DEFAULT
+        let engine = engine_built_in::DEFAULT
             .open(&setup.engine_dir(), &engine_api::Options::defaults(&engine_redb::ABOUT))
             .unwrap();
         let mut batch = Batch::default();

@@ -1,6 +1,6 @@
 //! A member that starts from its saved index.
 
-use quorate::core::mvcc::save_schedule::CHANGES_MIN;
+use quorate_core::mvcc::save_schedule::CHANGES_MIN;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use quorate::storage::wal::SYNC_MARK;
+use quorate_storage::wal::SYNC_MARK;
 
 use crate::kit::process::{Daemon, Setup, copy_dir, files, runtime};
 use crate::kit::tmpfs::Tmpfs;
@@ -144,7 +144,7 @@ fn a_member_stops_when_its_wal_dir_is_replaced() {
 
 #[test]
 fn a_damaged_engine_is_refused_with_the_way_out() {
-    for engine in quorate::engines::ALL {
+    for engine in engine_built_in::ALL {
         let setup = Setup::new(&[&format!("--engine={}", engine.name())]);
         let Some(dir) = engine.dir(&setup.data) else { continue };
         fill(&setup).stop();

@@ -41,7 +41,7 @@ fn a_signal_drains_and_the_next_start_replays_nothing() {
             std::fs::read_dir(setup.wal_dir()).unwrap().map(Result::unwrap).collect();
         let is_log = |file: &std::fs::DirEntry| file.path().extension().is_some_and(|e| e == "wal");
         let others = left.iter().filter(|file| !is_log(file)).map(std::fs::DirEntry::file_name);
-        assert_eq!(others.collect::<Vec<_>>(), [quorate::storage::wal::SYNC_MARK]);
+        assert_eq!(others.collect::<Vec<_>>(), [quorate_storage::wal::SYNC_MARK]);
         let on_disk = daemon.logged("engine is on disk").unwrap();
         let closed = daemon.logged("closed etcd server").unwrap();
         assert_eq!(

@@ -1,10 +1,9 @@
 //! Each fault in each file, in stopped and in running members. `table.rs` says how to run all cells.
 
-use std::fmt;
-use std::fs;
 use std::path::PathBuf;
+use std::{fmt, fs};
 
-use quorate::core::mvcc::save_schedule::CHANGES_MIN;
+use quorate_core::mvcc::save_schedule::CHANGES_MIN;
 
 use self::Fault::*;
 use self::Harm::*;

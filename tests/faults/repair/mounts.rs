@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use quorate::core::repair::mounts::Mount;
-use quorate::storage::disk::{OsDisk, mounts};
+use quorate_core::repair::mounts::Mount;
+use quorate_storage::disk::{OsDisk, mounts};
 
 use super::rollback::c_witnesses;
 use super::*;

@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate::core::repair::lineage::RestoreId;
-use quorate::storage::disk::OsDisk;
-use quorate::storage::lineage_file::LineageFile;
+use quorate_core::repair::lineage::RestoreId;
+use quorate_storage::disk::OsDisk;
+use quorate_storage::lineage_file::LineageFile;
 
 use super::wiped::{changeable, grow};
 use super::*;

@@ -4,10 +4,10 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate::core::repair::witness::Ledger;
-use quorate::core::types::MemberId;
-use quorate::storage::disk::OsDisk;
-use quorate::storage::witness_file::WitnessFile;
+use quorate_core::repair::witness::Ledger;
+use quorate_core::types::MemberId;
+use quorate_storage::disk::OsDisk;
+use quorate_storage::witness_file::WitnessFile;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 

@@ -64,7 +64,8 @@ fn survive_each_fault(setup: &Setup) -> usize {
         assert_eq!(daemon.logged(FOUND), None);
         // The write of the commit index would undo damage in the last block.
         process::wait_for("an idle WAL", || {
-            use quorate::storage::{disk::OsDisk, wal};
+            use quorate_storage::disk::OsDisk;
+            use quorate_storage::wal;
             let log = wal::read(&OsDisk, &setup.wal_dir(), wal::newest)
                 .map_err(|error| error.to_string())?;
             (log.hard_state.commit == log.last_index).then_some(()).ok_or_else(String::new)
@@ -156,7 +157,7 @@ fn snapshots_purges_and_replaced_engines_are_no_damage() {
         "--max-snapshots=1",
     ];
     with_own_cluster(async {
-        for engine in quorate::engines::ALL {
+        for engine in engine_built_in::ALL {
             let mut cluster = filled(3, options(engine.name()).with(&flags)).await;
             cluster.terminate(B).await;
             fill(&cluster).await;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::hash::Hasher;
 
 use prost::Message as _;
-use quorate::core::raft::{MSG_APP, MSG_HEARTBEAT, MSG_SNAP};
+use quorate_core::raft::{MSG_APP, MSG_HEARTBEAT, MSG_SNAP};
 use quorate_proto::raftpb;
 use rustc_hash::FxHasher;
 

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorate::actors::raft::TransferLeader;
+use quorate_server::actors::raft::TransferLeader;
 use tokio::time::{Instant, sleep};
 
 use crate::scenario::crash;

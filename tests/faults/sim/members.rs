@@ -4,11 +4,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future;
-use quorate::actors::raft::TransferLeader;
-use quorate::api::grpc::cluster::Cluster;
-use quorate::core::types::MemberId;
+use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::cluster_server::Cluster as _;
+use quorate_server::actors::raft::TransferLeader;
+use quorate_server::api::grpc::cluster::Cluster;
 use tokio::time::Instant;
 
 use crate::damage::limits;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate::core::raft::{MSG_APP, is_stamped_proposal};
+use quorate_core::raft::{MSG_APP, is_stamped_proposal};
 use quorate_proto::raftpb;
 
 /// Requests are told apart by their bytes, which contain the request ID.

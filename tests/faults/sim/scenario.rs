@@ -6,21 +6,21 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorate::actors::raft::TransferLeader;
-use quorate::actors::shared::PublishedState;
-use quorate::api::grpc::maintenance::Maintenance;
-use quorate::storage::disk::Fault;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::maintenance_server::Maintenance as _;
+use quorate_server::actors::raft::TransferLeader;
+use quorate_server::actors::shared::PublishedState;
+use quorate_server::api::grpc::maintenance::Maintenance;
+use quorate_storage::disk::Fault;
 use tokio::time::Instant;
 
 use crate::client::{Client, RANGES, SUPERVISOR, crowd, watch};
 use crate::machine::Machine;
 use crate::network::Weather;
 use crate::report::{Report, Violation};
-use crate::users::User;
+use crate::users::{self, User};
 use crate::world::World;
-use crate::{Options, backup, damage, failover, leases, members, panics, users, v2};
+use crate::{Options, backup, damage, failover, leases, members, panics, v2};
 
 /// Within this a cluster without faults has to serve everybody again.
 const RECOVERS_WITHIN: Duration = Duration::from_secs(60);
@@ -121,7 +121,7 @@ pub(crate) fn simulate<F: Future<Output = ()>>(
     set_up: impl FnOnce() -> (Rc<World>, F),
 ) -> Result<Report, Violation> {
     panics::keep();
-    quorate::actors::spawn::block_here();
+    quorate_server::actors::spawn::block_here();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)

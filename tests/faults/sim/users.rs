@@ -5,12 +5,12 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorate::api::grpc::auth::Auth;
-use quorate::auth::identity::ClientCert;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::authpb::{Permission, UserAddOptions};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::auth_server::Auth as _;
+use quorate_server::api::grpc::auth::Auth;
+use quorate_server::auth::identity::ClientCert;
 use tonic::{Code, Request, Status};
 
 use crate::world::{Failure, World};

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use quorate::access::Access;
-use quorate::core::repair::Finding;
-use quorate::core::repair::lineage::Lineage;
+use quorate_core::repair::Finding;
+use quorate_core::repair::lineage::Lineage;
+use quorate_server::access::Access;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::LocalSet;
 use tokio::time::Instant;

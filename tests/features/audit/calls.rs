@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use quorate::metrics::{CallType, Method};
 use quorate_proto::authpb::permission::Type;
-use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::quoratepb::inspect_client::InspectClient;
 use quorate_proto::v3electionpb::election_client::ElectionClient;
 use quorate_proto::v3lockpb::lock_client::LockClient;
-use quorate_proto::{quoratepb, v3electionpb, v3lockpb};
+use quorate_proto::{etcdserverpb as pb, quoratepb, v3electionpb, v3lockpb};
+use quorate_telemetry::metrics::{CallType, Method};
 use serde_json::json;
 use tonic::metadata::MetadataMap;
 

@@ -1,16 +1,16 @@
 //! `quorate bench engines` and `quorate bench server` as a user calls them, at small sizes whose speed means nothing.
 //! Every engine has to finish, the reports have to be consistent, and no files may be left behind.
 
-use crate::kit::Process;
-use crate::kit::etcd::Etcd;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use quorate::engines;
 use serde_json::Value;
+
+use crate::kit::Process;
+use crate::kit::etcd::Etcd;
 
 /// The longest time for any step, on a slow machine.
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -35,7 +35,7 @@ fn is_empty(dir: &Path) -> bool {
 }
 
 fn names() -> Vec<&'static str> {
-    engines::ALL.iter().map(|engine| engine.name()).collect()
+    engine_built_in::ALL.iter().map(|engine| engine.name()).collect()
 }
 
 fn keys(value: &Value) -> BTreeSet<&str> {
@@ -172,7 +172,7 @@ fn every_engine_gets_through_and_the_reports_hold_together() {
     check_report(&report, "engines", &names());
     for (set, keys) in report["sets"].as_array().unwrap().iter().zip([300, 500]) {
         assert_eq!((&set["keys"], &set["value_bytes"]), (&keys.into(), &32.into()));
-        for (run, engine) in set["runs"].as_array().unwrap().iter().zip(engines::ALL) {
+        for (run, engine) in set["runs"].as_array().unwrap().iter().zip(engine_built_in::ALL) {
             assert_eq!(run["outcome"]["result"], "verified", "{run:#}");
             assert!(run["outcome"]["rows"].as_u64().unwrap() >= keys / 2);
             let found = workloads(run);
@@ -399,7 +399,7 @@ fn servers_with_each_engine_and_an_etcd_share_one_report() {
         ] {
             assert!(found.contains(workload), "{run:#}");
         }
-        let persistent = engines::ALL.get(at).is_some_and(|engine| {
+        let persistent = engine_built_in::ALL.get(at).is_some_and(|engine| {
             engine.about.durable_survives >= engine_api::Survives::OrderlyEnd
         });
         assert_eq!(found.contains("restart"), persistent, "{run:#}");

@@ -68,7 +68,7 @@ impl Run {
 fn run(args: &str) -> Run {
     let (mut out, mut err) = (Vec::new(), Vec::new());
     let args = args.split_whitespace().map(OsString::from);
-    let code = quorate::bench::run_to(args, &mut out, &mut err);
+    let code = quorate_bench::run_to(args, &mut out, &mut err);
     Run { code, out: String::from_utf8(out).unwrap(), err: String::from_utf8(err).unwrap() }
 }
 

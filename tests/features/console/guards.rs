@@ -171,9 +171,9 @@ fn a_member_has_a_console_by_default_only_on_loopback() {
         let mut flags: Vec<_> = flags.iter().map(ToString::to_string).collect();
         flags.push("--advertise-client-urls=http://192.0.2.1:2379".to_owned());
         let default_host = &|| Err(String::new());
-        let surroundings = quorate::config::Surroundings { env: Default::default(), default_host };
-        match quorate::config::load(&flags, &surroundings, &mut Vec::new()).unwrap() {
-            quorate::config::Asked::Serve(config) => config.console(),
+        let surroundings = quorate_config::Surroundings { env: Default::default(), default_host };
+        match quorate_config::load(&flags, &surroundings, &mut Vec::new()).unwrap() {
+            quorate_config::Asked::Serve(config) => config.console(),
             _ => panic!("no member"),
         }
     };

@@ -4,21 +4,21 @@
 mod alerts;
 mod deploy;
 
-use crate::kit::etcd::Etcd;
-use crate::kit::page;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
 use std::process::Command;
 use std::sync::Arc;
 
 use page::{FAMILIES, Prometheus, fetch, parse, wait_for};
-
 use prost::Message;
-use quorate::api::http::pages::{self, PageSource, ReadFuture};
-use quorate::api::http::rules::ClientRules;
-use quorate::core::types::MemberId;
-use quorate::metrics::{CallType, GrpcCall, Method, Metrics, RequestKind};
+use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb::AlarmType;
+use quorate_server::api::http::pages::{self, PageSource, ReadFuture};
+use quorate_server::api::http::rules::ClientRules;
+use quorate_telemetry::metrics::{CallType, GrpcCall, Method, Metrics, RequestKind};
+
+use crate::kit::etcd::Etcd;
+use crate::kit::page;
 
 fn leaked() -> &'static Metrics {
     Box::leak(Box::new(Metrics::new()))

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use quorate::config::flags::{FILE_ONLY, FLAGS, Flag, Group};
-use quorate::config::{
-    self, Asked, AuthToken, Config, ConfigError, Gate, LogFormat, LogLevel, LogOutput,
-    MetricsDetail, Notice, Origins, ProxyMode, Retention, Rotation, Surroundings, Telling, url,
+use quorate_config::flags::{FILE_ONLY, FLAGS, Flag, Group};
+use quorate_config::{
+    Asked, AuthToken, Config, ConfigError, Gate, LogFormat, LogLevel, LogOutput, MetricsDetail,
+    Notice, Origins, ProxyMode, Retention, Rotation, Surroundings, Telling, url,
 };
 
 pub type Answer = (Result<Asked, ConfigError>, Vec<Notice>);
@@ -20,7 +20,7 @@ pub fn load(args: &[&str], env: &[(&str, &str)]) -> Answer {
         env.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
     let surroundings = Surroundings { env, default_host: &|| Ok("192.0.2.7".to_owned()) };
     let mut notices = Vec::new();
-    let asked = config::load(&args, &surroundings, &mut notices);
+    let asked = quorate_config::load(&args, &surroundings, &mut notices);
     (asked, notices)
 }
 
@@ -44,7 +44,7 @@ fn refused(args: &[&str]) -> ConfigError {
 
 /// The initial cluster as one text.
 fn cluster_text(config: &Config) -> String {
-    config::validate::initial_text(&config.cluster.initial)
+    quorate_config::validate::initial_text(&config.cluster.initial)
 }
 
 /// A file in a directory that goes when it is dropped.
@@ -553,7 +553,7 @@ fn a_file_with_wrong_values_is_refused_by_key() {
     ] {
         assert_eq!(file_refused(text), error, "{text}");
     }
-    let known = quorate::engines::names();
+    let known = engine_built_in::names();
     let error = format!(r#"unknown engine "sled" (supported are {known})"#);
     assert_eq!(file_refused("engine: sled"), error);
     let written = Written::new("a: [");
@@ -698,7 +698,7 @@ fn rules_are_told_in_the_words_of_etcd() {
         assert_eq!((error.exit_code(), error.telling() != Telling::Usage), (1, true), "{text}");
     }
     let error = refused(&["--engine=sled"]).to_string();
-    let known = quorate::engines::names();
+    let known = engine_built_in::names();
     assert_eq!(error, format!(r#"unknown engine "sled" (supported are {known})"#));
     let error = refused(&["--log-level=loud", "--listen-peer-urls=http://h:1"]);
     assert_eq!(error.to_string(), r#"unrecognized level: "loud""#);
@@ -859,7 +859,7 @@ fn names_and_hosts_fill_in_each_other() {
     let surroundings =
         Surroundings { env: BTreeMap::new(), default_host: &|| Err("no route".to_owned()) };
     let mut notices = Vec::new();
-    let asked = config::load(&args, &surroundings, &mut notices).unwrap();
+    let asked = quorate_config::load(&args, &surroundings, &mut notices).unwrap();
     let (config, notices) = served((Ok(asked), notices));
     assert_eq!(url::join(&config.cluster.advertise_peer_urls), "http://localhost:2380");
     assert!(notices.contains(&Notice::NoDefaultHost { error: "no route".to_owned() }));
@@ -940,7 +940,7 @@ fn every_flag_takes_its_default_back() {
         };
         assert_eq!(given, Config::default(), "{arg}");
     }
-    let help = config::help::help();
+    let help = quorate_config::help::help();
     for flag in FLAGS {
         assert!(help.contains(&format!("\n  --{} '", flag.name)), "{}", flag.name);
     }
@@ -986,7 +986,7 @@ fn the_samples_hold() {
 fn sample(name: &str) -> (Config, BTreeSet<String>) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("config").join(name);
     let (config, _) = served(load(&["--config-file", path.to_str().unwrap()], &[]));
-    let keys = config::file::keys(&path, &fs::read_to_string(&path).unwrap()).unwrap();
+    let keys = quorate_config::file::keys(&path, &fs::read_to_string(&path).unwrap()).unwrap();
     (config, keys.into_iter().collect())
 }
 
@@ -1001,7 +1001,7 @@ fn the_members_samples_make_one_cluster() {
         assert_eq!(config.listen.client_urls, config.cluster.advertise_client_urls);
         members.push(config);
     }
-    let ports = |urls: fn(&Config) -> &Vec<config::Url>| -> Vec<u16> {
+    let ports = |urls: fn(&Config) -> &Vec<quorate_config::Url>| -> Vec<u16> {
         members.iter().map(|config| urls(config)[0].port()).collect()
     };
     assert_eq!(ports(|config| &config.listen.client_urls), [2379, 22379, 32379]);
@@ -1044,7 +1044,7 @@ fn single_lists_every_supported_key_with_its_default() {
     let supported: BTreeSet<String> = FLAGS
         .iter()
         .filter(|flag| !idle(flag))
-        .filter(|flag| !config::support::refuses(flag.name))
+        .filter(|flag| !quorate_config::support::refuses(flag.name))
         .filter_map(|flag| match (flag.group, flag.key()?) {
             (Group::Own, key) => Some(format!("quorate.{key}")),
             (_, key) => Some(key.to_owned()),
@@ -1073,11 +1073,14 @@ fn the_process_ends_as_etcd_does() {
     let (code, out, err) = answer(&["--version"], &[]);
     assert_eq!((code, out.lines().count(), err.as_str()), (Some(0), 5, ""));
     let (code, out, err) = answer(&["--help"], &[]);
-    assert_eq!((code, err.as_str()), (Some(0), config::help::USAGE));
-    assert_eq!(out, config::help::help());
+    assert_eq!((code, err.as_str()), (Some(0), quorate_config::help::USAGE));
+    assert_eq!(out, quorate_config::help::help());
     let (code, out, err) = answer(&["--nope"], &[]);
     assert_eq!((code, out.as_str()), (Some(2), ""));
-    assert_eq!(err, format!("flag provided but not defined: -nope\n{}", config::help::USAGE));
+    assert_eq!(
+        err,
+        format!("flag provided but not defined: -nope\n{}", quorate_config::help::USAGE)
+    );
     let (code, out, err) = answer(&["ctl", "get"], &[]);
     assert_eq!((code, out.as_str()), (Some(128), ""));
     assert!(err.starts_with("Error: get command needs one argument as key"), "{err}");

@@ -1,6 +1,6 @@
 //! Settings under their names of etcd 3.4 to 3.6.
 
-use quorate::config::{Config, Gate, Notice};
+use quorate_config::{Config, Gate, Notice};
 
 use crate::features::settings::loader::{Answer, file, flags, load, served};
 
@@ -21,7 +21,7 @@ fn assert_renamed(old: &str, new: &str) {
     let expected = flags(&[&format!("--{new}")]);
     assert_ne!(expected, Config::default(), "{new}");
     let ((old, value), (new, _)) = (old.split_once('=').unwrap(), new.split_once('=').unwrap());
-    let new = quorate::config::flags::find(new).unwrap();
+    let new = quorate_config::flags::find(new).unwrap();
     let flag = format!("--{old}={value}");
     let variable = format!("ETCD_{}", old.to_uppercase().replace('-', "_"));
     let in_file = value.replace("7s", "7000000000").replace("stdout", "[stdout]");

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use clap::builder::Resettable;
 use clap::{Arg, ArgAction, Command, Id};
-use quorate::config::Config;
-use quorate::config::flags::FLAGS;
-use quorate::config::slot::Slot;
+use quorate_config::Config;
+use quorate_config::flags::FLAGS;
+use quorate_config::slot::Slot;
 use quorate_flags::command::{is_switch, prepare};
 
 use crate::features::settings::loader::{flags, load};
@@ -89,14 +89,18 @@ fn walk(root: &Command, names: &[&str], command: &Command) -> usize {
 
 #[test]
 fn all_flags_of_tools_and_proxies_follow_the_rules() {
-    use quorate::{bench, ctl, proxy, utl};
-    for root in [ctl::command(), utl::command(), bench::command(), proxy::command()] {
+    for root in [
+        quorate_ctl::command(),
+        quorate_utl::command(),
+        quorate_bench::command(),
+        quorate_proxy::command(),
+    ] {
         root.clone().debug_assert();
         let root = optional(root);
         assert!(walk(&root, &[], &root) > 30, "{}", root.get_name());
     }
-    ctl::console_command().debug_assert();
-    quorate::rehearse::command().debug_assert();
+    quorate_ctl::console_command().debug_assert();
+    quorate_rehearse::command().debug_assert();
 }
 
 #[test]

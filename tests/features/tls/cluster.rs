@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate::config::Url;
-use quorate::peer::client::{self, Dialer};
+use quorate_config::Url;
+use quorate_server::peer::client::{self, Dialer};
 
 use crate::kit::deck::{Deck, flag};
 use crate::kit::pki::{self, Authority, Files, Leaf};

@@ -4,10 +4,10 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate::config::{Config, Url};
-use quorate::metrics::Metrics;
-use quorate::peer::client::{Connection, Dialer};
-use quorate::tls;
+use quorate_config::{Config, Url};
+use quorate_server::peer::client::{Connection, Dialer};
+use quorate_server::tls;
+use quorate_telemetry::metrics::Metrics;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

@@ -7,12 +7,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use engine_api::{Batch, Durability, Engine, EngineError, Options, Table};
+use engine_built_in::find;
 use engine_conformance::Rng;
-use quorate::core::apply::StoredState;
-use quorate::core::membership::Membership;
-use quorate::core::storage_version;
-use quorate::core::types::{ClusterId, MemberId};
-use quorate::engines::find;
+use quorate_core::apply::StoredState;
+use quorate_core::membership::Membership;
+use quorate_core::storage_version;
+use quorate_core::types::{ClusterId, MemberId};
 
 use crate::kit::process::{Setup, copy_dir, files, runtime};
 

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
+use engine_built_in::{ALL, BuiltIn, DEFAULT, etcds};
 use futures_util::future::try_join_all;
 use nix::sys::signal::Signal;
-use quorate::core::bbolt::{BucketSource, PAGE_BYTES, Pairs, Reader, write_compact};
-use quorate::engines::{ALL, BuiltIn, DEFAULT, etcds};
-use quorate::storage::offline::directory::target::CONVERTING;
+use quorate_core::bbolt::{BucketSource, PAGE_BYTES, Pairs, Reader, write_compact};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
+use quorate_storage::offline::directory::target::CONVERTING;
 use serde_json::Value;
 use tonic::transport::Endpoint;
 
@@ -239,7 +239,7 @@ fn what_cannot_be_converted_is_refused_with_the_reason() {
         let said = ["none of the engines", "filled from the WAL"];
         refused(&mut convert(&memory.data, &to, DEFAULT.name()), &memory.data, &to, &said);
     }
-    let known = quorate::engines::names();
+    let known = engine_built_in::names();
     let said = ["--engine: unknown engine \"sled\"", &known];
     refused(&mut convert(&from, &to, "sled"), &from, &to, &said);
     for engine in persistent() {

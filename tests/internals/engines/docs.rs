@@ -1,6 +1,6 @@
 //! The tables of docs/engines.md equal the engines' own descriptions.
 
-use quorate::engines::list::markdown;
+use engine_built_in::list::markdown;
 
 const BEGIN: &str = "<!-- engines: begin";
 const END: &str = "<!-- engines: end -->";

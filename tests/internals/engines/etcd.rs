@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use quorate::engines::{BuiltIn, DEFAULT, etcds};
+use engine_built_in::{BuiltIn, DEFAULT, etcds};
 use serde_json::Value;
 
 use super::{persistent, quorate, text, written};

@@ -1,6 +1,6 @@
 //! `quorate engines`.
 
-use quorate::engines::{ALL, DEFAULT};
+use engine_built_in::{ALL, DEFAULT};
 use serde_json::Value;
 
 use super::{quorate, text, written};

@@ -14,7 +14,7 @@ mod sizes;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use quorate::engines::{ALL, BuiltIn};
+use engine_built_in::{ALL, BuiltIn};
 
 /// The engines with files, whose data can be converted.
 fn persistent() -> Vec<&'static BuiltIn> {

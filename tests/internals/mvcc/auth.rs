@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use engine_api::Engine;
-use quorate::core::apply::{ApplyError, Effects, Reply, TokenChange};
-use quorate::core::auth::AuthError;
-use quorate::core::auth::access::Caller;
-use quorate::core::command::Command;
-use quorate::core::types::LeaseId;
+use quorate_core::apply::{ApplyError, Effects, Reply, TokenChange};
+use quorate_core::auth::AuthError;
+use quorate_core::auth::access::Caller;
+use quorate_core::command::Command;
+use quorate_core::types::LeaseId;
 use quorate_proto::authpb::permission::Type::{self, Read, Readwrite, Write};
 use quorate_proto::authpb::{Permission, UserAddOptions};
 use quorate_proto::etcdserverpb as pb;

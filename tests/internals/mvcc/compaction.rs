@@ -1,7 +1,7 @@
 //! The order of a compaction's deletes, and a crash after each of its slices.
 
 use engine_api::Engine;
-use quorate::core::command::Command;
+use quorate_core::command::Command;
 use quorate_proto::etcdserverpb as pb;
 
 use super::rig::Rig;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use engine_memory::Memory;
-use quorate::core::command::Command;
-use quorate::core::types::LeaseId;
+use quorate_core::command::Command;
+use quorate_core::types::LeaseId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;

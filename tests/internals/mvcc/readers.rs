@@ -2,23 +2,21 @@
 //! compacted.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
 use engine_api::{Batch, Durability, Engine};
-use quorate::actors::shared::{PublishedState, Shared, SharedHistory};
-use quorate::core::apply::Effects;
-use quorate::core::command::Command;
-use quorate::core::event::{History, HistoryError};
-use quorate::core::mvcc::compact::Compaction;
-use quorate::core::mvcc::history::event;
-use quorate::core::mvcc::{ReadError, ValueReader};
-use quorate::core::quota::{Quota, Sizes};
-use quorate::core::types::{ClusterId, MemberId, Revision};
-use quorate_proto::KeyValueBytes;
-use quorate_proto::etcdserverpb as pb;
+use quorate_core::apply::Effects;
+use quorate_core::command::Command;
+use quorate_core::event::{History, HistoryError};
+use quorate_core::mvcc::compact::Compaction;
+use quorate_core::mvcc::history::event;
+use quorate_core::mvcc::{ReadError, ValueReader};
+use quorate_core::quota::{Quota, Sizes};
+use quorate_core::types::{ClusterId, MemberId, Revision};
+use quorate_proto::{KeyValueBytes, etcdserverpb as pb};
+use quorate_server::actors::shared::{PublishedState, Shared, SharedHistory};
 
 use crate::internals::mvcc::model::Rng;
 use crate::internals::mvcc::rig::{entry, machine};

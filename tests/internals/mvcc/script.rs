@@ -12,23 +12,21 @@ use std::path::Path;
 use bytes::Bytes;
 use engine_api::{Engine, Table};
 use prost::Message;
-use quorate::core::admission::Cost;
-use quorate::core::apply::{Kind, LeaseChange, Reply};
-use quorate::core::command::Command;
-use quorate::core::event::EventKind;
-use quorate::core::header::header;
-use quorate::core::membership::Version;
-use quorate::core::mvcc::history::event;
-use quorate::core::mvcc::query::{Query, QueryScan};
-use quorate::core::mvcc::{ReadError, ValueReader};
-use quorate::core::quota::Quota;
-use quorate::core::validate::{self, CheckError};
-use quorate_proto::KeyValueBytes;
-use quorate_proto::etcdserverpb as pb;
+use quorate_core::admission::Cost;
+use quorate_core::apply::{Kind, LeaseChange, Reply};
+use quorate_core::command::Command;
+use quorate_core::event::EventKind;
+use quorate_core::header::header;
+use quorate_core::membership::Version;
+use quorate_core::mvcc::history::event;
+use quorate_core::mvcc::query::{Query, QueryScan};
+use quorate_core::mvcc::{ReadError, ValueReader};
+use quorate_core::quota::Quota;
+use quorate_core::validate::{self, CheckError};
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::response_op::Response;
-use quorate_proto::{membershippb, raftpb};
+use quorate_proto::{KeyValueBytes, etcdserverpb as pb, membershippb, raftpb};
 
 use crate::internals::mvcc::rig::{Rig, entry};
 
@@ -627,7 +625,7 @@ impl Script {
     fn stored(&self, out: &mut String) {
         for (key, _) in self.rig.stored() {
             let (revision, tombstone) =
-                quorate::core::mvcc::encoding::parse_revision_key(&key).unwrap();
+                quorate_core::mvcc::encoding::parse_revision_key(&key).unwrap();
             writeln!(out, "key {revision}{}", if tombstone { "t" } else { "" }).unwrap();
         }
         let view = self.rig.engine.view().unwrap();

@@ -5,16 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use prost::Message;
-use quorate::core::apply::{ApplyError, Reply};
-use quorate::core::command::Command;
-use quorate::core::lease::LeaseError;
-use quorate::core::types::Revision;
-use quorate_proto::KeyValueBytes;
-use quorate_proto::etcdserverpb as pb;
+use quorate_core::apply::{ApplyError, Reply};
+use quorate_core::command::Command;
+use quorate_core::lease::LeaseError;
+use quorate_core::types::Revision;
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::{KeyValueBytes, etcdserverpb as pb};
 
 use crate::internals::mvcc::rig::TTL_MIN;
 

@@ -1,6 +1,6 @@
 //! Fast elections, and moves away from a slow disk.
 
-use quorate::core::raft::failover::{Announcement, MoveCause};
+use quorate_core::raft::failover::{Announcement, MoveCause};
 
 use super::*;
 

@@ -17,11 +17,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use fastrand::Rng;
 use prost::Message as _;
-use quorate::core::raft::{
+use quorate_core::raft::{
     Config, LeaderChange, Node, Output, ProgressState, ProposeError, ReadState, RestoredState,
     Role, StepError, confchange,
 };
-use quorate::core::types::{Index, MemberId, Term};
+use quorate_core::types::{Index, MemberId, Term};
 use quorate_proto::raftpb::{
     ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState, Message, Snapshot,
     SnapshotMetadata,

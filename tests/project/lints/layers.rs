@@ -5,14 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules of `src/server/lib.rs` and `src/quorate/lib.rs`, from the lowest layer to the highest. ARCHITECTURE.md draws them.
-const LAYERS: [&str; 27] = [
-    "core",
-    "engines",
-    "config",
-    "logging",
-    "metrics",
-    "spans",
-    "storage",
+const LAYERS: [&str; 20] = [
     "scheduler",
     "audit",
     "actors",
@@ -28,7 +21,7 @@ const LAYERS: [&str; 27] = [
     "bootstrap",
     "assembly",
     "repair",
-    "utl",
+    "unstable",
     "signals",
     "daemon",
     "local_cluster",
@@ -157,7 +150,7 @@ fn no_import_points_upward() {
     let mut faults = Vec::new();
     let imports = ["src/quorate", "src/server"].map(|src| imports(root, &root.join(src)));
     let imports: Vec<Import> = imports.into_iter().flatten().collect();
-    assert!(imports.len() > 1000, "only {} imports", imports.len());
+    assert!(imports.len() > 500, "only {} imports", imports.len());
     for Import { module, path, place } in &imports {
         let (Some(own), Some(target)) = (module.first(), path.first()) else { continue };
         match layer(own) {

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate::config::flags::FLAGS;
+use quorate_config::flags::FLAGS;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 

@@ -1,5 +1,7 @@
 //! Raises this member's NOSPACE alarm, and grants extra quota after such an alarm is lifted.
 
+use quorate_core::command::LoggedCommand;
+use quorate_core::quota::Limit;
 use quorate_proto::etcdserverpb as pb;
 use tokio::sync::oneshot;
 
@@ -8,8 +10,6 @@ use crate::actors::monitor::QuotaExceeded;
 use crate::actors::raft::Requests;
 use crate::actors::request::{Proposal, ProposalResult};
 use crate::actors::spawn::task;
-use crate::core::command::LoggedCommand;
-use crate::core::quota::Limit;
 
 impl Applier {
     /// Raises the alarm, because request `id` exceeded `limit`. The caller gets its `result` once
@@ -34,7 +34,7 @@ impl Applier {
     }
 
     /// Call this when alarms were raised or lifted. After a NOSPACE alarm, clients need extra quota
-    /// for the requests that free space: see [`Quota::lifted`](crate::core::quota::Quota::lifted).
+    /// for the requests that free space: see [`Quota::lifted`](quorate_core::quota::Quota::lifted).
     pub(super) fn alarms_changed(&mut self) {
         let (kind, local) = (pb::AlarmType::Nospace, self.machine.members.local);
         let nospace = self.machine.alarms.any(kind);

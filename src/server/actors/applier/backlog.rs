@@ -6,10 +6,10 @@
 use std::collections::VecDeque;
 
 use actix::prelude::*;
+use quorate_core::write_throttle::WriteThrottle;
 use tokio::time::Instant;
 
 use super::{Applier, Apply};
-use crate::core::write_throttle::WriteThrottle;
 
 /// The applier pauses when the unbatched writes reach this multiple of the batch limit.
 const OVERLAY_BATCHES: usize = 10;

@@ -22,6 +22,13 @@ use std::time::Duration;
 use actix::prelude::*;
 use engine_api::Durability;
 use failpoint::failpoint;
+use quorate_core::apply::Effects;
+use quorate_core::batch_rule::{Action, BatchRule, Unbatched};
+use quorate_core::durability::DurabilityPolicy;
+use quorate_core::membership::Membership;
+use quorate_core::mvcc::saved_index::Encoder;
+use quorate_core::types::{Index, Term, Uptime};
+use quorate_core::v2::StoreSnapshot;
 use tokio::sync::oneshot;
 
 use super::{Applier, Options};
@@ -29,13 +36,6 @@ use crate::actors::answer;
 use crate::actors::committer::{BatchCommitted, Commit};
 use crate::actors::raft::VersionLowered;
 use crate::actors::snapshotter::TakeSnapshot;
-use crate::core::apply::Effects;
-use crate::core::batch_rule::{Action, BatchRule, Unbatched};
-use crate::core::durability::DurabilityPolicy;
-use crate::core::membership::Membership;
-use crate::core::mvcc::saved_index::Encoder;
-use crate::core::types::{Index, Term, Uptime};
-use crate::core::v2::StoreSnapshot;
 
 /// Commits all applied entries to the engine, and syncs it. Replies with the last durable index.
 #[derive(Message)]

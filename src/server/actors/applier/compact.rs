@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use failpoint::failpoint;
+use quorate_core::apply::Effects;
+use quorate_core::mvcc::compact::{Compaction, SliceProgress};
 use tokio::time::Instant;
 
 use super::Applier;
-use crate::core::apply::Effects;
-use crate::core::mvcc::compact::{Compaction, SliceProgress};
 
 /// Continues a compaction by up to `limit` revisions.
 #[derive(Message)]

@@ -1,16 +1,16 @@
 //! Runs committed entries through the state machine, and collects their results and effects.
 
 use failpoint::failpoint;
+use quorate_core::apply::{Effects, Fatal, Kind, Outcome};
+use quorate_core::backup::backlog::Recorder;
+use quorate_core::mvcc::ValueReader;
+use quorate_core::types::{Index, Term};
 use quorate_proto::raftpb;
 use tokio::time::Instant;
 
 use super::Applier;
 use crate::actors::raft::ConfChanged;
 use crate::actors::request::{AppliedReply, ProposalResult, RequestError};
-use crate::core::apply::{Effects, Fatal, Kind, Outcome};
-use crate::core::backup::backlog::Recorder;
-use crate::core::mvcc::ValueReader;
-use crate::core::types::{Index, Term};
 
 /// What the entries of one `Apply` have produced. No reader can see any of it yet.
 #[derive(Default)]

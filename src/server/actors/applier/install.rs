@@ -4,7 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use failpoint::failpoint;
+use quorate_core::durability::DurabilityPolicy;
+use quorate_core::types::Index;
+use quorate_core::v2::Store;
 use quorate_proto::raftpb;
+use quorate_storage::install::InstallError;
 
 use super::Applier;
 use crate::actors::compactor::StoreReplaced;
@@ -13,10 +17,6 @@ use crate::actors::peer_messages::Members;
 use crate::actors::shared::PublishedState;
 use crate::actors::snapshotter::Installed;
 use crate::actors::watch::Events;
-use crate::core::durability::DurabilityPolicy;
-use crate::core::types::Index;
-use crate::core::v2::Store;
-use crate::storage::install::InstallError;
 
 /// How often to repeat cancelling a defragmentation of the old engine, until it has stopped.
 const RECLAIM_ENDS: Duration = Duration::from_millis(10);

@@ -4,21 +4,19 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use metrics::Counter;
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::raftpb;
+use quorate_config::duration::GoDuration;
+use quorate_core::alarm::Alarms;
+use quorate_core::apply::{Kind, Outcome, Reply};
+use quorate_core::command::LoggedCommand;
+use quorate_core::membership::{ChangeContext, Membership, Version};
+use quorate_core::mvcc::Snapshot;
+use quorate_core::request_summary::RequestSummary;
+use quorate_core::types::{ClusterId, Index, MemberId};
+use quorate_core::v2;
+use quorate_proto::{etcdserverpb as pb, raftpb};
+use quorate_telemetry::logging;
+use quorate_telemetry::metrics::{Metrics, RequestKind};
 use rustc_hash::FxHashMap;
-
-use crate::config::duration::GoDuration;
-use crate::core::alarm::Alarms;
-use crate::core::apply::{Kind, Outcome, Reply};
-use crate::core::command::LoggedCommand;
-use crate::core::membership::{ChangeContext, Membership, Version};
-use crate::core::mvcc::Snapshot;
-use crate::core::request_summary::RequestSummary;
-use crate::core::types::{ClusterId, Index, MemberId};
-use crate::core::v2;
-use crate::logging;
-use crate::metrics::{Metrics, RequestKind};
 
 /// Remembers the labels that it has set, so that it can reset their gauges.
 pub(super) struct ApplierMetrics {

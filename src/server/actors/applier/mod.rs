@@ -32,7 +32,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use quorate_backup::ship::Tap;
+use quorate_core::apply::{StateMachine, TokenChange};
+use quorate_core::membership::Membership;
+use quorate_core::mvcc::compact::Compaction;
+use quorate_core::mvcc::saved_index::SavePoint;
+use quorate_core::quota::Quota;
+use quorate_core::raft::failover::{Attempt, PendingProposals};
+use quorate_core::snapshot_rule::SnapshotRule;
+use quorate_core::types::Index;
 use quorate_proto::raftpb;
+use quorate_storage::install::Installer;
+use quorate_telemetry::metrics::Metrics;
 
 use crate::actors::committer::BatchCommitter;
 use crate::actors::compactor::{Compacted, StoreReplaced};
@@ -46,17 +57,6 @@ use crate::actors::snapshotter::{Installed, TakeSnapshot};
 use crate::actors::transport::Waiter;
 use crate::actors::v2_watchers::Waiters as V2Waiters;
 use crate::actors::watch::Events;
-use crate::backup::ship::Tap;
-use crate::core::apply::{StateMachine, TokenChange};
-use crate::core::membership::Membership;
-use crate::core::mvcc::compact::Compaction;
-use crate::core::mvcc::saved_index::SavePoint;
-use crate::core::quota::Quota;
-use crate::core::raft::failover::{Attempt, PendingProposals};
-use crate::core::snapshot_rule::SnapshotRule;
-use crate::core::types::Index;
-use crate::metrics::Metrics;
-use crate::storage::install::Installer;
 
 pub use batches::{Checkpoint, Flush, RecordSnapshot};
 pub use compact::{CompactSlice, Slice};

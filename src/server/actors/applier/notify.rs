@@ -2,6 +2,8 @@
 
 use actix::prelude::*;
 use failpoint::failpoint;
+use quorate_core::apply::Effects;
+use quorate_core::types::{Index, Term};
 use quorate_proto::raftpb;
 
 use super::Applier;
@@ -11,8 +13,6 @@ use crate::actors::peer_messages::Members;
 use crate::actors::raft::{Applied, ConfChanged, Requests};
 use crate::actors::request::{Proposal, ProposalResult};
 use crate::actors::transport::ReplyBatch;
-use crate::core::apply::Effects;
-use crate::core::types::{Index, Term};
 
 impl Applier {
     /// Runs before any caller has its reply, so its next request queues up behind these messages.

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use actix::prelude::*;
 use failpoint::failpoint;
+use quorate_core::apply::Effects;
+use quorate_core::mvcc::hash::CompactionHashes;
+use quorate_core::types::Index;
 
 use super::Applier;
 use crate::actors::lease::LeaseChanges;
 use crate::actors::shared::{Divergence, LocalState, PublishedState};
-use crate::core::apply::Effects;
-use crate::core::mvcc::hash::CompactionHashes;
-use crate::core::types::Index;
 
 /// The result of comparing this member with its peers. `None` clears a divergence.
 #[derive(Message)]

@@ -11,14 +11,14 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use engine_api::Batch;
+use quorate_core::mvcc::save_schedule::Schedule;
+use quorate_core::mvcc::saved_index::{Encoder, SavePoint};
+use quorate_storage::index_file::{IndexFile, NewFile};
 use tokio::sync::oneshot;
 
 use super::Applier;
 use crate::actors::answer;
 use crate::actors::spawn::blocking;
-use crate::core::mvcc::save_schedule::Schedule;
-use crate::core::mvcc::saved_index::{Encoder, SavePoint};
-use crate::storage::index_file::{IndexFile, NewFile};
 
 /// Saves the key index without throttling, if that would speed up the next start. Replies when
 /// done.
@@ -213,11 +213,12 @@ async fn write(file: IndexFile, encoder: Encoder, hurry: Arc<AtomicBool>) -> io:
 mod tests {
     use std::path::Path;
 
+    use quorate_core::mvcc::Store;
+    use quorate_storage::disk::OsDisk;
+    use quorate_storage::test_support::installer;
+
     use super::*;
     use crate::actors::test_support::{PATIENCE, Rig, compact, hang, put};
-    use crate::core::mvcc::Store;
-    use crate::storage::disk::OsDisk;
-    use crate::storage::test_support::installer;
 
     /// Returns the revision of the saved index, and checks that the index matches the engine.
     fn saved_revision(rig: &Rig, file: &IndexFile) -> Option<i64> {

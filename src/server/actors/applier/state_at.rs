@@ -2,12 +2,12 @@
 //! compared, because each member publishes at different indexes.
 
 use actix::prelude::*;
+use quorate_core::compare::State;
+use quorate_core::types::Index;
 use tokio::sync::oneshot;
 
 use super::Applier;
 use crate::actors::answer;
-use crate::core::compare::State;
-use crate::core::types::Index;
 
 /// The maximum number of waiting requests. Each member sends one at a time, and the list is scanned
 /// after every entry.

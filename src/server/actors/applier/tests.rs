@@ -5,10 +5,20 @@ use std::task::{Wake, Waker};
 
 use engine_api::{Engine, Table};
 use futures_util::StreamExt as _;
+use quorate_core::command::{Command, LoggedCommand};
+use quorate_core::membership::Version;
+use quorate_core::meta::CONSISTENT_INDEX;
+use quorate_core::mvcc::ValueReader;
+use quorate_core::raft::MSG_APP_RESP;
+use quorate_core::types::{LeaseId, MemberId};
+use quorate_core::watch::StreamId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use quorate_proto::membershippb::ClusterVersionSetRequest;
+use quorate_storage::disk::OsDisk;
+use quorate_storage::test_support::{installer, open_redb};
+use quorate_storage::wal;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -19,16 +29,6 @@ use crate::actors::test_support::{
     LEADER, LOCAL, PATIENCE, Rig, checkpoint, compact, db_path, grant, hang, put, transfer,
 };
 use crate::actors::watch::{Outbox, StreamRequest};
-use crate::core::command::{Command, LoggedCommand};
-use crate::core::membership::Version;
-use crate::core::meta::CONSISTENT_INDEX;
-use crate::core::mvcc::ValueReader;
-use crate::core::raft::MSG_APP_RESP;
-use crate::core::types::{LeaseId, MemberId};
-use crate::core::watch::StreamId;
-use crate::storage::disk::OsDisk;
-use crate::storage::test_support::{installer, open_redb};
-use crate::storage::wal;
 
 /// Starts two members with a common raft log prefix. The first one is further ahead.
 async fn apart(dirs: [&Path; 2], persistent: bool) -> (Rig, Rig) {

@@ -4,12 +4,12 @@ use std::collections::VecDeque;
 
 use actix::prelude::*;
 use failpoint::failpoint;
+use quorate_core::types::Index;
 use quorate_proto::raftpb;
 
 use super::{Applied, ConfChanged, RaftActor};
 use crate::actors::applier::Apply;
 use crate::actors::wal_writer::SyncCommit;
-use crate::core::types::Index;
 
 /// At most this many `Apply` messages are unacknowledged. Further entries queue up here, so a slow
 /// applier gets fewer and larger batches.

@@ -3,10 +3,10 @@
 
 use std::sync::atomic::Ordering;
 
+use quorate_config::duration::GoDuration;
 use tokio::time::Instant;
 
 use super::RaftActor;
-use crate::config::duration::GoDuration;
 
 impl RaftActor {
     /// Publishes and logs changes of the stall state. Called after each tick.

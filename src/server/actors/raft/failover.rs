@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use actix::prelude::*;
+use quorate_core::raft::failover::{LeaderMove, MoveCause};
 
 use super::{Link, RaftActor};
-use crate::core::raft::failover::{LeaderMove, MoveCause};
 
 impl RaftActor {
     /// `elapsed` is the time since the previous tick.

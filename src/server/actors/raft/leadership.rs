@@ -4,12 +4,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::prelude::*;
+use quorate_core::types::MemberId;
 use tokio::time::Instant;
 
 use super::{AdvanceTicks, EndQuarantine, RaftActor, TransferLeader};
 use crate::actors::lease::LeaderChanged;
 use crate::actors::shared::TICKS_MISSED_MAX;
-use crate::core::types::MemberId;
 
 /// A leader whose process was paused may have been replaced without knowing. It must not renew
 /// leases until a quorum has confirmed it.

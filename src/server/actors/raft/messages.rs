@@ -1,15 +1,15 @@
 //! The messages to the raft actor.
 
 use actix::prelude::*;
+use quorate_core::raft::failover::Announcement;
+use quorate_core::reconfig::ReconfigError;
+use quorate_core::types::{Index, MemberId};
 use quorate_proto::raftpb;
 use tokio::sync::oneshot;
 
 use crate::actors::replication_stats::AppendStats;
 use crate::actors::request::{Proposal, ProposalResult, ReadWaiter};
 use crate::actors::transport::Waiter;
-use crate::core::raft::failover::Announcement;
-use crate::core::reconfig::ReconfigError;
-use crate::core::types::{Index, MemberId};
 
 /// One batch of a transport actor, or the requests of another actor.
 #[derive(Message, Default)]
@@ -112,7 +112,7 @@ pub struct ConfChanged {
 
 /// Asks for the status of the raft node.
 #[derive(Message, Clone, Copy, Debug)]
-#[rtype(result = "crate::core::raft::Status")]
+#[rtype(result = "quorate_core::raft::Status")]
 pub struct GetStatus;
 
 /// Returns the append statistics for `/v2/stats`, or `None` if they are disabled.

@@ -36,6 +36,8 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use failpoint::failpoint;
+use quorate_core::raft::{Node, Output};
+use quorate_telemetry::metrics::Metrics;
 use tokio::time::Instant;
 
 use crate::actors::applier::Applier;
@@ -45,9 +47,6 @@ use crate::actors::peer_messages::Send;
 use crate::actors::replication_stats::AppendStats;
 use crate::actors::shared::Shared;
 use crate::actors::wal_writer::{APPENDS_IN_FLIGHT, WalWriter};
-use crate::core::raft::{Node, Output};
-use crate::metrics::Metrics;
-
 use apply_queue::ApplyQueue;
 use leadership::PauseDetector;
 use persist::WalProgress;

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use actix::prelude::*;
+use quorate_core::raft::{MSG_PROP, MSG_SNAP};
+use quorate_core::repair::Finding;
+use quorate_core::types::MemberId;
 use quorate_proto::raftpb;
+use quorate_telemetry::logging::rate_limit::Seldom;
 
 use super::{GetAppends, RaftActor, Step, Unreachable};
 use crate::actors::peer_messages::Send;
 use crate::actors::replication_stats::AppendStats;
-use crate::core::raft::{MSG_PROP, MSG_SNAP};
-use crate::core::repair::Finding;
-use crate::core::types::MemberId;
-use crate::logging::rate_limit::Seldom;
 
 impl RaftActor {
     /// Feeds a peer's message to the node. Returns false if it proves that this member has lost WAL

@@ -7,11 +7,11 @@
 use std::sync::atomic::Ordering;
 
 use actix::prelude::*;
+use quorate_core::types::Index;
 use quorate_proto::raftpb;
 
 use super::{RaftActor, SaveCommit};
 use crate::actors::wal_writer::{Append, Persisted, SyncCommit};
-use crate::core::types::Index;
 
 /// The progress of WAL writes, which the node numbers in sequence.
 #[derive(Default)]

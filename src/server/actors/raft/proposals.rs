@@ -7,6 +7,8 @@
 use std::collections::VecDeque;
 
 use actix::prelude::*;
+use quorate_core::raft::ProposeError;
+use quorate_core::raft::failover::Attempt;
 use quorate_proto::raftpb;
 
 use super::{ChangeConf, LeaderProposals, RaftActor, Requests};
@@ -14,8 +16,6 @@ use crate::actors::answer;
 use crate::actors::request::{Proposal, RequestError};
 use crate::actors::transport::Waiter;
 use crate::actors::wal_writer::APPENDS_IN_FLIGHT;
-use crate::core::raft::ProposeError;
-use crate::core::raft::failover::Attempt;
 
 /// The maximum size of a batch of proposals; a single proposal may be larger. A follower forwards a
 /// batch as one message, which should be no larger than raft's own appends.

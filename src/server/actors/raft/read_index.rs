@@ -15,12 +15,12 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use actix::prelude::*;
+use quorate_core::types::Index;
 use tokio::time::Instant;
 
 use super::{AwaitApplied, RaftActor};
 use crate::actors::answer;
 use crate::actors::request::ReadWaiter;
-use crate::core::types::Index;
 
 /// A round is retried after this long without a response.
 const READ_RETRY: Duration = Duration::from_millis(500);

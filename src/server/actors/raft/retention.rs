@@ -8,12 +8,12 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use actix::prelude::*;
+use quorate_core::raft::PeerProgress;
+use quorate_core::types::{Index, MemberId};
+use quorate_telemetry::metrics::Metrics;
 use tokio::time::Instant;
 
 use super::{HoldLog, RaftActor, SnapshotDone, VersionLowered};
-use crate::core::raft::PeerProgress;
-use crate::core::types::{Index, MemberId};
-use crate::metrics::Metrics;
 
 /// The default size limit, which a small memory budget lowers. `catch_up_entries` limits the number
 /// of entries.

@@ -1,5 +1,10 @@
 //! Tests of the raft actor on a leader, which starts as the sole voter.
 
+use quorate_core::command::LoggedCommand;
+use quorate_core::membership::{ChangeContext, MemberRecord};
+use quorate_core::raft::{MSG_HEARTBEAT, MSG_HEARTBEAT_RESP, MSG_PROP};
+use quorate_core::reconfig::ReconfigError;
+use quorate_core::types::MemberId;
 use quorate_proto::raftpb;
 use tokio::sync::oneshot;
 
@@ -7,11 +12,6 @@ use super::tests::proposal;
 use super::*;
 use crate::actors::request::{Proposal, ProposalResult, RequestError};
 use crate::actors::test_support::{self, LOCAL, PATIENCE, Rig, hang};
-use crate::core::command::LoggedCommand;
-use crate::core::membership::{ChangeContext, MemberRecord};
-use crate::core::raft::{MSG_HEARTBEAT, MSG_HEARTBEAT_RESP, MSG_PROP};
-use crate::core::reconfig::ReconfigError;
-use crate::core::types::MemberId;
 
 fn with_member(test: impl AsyncFnOnce(&mut Rig)) {
     actix::System::new().block_on(async {
@@ -470,7 +470,7 @@ fn is_held_beyond(keep: Keep, hold: fn(&Rig)) {
         let (term, index) = (status.term.0, status.last_index.0);
         assert_eq!(rig.raft.send(Trim).await.unwrap() as u64, index);
 
-        let r#type = crate::core::raft::MSG_APP_RESP;
+        let r#type = quorate_core::raft::MSG_APP_RESP;
         let ack = raftpb::Message { r#type, from: 3, to: LOCAL, term, index, ..Default::default() };
         rig.raft.do_send(Step(vec![ack]));
         assert!(rig.raft.send(Trim).await.unwrap() <= 1);
@@ -521,7 +521,7 @@ fn a_leader_with_a_backlog_delays_proposals_until_it_is_applied() {
         rig.raft.do_send(LeaderProposals(Vec::new()));
         assert_eq!(last_index(&rig.raft).await, index);
 
-        let (r#type, term) = (crate::core::raft::MSG_APP_RESP, view.term.load(Ordering::Acquire));
+        let (r#type, term) = (quorate_core::raft::MSG_APP_RESP, view.term.load(Ordering::Acquire));
         let ack = raftpb::Message { r#type, from: 3, to: LOCAL, term, index, ..Default::default() };
         rig.raft.do_send(Step(vec![ack]));
         reach(index + 1).await;

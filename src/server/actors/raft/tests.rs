@@ -3,7 +3,12 @@
 use std::collections::VecDeque;
 
 use prost::Message as _;
+use quorate_core::membership::{ChangeContext, MemberRecord};
+use quorate_core::raft::{MSG_APP, MSG_APP_RESP, MSG_PROP};
+use quorate_core::types::{Index, MemberId};
 use quorate_proto::raftpb;
+use quorate_storage::disk::OsDisk;
+use quorate_storage::wal;
 use tokio::sync::oneshot;
 
 use super::apply_queue::take_part;
@@ -13,11 +18,6 @@ use crate::actors::exit::Reason;
 use crate::actors::request::{Proposal, ProposalResult};
 use crate::actors::test_support::{LEADER, LOCAL, PATIENCE, Rig, hang};
 use crate::actors::wal_writer::Release;
-use crate::core::membership::{ChangeContext, MemberRecord};
-use crate::core::raft::{MSG_APP, MSG_APP_RESP, MSG_PROP};
-use crate::core::types::{Index, MemberId};
-use crate::storage::disk::OsDisk;
-use crate::storage::wal;
 
 /// etcd's message types `MsgReadIndex` and `MsgReadIndexResp`.
 const MSG_READ_INDEX: u32 = 15;

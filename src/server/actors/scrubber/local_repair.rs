@@ -8,7 +8,10 @@
 
 use std::time::Duration;
 
+use quorate_core::command::{Command, LoggedCommand};
+use quorate_core::types::Index;
 use quorate_proto::etcdserverpb as pb;
+use quorate_storage::wal;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
@@ -18,9 +21,6 @@ use crate::actors::raft::Requests;
 use crate::actors::request::{Proposal, ProposalResult};
 use crate::actors::snapshotter::GetRecorded;
 use crate::actors::wal_writer::CloseSegment;
-use crate::core::command::{Command, LoggedCommand};
-use crate::core::types::Index;
-use crate::storage::wal;
 
 /// The delay before retrying a failed proposal, or requesting the snapshot again.
 const RETRY: Duration = Duration::from_millis(200);

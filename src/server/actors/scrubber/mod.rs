@@ -18,6 +18,16 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use engine_api::EngineError;
+use quorate_config::duration::GoDuration;
+use quorate_core::reconfig::Connectivity;
+use quorate_core::repair::{DamageKind, Finding};
+use quorate_core::scrub::{Response, Schedule};
+use quorate_core::types::MemberId;
+use quorate_storage::disk::SharedDisk;
+use quorate_storage::scrub::{DamagedFile, read_time, write_time};
+use quorate_storage::snap_dir::{SnapDir, SnapError};
+use quorate_storage::wal::WalError;
+use quorate_telemetry::metrics::Metrics;
 use tokio::time::{Instant, sleep};
 
 use crate::actors::applier::Applier;
@@ -27,16 +37,6 @@ use crate::actors::shared::Shared;
 use crate::actors::snapshotter::Snapshotter;
 use crate::actors::spawn::blocking;
 use crate::actors::wal_writer::WalWriter;
-use crate::config::duration::GoDuration;
-use crate::core::reconfig::Connectivity;
-use crate::core::repair::{DamageKind, Finding};
-use crate::core::scrub::{Response, Schedule};
-use crate::core::types::MemberId;
-use crate::metrics::Metrics;
-use crate::storage::disk::SharedDisk;
-use crate::storage::scrub::{DamagedFile, read_time, write_time};
-use crate::storage::snap_dir::{SnapDir, SnapError};
-use crate::storage::wal::WalError;
 
 /// The delay before the first scrub. Right after startup, the disk is busy and the membership may
 /// be unknown.

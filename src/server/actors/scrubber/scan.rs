@@ -5,17 +5,18 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::repair::{DamageKind, Finding};
+use quorate_storage::scrub::{DamagedFile, Pace};
+use quorate_storage::snap_dir::SnapError;
+use quorate_storage::wal::{self, Extent};
+use quorate_telemetry::logging::with_causes;
+use quorate_telemetry::metrics::Metrics;
+
 use super::{ENGINE, SNAPSHOT, ScrubError, Scrubber, WAL};
 use crate::actors::damage::EngineFailure;
 use crate::actors::snapshotter::GetRecorded;
 use crate::actors::spawn::blocks_here;
 use crate::actors::wal_writer::GetExtent;
-use crate::core::repair::{DamageKind, Finding};
-use crate::logging::with_causes;
-use crate::metrics::Metrics;
-use crate::storage::scrub::{DamagedFile, Pace};
-use crate::storage::snap_dir::SnapError;
-use crate::storage::wal::{self, Extent};
 
 /// A scrub sleeps one second per this many bytes, in addition to the time spent reading.
 const BYTES_PER_SECOND: f64 = (32 << 20) as f64;

@@ -1,10 +1,10 @@
 //! A member's clocks: monotonic uptime, and wall-clock time.
 
+use quorate_core::types::Uptime;
+use quorate_core::v2::Timestamp;
 use tokio::time::Instant;
 
 use super::Shared;
-use crate::core::types::Uptime;
-use crate::core::v2::Timestamp;
 
 pub fn system_time() -> Timestamp {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);

@@ -3,13 +3,13 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use quorate_core::event::{Event, History, HistoryError};
+use quorate_core::mvcc::history::event;
+use quorate_core::mvcc::{ReadError, ReadMode, ValueReader};
+use quorate_core::types::Revision;
 use quorate_proto::KeyValueBytes;
 
 use super::{PublishedState, RevisionPin, Shared};
-use crate::core::event::{Event, History, HistoryError};
-use crate::core::mvcc::history::event;
-use crate::core::mvcc::{ReadError, ReadMode, ValueReader};
-use crate::core::types::Revision;
 
 /// The history in the newest published state.
 pub struct SharedHistory<'a> {

@@ -1,9 +1,10 @@
 //! Tells whether etcd may still read what this cluster writes.
 
+use quorate_core::cluster_version;
+use quorate_core::membership::{Version, server_version};
+use quorate_core::types::MemberId;
+
 use super::Shared;
-use crate::core::cluster_version;
-use crate::core::membership::{Version, server_version};
-use crate::core::types::MemberId;
 
 impl Shared {
     /// Returns the server version that counts for this member when the cluster version is decided.

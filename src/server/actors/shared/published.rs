@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use engine_api::Engine;
+use quorate_core::alarm::Alarms;
+use quorate_core::apply::{Effects, StateMachine};
+use quorate_core::auth::AuthStore;
+use quorate_core::lease::LeaseTable;
+use quorate_core::membership::Membership;
+use quorate_core::mvcc::Snapshot;
+use quorate_core::mvcc::hash::CompactionHashes;
+use quorate_core::types::{Index, Term};
+use quorate_core::v2;
 use tokio::sync::mpsc;
 
 use crate::actors::value_cache::ValueCache;
-use crate::core::alarm::Alarms;
-use crate::core::apply::{Effects, StateMachine};
-use crate::core::auth::AuthStore;
-use crate::core::lease::LeaseTable;
-use crate::core::membership::Membership;
-use crate::core::mvcc::Snapshot;
-use crate::core::mvcc::hash::CompactionHashes;
-use crate::core::types::{Index, Term};
-use crate::core::v2;
 
 /// An immutable snapshot of all replicated state, with the engine that holds its values. Readers
 /// load both atomically, so they match even while a leader's snapshot replaces the engine.

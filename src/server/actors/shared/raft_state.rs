@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_core::reconfig::Leadership;
+use quorate_core::types::{MemberId, Term, Uptime};
 use tokio::sync::Notify;
 
 use super::Shared;
-use crate::core::reconfig::Leadership;
-use crate::core::types::{MemberId, Term, Uptime};
 
 /// After this many heartbeat intervals without a tick, a leader has to confirm its leadership.
 pub const TICKS_MISSED_MAX: u32 = 3;
@@ -162,7 +162,7 @@ impl Shared {
     }
 
     /// The leader, and the times of its election and of the last loss of a leader, for
-    /// [`crate::core::reconfig::timeout_cause`].
+    /// [`quorate_core::reconfig::timeout_cause`].
     pub fn leadership(&self) -> Leadership {
         let times = *self.raft.times.lock();
         Leadership {

@@ -3,12 +3,12 @@
 use std::sync::atomic::Ordering;
 
 use engine_api::Engine;
+use quorate_core::command::Command;
+use quorate_core::quota::{Quota, Sizes};
+use quorate_core::types::Index;
 use quorate_proto::etcdserverpb as pb;
 
 use super::Shared;
-use crate::core::command::Command;
-use crate::core::quota::{Quota, Sizes};
-use crate::core::types::Index;
 
 impl Shared {
     /// Updates [`Shared::sizes`]. Call this after a commit, a defragmentation or a snapshot

@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use engine_api::{Durability, Engine};
 use engine_memory::Memory;
+use quorate_core::apply::{Effects, StateMachine};
+use quorate_core::command::{Command, LoggedCommand};
+use quorate_core::event::{Event, History, HistoryError};
+use quorate_core::membership::{Membership, Version};
+use quorate_core::mvcc::ValueReader;
+use quorate_core::mvcc::compact::Compaction;
+use quorate_core::mvcc::hash::KvHash;
+use quorate_core::quota::{Quota, Sizes};
+use quorate_core::types::{ClusterId, MemberId};
 use quorate_proto::{etcdserverpb as pb, raftpb};
 
 use super::{PublishedState, Shared, SharedHistory};
-use crate::core::apply::{Effects, StateMachine};
-use crate::core::command::{Command, LoggedCommand};
-use crate::core::event::{Event, History, HistoryError};
-use crate::core::membership::{Membership, Version};
-use crate::core::mvcc::ValueReader;
-use crate::core::mvcc::compact::Compaction;
-use crate::core::mvcc::hash::KvHash;
-use crate::core::quota::{Quota, Sizes};
-use crate::core::types::{ClusterId, MemberId};
 
 /// A member without actors. The test changes its state.
 pub struct Bench {

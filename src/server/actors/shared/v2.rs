@@ -1,9 +1,10 @@
 //! Queries of the v2 API's state.
 
+use quorate_core::types::{Index, MemberId};
+use quorate_core::v2;
+
 use super::Shared;
 use crate::actors::peer_messages::V2Support;
-use crate::core::types::{Index, MemberId};
-use crate::core::v2;
 
 impl Shared {
     /// Returns the v2 tree at `index`, if that is the index of one of the last two engine batches.

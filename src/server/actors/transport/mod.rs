@@ -21,6 +21,8 @@ use std::time::Duration;
 use actix::prelude::*;
 use bytes::Bytes;
 use parking_lot::RwLock;
+use quorate_core::types::LeaseId;
+use quorate_telemetry::metrics::Metrics;
 use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
 
@@ -29,8 +31,6 @@ use crate::actors::lease::{RenewResult, Renewals};
 use crate::actors::raft::Requests;
 use crate::actors::request::{Proposal, ProposalResult, ReadWaiter, RequestError};
 use crate::actors::spawn::task;
-use crate::core::types::LeaseId;
-use crate::metrics::Metrics;
 
 pub use replies::{ReplyBatch, Waiter};
 

@@ -3,10 +3,11 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use quorate_core::admission::MemoryPlan;
+use quorate_core::event::{Event, EventBatch};
+
 use super::Events;
 use crate::actors::shared::RevisionPin;
-use crate::core::admission::MemoryPlan;
-use crate::core::event::{Event, EventBatch};
 
 /// The bytes of changes in the hub's mailbox. The applier adds them, and the hub subtracts them.
 #[derive(Default)]

@@ -10,13 +10,15 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::{self, BoxFuture, MaybeDone};
+use quorate_core::admission::{Cost, Flow, Lane};
+use quorate_core::event::{History, HistoryError};
+use quorate_core::watch::{
+    EncodedEvents, Encoder, Job, Payload, Scan, Selection, Step, WINDOW_MIN,
+};
 
 use super::NO_FLOW;
 use crate::actors::exit::Exit;
 use crate::actors::shared::{RevisionPin, Shared, SharedHistory};
-use crate::core::admission::{Cost, Flow, Lane};
-use crate::core::event::{History, HistoryError};
-use crate::core::watch::{EncodedEvents, Encoder, Job, Payload, Scan, Selection, Step, WINDOW_MIN};
 use crate::scheduler::{Pool, Reservation};
 
 const SLICE_BYTES: usize = Cost::SLICE.bytes as usize;

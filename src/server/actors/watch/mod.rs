@@ -40,14 +40,15 @@ pub use self::backlog::Backlog;
 use self::jobs::Jobs;
 pub use self::jobs::{Encoded, spare};
 pub use self::outbox::Outbox;
+use quorate_core::admission::{Cost, Flow};
+use quorate_core::event::EventBatch;
+use quorate_core::watch::{CancelReason, Hub, Job, Response, Scan, Step, StreamId};
+use quorate_telemetry::metrics::Metrics;
+
 use self::retention::Retention;
 use crate::actors::exit::Exit;
 use crate::actors::shared::{RevisionPin, Shared, SharedHistory};
 use crate::actors::spawn::{blocking, task};
-use crate::core::admission::{Cost, Flow};
-use crate::core::event::EventBatch;
-use crate::core::watch::{CancelReason, Hub, Job, Response, Scan, Step, StreamId};
-use crate::metrics::Metrics;
 use crate::scheduler::Reservation;
 
 /// Changes just applied: whole main revisions, in order, up to `revision`.

@@ -11,11 +11,11 @@ use std::task::{Context, Poll, Waker, ready};
 use actix::Addr;
 use futures_util::{FutureExt, Stream};
 use parking_lot::Mutex;
+use quorate_core::watch::{Response, StreamId};
 
 use super::jobs::{Encoded, Encoding};
 use super::{Delivered, Open, WatchHub};
 use crate::actors::shared::Shared;
-use crate::core::watch::{Response, StreamId};
 
 /// The capacity that an empty queue shrinks to.
 const IDLE_CAPACITY: usize = 32;

@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_core::watch::{Hub, StreamId};
+
 use crate::actors::shared::{RevisionPin, Shared, SharedHistory};
-use crate::core::watch::{Hub, StreamId};
 
 pub(super) struct Retention {
     shared: Arc<Shared>,

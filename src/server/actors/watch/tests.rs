@@ -3,6 +3,10 @@
 use std::task::Poll;
 
 use futures_util::{FutureExt, StreamExt};
+use quorate_core::admission::{Lane, MemoryPlan};
+use quorate_core::command::Command;
+use quorate_core::event::Event;
+use quorate_core::watch::{HubOptions, WINDOW_MIN};
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, WatchCreateRequest,
@@ -11,10 +15,6 @@ use quorate_proto::mvccpb;
 
 use super::*;
 use crate::actors::shared::tests::Bench;
-use crate::core::admission::{Lane, MemoryPlan};
-use crate::core::command::Command;
-use crate::core::event::Event;
-use crate::core::watch::{HubOptions, WINDOW_MIN};
 use crate::scheduler::Scheduler;
 
 /// The memory for watches.

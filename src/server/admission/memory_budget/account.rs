@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use quorate_core::admission::top::Labels;
+use quorate_core::admission::{ConnectionLimits, Flow, HELD_LITTLE, Held};
 use tokio::sync::{Mutex, Notify, OwnedSemaphorePermit};
 
 use super::counter::BatchedCounter;
@@ -12,8 +14,6 @@ use super::{BYTES_GRAIN, Budget, CALLS_GRAIN};
 use crate::admission::progress::{Direction, Progress};
 use crate::admission::send_turns::SendTurns;
 use crate::audit::Client;
-use crate::core::admission::top::Labels;
-use crate::core::admission::{ConnectionLimits, Flow, HELD_LITTLE, Held};
 use crate::scheduler::Reservation;
 use crate::socket::Addresses;
 

@@ -22,10 +22,11 @@ use quorate_net::receive_window::WIDE_WINDOW;
 use tokio::sync::{Notify, Semaphore};
 
 pub use self::account::{Account, CallGuard, Charge, CloseMode};
+use quorate_core::admission::{ConnectionLimits, Held, Pace};
+use quorate_telemetry::metrics::Metrics;
+
 use self::counter::Total;
 use super::progress::{Direction, Progress};
-use crate::core::admission::{ConnectionLimits, Held, Pace};
-use crate::metrics::Metrics;
 use crate::scheduler::Pool;
 use crate::socket::Addresses;
 

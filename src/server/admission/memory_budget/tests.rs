@@ -1,12 +1,12 @@
 use std::pin::pin;
 
 use futures_util::FutureExt;
+use quorate_core::admission::Flow;
 use tokio::time::timeout;
 
 use super::account::{ENDS_GRACEFULLY, ENDS_NOW, STAYS};
 use super::*;
 use crate::admission::progress::Direction;
-use crate::core::admission::Flow;
 
 fn budget(bytes_max: usize, calls_max: usize) -> Arc<Budget> {
     Budget::new(bytes_max, calls_max, &Metrics::new())

@@ -8,10 +8,10 @@ use bytes::{Buf, Bytes};
 use futures_util::future::BoxFuture;
 use http::Version;
 use hyper::body::{Body, Frame, SizeHint};
+use quorate_core::admission::Cost;
 
 use crate::admission::memory_budget::{Account, CallGuard, Charge};
 use crate::admission::progress::{ClientWait, Direction};
-use crate::core::admission::Cost;
 
 /// Responses up to this size are not charged: every call has as much in flight.
 const TINY: usize = 1 << 10;
@@ -165,10 +165,10 @@ mod tests {
 
     use futures_util::FutureExt;
     use http_body_util::{BodyExt, Full};
+    use quorate_telemetry::metrics::Metrics;
 
     use super::*;
     use crate::admission::memory_budget::Budget;
-    use crate::metrics::Metrics;
 
     type Response = MeteredResponse<Full<Bytes>>;
 

@@ -21,17 +21,17 @@ use http::request::Parts;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use quorate_client::{Client, Dialer, Options, Security};
+use quorate_config::Config;
 use quorate_console::{
     Connections, Console, ForeignSite, Host, MetricsPage, Mode, Peers, Server, Visitor,
 };
+use quorate_telemetry::metrics::Metrics;
 use tower::ServiceExt;
 
 use super::http::audit::Denial;
 use super::listener::Services;
 use crate::admission::memory_budget::Account;
 use crate::auth::identity::ClientCert;
-use crate::config::Config;
-use crate::metrics::Metrics;
 use crate::socket::{ConnectionScoped, OverTls};
 
 const BASE: &str = "/console";

@@ -325,12 +325,12 @@ mod tests {
 
     use futures_util::stream;
     use quorate_proto::etcdserverpb as pb;
+    use quorate_telemetry::metrics::Metrics;
     use tokio::sync::mpsc;
     use tonic::Code;
 
     use super::*;
     use crate::admission::memory_budget::Budget;
-    use crate::metrics::Metrics;
 
     fn body(parts: &[&str]) -> Body {
         let parts: Vec<_> = parts.iter().map(|part| part.to_string()).collect();

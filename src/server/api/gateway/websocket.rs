@@ -332,11 +332,11 @@ impl HttpBody for MessageBody {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
+    use quorate_telemetry::metrics::Metrics;
     use tokio::io::AsyncReadExt;
 
     use super::*;
     use crate::admission::memory_budget::Budget;
-    use crate::metrics::Metrics;
 
     fn headers(pairs: &[(HeaderName, &'static str)]) -> HeaderMap {
         pairs.iter().map(|(name, value)| (name.clone(), HeaderValue::from_static(value))).collect()

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_core::admission::Lane;
+use quorate_core::admission::top::{Name, Row};
 use quorate_proto::quoratepb as pb;
+use quorate_telemetry::metrics::Method;
 use tonic::{Request, Response, Status};
 
 use super::call::{RequestContext, unary};
 use crate::access::Access;
 use crate::admission::flow_of;
 use crate::auth::identity::Principal;
-use crate::core::admission::Lane;
-use crate::core::admission::top::{Name, Row};
 use crate::member::Member;
-use crate::metrics::Method;
 
 #[derive(Clone)]
 pub struct Admin(pub Arc<Access>);

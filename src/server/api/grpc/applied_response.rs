@@ -3,14 +3,14 @@
 //! The state machine produces the same response on every member, so its header has only the
 //! revision. This module adds the cluster ID, this member's ID and the raft term.
 
+use quorate_core::apply::Reply;
+use quorate_core::command::Command;
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 
 use crate::access::Access;
 use crate::actors::request::AppliedReply;
 use crate::auth::identity::Principal;
-use crate::core::apply::Reply;
-use crate::core::command::Command;
 use crate::member::Member;
 
 /// A response type that the state machine produces.

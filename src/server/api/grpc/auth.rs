@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
+use quorate_core::auth::access::AccessRequest;
+use quorate_core::command::Command;
+use quorate_core::validate;
 use quorate_proto::etcdserverpb as pb;
+use quorate_telemetry::metrics::Method;
 use tonic::{Request, Response, Status};
 
 use super::applied_response::{FromReply, propose};
 use super::call::unary;
 use crate::access::Access;
 use crate::auth::identity::Principal;
-use crate::core::auth::access::AccessRequest;
-use crate::core::command::Command;
-use crate::core::validate;
-use crate::metrics::Method;
 use crate::status;
 
 #[derive(Clone)]

@@ -12,7 +12,11 @@ use std::time::Instant;
 
 use http::HeaderName;
 use prost::Message;
+use quorate_core::admission::top::Usage;
+use quorate_core::admission::{Cost, Flow};
 use quorate_proto::etcdserverpb::PutResponse;
+use quorate_telemetry::metrics::{GrpcCall, Method};
+use quorate_telemetry::spans::{self, Trace};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Response, Status};
 
@@ -24,11 +28,7 @@ use crate::access::{Access, Authorize};
 use crate::admission::memory_budget::Account;
 use crate::admission::{first_key, flow_of, labels_of, metered_body};
 use crate::auth::identity::{Credentials, Principal};
-use crate::core::admission::top::Usage;
-use crate::core::admission::{Cost, Flow};
 use crate::member::{Member, UsageGuard, refusable};
-use crate::metrics::{GrpcCall, Method};
-use crate::spans::{self, Trace};
 use crate::status;
 
 /// A response of at least this many bytes is charged to its connection even before it is encoded.
@@ -449,13 +449,13 @@ pub(super) mod tests {
     use std::time::Duration;
 
     use bytes::Bytes;
+    use quorate_core::apply::StateMachine;
+    use quorate_core::membership::{MemberRecord, Membership, Version};
+    use quorate_core::types::{ClusterId, MemberId};
     use quorate_proto::etcdserverpb as pb;
 
     use super::*;
     use crate::access::tests::test_access;
-    use crate::core::apply::StateMachine;
-    use crate::core::membership::{MemberRecord, Membership, Version};
-    use crate::core::types::{ClusterId, MemberId};
     use crate::member::tests::{Silent, silent_over};
 
     pub fn member(is_learner: bool) -> Silent {

@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
+use quorate_core::auth::access::AccessRequest;
+use quorate_core::membership::MemberRecord;
+use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
+use quorate_telemetry::metrics::Method;
 use tonic::{Request, Response, Status};
 
 use super::call::unary;
 use crate::access::Access;
 use crate::auth::identity::{Credentials, Principal};
-use crate::core::auth::access::AccessRequest;
-use crate::core::membership::MemberRecord;
-use crate::core::types::MemberId;
 use crate::member::peer_urls;
-use crate::metrics::Method;
 
 #[derive(Clone)]
 pub struct Cluster(pub Arc<Access>);

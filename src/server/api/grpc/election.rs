@@ -7,10 +7,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::stream;
 use prost::Message as _;
-use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::event::EventType;
-use quorate_proto::v3electionpb as election;
 use quorate_proto::v3electionpb::election_server;
+use quorate_proto::{etcdserverpb as pb, v3electionpb as election};
+use quorate_telemetry::metrics::Method;
 use tonic::{Request, Response, Status};
 
 use super::call::{RequestContext, open_stream, unary};
@@ -18,7 +18,6 @@ use super::concurrency::{Caller, Changes, Queue, WaitOutcome, parse, told};
 use super::deadline::Deadline;
 use super::response_stream::{AbortableStream, MeteredStream, Responses, stopped_or_leaderless};
 use crate::access::Access;
-use crate::metrics::Method;
 use crate::status;
 
 #[derive(Clone)]

@@ -4,15 +4,15 @@ use std::hash::BuildHasher;
 use std::time::Duration;
 
 use http::HeaderName;
+use quorate_core::raft::failover::Call;
+use quorate_telemetry::metrics::Method;
 use rustc_hash::FxBuildHasher;
 use tonic::Status;
 
 use super::call::{InternalCall, RequestContext};
 use super::deadline;
 use crate::auth::identity::FROM_GATEWAY;
-use crate::core::raft::failover::Call;
 use crate::member::{Member, refusable};
-use crate::metrics::Method;
 use crate::status;
 
 /// etcd's Go client sends this header with every call, and so does Quorate's client while it has
@@ -85,12 +85,12 @@ impl Refusable {
 
 #[cfg(test)]
 mod tests {
+    use quorate_core::types::MemberId;
     use tonic::Extensions;
     use tonic::metadata::MetadataMap;
 
     use super::super::call::tests::member;
     use super::*;
-    use crate::core::types::MemberId;
 
     #[test]
     fn only_a_marked_grpc_call_moves_on() {

@@ -7,13 +7,13 @@ use futures_util::stream;
 use prost::Message as _;
 use quorate_proto::health as pb;
 use quorate_proto::health::health_check_response::ServingStatus;
+use quorate_telemetry::metrics::Method;
 use tonic::{Request, Response, Status};
 
 use super::call::{open_stream, unary};
 use super::deadline::Deadline;
 use super::response_stream::{MeteredStream, Responses};
 use crate::access::Access;
-use crate::metrics::Method;
 
 /// `stops_on_defrag` is the value of the feature gate `StopGRPCServiceOnDefrag`.
 #[derive(Clone)]

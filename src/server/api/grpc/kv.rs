@@ -6,7 +6,18 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use prost::Message;
+use quorate_config::duration::GoDuration;
+use quorate_core::admission::{Cost, Flow};
+use quorate_core::apply::ApplyError;
+use quorate_core::command::Command;
+use quorate_core::mvcc::query::Query;
+use quorate_core::mvcc::range::Cutoff;
+use quorate_core::mvcc::write_cost::{reply_query, write_cost};
+use quorate_core::request_summary::RequestSummary;
+use quorate_core::validate;
 use quorate_proto::etcdserverpb as pb;
+use quorate_telemetry::metrics::{Method, RequestKind};
+use quorate_telemetry::spans;
 use tonic::{Code, Request, Response, Status};
 
 use super::applied_response::{FromReply, complete, propose};
@@ -20,18 +31,8 @@ use super::unary::RESPONSE_MAX;
 use crate::access::{Access, Authorize};
 use crate::actors::request::RequestError;
 use crate::auth::identity::Principal;
-use crate::config::duration::GoDuration;
-use crate::core::admission::{Cost, Flow};
-use crate::core::apply::ApplyError;
-use crate::core::command::Command;
-use crate::core::mvcc::query::Query;
-use crate::core::mvcc::range::Cutoff;
-use crate::core::mvcc::write_cost::{reply_query, write_cost};
-use crate::core::request_summary::RequestSummary;
-use crate::core::validate;
-use crate::metrics::{Method, RequestKind};
 use crate::scheduler::Reservation;
-use crate::{spans, status};
+use crate::status;
 
 #[derive(Clone)]
 pub struct Kv(pub Arc<Access>);

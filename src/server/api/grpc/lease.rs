@@ -8,7 +8,14 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesOrdered, Stream, StreamExt};
 use prost::Message as _;
+use quorate_core::admission::top::{Labels, Usage};
+use quorate_core::admission::{Cost, Lane};
+use quorate_core::auth::AuthError;
+use quorate_core::command::Command;
+use quorate_core::types::LeaseId;
 use quorate_proto::etcdserverpb as pb;
+use quorate_telemetry::metrics::{Method, ReceivedCounter};
+use quorate_telemetry::spans::{KeyValue, Trace};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::applied_response::propose;
@@ -28,13 +35,6 @@ use crate::access::{self, Access};
 use crate::admission::labels_of;
 use crate::api::poll_if_woken::PollIfWoken;
 use crate::auth::identity::{Credentials, Principal};
-use crate::core::admission::top::{Labels, Usage};
-use crate::core::admission::{Cost, Lane};
-use crate::core::auth::AuthError;
-use crate::core::command::Command;
-use crate::core::types::LeaseId;
-use crate::metrics::{Method, ReceivedCounter};
-use crate::spans::{KeyValue, Trace};
 use crate::status;
 
 #[derive(Clone)]

@@ -7,14 +7,15 @@
 use std::sync::Arc;
 
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::v3lockpb::lock_server;
-use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use quorate_proto::v3lockpb::{
+    LockRequest, LockResponse, UnlockRequest, UnlockResponse, lock_server,
+};
+use quorate_telemetry::metrics::Method;
 use tonic::{Request, Response, Status};
 
 use super::call::{ChargedResponse, RequestContext, response, run_unary};
 use super::concurrency::{Caller, Queue, WaitOutcome, told};
 use crate::access::Access;
-use crate::metrics::Method;
 
 #[derive(Clone)]
 pub struct Lock(pub Arc<Access>);

@@ -6,9 +6,17 @@ use std::time::{Duration, Instant};
 
 use futures_util::{TryStreamExt, stream};
 use prost::Message as _;
+use quorate_core::admission::Cost;
+use quorate_core::admission::top::Usage;
+use quorate_core::command::Command;
+use quorate_core::downgrade;
+use quorate_core::membership::Version;
+use quorate_core::mvcc::hash::hash_all;
+use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_proto::membershippb::DowngradeInfoSetRequest;
+use quorate_telemetry::metrics::{InFlight, Method};
 use tokio::sync::mpsc;
 use tonic::{Code, Request, Response, Status};
 
@@ -22,15 +30,7 @@ use crate::actors::spawn::{blocking, task};
 use crate::admission::labels_of;
 use crate::admission::memory_budget::Account;
 use crate::auth::identity::Principal;
-use crate::core::admission::Cost;
-use crate::core::admission::top::Usage;
-use crate::core::command::Command;
-use crate::core::downgrade;
-use crate::core::membership::Version;
-use crate::core::mvcc::hash::hash_all;
-use crate::core::types::MemberId;
 use crate::member::Member;
-use crate::metrics::{InFlight, Method};
 use crate::status;
 
 #[derive(Clone)]
@@ -83,7 +83,7 @@ impl Maintenance {
         }));
         Ok(pb::StatusResponse {
             header: member.header_of(&now),
-            version: crate::core::membership::ETCD_VERSION.to_string(),
+            version: quorate_core::membership::ETCD_VERSION.to_string(),
             db_size: now.engine.size().map_err(storage_error)? as i64,
             leader: leader.map_or(0, |id| id.0),
             raft_index: member.committed().0,

@@ -3,8 +3,12 @@
 use bytes::Bytes;
 use futures_util::stream;
 use prost::Message as _;
+use quorate_core::admission::top::{Labels, Usage};
+use quorate_core::mvcc::query::Query;
+use quorate_core::mvcc::range::Cutoff;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use quorate_telemetry::metrics::Method;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Status};
 
@@ -18,10 +22,6 @@ use super::slow_log;
 use crate::access::{Authorize, AuthorizeAt};
 use crate::admission::labels_of;
 use crate::auth::identity::Principal;
-use crate::core::admission::top::{Labels, Usage};
-use crate::core::mvcc::query::Query;
-use crate::core::mvcc::range::Cutoff;
-use crate::metrics::Method;
 use crate::status;
 
 /// The request of `RangeStream`. It has its own type because it is validated more strictly than

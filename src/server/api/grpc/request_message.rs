@@ -5,10 +5,10 @@ use std::error::Error;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::Body;
+use quorate_core::command::ROOM;
 use tonic::Status;
 
 use crate::admission::metered_body::PREFIX;
-use crate::core::command::ROOM;
 
 /// Returns the first message of `body`, including its gRPC prefix. As in etcd, this does not wait
 /// for the body to end. A compressed message is an error if `is_plain` is set. Errors have the same

@@ -9,6 +9,8 @@ use bytes::Bytes;
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
 use prost::Message;
+use quorate_core::types::MemberId;
+use quorate_telemetry::metrics::{GrpcCall, Method, Metrics};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
@@ -16,9 +18,7 @@ use super::call::{RequestContext, requires_leader};
 use super::deadline::Deadline;
 use super::failover::{await_leader, moves_on};
 use super::unary;
-use crate::core::types::MemberId;
 use crate::member::Member;
-use crate::metrics::{GrpcCall, Method, Metrics};
 use crate::status;
 
 /// The boxed stream type that tonic's service traits expect.

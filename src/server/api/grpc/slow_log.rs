@@ -5,13 +5,12 @@ use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use quorate_config::duration::GoDuration;
+use quorate_core::request_summary::RequestSummary;
 use quorate_proto::etcdserverpb as pb;
+use quorate_telemetry::logging::rfc3339_nanos;
+use quorate_telemetry::metrics::Method;
 use tonic::Code;
-
-use crate::config::duration::GoDuration;
-use crate::core::request_summary::RequestSummary;
-use crate::logging::rfc3339_nanos;
-use crate::metrics::Method;
 
 /// If a put's value has at least this many bytes, its excerpt must not keep the request buffer
 /// alive.

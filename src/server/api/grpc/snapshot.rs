@@ -7,7 +7,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_config::duration::GoDuration;
+use quorate_core::bbolt::{ExportTarget, Sha};
 use quorate_proto::etcdserverpb as pb;
+use quorate_storage::outgoing::Database;
+use quorate_storage::sha::FastSha;
+use quorate_telemetry::metrics::InFlight;
 use rustc_hash::FxHashMap;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -15,13 +20,8 @@ use tonic::Status;
 
 use crate::actors::snapshot_export::with_producer;
 use crate::actors::spawn::blocking;
-use crate::config::duration::GoDuration;
-use crate::core::bbolt::{ExportTarget, Sha};
 use crate::member::Member;
-use crate::metrics::InFlight;
 use crate::status;
-use crate::storage::outgoing::Database;
-use crate::storage::sha::FastSha;
 
 /// The maximum number of snapshot bytes in one message.
 const CHUNK: usize = 32 * 1024;
@@ -246,8 +246,9 @@ fn send_chunks(
 mod tests {
     use std::io::{Seek, Write};
 
+    use quorate_storage::spool::SpoolFile;
+
     use super::*;
-    use crate::storage::spool::SpoolFile;
 
     #[tokio::test]
     async fn a_backup_that_changes_on_disk_ends_before_its_digest() {

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use quorate_core::revision_times::{RevisionAt, Unknown};
 use quorate_inspect::times::QUESTIONS_MAX;
 use quorate_proto::quoratepb as pb;
+use quorate_telemetry::metrics::Method;
 use tonic::{Request, Response, Status};
 
 use super::call::unary;
 use crate::access::Access;
-use crate::core::revision_times::{RevisionAt, Unknown};
-use crate::metrics::Method;
 
 #[derive(Clone)]
 pub struct Times(pub Arc<Access>);

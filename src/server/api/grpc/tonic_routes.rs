@@ -13,6 +13,7 @@ use http_body_util::Full;
 use prost::Message;
 use quorate_proto::etcdserverpb::lease_server::Lease;
 use quorate_proto::etcdserverpb::watch_server::Watch;
+use quorate_telemetry::metrics::Method;
 use tonic::body::Body;
 use tonic::codec::{Codec, CompressionEncoding, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::server::Grpc;
@@ -26,7 +27,6 @@ use super::{
 };
 use crate::access::Access;
 use crate::admission::metered_body::PREFIX;
-use crate::metrics::Method;
 
 /// The services of a member. Clones share the state that enforces limits.
 #[derive(Clone)]

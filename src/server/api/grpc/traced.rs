@@ -4,14 +4,14 @@
 use std::any::Any;
 use std::sync::Arc;
 
+use quorate_core::validate::is_read_only;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
+use quorate_telemetry::metrics::{GrpcCall, Method};
+use quorate_telemetry::spans::{KeyValue, Request, Trace, Tracer};
 use tonic::Code;
 
 use super::call::RequestContext;
-use crate::core::validate::is_read_only;
-use crate::metrics::{GrpcCall, Method};
-use crate::spans::{KeyValue, Request, Trace, Tracer};
 
 /// Starts a trace that ends together with `call`. Returns `None` if the call is not traced.
 pub fn begin(

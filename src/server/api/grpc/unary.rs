@@ -18,6 +18,7 @@ use http_body_util::StreamBody;
 use hyper::body::{Body, Frame, SizeHint};
 use prost::Message;
 use quorate_proto::json::Json;
+use quorate_telemetry::metrics::Method;
 use tonic::Status;
 
 use super::call::{ChargedResponse, RequestContext};
@@ -30,7 +31,6 @@ use super::tonic_routes::decompressed;
 use super::{Responses, range_stream};
 use crate::admission::metered_body::{self, PREFIX};
 use crate::auth::identity::Principal;
-use crate::metrics::Method;
 
 /// The maximum size of any response in bytes.
 pub(super) const RESPONSE_MAX: usize = i32::MAX as usize;
@@ -342,11 +342,11 @@ impl Body for Reply {
 #[cfg(test)]
 mod tests {
     use http_body_util::BodyExt;
+    use quorate_core::command::ROOM;
     use quorate_proto::etcdserverpb as pb;
 
     use super::*;
     use crate::api::grpc::request_message::{next, receive};
-    use crate::core::command::ROOM;
 
     /// Decodes a put whose body arrives as `parts`, and returns it encoded again.
     async fn answer(parts: &[&[u8]], length_max: usize) -> Result<Bytes, Status> {

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb::{AlarmType, RangeRequest};
 
 use super::pages::{PageSource, ReadFuture};
-use crate::core::types::MemberId;
 use crate::member::Member;
 use crate::status;
 
@@ -23,7 +23,7 @@ pub struct HttpMember(pub Arc<Member>);
 
 impl PageSource for HttpMember {
     fn server_version(&self) -> String {
-        crate::core::membership::ETCD_VERSION.to_string()
+        quorate_core::membership::ETCD_VERSION.to_string()
     }
 
     fn cluster_version(&self) -> Option<String> {

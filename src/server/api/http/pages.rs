@@ -15,12 +15,12 @@ use axum::response::Response;
 use axum::routing::any;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb::AlarmType;
+use quorate_telemetry::metrics::{Metrics, OpenFiles, resident_bytes};
 
 use super::health;
 use super::response::{json_string, method_not_allowed, not_found, page};
-use crate::core::types::MemberId;
-use crate::metrics::{Metrics, OpenFiles, resident_bytes};
 
 /// The member that the pages describe.
 pub trait PageSource: Send + Sync {

@@ -15,12 +15,12 @@ use axum::routing::any;
 use http::header::{CONTENT_DISPOSITION, LOCATION};
 use http::{HeaderValue, StatusCode};
 use http_body_util::{BodyExt, Limited};
+use quorate_telemetry::metrics::anonymous_bytes;
+use quorate_telemetry::profiler::{self, Encoding};
 
 use super::pages::query_values;
 use super::response::{PLAIN_TEXT, page, plain, text_error};
 use crate::actors::spawn::blocking;
-use crate::metrics::anonymous_bytes;
-use crate::profiler::{self, Encoding};
 
 /// The length of a CPU profile, unless the request names a length.
 const SECONDS: u64 = 30;

@@ -8,12 +8,12 @@ use axum::extract::Request;
 use futures_util::future;
 use http::HeaderMap;
 use http_body_util::BodyExt;
+use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb::AlarmType;
+use quorate_telemetry::metrics::Metrics;
 use tower::Service;
 
 use super::pages::{PageSource, ReadFuture, client_router};
-use crate::core::types::MemberId;
-use crate::metrics::Metrics;
 
 #[derive(Default)]
 pub struct Fake {

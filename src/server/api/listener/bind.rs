@@ -5,10 +5,10 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
+use quorate_config::{Scheme, Url};
 use quorate_net::tcp_listener;
 
 use super::Options;
-use crate::config::{Scheme, Url};
 
 /// A socket that is bound, but accepts no connections yet.
 pub enum BoundSocket {

@@ -31,10 +31,11 @@ use tokio::sync::{Notify, watch};
 pub use self::bind::{BindError, BoundSocket, bind};
 pub(super) use self::connection::LocalExecutor;
 pub use self::services::Services;
+use quorate_core::admission::MemoryPlan;
+use quorate_telemetry::metrics::Metrics;
+
 use crate::actors::spawn::task;
 use crate::admission::memory_budget::{self, Account, Budget};
-use crate::core::admission::MemoryPlan;
-use crate::metrics::Metrics;
 use crate::scheduler::Scheduler;
 use crate::socket::{ConnectionScoped, DetachedSocket, Security};
 

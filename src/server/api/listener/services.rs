@@ -3,17 +3,16 @@
 use axum::Router;
 use http::{Extensions, Request, Response, StatusCode};
 use http_body_util::Full;
+use quorate_telemetry::metrics::Method;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 use tower::Service as _;
 
 use crate::admission::metered_body;
-use crate::api::grpc;
 use crate::api::grpc::request_message::receive;
 use crate::api::grpc::unary::{GrpcBody, UnaryServices, encoding_of, is_plain};
-use crate::api::grpc::{RequestBuffer, RequestContext, deadline};
-use crate::metrics::Method;
+use crate::api::grpc::{self, RequestBuffer, RequestContext, deadline};
 use crate::status;
 
 /// The gRPC services of the client port.

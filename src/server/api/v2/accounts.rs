@@ -7,6 +7,12 @@ use axum::extract::Request;
 use axum::response::Response;
 use http::{Method, StatusCode};
 use http_body_util::{BodyExt, Limited};
+use quorate_core::apply::ApplyError;
+use quorate_core::command::V2Request;
+use quorate_core::v2::{
+    AccountError, Accounts, Code, GUEST, Permissions, ROOT, Role, Tree, User, delete_role,
+    delete_user, directories, put_enabled, put_role, put_user,
+};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -15,12 +21,6 @@ use crate::access::Access;
 use crate::actors::request::RequestError;
 use crate::api::http::response::{json_string, method_not_allowed, not_found};
 use crate::audit::{Action, KeyOp, Notes, Subject};
-use crate::core::apply::ApplyError;
-use crate::core::command::V2Request;
-use crate::core::v2::{
-    AccountError, Accounts, Code, GUEST, Permissions, ROOT, Role, Tree, User, delete_role,
-    delete_user, directories, put_enabled, put_role, put_user,
-};
 use crate::member::Member;
 
 const BODY_MAX: usize = 1 << 20;

@@ -14,6 +14,11 @@ use http::request::Parts;
 use http::{Method, StatusCode};
 use http_body_util::BodyExt;
 use metrics::Counter;
+use quorate_core::admission::top::{Labels, Usage};
+use quorate_core::admission::{Cost, Flow};
+use quorate_core::command::V2Request;
+use quorate_core::v2::{self, AuthMode, Code, Error, Listing, Path, Reply, Watch};
+use quorate_telemetry::metrics::Metrics;
 
 use super::form::Form;
 use super::listing;
@@ -27,12 +32,7 @@ use crate::admission::memory_budget::Account;
 use crate::admission::request_charge::{RequestCharge, length_max};
 use crate::admission::{flow_of_user, labels_of};
 use crate::audit::Notes;
-use crate::core::admission::top::{Labels, Usage};
-use crate::core::admission::{Cost, Flow};
-use crate::core::command::V2Request;
-use crate::core::v2::{self, AuthMode, Code, Error, Listing, Path, Reply, Watch};
 use crate::member::{Member, UsageGuard};
-use crate::metrics::Metrics;
 
 /// Go's limit on a form.
 const FORM_MAX: usize = 10 << 20;

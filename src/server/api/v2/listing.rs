@@ -7,12 +7,12 @@ use axum::body::Body;
 use axum::response::Response;
 use futures_util::stream;
 use http::StatusCode;
+use quorate_core::admission::top::{Labels, Usage};
+use quorate_core::admission::{Cost, Flow, Lane};
+use quorate_core::v2::{Listing, ListingWriter};
 
 use super::reply::of_keys;
 use crate::admission::metered_body::Reserved;
-use crate::core::admission::top::{Labels, Usage};
-use crate::core::admission::{Cost, Flow, Lane};
-use crate::core::v2::{Listing, ListingWriter};
 use crate::member::Member;
 
 pub fn respond(member: &Arc<Member>, flow: Flow, labels: Labels, listing: Listing) -> Response {

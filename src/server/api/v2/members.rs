@@ -8,6 +8,11 @@ use axum::response::Response;
 use http::header::CONTENT_TYPE;
 use http::{Method, StatusCode};
 use http_body_util::{BodyExt, Limited};
+use quorate_config::Url;
+use quorate_config::url::UrlError;
+use quorate_core::apply::ApplyError;
+use quorate_core::membership::{MemberRecord, MembershipError};
+use quorate_core::types::MemberId;
 use serde::Deserialize;
 
 use super::reply::{failed, json, message, unauthorized, with_cluster};
@@ -15,11 +20,6 @@ use crate::access::Access;
 use crate::actors::request::RequestError;
 use crate::api::http::response::{PLAIN_TEXT, json_string, method_not_allowed, page, text_error};
 use crate::audit::Notes;
-use crate::config::Url;
-use crate::config::url::UrlError;
-use crate::core::apply::ApplyError;
-use crate::core::membership::{MemberRecord, MembershipError};
-use crate::core::types::MemberId;
 use crate::member::{ChangeError, Member};
 
 /// Far more than the URLs of a member need.

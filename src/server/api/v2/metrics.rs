@@ -4,11 +4,11 @@ use std::sync::LazyLock;
 
 use http::Method;
 use metrics::{Counter, Histogram};
+use quorate_core::v2::Error;
+use quorate_telemetry::metrics::Metrics;
 use tokio::time::Instant;
 
 use super::params::Operation;
-use crate::core::v2::Error;
-use crate::metrics::Metrics;
 
 /// The label `method`. `QGET` is a get with a quorum.
 const METHODS: [&str; 6] = ["GET", "QGET", "HEAD", "PUT", "POST", "DELETE"];

@@ -29,9 +29,10 @@ use http::{Method, StatusCode};
 
 pub use self::keys::SuppressEvents;
 
+use quorate_core::v2::{Code, Error};
+
 use super::http::response::{method_not_allowed, not_found, text_error};
 use crate::access::Access;
-use crate::core::v2::{Code, Error};
 
 /// Says whether the cluster may use the API.
 pub trait Admission: Send + Sync {

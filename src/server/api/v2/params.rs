@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use http::Method;
+use quorate_core::command::V2Request;
+use quorate_core::v2::{Code, Deadline, Error, Path, Timestamp};
 
 use super::form::Form;
-use crate::core::command::V2Request;
-use crate::core::v2::{Code, Deadline, Error, Path, Timestamp};
 
 /// A request for keys that is well formed.
 #[derive(Debug)]

@@ -5,11 +5,11 @@ use axum::extract::Request;
 use axum::response::Response;
 use http::header::{CONTENT_TYPE, HeaderName, LOCATION};
 use http::{HeaderValue, Method, StatusCode};
+use quorate_core::apply::ApplyError;
+use quorate_core::v2::{Code, Error};
 
 use crate::actors::request::RequestError;
 use crate::api::http::response::{json_string, page};
-use crate::core::apply::ApplyError;
-use crate::core::v2::{Code, Error};
 use crate::member::Member;
 use crate::status;
 

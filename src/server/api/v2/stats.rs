@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use axum::response::Response;
 use http::{Method, StatusCode};
+use quorate_config::duration::GoDuration;
+use quorate_core::types::MemberId;
+use quorate_core::v2::{Deadline, Timestamp};
 
 use super::reply::{failed, json, message};
 use crate::api::http::response::{json_string, method_not_allowed};
-use crate::config::duration::GoDuration;
-use crate::core::types::MemberId;
-use crate::core::v2::{Deadline, Timestamp};
 use crate::member::Member;
 
 /// Serves `/v2/stats/store`.

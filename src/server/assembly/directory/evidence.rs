@@ -2,15 +2,16 @@
 
 use std::path::Path;
 
+use quorate_config::Config;
+use quorate_core::repair::Finding;
+use quorate_core::repair::witness::Position;
+use quorate_storage::FileError;
+use quorate_storage::disk::SharedDisk;
+use quorate_storage::initial_log::{FOUNDING_TERM, is_of_restore};
+use quorate_storage::repair::DamagedDir;
+use quorate_storage::wal::{self, RecoveredWal, SYNC_MARK};
+
 use super::DirectoryError;
-use crate::config::Config;
-use crate::core::repair::Finding;
-use crate::core::repair::witness::Position;
-use crate::storage::FileError;
-use crate::storage::disk::SharedDisk;
-use crate::storage::initial_log::{FOUNDING_TERM, is_of_restore};
-use crate::storage::repair::DamagedDir;
-use crate::storage::wal::{self, RecoveredWal, SYNC_MARK};
 
 /// The member's files, without its engine.
 fn member_files(config: &Config, disk: &SharedDisk) -> DamagedDir {

@@ -1,17 +1,17 @@
 //! The WAL of a data directory: where it begins, and whether it fits the engine.
 
+use quorate_config::Config;
+use quorate_core::repair::trust::Founding;
+use quorate_core::repair::{DamageKind, Finding};
+use quorate_core::types::Index;
 use quorate_proto::{raftpb, walpb};
+use quorate_storage::initial_log::InitialLog;
+use quorate_storage::lineage_file::{LineageFile, SavedLineage};
+use quorate_storage::snap_dir::SavedData;
+use quorate_storage::snap_fallback::{self, Fallback};
+use quorate_storage::wal::{self, InspectedWal, RecoveredWal, WalLog, newest};
 
 use super::{DirectoryError, MemberStorage, evidence};
-use crate::config::Config;
-use crate::core::repair::trust::Founding;
-use crate::core::repair::{DamageKind, Finding};
-use crate::core::types::Index;
-use crate::storage::initial_log::InitialLog;
-use crate::storage::lineage_file::{LineageFile, SavedLineage};
-use crate::storage::snap_dir::SavedData;
-use crate::storage::snap_fallback::{self, Fallback};
-use crate::storage::wal::{self, InspectedWal, RecoveredWal, WalLog, newest};
 
 /// Refuses a log that begins behind a snapshot if the engine's files are gone. Without a snapshot,
 /// the WAL fills a new engine. With a snapshot that a leader has sent, its database does.

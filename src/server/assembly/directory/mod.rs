@@ -16,34 +16,34 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use engine_api::{Durability, Engine, EngineError, Table, View};
+use quorate_config::{Config, Url};
+use quorate_core::apply::{RestoredMachine, StateMachine, StoredState};
+use quorate_core::lease::min_ttl;
+use quorate_core::membership::{ETCD_VERSION, Membership, REPLACE_MEMBER, Version, server_version};
+use quorate_core::membership_recovery::{self, FromLogError, Votes};
+use quorate_core::mvcc::saved_index::SavePoint;
+use quorate_core::mvcc::{self, restore};
+use quorate_core::raft::{self, Node, RaftError};
+use quorate_core::repair::lineage::{Lineage, RestoreId};
+use quorate_core::repair::{DamageKind, Finding};
+use quorate_core::storage_version::STORAGE_VERSION;
+use quorate_core::types::{ClusterId, Index, MemberId, Term};
+use quorate_core::v2::{self, ReplayError};
 use quorate_proto::raftpb;
+use quorate_storage::FileError;
+use quorate_storage::disk::SharedDisk;
+use quorate_storage::index_file::IndexFile;
+use quorate_storage::initial_log::{InitialLog, is_of_restore};
+use quorate_storage::install::{InstallError, Installer, OpenEngine};
+use quorate_storage::lineage_file::LineageFile;
+use quorate_storage::repair::is_read_error;
+use quorate_storage::snap_dir::{SnapDir, SnapError};
+use quorate_storage::snap_fallback::lost_snapshot_remedy;
+use quorate_storage::wal::{RecoveredWal, WalError, WalLog, WalOptions};
+use quorate_telemetry::logging::with_causes;
 
 use crate::actors::spawn::{hand_over, together};
 use crate::bootstrap::{BootstrapError, lone_founder};
-use crate::config::{Config, Url};
-use crate::core::apply::{RestoredMachine, StateMachine, StoredState};
-use crate::core::lease::min_ttl;
-use crate::core::membership::{ETCD_VERSION, Membership, REPLACE_MEMBER, Version, server_version};
-use crate::core::membership_recovery::{self, FromLogError, Votes};
-use crate::core::mvcc::saved_index::SavePoint;
-use crate::core::mvcc::{self, restore};
-use crate::core::raft::{self, Node, RaftError};
-use crate::core::repair::lineage::{Lineage, RestoreId};
-use crate::core::repair::{DamageKind, Finding};
-use crate::core::storage_version::STORAGE_VERSION;
-use crate::core::types::{ClusterId, Index, MemberId, Term};
-use crate::core::v2::{self, ReplayError};
-use crate::logging::with_causes;
-use crate::storage::FileError;
-use crate::storage::disk::SharedDisk;
-use crate::storage::index_file::IndexFile;
-use crate::storage::initial_log::{InitialLog, is_of_restore};
-use crate::storage::install::{InstallError, Installer, OpenEngine};
-use crate::storage::lineage_file::LineageFile;
-use crate::storage::repair::is_read_error;
-use crate::storage::snap_dir::{SnapDir, SnapError};
-use crate::storage::snap_fallback::lost_snapshot_remedy;
-use crate::storage::wal::{RecoveredWal, WalError, WalLog, WalOptions};
 
 /// Why a data directory does not make a member.
 #[derive(thiserror::Error, Debug)]
@@ -176,7 +176,7 @@ pub fn installer(
         .options_within(&config.storage.engine_options, config.memory_plan().engine_cache as u64)
         .map_err(|error| DirectoryError::Refused(format!("engine-options: {error}")))?;
     // Engines do not tell how full their caches are.
-    let used = crate::metrics::Metrics::global().memory_used.with(&["engine_cache"]);
+    let used = quorate_telemetry::metrics::Metrics::global().memory_used.with(&["engine_cache"]);
     used.set(engine.memory_bytes(&options) as f64);
     let home = engine.home(&config.member.data_dir);
     let alone = options.clone().alone();
@@ -536,20 +536,20 @@ pub fn restore_node(
 
 #[cfg(test)]
 mod tests {
+    use engine_built_in::BuiltIn;
     use engine_memory::Memory;
     use prost::Message;
+    use quorate_config::flags::DROP_V2;
+    use quorate_core::membership::MemberRecord;
+    use quorate_core::mvcc::encoding::revision_key;
+    use quorate_core::snap::SnapName;
+    use quorate_core::types::Revision;
     use quorate_proto::mvccpb::KeyValue;
     use quorate_proto::walpb;
+    use quorate_storage::disk::OsDisk;
 
     use super::*;
     use crate::actors::test_support::{CLUSTER, LEADER, LOCAL, Rig, put, transfer};
-    use crate::config::flags::DROP_V2;
-    use crate::core::membership::MemberRecord;
-    use crate::core::mvcc::encoding::revision_key;
-    use crate::core::snap::SnapName;
-    use crate::core::types::Revision;
-    use crate::engines::{self, BuiltIn};
-    use crate::storage::disk::OsDisk;
 
     /// A data directory whose log begins with a snapshot that was received, and goes on for an entry; and
     /// the snapshot's index.
@@ -606,7 +606,7 @@ mod tests {
 
     #[test]
     fn a_start_installs_the_database_that_came_with_the_newest_snapshot() {
-        let (_dir, config, snapshots, index) = received(engines::DEFAULT);
+        let (_dir, config, snapshots, index) = received(engine_built_in::DEFAULT);
         // The engine as it was before: there, and empty.
         let disk: SharedDisk = Arc::new(OsDisk);
         drop(installer(&config, &disk, &snapshots).unwrap().open().unwrap());
@@ -617,7 +617,7 @@ mod tests {
 
     #[test]
     fn a_start_that_finds_the_old_engine_out_of_the_way_installs_again() {
-        let (_dir, config, snapshots, index) = received(engines::DEFAULT);
+        let (_dir, config, snapshots, index) = received(engine_built_in::DEFAULT);
         let disk: SharedDisk = Arc::new(OsDisk);
         drop(installer(&config, &disk, &snapshots).unwrap().open().unwrap());
         let engine = config.storage.engine.dir(&config.member.data_dir).unwrap();
@@ -628,7 +628,7 @@ mod tests {
 
     #[test]
     fn whoever_votes_by_snapshot_and_log_votes_whatever_the_engine_says() {
-        let (_dir, config, snapshots, index) = received(engines::DEFAULT);
+        let (_dir, config, snapshots, index) = received(engine_built_in::DEFAULT);
         let right = read(&config, &snapshots).unwrap().machine.members;
         assert_eq!(right.conf_state().voters, [LOCAL, LEADER]);
         let leader = right.get(MemberId(LEADER)).unwrap().clone();
@@ -650,7 +650,7 @@ mod tests {
 
     #[test]
     fn old_segments_are_read_only_if_the_newest_snapshot_file_is_damaged() {
-        let (_dir, config, snapshots, older) = received(engines::DEFAULT);
+        let (_dir, config, snapshots, older) = received(engine_built_in::DEFAULT);
         let wal = WalOptions { segment_bytes: 4096, prepare_ahead: false, ..WalOptions::default() };
         let member_storage = MemberStorage { wal, ..member_storage(&config, &snapshots) };
         let newest = older + 30;
@@ -679,7 +679,7 @@ mod tests {
 
     #[test]
     fn a_directory_of_etcd_needs_no_snapshot_file_while_the_v2_api_is_off() {
-        let (_dir, mut config, snapshots, index) = received(engines::etcds().unwrap());
+        let (_dir, mut config, snapshots, index) = received(engine_built_in::etcds().unwrap());
         let right = read(&config, &snapshots).unwrap().machine;
         let name = SnapName { term: right.term().0, index };
         std::fs::remove_file(snapshots.dir().join(name.to_string())).unwrap();
@@ -688,7 +688,7 @@ mod tests {
             matches!(read(config, &snapshots), Err(DirectoryError::SnapshotLost { .. }))
         };
         let run_etcd = |config: &Config| {
-            crate::storage::wal::remove_mark(&OsDisk, &config.member.wal_dir()).unwrap()
+            quorate_storage::wal::remove_mark(&OsDisk, &config.member.wal_dir()).unwrap()
         };
         assert!(is_refused(&config), "Quorate may have kept keys in that file");
         run_etcd(&config);
@@ -705,7 +705,7 @@ mod tests {
 
     #[test]
     fn without_the_snapshot_file_and_its_copy_nobody_knows_the_keys_of_the_v2_api() {
-        let (_dir, mut config, snapshots, index) = received(engines::DEFAULT);
+        let (_dir, mut config, snapshots, index) = received(engine_built_in::DEFAULT);
         let right = read(&config, &snapshots).unwrap().machine;
         snapshots.purge(1, 0).unwrap();
         let file = snapshots.dir().join(SnapName { term: right.term().0, index }.to_string());
@@ -779,7 +779,7 @@ mod tests {
 
     #[test]
     fn an_engine_in_memory_begins_with_the_received_database_each_time() {
-        let (_dir, config, snapshots, index) = received(engines::find("memory").unwrap());
+        let (_dir, config, snapshots, index) = received(engine_built_in::find("memory").unwrap());
         for _ in 0..2 {
             check(&mut read(&config, &snapshots).unwrap(), index);
             assert!(snapshots.received_db(index).unwrap().is_some());
@@ -789,7 +789,7 @@ mod tests {
 
     #[test]
     fn without_the_database_the_start_is_refused() {
-        let (_dir, config, snapshots, index) = received(engines::DEFAULT);
+        let (_dir, config, snapshots, index) = received(engine_built_in::DEFAULT);
         snapshots.release_dbs(index + 1).unwrap();
         let refused = |what: &str| {
             let error = read(&config, &snapshots).err().expect("refused").to_string();

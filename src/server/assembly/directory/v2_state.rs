@@ -3,17 +3,17 @@
 
 use std::path::PathBuf;
 
+use quorate_config::Config;
+use quorate_config::flags::DROP_V2;
+use quorate_core::apply::StateMachine;
+use quorate_core::membership::Membership;
+use quorate_core::snap::{SnapName, V2Membership};
+use quorate_core::v2::{ReplayError, Store, Timestamp};
 use quorate_proto::raftpb;
+use quorate_storage::snap_dir::SavedData;
+use quorate_storage::wal::SYNC_MARK;
 
 use super::{DirectoryError, MemberStorage};
-use crate::config::Config;
-use crate::config::flags::DROP_V2;
-use crate::core::apply::StateMachine;
-use crate::core::membership::Membership;
-use crate::core::snap::{SnapName, V2Membership};
-use crate::core::v2::{ReplayError, Store, Timestamp};
-use crate::storage::snap_dir::SavedData;
-use crate::storage::wal::SYNC_MARK;
 
 /// The state in a file that nobody has checked yet.
 pub(super) struct UncheckedState {

@@ -11,12 +11,12 @@ use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{self, KeyPair as _, ParsedPublicKey};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use quorate_config::JwtOptions;
+use quorate_core::auth::password::Stamp;
 use serde::{Deserialize, Serialize};
 use x509_parser::pem::Pem;
 
 use super::IssueError;
-use crate::config::JwtOptions;
-use crate::core::auth::password::Stamp;
 
 /// Why tokens cannot be signed or verified as configured.
 #[derive(thiserror::Error, Debug)]

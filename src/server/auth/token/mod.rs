@@ -12,14 +12,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use quorate_config::AuthToken;
+use quorate_core::apply::TokenChange;
+use quorate_core::auth::AuthStore;
+use quorate_core::auth::password::Stamp;
+use quorate_core::types::{Index, Uptime};
 use rustc_hash::FxHasher;
 
 use crate::actors::applier::TokenSink;
-use crate::config::AuthToken;
-use crate::core::apply::TokenChange;
-use crate::core::auth::AuthStore;
-use crate::core::auth::password::Stamp;
-use crate::core::types::{Index, Uptime};
 
 pub use jwt::KeyError;
 use jwt::{Claims, Jwt};

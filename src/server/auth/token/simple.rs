@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::RwLock;
+use quorate_core::types::{Index, Uptime};
 use rustc_hash::FxHasher;
 
 use super::{IssueError, Map};
-use crate::core::types::{Index, Uptime};
 
 /// Letters before the dot.
 const PREFIX_LETTERS: usize = 16;

@@ -4,12 +4,13 @@ use std::path::{Path, PathBuf};
 
 use aws_lc_rs::encoding::AsDer;
 use aws_lc_rs::rsa::KeySize;
-use aws_lc_rs::signature::{self as s, Ed25519KeyPair, KeyPair, RsaKeyPair};
+use aws_lc_rs::signature as s;
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair, RsaKeyPair};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use quorate_config::JwtOptions;
 
 use super::*;
-use crate::config::JwtOptions;
 
 const TTL: Duration = Duration::from_secs(300);
 
@@ -303,7 +304,7 @@ fn jwt(method: &str, pub_key: &Path, priv_key: &Path) -> Result<(Tokens, Hands),
 
 fn refused(method: &str, pub_key: &Path, priv_key: &Path) -> String {
     let error = jwt(method, pub_key, priv_key).err().expect("a refusal");
-    crate::logging::with_causes(&error)
+    quorate_telemetry::logging::with_causes(&error)
 }
 
 fn signed(tokens: &Tokens, user: &str, revision: u64) -> String {

@@ -18,12 +18,13 @@ use actix::Addr;
 use tokio::sync::mpsc;
 
 pub use self::wire::router;
+use quorate_core::compare::{Parts, Report, names};
+
 use super::client::Dialer;
 use crate::actors::applier::{Applier, SetDiverged};
 use crate::actors::exit::Exit;
 use crate::actors::shared::{Divergence, Shared};
 use crate::actors::spawn::{blocking, blocks_here};
-use crate::core::compare::{Parts, Report, names};
 use crate::member::Member;
 
 /// The time from a start to the first comparison.

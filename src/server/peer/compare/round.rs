@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
+use quorate_core::compare::{Digests, Part, Report, Slice, Votes, differ};
+use quorate_core::types::{Index, MemberId};
 use tokio::time::{Instant, sleep};
 
 use super::wire::{Answer, Remote, SLICE_BYTES};
 use crate::actors::spawn::blocking;
-use crate::core::compare::{Digests, Part, Report, Slice, Votes, differ};
-use crate::core::types::{Index, MemberId};
 use crate::member::{Member, NoDigest};
 use crate::peer::client::Dialer;
 use crate::peer::hashkv;

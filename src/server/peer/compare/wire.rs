@@ -11,13 +11,13 @@ use bytes::Bytes;
 use http::{Request, StatusCode, header};
 use http_body_util::Full;
 use hyper::client::conn::http1::SendRequest;
+use quorate_config::Url;
+use quorate_core::compare::{Digests, Slice};
+use quorate_core::membership::MemberRecord;
+use quorate_core::types::{ClusterId, Index, MemberId};
 use serde::{Deserialize, Serialize};
 
 use crate::api::http::response::text_error;
-use crate::config::Url;
-use crate::core::compare::{Digests, Slice};
-use crate::core::membership::MemberRecord;
-use crate::core::types::{ClusterId, Index, MemberId};
 use crate::member::{Member, NoDigest};
 use crate::peer::client::{self, Dialer};
 use crate::peer::cluster_info;

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use failpoint::failpoint;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::leasepb;
+use quorate_core::types::{LeaseId, MemberId};
+use quorate_proto::{etcdserverpb as pb, leasepb};
 
 use super::leader_client::PROTOBUF;
 use super::renewals;
@@ -22,7 +22,6 @@ use crate::actors::lease::RenewResult;
 use crate::actors::request::RequestError;
 use crate::api::http::response::{method_not_allowed, text_error};
 use crate::auth::identity::Credentials;
-use crate::core::types::{LeaseId, MemberId};
 use crate::member::{ChangeError, NotPrimary};
 
 /// The most that a request of another member may hold, in bytes.

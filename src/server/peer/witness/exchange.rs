@@ -14,14 +14,14 @@ use futures_util::future::join_all;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::Full;
 use hyper::client::conn::http1::SendRequest;
+use quorate_config::Url;
+use quorate_core::repair::witness::{Position, Report};
+use quorate_core::types::MemberId;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Witness;
 use crate::actors::spawn::task;
 use crate::api::http::response::text_error;
-use crate::config::Url;
-use crate::core::repair::witness::{Position, Report};
-use crate::core::types::MemberId;
 use crate::peer::client::{self, Dialer};
 use crate::peer::raft_routes::{member_id, text_of};
 use crate::peer::{cluster_info, headers};

@@ -6,7 +6,7 @@
 //! trip.
 //!
 //! They also carry the sender's lineage, because a member from before a restore is no witness. `joined.rs` examines the
-//! peers that name none, and `core::repair::trust` decides.
+//! peers that name none, and `quorate_core::repair::trust` decides.
 
 mod exchange;
 mod joined;
@@ -19,23 +19,24 @@ use http::{HeaderMap, HeaderValue};
 use tokio::sync::Mutex;
 
 pub use self::exchange::router;
+use quorate_config::Config;
+use quorate_core::raft::Node;
+use quorate_core::repair::lineage::Claim;
+use quorate_core::repair::mounts::Mounts;
+use quorate_core::repair::trust::{Distrust, Receiver, Sender, Verdict};
+use quorate_core::repair::witness::{Position, Recorded, Report};
+use quorate_core::types::MemberId;
+use quorate_storage::disk::{self, SharedDisk};
+use quorate_storage::lineage_file::LineageFile;
+use quorate_storage::witness_file::WitnessFile;
+use quorate_telemetry::logging::rate_limit::Seldom;
+
 use self::joined::Joined;
 use super::client::Dialer;
 use super::headers;
 use crate::actors::exit::Exit;
 use crate::actors::shared::Shared;
 use crate::actors::spawn::blocking;
-use crate::config::Config;
-use crate::core::raft::Node;
-use crate::core::repair::lineage::Claim;
-use crate::core::repair::mounts::Mounts;
-use crate::core::repair::trust::{Distrust, Receiver, Sender, Verdict};
-use crate::core::repair::witness::{Position, Recorded, Report};
-use crate::core::types::MemberId;
-use crate::logging::rate_limit::Seldom;
-use crate::storage::disk::{self, SharedDisk};
-use crate::storage::lineage_file::LineageFile;
-use crate::storage::witness_file::WitnessFile;
 
 /// The header with the receiver's last report, as the sender has kept it.
 pub const HEADER: &str = "X-Quorate-Witnessed";

@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use engine_api::{Durability, Engine, View};
 use engine_memory::Memory;
-use quorate::core::apply::{Effects, LeaseChange, StateMachine};
-use quorate::core::command::{Command, LoggedCommand};
-use quorate::core::lease::{CHECKPOINT_BATCH, EXPIRED_PER_TICK, Lessor, LessorOptions};
-use quorate::core::membership::{Membership, Version};
-use quorate::core::mvcc::ValueReader;
-use quorate::core::quota::{Quota, Sizes};
-use quorate::core::types::{ClusterId, MemberId, Uptime};
+use quorate_core::apply::{Effects, LeaseChange, StateMachine};
+use quorate_core::command::{Command, LoggedCommand};
+use quorate_core::lease::{CHECKPOINT_BATCH, EXPIRED_PER_TICK, Lessor, LessorOptions};
+use quorate_core::membership::{Membership, Version};
+use quorate_core::mvcc::ValueReader;
+use quorate_core::quota::{Quota, Sizes};
+use quorate_core::types::{ClusterId, MemberId, Uptime};
 use quorate_proto::raftpb::{Entry, EntryType};
 
 use super::heap::bounded;

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use prost::Message;
-use quorate::backup::catalog::segments;
-use quorate::backup::frame::{Encoder, Frame};
-use quorate::backup::payload::{Entries, Rows};
-use quorate::backup::time;
-use quorate::core::backup::layout::{HistoryId, LogName, Name};
+use quorate_backup::catalog::segments;
+use quorate_backup::frame::{Encoder, Frame};
+use quorate_backup::payload::{Entries, Rows};
+use quorate_backup::time;
+use quorate_core::backup::layout::{HistoryId, LogName, Name};
 
 use super::heap::bounded;
 

@@ -2,25 +2,24 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::ops::{Bound, ControlFlow};
 use std::path::Path;
 use std::sync::Arc;
+use std::{fs, io};
 
 use engine_api::{Batch, Durability, Engine, Options, Table, View};
 use engine_bbolt::format::{HEADER_BYTES, META_BYTES, PAGE_SHIFTS, fnv64, u32_at};
 use engine_bbolt::{ABOUT, Bbolt, CHECKSUMS_SUFFIX, DATA};
 use engine_memory::Memory;
-use quorate::core::apply::StateMachine;
-use quorate::core::bbolt::{
+use quorate_core::apply::StateMachine;
+use quorate_core::bbolt::{
     BboltError, BucketSource, Pairs, ReadAt, Reader, verify_digest, write_compact,
 };
-use quorate::core::snap::{V2Member, V2Membership};
-use quorate::storage::disk::MemDisk;
-use quorate::storage::install::Installer;
-use quorate::storage::snap_dir::SnapDir;
+use quorate_core::snap::{V2Member, V2Membership};
 use quorate_proto::raftpb::{ConfState, Snapshot, SnapshotMetadata};
+use quorate_storage::disk::MemDisk;
+use quorate_storage::install::Installer;
+use quorate_storage::snap_dir::SnapDir;
 
 use super::apply::{SERVER, TTL_MIN, membership};
 use super::heap::bounded;
@@ -196,7 +195,7 @@ pub fn install(data: &[u8]) {
         data: told.to_v2_store().into(),
         metadata: Some(SnapshotMetadata { conf_state: conf_state.clone(), index: 1, term: 1 }),
     };
-    let open: quorate::storage::install::OpenEngine = Arc::new(|_| Ok(Arc::new(Memory::new())));
+    let open: quorate_storage::install::OpenEngine = Arc::new(|_| Ok(Arc::new(Memory::new())));
     let disk = Arc::new(MemDisk::new());
     let installer = Installer::new(disk, snaps, None, open, SERVER);
     bounded(data, 1024, || {

@@ -1,8 +1,8 @@
 //! Certificates, which every client may show, and revocation lists.
 
-use quorate::tls::san::Sans;
 use quorate_net::tls::crl::RevocationLists;
 use quorate_net::tls::{common_name, read_certificate};
+use quorate_server::tls::san::Sans;
 use rustls::pki_types::CertificateDer;
 
 use super::heap::bounded;

@@ -5,15 +5,14 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use engine_api::Options;
-use quorate::config::flags::FLAGS;
-use quorate::config::slot::parse_options;
-use quorate::config::{
-    self, Asked, AuthToken, CompactionMode, Config, Retention, Surroundings, Url, duration,
+use quorate_config::flags::FLAGS;
+use quorate_config::slot::parse_options;
+use quorate_config::{
+    Asked, AuthToken, CompactionMode, Config, Retention, Surroundings, Url, duration,
 };
-use quorate::core::membership::Version;
-use quorate::core::snap::{SnapName, db_name, parse_db_name};
-use quorate::core::wal::SegmentName;
-use quorate::engines;
+use quorate_core::membership::Version;
+use quorate_core::snap::{SnapName, db_name, parse_db_name};
+use quorate_core::wal::SegmentName;
 use tempfile::TempDir;
 
 use super::heap::bounded;
@@ -49,7 +48,8 @@ pub fn config_words(data: &[u8]) {
 fn load(args: &[String]) {
     let host = || Ok("192.0.2.7".to_owned());
     let surroundings = Surroundings { env: BTreeMap::new(), default_host: &host };
-    let Ok(Asked::Serve(config)) = config::load(args, &surroundings, &mut Vec::new()) else {
+    let Ok(Asked::Serve(config)) = quorate_config::load(args, &surroundings, &mut Vec::new())
+    else {
         return;
     };
     let (mut given, mut again) = (*config, Config::default());
@@ -81,7 +81,7 @@ fn word(text: &str) {
     }
     drop(AuthToken::parse(text));
     if let Ok(options) = parse_options(text) {
-        engines::ALL.iter().for_each(|engine| drop(Options::new(engine.about, &options)));
+        engine_built_in::ALL.iter().for_each(|engine| drop(Options::new(engine.about, &options)));
     }
     if let Some(version) = Version::parse(text) {
         assert_eq!(Version::parse(&version.to_string()), Some(version));

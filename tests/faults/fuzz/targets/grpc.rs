@@ -8,11 +8,11 @@ use axum::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use prost::Message;
-use quorate::api::grpc::deadline;
-use quorate::api::grpc::request_stream::RequestStream;
-use quorate::proxy::grpc::fuzzing::Response;
 use quorate_client::frame;
 use quorate_proto::etcdserverpb::{WatchRequest, WatchResponse};
+use quorate_proxy::grpc::fuzzing::Response;
+use quorate_server::api::grpc::deadline;
+use quorate_server::api::grpc::request_stream::RequestStream;
 use tonic::metadata::MetadataMap;
 
 use super::heap::bounded;

@@ -6,12 +6,12 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use futures_util::stream;
-use quorate::core::repair::witness::{Ledger, Report};
-use quorate::core::types::MemberId;
-use quorate::peer::codec::{CodecError, Decoder, Encoder, StreamKind};
-use quorate::peer::snapshot::Incoming;
-use quorate::peer::stream::{ChunkedDecoder, Head};
+use quorate_core::repair::witness::{Ledger, Report};
+use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message;
+use quorate_server::peer::codec::{CodecError, Decoder, Encoder, StreamKind};
+use quorate_server::peer::snapshot::Incoming;
+use quorate_server::peer::stream::{ChunkedDecoder, Head};
 
 use super::heap::bounded;
 use super::input::Input;

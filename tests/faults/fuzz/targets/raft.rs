@@ -3,13 +3,13 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quorate::core::raft::{Config, Node, ProposeError, RestoredState, confchange};
-use quorate::core::types::{Index, MemberId, Term};
-use quorate::peer::codec::decode_message;
+use quorate_core::raft::{Config, Node, ProposeError, RestoredState, confchange};
+use quorate_core::types::{Index, MemberId, Term};
 use quorate_proto::raftpb::{
     ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState, Message, Snapshot,
     SnapshotMetadata,
 };
+use quorate_server::peer::codec::decode_message;
 
 use super::heap::bounded;
 use super::input::Input;

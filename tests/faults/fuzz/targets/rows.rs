@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use engine_api::{Batch, Durability, Engine, Table};
 use engine_memory::Memory;
-use quorate::core::apply::StateMachine;
-use quorate::core::mvcc::ValueReader;
+use quorate_core::apply::StateMachine;
+use quorate_core::mvcc::ValueReader;
 use quorate_proto::etcdserverpb::RangeRequest;
 
 use super::apply::{SERVER, TTL_MIN, membership};

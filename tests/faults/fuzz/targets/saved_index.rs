@@ -2,8 +2,8 @@
 
 use engine_api::{Batch, Durability, Engine};
 use engine_memory::Memory;
-use quorate::core::mvcc::saved_index::SavedIndex;
-use quorate::core::mvcc::{Store, ValueReader};
+use quorate_core::mvcc::saved_index::SavedIndex;
+use quorate_core::mvcc::{Store, ValueReader};
 use quorate_proto::etcdserverpb::RangeRequest;
 
 use super::heap::bounded;

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use prost::Message;
-use quorate::core::snap::{self, V2Membership};
-use quorate::core::v2::Store;
+use quorate_core::snap::{self, V2Membership};
+use quorate_core::v2::Store;
 use quorate_proto::snappb;
 
 use super::heap::bounded;

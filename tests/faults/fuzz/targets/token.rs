@@ -6,9 +6,9 @@ use std::time::Duration;
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use quorate::auth::token::{Clock, Tokens};
-use quorate::config::{AuthToken, JwtOptions};
-use quorate::core::types::Uptime;
+use quorate_config::{AuthToken, JwtOptions};
+use quorate_core::types::Uptime;
+use quorate_server::auth::token::{Clock, Tokens};
 
 use super::heap::bounded;
 

@@ -4,7 +4,6 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
 use engine_api::Table;
-use quorate::{ctl, utl};
 use quorate_client::Endpoint;
 use quorate_flags::{address, command, value};
 
@@ -14,7 +13,7 @@ use super::input::Input;
 /// The arguments of a tool, a line each. They are only parsed.
 pub fn command_line(data: &[u8]) {
     let args: Vec<_> = data.split(|byte| *byte == b'\n').map(OsStr::from_bytes).collect();
-    let root = command::with_rules(utl::command());
+    let root = command::with_rules(quorate_utl::command());
     bounded(data, 1024, || {
         drop(command::prepare(&root, &args));
         for text in args.iter().filter_map(|arg| arg.to_str()) {
@@ -33,10 +32,15 @@ pub fn command_line(data: &[u8]) {
 
 /// A line of `ctl txn` or `ctl watch -i`. Any bytes can be written as a quoted word.
 pub fn ctl_line(data: &[u8]) {
-    drop(bounded(data, 64, || (ctl::fuzzing::words(data), ctl::fuzzing::comparison(data))));
+    drop(bounded(data, 64, || {
+        (quorate_ctl::fuzzing::words(data), quorate_ctl::fuzzing::comparison(data))
+    }));
     // Go has no `\'` between double quotes.
     let quoted = format!("\"{}\"", data.escape_ascii()).replace("\\'", "'");
-    assert_eq!(ctl::fuzzing::words(quoted.as_bytes()).expect("a word"), [OsStr::from_bytes(data)]);
+    assert_eq!(
+        quorate_ctl::fuzzing::words(quoted.as_bytes()).expect("a word"),
+        [OsStr::from_bytes(data)]
+    );
 }
 
 /// A key and a value, which `utl dump-db` shows as a row of each table, and `utl dump-logs` as an entry.
@@ -45,9 +49,9 @@ pub fn dump(data: &[u8]) {
     let (key, value) = (input.part(), input.0);
     bounded(data, 4096, || {
         for table in Table::ALL {
-            assert!(!utl::fuzzing::row(table.name(), key, value).is_empty());
+            assert!(!quorate_utl::fuzzing::row(table.name(), key, value).is_empty());
         }
-        if let Some((text, json)) = utl::fuzzing::entry(value) {
+        if let Some((text, json)) = quorate_utl::fuzzing::entry(value) {
             assert!(!text.contains('\n') && json.is_object(), "{text}");
         }
     });

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use axum::http::Method;
-use quorate::api::v2::fuzzing::{Call, Form};
-use quorate::core::v2::{Path, Timestamp};
+use quorate_core::v2::{Path, Timestamp};
+use quorate_server::api::v2::fuzzing::{Call, Form};
 
 use super::heap::bounded;
 

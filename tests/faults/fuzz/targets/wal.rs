@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
-use quorate::core::raft::{Config, Node, RestoredState};
-use quorate::core::types::{Index, MemberId, Term};
-use quorate::core::wal::SegmentName;
-use quorate::storage::disk::{Disk, MemDisk, OpenMode, SharedDisk};
-use quorate::storage::wal::{self, InspectedWal, RecoveredWal, WalLog, WalOptions};
+use quorate_core::raft::{Config, Node, RestoredState};
+use quorate_core::types::{Index, MemberId, Term};
+use quorate_core::wal::SegmentName;
 use quorate_proto::{raftpb, walpb};
+use quorate_storage::disk::{Disk, MemDisk, OpenMode, SharedDisk};
+use quorate_storage::wal::{self, InspectedWal, RecoveredWal, WalLog, WalOptions};
 
 use super::heap::bounded;
 use super::input::Input;

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine_memory::Memory;
-use quorate::actors::shared::PublishedState;
-use quorate::backup::read::{Backup, Listed, Replica};
-use quorate::core::backup::choice::Moment;
-use quorate::core::backup::layout::Name;
-use quorate::storage::offline::backend::NamedEngine;
-use quorate::storage::offline::job::{Job, Progress};
+use quorate_backup::read::{Backup, Listed, Replica};
+use quorate_core::backup::choice::Moment;
+use quorate_core::backup::layout::Name;
+use quorate_server::actors::shared::PublishedState;
+use quorate_storage::offline::backend::NamedEngine;
+use quorate_storage::offline::job::{Job, Progress};
 use tokio::time::{Instant, sleep};
 
 use super::Bucket;

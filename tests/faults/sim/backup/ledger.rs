@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate::backup::frame::{Content, Frame};
-use quorate::backup::store::MemoryStore;
-use quorate::core::backup::layout::{HistoryId, LogName, Name};
-use quorate::core::backup::{Cause, Origin};
+use quorate_backup::frame::{Content, Frame};
+use quorate_backup::store::MemoryStore;
+use quorate_core::backup::layout::{HistoryId, LogName, Name};
+use quorate_core::backup::{Cause, Origin};
 
 use crate::machine::connection::Caller;
 use crate::world::World;

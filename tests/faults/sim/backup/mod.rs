@@ -12,8 +12,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use fastrand::Rng;
-use quorate::backup::keys::PrivateKey;
-use quorate::core::backup::upkeep::Thresholds;
+use quorate_backup::keys::PrivateKey;
+use quorate_core::backup::upkeep::Thresholds;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep};
 

@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use fastrand::Rng;
-use quorate::core::backup::layout::{LogName, Name};
-use quorate::core::backup::upkeep::Thresholds;
+use quorate_core::backup::layout::{LogName, Name};
+use quorate_core::backup::upkeep::Thresholds;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fastrand::Rng;
-use quorate::backup::keys::PrivateKey;
-use quorate::backup::store::{MemoryStore, Store};
+use quorate_backup::keys::PrivateKey;
+use quorate_backup::store::{MemoryStore, Store};
 use rustc_hash::FxBuildHasher;
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;

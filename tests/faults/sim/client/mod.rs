@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use quorate::api::grpc::kv::Kv;
-use quorate::api::grpc::lease::Lease;
-use quorate::api::grpc::watch::Watch;
-use quorate::core::types::LeaseId;
+use quorate_core::types::LeaseId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::kv_server::Kv as _;
 use quorate_proto::etcdserverpb::lease_server::Lease as _;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_server::api::grpc::kv::Kv;
+use quorate_server::api::grpc::lease::Lease;
+use quorate_server::api::grpc::watch::Watch;
 use tokio::time::Instant;
 
 use crate::history::{Read, Watched, Write};

@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::api::grpc::kv::Kv;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::kv_server::Kv as _;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
+use quorate_server::api::grpc::kv::Kv;
 use tokio::time::Instant;
 
 use super::{Client, revision};

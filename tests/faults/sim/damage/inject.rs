@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use engine_api::Table;
 use fastrand::Rng;
-use quorate::core::repair::DamageKind;
-use quorate::core::repair::witness::Position;
-use quorate::core::types::{Index, Term};
-use quorate::core::wal::SegmentName;
-use quorate::storage::disk::{Disk, MemDisk, read_file};
-use quorate::storage::wal;
+use quorate_core::repair::DamageKind;
+use quorate_core::repair::witness::Position;
+use quorate_core::types::{Index, Term};
+use quorate_core::wal::SegmentName;
+use quorate_storage::disk::{Disk, MemDisk, read_file};
+use quorate_storage::wal;
 
 use super::limits;
 use crate::engine::RowFault;

@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
-use quorate::core::repair::history::REPAIRS_MAX;
-use quorate::core::repair::policy::Obstacle;
-use quorate::core::repair::witness::Position;
-use quorate::core::repair::{DamageKind, Finding};
-use quorate::repair::{Refusal, RepairError};
-use quorate::storage::repair::{history, history_path};
-use quorate::storage::scrub::read_time;
-use quorate::storage::wal;
+use quorate_core::repair::history::REPAIRS_MAX;
+use quorate_core::repair::policy::Obstacle;
+use quorate_core::repair::witness::Position;
+use quorate_core::repair::{DamageKind, Finding};
+use quorate_server::repair::{Refusal, RepairError};
+use quorate_storage::repair::{history, history_path};
+use quorate_storage::scrub::read_time;
+use quorate_storage::wal;
 
 use crate::machine::{DATA_DIR, Machine, Process, Record, Standing, WAL_DIR};
 use crate::world::World;

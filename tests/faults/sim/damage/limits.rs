@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate::core::repair::witness::Position;
-use quorate::core::wal::SyncMark;
-use quorate::storage::disk::{MemDisk, read_file};
-use quorate::storage::wal::SYNC_MARK;
-use quorate::storage::witness_file::WitnessFile;
+use quorate_core::repair::witness::Position;
+use quorate_core::wal::SyncMark;
+use quorate_storage::disk::{MemDisk, read_file};
+use quorate_storage::wal::SYNC_MARK;
+use quorate_storage::witness_file::WitnessFile;
 
 use super::inject::Backup;
 use crate::engine::{Rows, shared};

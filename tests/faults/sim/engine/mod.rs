@@ -17,7 +17,7 @@ use engine_api::{
 use engine_checked::Checked;
 use engine_memory::Memory;
 use parking_lot::Mutex;
-use quorate::storage::disk::{MemDisk, OpenMode, SharedDisk, read_file};
+use quorate_storage::disk::{MemDisk, OpenMode, SharedDisk, read_file};
 
 use self::faults::Faults;
 pub use self::faults::{RowFault, without_faults};

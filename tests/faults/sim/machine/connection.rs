@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use quorate::actors::backup::Destination;
-use quorate::backup::keys::PublicKey;
-use quorate::backup::store::{Listing, Store, StoreError};
-use quorate::core::backup::upkeep::Thresholds;
+use quorate_backup::keys::PublicKey;
+use quorate_backup::store::{Listing, Store, StoreError};
+use quorate_core::backup::upkeep::Thresholds;
+use quorate_server::actors::backup::Destination;
 use tokio::sync::{mpsc, oneshot};
 
 #[derive(Hash)]

@@ -5,29 +5,29 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::actors::exit::{Exit, Reason};
-use quorate::actors::monitor::Monitor;
-use quorate::actors::peer_messages::MAILBOX;
-use quorate::actors::shared::{PublishedState, Shared};
-use quorate::actors::spawn::{Mailbox, Threads};
-use quorate::assembly::{
+use quorate_config::{Config, Gate, Url};
+use quorate_core::raft::Node;
+use quorate_core::repair::witness::Position;
+use quorate_core::types::Index;
+use quorate_server::actors::exit::{Exit, Reason};
+use quorate_server::actors::monitor::Monitor;
+use quorate_server::actors::peer_messages::MAILBOX;
+use quorate_server::actors::shared::{PublishedState, Shared};
+use quorate_server::actors::spawn::{Mailbox, Threads};
+use quorate_server::assembly::{
     self, Checks, Dependencies, MemberStorage, PeerHandles, RecoveredMember, StartedMember,
 };
-use quorate::auth::token::Tokens;
-use quorate::bootstrap::prior_run::InitialMember;
-use quorate::config::{Config, Gate, Url};
-use quorate::core::raft::Node;
-use quorate::core::repair::witness::Position;
-use quorate::core::types::Index;
-use quorate::metrics::Metrics;
-use quorate::peer::context::{self, Dial, PeerContext, RaftHandle};
-use quorate::peer::hashkv::HashClient;
-use quorate::peer::questions;
-use quorate::peer::snapshot::{FromEngine, Snapshots};
-use quorate::peer::witness::{self, Witness};
-use quorate::repair::donor::{self, Donor};
-use quorate::storage::repair::Marks;
-use quorate::storage::snap_dir::SnapDir;
+use quorate_server::auth::token::Tokens;
+use quorate_server::bootstrap::prior_run::InitialMember;
+use quorate_server::peer::context::{self, Dial, PeerContext, RaftHandle};
+use quorate_server::peer::hashkv::HashClient;
+use quorate_server::peer::questions;
+use quorate_server::peer::snapshot::{FromEngine, Snapshots};
+use quorate_server::peer::witness::{self, Witness};
+use quorate_server::repair::donor::{self, Donor};
+use quorate_storage::repair::Marks;
+use quorate_storage::snap_dir::SnapDir;
+use quorate_telemetry::metrics::Metrics;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 

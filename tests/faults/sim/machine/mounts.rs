@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate::storage::disk::{Disk, DiskFile, Location, MemDisk, OpenMode, SharedDisk};
+use quorate_storage::disk::{Disk, DiskFile, Location, MemDisk, OpenMode, SharedDisk};
 
 use super::{DATA_DIR, Machine, Volume};
 

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorate::core::repair::DamageKind;
+use quorate_core::repair::DamageKind;
 
 #[derive(Default, Debug)]
 pub struct Record {

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use fastrand::Rng;
-use quorate::api::grpc::kv::Kv;
-use quorate::config::ClusterState;
+use quorate_config::ClusterState;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::kv_server::Kv as _;
+use quorate_server::api::grpc::kv::Kv;
 use tokio::time::sleep;
 
 use super::lives::{mend, pause};

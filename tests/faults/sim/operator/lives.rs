@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use futures_util::future::{Either, join, select};
-use quorate::storage::disk::Fault;
 use quorate_proto::etcdserverpb as pb;
+use quorate_storage::disk::Fault;
 use tokio::time::{sleep, timeout};
 
 use super::{Image, Layout, Operator, Snapshot};

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
-use quorate::api::grpc::kv::Kv;
-use quorate::api::grpc::lease::Lease;
-use quorate::api::grpc::lock::Lock;
-use quorate::status;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::kv_server::Kv as _;
 use quorate_proto::etcdserverpb::lease_server::Lease as _;
 use quorate_proto::v3lockpb::LockRequest;
 use quorate_proto::v3lockpb::lock_server::Lock as _;
+use quorate_server::api::grpc::kv::Kv;
+use quorate_server::api::grpc::lease::Lease;
+use quorate_server::api::grpc::lock::Lock;
+use quorate_server::status;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Request, Status};
 

@@ -15,10 +15,10 @@ use std::cell::{Cell, RefMut};
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorate::api::grpc::kv::Kv;
-use quorate::config::ClusterState;
+use quorate_config::ClusterState;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::kv_server::Kv as _;
+use quorate_server::api::grpc::kv::Kv;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 

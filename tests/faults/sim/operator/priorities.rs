@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use fastrand::Rng;
-use quorate::api::grpc::lease::Lease;
-use quorate::core::types::LeaseId;
+use quorate_core::types::LeaseId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::lease_server::Lease as _;
+use quorate_server::api::grpc::lease::Lease;
 use tokio::time::{Instant, sleep};
 
 use super::lives::{mend, shuffled};

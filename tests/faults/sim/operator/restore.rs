@@ -1,17 +1,18 @@
 //! Saves and restores snapshots. The tool works only on real files, so this writes what it and etcdutl would.
 
 use std::error::Error;
-use std::ops::{Bound::Unbounded, ControlFlow};
+use std::ops::Bound::Unbounded;
+use std::ops::ControlFlow;
 use std::path::Path;
 
 use engine_api::{Batch, Durability, Engine, EngineError, Table};
-use quorate::core::meta::{CONF_STATE, CONSISTENT_INDEX, TERM, conf_state_json};
-use quorate::core::mvcc::encoding::parse_revision_key;
-use quorate::core::snap::{V2Member, V2Membership};
-use quorate::storage::initial_log::{founders, initial_log, own};
-use quorate::storage::snap_dir::SnapDir;
-use quorate::storage::wal::WalLog;
+use quorate_core::meta::{CONF_STATE, CONSISTENT_INDEX, TERM, conf_state_json};
+use quorate_core::mvcc::encoding::parse_revision_key;
+use quorate_core::snap::{V2Member, V2Membership};
 use quorate_proto::{raftpb, walpb};
+use quorate_storage::initial_log::{founders, initial_log, own};
+use quorate_storage::snap_dir::SnapDir;
+use quorate_storage::wal::WalLog;
 
 use super::Operator;
 use crate::engine::shared;

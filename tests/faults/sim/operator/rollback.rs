@@ -1,17 +1,18 @@
 //! Puts machines back to images of their volumes, and takes the steps of `quorate utl accept-rollback`.
 
-use std::ops::{Bound::Unbounded, ControlFlow};
+use std::ops::Bound::Unbounded;
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
 use engine_api::Table;
 use prost::Message as _;
-use quorate::peer::client::Dialer;
-use quorate::repair::accept::{AcceptError, DIAL_TIMEOUT, StoppedCopy};
-use quorate::storage::repair::DamagedDir;
 use quorate_proto::etcdserverpb::InternalRaftRequest;
 use quorate_proto::{KeyValue, raftpb};
+use quorate_server::peer::client::Dialer;
+use quorate_server::repair::accept::{AcceptError, DIAL_TIMEOUT, StoppedCopy};
+use quorate_storage::repair::DamagedDir;
 use tokio::time::sleep;
 
 use super::Operator;

@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use quorate::core::repair::DamageKind;
-use quorate::core::repair::witness::Position;
-use quorate::storage::wal;
+use quorate_core::repair::DamageKind;
+use quorate_core::repair::witness::Position;
+use quorate_storage::wal;
 use tokio::time::{Instant, sleep};
 
 use super::Operator;

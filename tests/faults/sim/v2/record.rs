@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use quorate::core::v2::{Action, Event, Path, View};
+use quorate_core::v2::{Action, Event, Path, View};
 
 #[derive(Default)]
 pub struct Record {
@@ -70,7 +70,7 @@ impl Record {
 
 #[cfg(test)]
 mod tests {
-    use quorate::core::v2::{Expiry, Store, Timestamp};
+    use quorate_core::v2::{Expiry, Store, Timestamp};
 
     use super::*;
 

@@ -12,12 +12,13 @@ use quorate_proto::etcdserverpb as pb;
 use tonic::{Code, Status};
 
 pub use self::revoked::Revoked;
+use quorate_telemetry::metrics::{CODES, GrpcCall, Method};
+
 use super::call::{InternalCall, RequestContext};
 use crate::access::{Access, Authorize};
 use crate::admission::client_of;
 use crate::audit::{AuditLog, Class, Client, Outcome, Record, Subject};
 use crate::auth::identity::{Credentials, Principal};
-use crate::metrics::{CODES, GrpcCall, Method};
 use crate::status;
 
 /// The sender of a call. A stream keeps it for each of its requests.

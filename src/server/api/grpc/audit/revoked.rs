@@ -3,11 +3,11 @@
 use std::any::Any;
 
 use bytes::Bytes;
+use quorate_core::apply::Reply;
 use quorate_proto::etcdserverpb as pb;
 
 use crate::api::grpc::applied_response::FromReply;
 use crate::api::grpc::call::AnyMessage;
-use crate::core::apply::Reply;
 
 pub struct Revoked {
     pub response: pb::LeaseRevokeResponse,

@@ -2,16 +2,15 @@
 
 use std::any::Any;
 
-use quorate_proto::etcdserverpb as pb;
+use quorate_core::types::LeaseId;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
-use quorate_proto::{quoratepb, v3electionpb as election, v3lockpb as lock};
+use quorate_proto::{etcdserverpb as pb, quoratepb, v3electionpb as election, v3lockpb as lock};
 
 use super::Revoked;
 use crate::access::Access;
 use crate::api::grpc::range_stream::ChunkedRange;
 use crate::audit::{Action, KeyOp, Op, Record, Subject, Txn};
-use crate::core::types::LeaseId;
 
 /// A `match` on the type of a message.
 macro_rules! by_type {

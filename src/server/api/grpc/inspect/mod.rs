@@ -10,10 +10,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use quorate_core::admission::top::Usage;
+use quorate_core::admission::{Cost, Lane};
+use quorate_core::auth::access::{AccessRequest, Operation};
+use quorate_core::mvcc::ReadMode;
 use quorate_inspect::page::{self, ListPage, SizesPage};
 use quorate_inspect::span::Span;
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::quoratepb as pb;
+use quorate_telemetry::metrics::Method;
 use tonic::{Request, Response, Status};
 
 use self::scan::{KeyScan, Scan, VersionScan};
@@ -22,11 +27,6 @@ use crate::access::Access;
 use crate::admission::memory_budget::Account;
 use crate::admission::{flow_of, labels_of};
 use crate::auth::identity::{Credentials, Principal};
-use crate::core::admission::top::Usage;
-use crate::core::admission::{Cost, Lane};
-use crate::core::auth::access::{AccessRequest, Operation};
-use crate::core::mvcc::ReadMode;
-use crate::metrics::Method;
 use crate::status;
 
 /// After this time a call returns what it has read so far, to stay well within client timeouts.
@@ -194,11 +194,11 @@ impl pb::inspect_server::Inspect for Inspect {
 mod tests {
     use std::sync::mpsc;
 
+    use quorate_core::mvcc::{ReadError, Snapshot, ValueReader};
     use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
     use super::*;
     use crate::access::tests::test_access;
-    use crate::core::mvcc::{ReadError, Snapshot, ValueReader};
     use crate::member::tests::silent;
 
     /// A scan that never completes. It reports the start of each slice, then blocks until `release`

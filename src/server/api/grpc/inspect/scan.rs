@@ -3,14 +3,13 @@
 use std::ops::Bound::Included;
 
 use bytes::Bytes;
+use quorate_core::admission::Cost;
+use quorate_core::mvcc::encoding::tombstone_event;
+use quorate_core::mvcc::query::ROW_OVERHEAD;
+use quorate_core::mvcc::{ReadError, Snapshot, ValueReader};
 use quorate_inspect::page::{self, Need, Page};
 use quorate_inspect::span::Span;
 use quorate_proto::quoratepb as pb;
-
-use crate::core::admission::Cost;
-use crate::core::mvcc::encoding::tombstone_event;
-use crate::core::mvcc::query::ROW_OVERHEAD;
-use crate::core::mvcc::{ReadError, Snapshot, ValueReader};
 
 pub(super) trait Scan: Send + 'static {
     /// Reads at revision `at`, and adds to `cost` until it reaches [`Cost::SLICE`]. A failed step

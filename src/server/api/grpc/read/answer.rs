@@ -8,6 +8,8 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures_util::stream;
 use prost::Message;
+use quorate_core::admission::{Cost, Flow, Lane};
+use quorate_core::mvcc::query::QuerySummary;
 use quorate_proto::json::Json;
 use tonic::Status;
 
@@ -18,8 +20,6 @@ use crate::admission::metered_body::PREFIX;
 use crate::api::grpc::Responses;
 use crate::api::grpc::call::AnyMessage;
 use crate::api::grpc::unary::{RESPONSE_MAX, put_framed, put_prefix};
-use crate::core::admission::{Cost, Flow, Lane};
-use crate::core::mvcc::query::QuerySummary;
 use crate::scheduler::{Reservation, Scheduler};
 use crate::status;
 

@@ -8,13 +8,13 @@ use std::collections::VecDeque;
 
 use futures_util::FutureExt;
 use futures_util::future::{self, BoxFuture};
+use quorate_core::admission::{Flow, Lane};
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 use tonic::Status;
 
 use super::cursor::{Cursor, Rows, memory_of};
 use crate::actors::shared::RevisionPin;
-use crate::core::admission::{Flow, Lane};
 use crate::scheduler::Reservation;
 
 /// hyper buffers about this many pieces of a response before it waits for the client.

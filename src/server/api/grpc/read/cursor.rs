@@ -7,14 +7,14 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use engine_api::Engine;
+use quorate_core::admission::{Cost, Flow};
+use quorate_core::mvcc::query::{Query, QueryScan, ROW_OVERHEAD};
+use quorate_core::mvcc::{ReadError, ReadMode};
 use quorate_proto::KeyValueBytes;
 use tonic::Status;
 
 use super::{Reader, permission_for};
 use crate::actors::shared::RevisionPin;
-use crate::core::admission::{Cost, Flow};
-use crate::core::mvcc::query::{Query, QueryScan, ROW_OVERHEAD};
-use crate::core::mvcc::{ReadError, ReadMode};
 use crate::member::Member;
 use crate::scheduler::Reservation;
 use crate::status;

@@ -5,15 +5,14 @@ use std::collections::VecDeque;
 
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, message};
-use quorate_proto::KeyValueBytes;
-use quorate_proto::etcdserverpb as pb;
+use quorate_core::header::header;
+use quorate_core::mvcc::query::QuerySummary;
+use quorate_core::mvcc::range::RangeSummary;
 use quorate_proto::json::{self, Json};
+use quorate_proto::{KeyValueBytes, etcdserverpb as pb};
 use tonic::Status;
 
 use super::cursor::Rows;
-use crate::core::header::header;
-use crate::core::mvcc::query::QuerySummary;
-use crate::core::mvcc::range::RangeSummary;
 
 /// The protobuf field numbers of `RangeResponse.kvs`, `TxnResponse.responses` and
 /// `ResponseOp.response_range`.

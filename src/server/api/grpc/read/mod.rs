@@ -38,16 +38,17 @@ pub(super) use self::answer::Gzip;
 pub use self::answer::{Answer, Encoded, Encoding};
 use self::layout::QueryResponse;
 pub(super) use self::layout::put_json;
+use quorate_core::admission::{Cost, Flow, Lane};
+use quorate_core::auth::access::AccessRequest;
+use quorate_core::mvcc::query::{Query, QueryScan};
+use quorate_core::mvcc::{ReadError, ReadMode};
+
 use self::size_pass::BUFFER_MAX;
 use super::RequestContext;
 use crate::access::Access;
 use crate::admission::flow_of;
 use crate::admission::memory_budget::{Account, Charge};
 use crate::auth::identity::{Credentials, Principal};
-use crate::core::admission::{Cost, Flow, Lane};
-use crate::core::auth::access::AccessRequest;
-use crate::core::mvcc::query::{Query, QueryScan};
-use crate::core::mvcc::{ReadError, ReadMode};
 use crate::scheduler::Reservation;
 
 /// Runs reads with the permissions and the memory account of one caller.

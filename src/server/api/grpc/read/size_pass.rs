@@ -9,6 +9,9 @@
 
 use std::collections::VecDeque;
 
+use quorate_core::admission::Lane;
+use quorate_core::admission::top::Usage;
+use quorate_core::mvcc::query::Query;
 use tonic::Status;
 
 use super::Reader;
@@ -17,9 +20,6 @@ use super::cursor::{Cursor, Rows, memory_of};
 use crate::actors::shared::RevisionPin;
 use crate::admission::{first_key, labels_of};
 use crate::api::grpc::unary::RESPONSE_MAX;
-use crate::core::admission::Lane;
-use crate::core::admission::top::Usage;
-use crate::core::mvcc::query::Query;
 use crate::member::UsageGuard;
 use crate::scheduler::Reservation;
 use crate::status;

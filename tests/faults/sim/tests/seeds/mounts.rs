@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use quorate::core::repair::DamageKind;
-use quorate::storage::disk::Disk;
+use quorate_core::repair::DamageKind;
 use quorate_sim::damage::inject;
 use quorate_sim::damage::script::{A, B, C};
 use quorate_sim::machine::Machine;
 use quorate_sim::operator::{Layout, Operator};
+use quorate_storage::disk::Disk;
 use tokio::time::sleep;
 
 use super::{A_WHILE, operate, operate_three};

@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use quorate::storage::disk::Disk;
 use quorate_sim::damage::inject;
 use quorate_sim::damage::script::{A, B, C};
 use quorate_sim::machine::{Loss, Machine, Standing, WAL_DIR};
 use quorate_sim::network::Weather;
 use quorate_sim::operator::{Layout, Operator, Snapshot};
+use quorate_storage::disk::Disk;
 use tokio::time::sleep;
 
 use super::{A_WHILE, operate, operate_three};

@@ -1,12 +1,12 @@
 //! For each rule of `quorate utl accept-rollback`, a life that depends on it.
 
-use quorate::core::repair::{DamageKind, Finding};
-use quorate::repair::accept::AcceptError;
-use quorate::storage::disk::Fault;
+use quorate_core::repair::{DamageKind, Finding};
+use quorate_server::repair::accept::AcceptError;
 use quorate_sim::damage::inject;
 use quorate_sim::damage::script::{A, B, C};
 use quorate_sim::machine::Standing;
 use quorate_sim::operator::{Image, Operator};
+use quorate_storage::disk::Fault;
 use tokio::time::sleep;
 
 use super::{A_WHILE, operate_three};
