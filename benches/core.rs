@@ -2,13 +2,14 @@
 //! runs each once, so that they do not rot.
 
 use bytes::Bytes;
-use divan::{Bencher, black_box, counter::ItemsCount};
+use divan::counter::ItemsCount;
+use divan::{Bencher, black_box};
 use engine_memory::Memory;
 use prost::Message as _;
 use quorate_core::apply::{Effects, StateMachine};
+use quorate_core::cluster::membership::{Membership, Version};
 use quorate_core::command::{Command, LoggedCommand};
 use quorate_core::event::{Event, EventBatch, EventKind, History, HistoryError};
-use quorate_core::membership::{Membership, Version};
 use quorate_core::mvcc::ValueReader;
 use quorate_core::quota::{Quota, Sizes};
 use quorate_core::types::{ClusterId, MemberId, Revision, Uptime};

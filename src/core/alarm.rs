@@ -7,8 +7,8 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType};
 
-use super::membership::Membership;
-use super::types::MemberId;
+use crate::cluster::membership::Membership;
+use crate::types::MemberId;
 
 /// The alarms in force.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -85,9 +85,9 @@ impl Alarms {
 
 #[cfg(test)]
 mod tests {
-    use super::super::membership::MemberRecord;
-    use super::super::types::ClusterId;
     use super::*;
+    use crate::cluster::membership::MemberRecord;
+    use crate::types::ClusterId;
 
     #[test]
     fn an_alarm_is_a_pair_of_member_and_kind() {

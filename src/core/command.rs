@@ -12,11 +12,10 @@ use prost::encoding::{
     skip_field,
 };
 use prost::{DecodeError, Message};
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::membershippb;
+use quorate_proto::{etcdserverpb as pb, membershippb};
 use serde::{Deserialize, Serialize};
 
-use super::membership::null_is_empty;
+use crate::cluster::membership::null_is_empty;
 
 /// A request with the header that every entry carries.
 #[derive(Clone, PartialEq, Debug)]

@@ -11,9 +11,9 @@ use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_va
 use quorate_proto::{raftpb, snappb};
 use serde::{Deserialize, Serialize};
 
-use super::bbolt::ReadAt;
-use super::membership::{MemberRecord, Membership};
-use super::wal::parse_hex16;
+use crate::bbolt::ReadAt;
+use crate::cluster::membership::{MemberRecord, Membership};
+use crate::wal::parse_hex16;
 
 /// The reason why a file is not a valid snapshot. The member puts the file aside and uses an older snapshot.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]

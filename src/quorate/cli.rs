@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use quorate_config::{Asked, Config, ConfigError, Notice, Surroundings, Telling, help};
 use quorate_telemetry::logging::{self, LogError, Logging};
 
-pub use quorate_core::membership::{ETCD_VERSION, server_version};
+pub use quorate_core::cluster::membership::{ETCD_VERSION, server_version};
 
 /// The program that the command line names.
 #[derive(PartialEq, Eq, Debug)]

@@ -8,8 +8,6 @@ pub use quorate_backup as backup;
 #[doc(hidden)]
 pub use quorate_bench as bench;
 #[doc(hidden)]
-pub use quorate_core as core;
-#[doc(hidden)]
 pub use quorate_ctl as ctl;
 #[doc(hidden)]
 pub use quorate_proxy as proxy;
@@ -17,8 +15,8 @@ pub use quorate_proxy as proxy;
 pub use quorate_rehearse as rehearse;
 #[doc(hidden)]
 pub use quorate_server::{
-    access, actors, admission, api, assembly, audit, auth, bootstrap, member, peer, repair,
-    scheduler, socket, status, tls,
+    access, admission, api, assembly, audit, auth, bootstrap, member, peer, repair, scheduler,
+    socket, status, tls,
 };
 #[doc(hidden)]
 pub use quorate_storage as storage;
@@ -26,3 +24,29 @@ pub use quorate_storage as storage;
 pub use quorate_telemetry::{fatal, metrics, spans};
 #[doc(hidden)]
 pub use quorate_utl as utl;
+
+#[doc(hidden)]
+pub mod actors {
+    pub use quorate_server::actors::applier::{snapshot_export, v2_watchers};
+    pub use quorate_server::actors::lease::audit as lease_audit;
+    pub use quorate_server::actors::*;
+    pub use quorate_server::runtime::*;
+    pub use quorate_server::state::*;
+
+    pub mod peer_messages {
+        pub use quorate_server::actors::peer_messages::*;
+        pub use quorate_server::state::liveness::*;
+    }
+
+    pub mod watch {
+        pub use quorate_server::actors::watch::*;
+        pub use quorate_server::state::hub_backlog::*;
+    }
+}
+
+#[doc(hidden)]
+pub mod core {
+    pub use quorate_core::cluster::*;
+    pub use quorate_core::policy::*;
+    pub use quorate_core::*;
+}

@@ -13,7 +13,7 @@ use quorate_backup::read::{Pace, Replayer};
 use quorate_core::apply::StateMachine;
 use quorate_core::auth::{self, AuthStore};
 use quorate_core::bbolt::DIGEST_BYTES;
-use quorate_core::membership::{Membership, server_version};
+use quorate_core::cluster::membership::{Membership, server_version};
 use quorate_core::mvcc::ValueReader;
 use quorate_core::mvcc::compact::SCHEDULED;
 use quorate_core::mvcc::encoding::parse_revision_key;

@@ -2,8 +2,8 @@
 
 use quorate_config::{AuthToken, Config};
 use quorate_core::apply::StateMachine;
-use quorate_core::cluster_version;
-use quorate_core::membership::server_version;
+use quorate_core::cluster::cluster_version;
+use quorate_core::cluster::membership::server_version;
 
 use crate::settings::Invocation;
 

@@ -14,7 +14,7 @@ use quorate_backup::read::Replayer;
 use quorate_client::{Client, Dialer, methods};
 use quorate_config::Url;
 use quorate_core::auth;
-use quorate_core::membership::Membership;
+use quorate_core::cluster::membership::Membership;
 use quorate_core::snap::V2Membership;
 use quorate_core::types::ClusterId;
 use quorate_proto::etcdserverpb as pb;

@@ -3,8 +3,8 @@
 use std::slice;
 use std::sync::Arc;
 
-use quorate_core::membership::Membership;
-use quorate_core::storage_version::FIRST_NAMED;
+use quorate_core::cluster::membership::Membership;
+use quorate_core::cluster::storage_version::FIRST_NAMED;
 use quorate_core::v2::{Store, Timestamp};
 use quorate_storage::disk::OsDisk;
 use quorate_storage::snap_dir::SnapDir;

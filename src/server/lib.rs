@@ -1,6 +1,6 @@
 //! A member of a cluster: its actors, client API and peer network. The crate `quorate` runs it as a process.
 //!
-//! A module imports only from lower layers: `actors` ← `member` ← `api` ← `assembly`.
+//! A module imports only from lower layers: `runtime` ← `state` ← `actors` ← `member` ← `api` ← `assembly`.
 //! ARCHITECTURE.md has the layers, and a map of the code. All of this crate may change in any release.
 
 pub mod access;
@@ -14,7 +14,9 @@ pub mod bootstrap;
 pub mod member;
 pub mod peer;
 pub mod repair;
+pub mod runtime;
 pub mod scheduler;
 pub mod socket;
+pub mod state;
 pub mod status;
 pub mod tls;

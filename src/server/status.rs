@@ -2,18 +2,18 @@
 
 use quorate_core::apply::ApplyError;
 use quorate_core::auth::AuthError;
-use quorate_core::downgrade::DowngradeError;
+use quorate_core::cluster::downgrade::DowngradeError;
+use quorate_core::cluster::membership::MembershipError;
+use quorate_core::cluster::reconfig::ReconfigError;
 use quorate_core::lease::LeaseError;
-use quorate_core::membership::MembershipError;
 use quorate_core::mvcc::ReadError;
 use quorate_core::mvcc::txn::TxnError;
-use quorate_core::reconfig::ReconfigError;
 use quorate_core::validate::CheckError;
 use quorate_telemetry::metrics::Method;
 use tonic::{Code, Status};
 
-use crate::actors::damage::EngineFailure;
 use crate::actors::request::RequestError;
+use crate::runtime::damage::EngineFailure;
 
 macro_rules! statuses {
     ($($(#[$doc:meta])* $name:ident = $code:ident $text:literal;)*) => {

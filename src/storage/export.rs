@@ -3,15 +3,15 @@
 //! Index, term, configuration, members and data belong together, so all are read from a single view of the engine.
 
 use engine_api::{Engine, EngineError, View};
-use quorate_proto::raftpb;
-
-use crate::outgoing::{Database, Producer};
 use quorate_core::apply::StoredState;
 use quorate_core::bbolt::WriteError;
-use quorate_core::membership::Membership;
+use quorate_core::cluster::membership::Membership;
 use quorate_core::types::Index;
 use quorate_core::v2::StoreSnapshot;
+use quorate_proto::raftpb;
 use quorate_telemetry::metrics::{InFlight, Metrics};
+
+use crate::outgoing::{Database, Producer};
 
 /// How many views are opened to find one whose entry is still known. Each takes microseconds, a batch a millisecond.
 const VIEWS_MAX: usize = 100;

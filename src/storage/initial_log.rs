@@ -6,15 +6,15 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use quorate_config::Url;
+use quorate_core::cluster::membership::{ChangeContext, MemberRecord, cluster_id, member_id};
+use quorate_core::raft::confchange;
+use quorate_core::repair::lineage::Lineage;
+use quorate_core::types::{ClusterId, MemberId};
 use quorate_proto::{raftpb, walpb};
 
 use super::disk::SharedDisk;
 use super::wal::{WalError, WalLog, WalOptions};
-use quorate_config::Url;
-use quorate_core::membership::{ChangeContext, MemberRecord, cluster_id, member_id};
-use quorate_core::raft::confchange;
-use quorate_core::repair::lineage::Lineage;
-use quorate_core::types::{ClusterId, MemberId};
 
 /// The term of the entries with which a founded or restored log begins. Any leader has a higher term.
 pub const FOUNDING_TERM: u64 = 1;

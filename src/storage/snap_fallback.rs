@@ -3,13 +3,13 @@
 
 use std::path::Path;
 
+use quorate_config::flags::DROP_V2;
+use quorate_core::cluster::membership::REPLACE_MEMBER;
 use quorate_proto::{raftpb, walpb};
 
 use super::disk::Disk;
 use super::snap_dir::{SnapDir, SnapError};
 use super::wal;
-use quorate_config::flags::DROP_V2;
-use quorate_core::membership::REPLACE_MEMBER;
 
 /// A snapshot that leads to the same state as the lost one.
 #[derive(Debug)]

@@ -3,11 +3,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use engine_built_in::Home;
+use quorate_core::cluster::membership::Version;
+
 use super::disk::SharedDisk;
 use super::install::{Installer, OpenEngine};
 use super::snap_dir::SnapDir;
-use engine_built_in::Home;
-use quorate_core::membership::Version;
 
 pub fn version() -> Version {
     Version::parse("3.7.1").expect("a version")

@@ -3,13 +3,12 @@
 use std::io;
 
 use quorate_backup::error::BackupError;
-use quorate_core::storage_version::MigrationError;
-use quorate_server::actors::damage::EngineFailure;
+use quorate_core::cluster::storage_version::MigrationError;
 use quorate_server::repair::accept::AcceptError;
+use quorate_server::runtime::damage::EngineFailure;
 use quorate_storage::FileError;
-use quorate_storage::wal::WalError;
-
 use quorate_storage::offline::error::OfflineError;
+use quorate_storage::wal::WalError;
 
 /// Why a command failed.
 #[derive(thiserror::Error, Debug)]

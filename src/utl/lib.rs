@@ -27,7 +27,7 @@ use engine_api::Options;
 use engine_built_in as engines;
 use engine_built_in::BuiltIn;
 use quorate_config::slot::parse_options;
-use quorate_core::membership::ETCD_VERSION;
+use quorate_core::cluster::membership::ETCD_VERSION;
 use quorate_storage::offline::check::{Isolate, check};
 use quorate_storage::offline::convert::{Converted, convert};
 use quorate_storage::offline::error::OfflineError;

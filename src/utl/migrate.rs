@@ -3,17 +3,16 @@
 use std::path::Path;
 
 use engine_api::{Batch, Durability};
+use quorate_core::cluster::membership::Version;
+use quorate_core::cluster::storage_version::{Migration, detect, migrate, needed_by, store};
 use quorate_proto::walpb;
-
-use quorate_core::membership::Version;
-use quorate_core::storage_version::{Migration, detect, migrate, needed_by, store};
 use quorate_storage::disk::OsDisk;
+use quorate_storage::offline::backend::LockedEngine;
+use quorate_storage::offline::job::Job;
 use quorate_storage::wal;
 
 use super::error::UtlError;
 use super::output::tell;
-use quorate_storage::offline::backend::LockedEngine;
-use quorate_storage::offline::job::Job;
 
 /// The oldest version that there is a way to.
 const OLDEST: Version = Version { major: 3, minor: 5, patch: 0 };

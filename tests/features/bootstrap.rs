@@ -13,7 +13,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use prost::Message as _;
 use quorate::daemon::NOT_STARTED;
-use quorate_core::membership::{cluster_id, member_id};
+use quorate_core::cluster::membership::{cluster_id, member_id};
 use quorate_proto::{raftpb, walpb};
 use quorate_storage::disk::OsDisk;
 use quorate_storage::wal::{self, RecoveredWal};

@@ -16,7 +16,7 @@ use std::process::{Command, Stdio};
 
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
-use quorate_core::membership::member_id;
+use quorate_core::cluster::membership::member_id;
 
 use crate::kit::Process;
 use crate::kit::ports::free_address;

@@ -16,18 +16,18 @@ use crate::alarm::Alarms;
 use crate::auth::access::{self, Caller};
 use crate::auth::password::Salt;
 use crate::auth::{AuthError, AuthStore};
-use crate::cluster_version::{self, CLUSTER_VERSION};
+use crate::cluster::cluster_version::{self, CLUSTER_VERSION};
+use crate::cluster::downgrade::{self, DOWNGRADE};
+use crate::cluster::membership::Version;
+use crate::cluster::storage_version;
 use crate::command::{Command, LoggedCommand, V2Request};
-use crate::downgrade::{self, DOWNGRADE};
 use crate::header::header;
 use crate::lease::LeaseTable;
-use crate::membership::Version;
 use crate::mvcc::compact::SCHEDULED;
 use crate::mvcc::encoding::revision_key;
 use crate::mvcc::txn::{Txn, TxnError};
 use crate::mvcc::{ReadError, ValueReader};
 use crate::quota;
-use crate::storage_version;
 use crate::types::{Index, LeaseId, MemberId, Revision};
 
 impl StateMachine {

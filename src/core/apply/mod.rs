@@ -20,17 +20,17 @@ use bytes::Bytes;
 use engine_api::{Batch, Table};
 use quorate_proto::raftpb;
 
-use super::alarm::Alarms;
-use super::auth::AuthStore;
-use super::command::{CommandError, LoggedCommand};
-use super::lease::LeaseTable;
-use super::membership::{Membership, MembershipChange, MembershipError, Version};
-use super::meta::{CONF_STATE, CONSISTENT_INDEX, TERM, conf_state_json};
-use super::mvcc::saved_index::{Encoder, Mark};
-use super::mvcc::{Store, ValueReader};
-use super::quota::{self, Quota, Sizes};
-use super::types::{Index, MemberId, Term};
-use super::v2;
+use crate::alarm::Alarms;
+use crate::auth::AuthStore;
+use crate::cluster::membership::{Membership, MembershipChange, MembershipError, Version};
+use crate::command::{CommandError, LoggedCommand};
+use crate::lease::LeaseTable;
+use crate::meta::{CONF_STATE, CONSISTENT_INDEX, TERM, conf_state_json};
+use crate::mvcc::saved_index::{Encoder, Mark};
+use crate::mvcc::{Store, ValueReader};
+use crate::quota::{self, Quota, Sizes};
+use crate::types::{Index, MemberId, Term};
+use crate::v2;
 
 pub use outcome::{ApplyError, Effects, Fatal, Kind, LeaseChange, Outcome, Reply, TokenChange};
 pub use stored::{RestoredMachine, StoredState};

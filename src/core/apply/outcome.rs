@@ -2,14 +2,13 @@
 
 use bytes::Bytes;
 use engine_api::EngineError;
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::raftpb;
+use quorate_proto::{etcdserverpb as pb, raftpb};
 
 use crate::auth::AuthError;
+use crate::cluster::membership::MembershipError;
 use crate::command::CommandError;
 use crate::event::Event;
 use crate::lease::LeaseError;
-use crate::membership::MembershipError;
 use crate::mvcc::ReadError;
 use crate::mvcc::compact::ScheduledCompaction;
 use crate::quota::Limit;

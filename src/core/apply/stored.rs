@@ -6,9 +6,9 @@ use engine_api::{EngineError, Table, View};
 
 use super::StateMachine;
 use crate::auth::{self, AuthStore};
-use crate::cluster_version::CLUSTER_VERSION;
-use crate::downgrade::{self, DOWNGRADE};
-use crate::membership::{MemberRecord, Membership, Version};
+use crate::cluster::cluster_version::CLUSTER_VERSION;
+use crate::cluster::downgrade::{self, DOWNGRADE};
+use crate::cluster::membership::{MemberRecord, Membership, Version};
 use crate::meta::{CONSISTENT_INDEX, TERM};
 use crate::mvcc::{self, Store};
 use crate::types::{Index, MemberId, Term};

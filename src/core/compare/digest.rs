@@ -13,8 +13,8 @@ use super::{Digests, Part};
 use crate::alarm::Alarms;
 use crate::apply::StateMachine;
 use crate::auth::AuthStore;
+use crate::cluster::membership::Membership;
 use crate::lease::LeaseTable;
-use crate::membership::Membership;
 use crate::mvcc::encoding::peek;
 use crate::mvcc::{ReadError, Snapshot};
 

@@ -3,8 +3,8 @@ use quorate_proto::authpb::{Permission, Role, User};
 
 use super::*;
 use crate::apply::StateMachine;
+use crate::cluster::membership::{MemberRecord, Membership, server_version};
 use crate::lease::min_ttl;
-use crate::membership::{MemberRecord, Membership, server_version};
 use crate::types::{ClusterId, LeaseId};
 
 /// The report of member 1. Each letter is the digest of a member, `-` its silence. The voters come first.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Finding;
 use super::lineage::{Claim, Lineage, RestoreId};
 use super::witness::{Position, Report};
-use crate::membership::{MemberRecord, Membership};
+use crate::cluster::membership::{MemberRecord, Membership};
 use crate::types::{ClusterId, MemberId};
 
 /// The state of the member that decides, and what it knows of the peer in that state.

@@ -15,8 +15,8 @@ use super::store::{Expiry, Store};
 use super::time::Timestamp;
 use super::tree::Node;
 use super::value::Value;
+use crate::cluster::membership::{MemberRecord, Membership};
 use crate::command::V2Attributes;
-use crate::membership::{MemberRecord, Membership};
 use crate::types::{ClusterId, MemberId};
 
 /// No node of a member has a TTL, so no time is needed.
@@ -237,7 +237,7 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::membership::ChangeContext;
+    use crate::cluster::membership::ChangeContext;
     use crate::snap::V2Membership;
 
     fn url(port: u16) -> Vec<String> {

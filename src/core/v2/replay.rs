@@ -7,8 +7,8 @@ use super::save::RecoverError;
 use super::store::Store;
 use super::time::Timestamp;
 use crate::bbolt::ReadAt;
+use crate::cluster::membership::Membership;
 use crate::command::{Command, CommandError, LoggedCommand};
-use crate::membership::Membership;
 use crate::raft::confchange::{self, ConfChangeError};
 use crate::types::{Index, MemberId};
 

@@ -21,7 +21,7 @@ use super::time::{Deadline, NEVER, expire_time};
 use super::tree::{Node, Tree};
 use super::value::Value;
 use crate::bbolt::ReadAt;
-use crate::membership::Version;
+use crate::cluster::membership::Version;
 
 /// The text is handed on in pieces of this length, or a little more. It is short enough for a CPU cache.
 const PIECE_BYTES: usize = 256 << 10;

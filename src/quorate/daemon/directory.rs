@@ -8,7 +8,7 @@ use engine_api::{EngineError, Options};
 use engine_built_in::BuiltIn;
 use quorate_config::Config;
 use quorate_core::apply::StoredState;
-use quorate_core::membership::Membership;
+use quorate_core::cluster::membership::Membership;
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_storage::disk::{Disk, OsDisk};
 use quorate_storage::lock::{DataDirLock, LockError};

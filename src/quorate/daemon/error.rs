@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use quorate_config::ConfigError;
-use quorate_core::membership::REPLACE_MEMBER;
+use quorate_core::cluster::membership::REPLACE_MEMBER;
 use quorate_core::repair::{DamageKind, Finding};
-use quorate_server::actors::damage::EngineFailure;
 use quorate_server::api::listener::BindError;
 use quorate_server::assembly::DirectoryError;
 use quorate_server::bootstrap::BootstrapError;
+use quorate_server::runtime::damage::EngineFailure;
 use quorate_server::tls::TlsError;
 use quorate_storage::FileError;
 use quorate_storage::disk::DirectoryMoved;

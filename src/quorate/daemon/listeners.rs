@@ -4,8 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use actix::ArbiterHandle;
-use quorate_server::actors::spawn::task;
 use quorate_server::api::listener::{self, ListenerServices, Workers};
+use quorate_server::runtime::spawn::task;
 use tokio::sync::{mpsc, watch};
 
 use super::ports::{METRICS_HEADROOM, Port, Socket};

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use quorate_config::validate::initial_text;
 use quorate_config::{Config, Discovery, Gate, MetricsDetail, Url, url};
-use quorate_core::membership::ETCD_VERSION;
+use quorate_core::cluster::membership::ETCD_VERSION;
 use quorate_discovery::DiscoveryError;
-use quorate_server::actors::shared::Shared;
 use quorate_server::member::Member;
 use quorate_server::peer::cluster_info;
+use quorate_server::state::shared::Shared;
 use quorate_telemetry::logging::{List, list};
 use quorate_telemetry::metrics::Metrics;
 

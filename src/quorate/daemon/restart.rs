@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use engine_built_in::BuiltIn;
 use quorate_core::repair::Finding;
-use quorate_server::actors::exit::Exit;
+use quorate_server::runtime::exit::Exit;
 use quorate_storage::disk::PinnedDisk;
 use quorate_storage::repair::Marks;
 

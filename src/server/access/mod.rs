@@ -33,12 +33,12 @@ use quorate_core::mvcc::{ReadError, ValueReader};
 use quorate_telemetry::metrics::Method;
 
 use crate::actors::request::RequestError;
-use crate::actors::shared::PublishedState;
 use crate::audit::AuditLog;
 use crate::auth::identity::{Credentials, Principal};
 use crate::auth::passwords::Passwords;
 use crate::auth::token::{Bearer, Tokens};
 use crate::member::Member;
+use crate::state::shared::PublishedState;
 use crate::status;
 
 /// Whether `principal` has the permissions of `need` in the state `now`.

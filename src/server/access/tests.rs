@@ -6,7 +6,7 @@ use quorate_config::{AuthToken, JwtOptions};
 use quorate_core::apply::{StateMachine, TokenChange};
 use quorate_core::auth::AuthStore;
 use quorate_core::auth::password::{Salt, Stamp};
-use quorate_core::membership::{Membership, Version};
+use quorate_core::cluster::membership::{Membership, Version};
 use quorate_core::types::{ClusterId, Index, LeaseId, MemberId};
 use quorate_proto::authpb::{Permission, UserAddOptions, permission};
 use quorate_proto::health;

@@ -30,8 +30,8 @@ use quorate_storage::disk::{SharedDisk, read_file};
 use quorate_storage::export::write_snapshot;
 
 use crate::actors::applier::Applier;
-use crate::actors::shared::Shared;
-use crate::actors::snapshot_export::with_flushed;
+use crate::actors::applier::snapshot_export::with_flushed;
+use crate::state::shared::Shared;
 
 /// When estimating the cost of a state digest, this many bytes of v2 data count as one item.
 const V2_BYTES_PER_ITEM: u64 = 200;

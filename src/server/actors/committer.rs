@@ -19,9 +19,9 @@ use failpoint::failpoint;
 use quorate_core::types::Index;
 use quorate_telemetry::metrics::Metrics;
 
-use crate::actors::exit::Exit;
-use crate::actors::shared::Shared;
-use crate::actors::spawn::blocks_here;
+use crate::runtime::exit::Exit;
+use crate::runtime::spawn::blocks_here;
+use crate::state::shared::Shared;
 
 /// The bytes of rows per step of the checksum migration, and the pause between steps. A commit may
 /// have to wait for one step.
@@ -146,7 +146,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::actors::shared::tests::Bench;
+    use crate::state::shared::tests::Bench;
 
     struct Probe(mpsc::UnboundedSender<BatchCommitted>);
 

@@ -20,11 +20,11 @@ use actix::prelude::*;
 use engine_api::Engine;
 use engine_shared::ONE_AT_A_TIME;
 use failpoint::failpoint;
-use quorate_core::autocompact::AutoCompaction;
 use quorate_core::command::{Command, LoggedCommand};
 use quorate_core::mvcc::compact::ScheduledCompaction;
 use quorate_core::mvcc::hash::{CompactionHashes, KvHash, KvHasher};
 use quorate_core::mvcc::{ReadError, ValueReader};
+use quorate_core::policy::autocompact::AutoCompaction;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::AlarmType;
 use quorate_telemetry::metrics::{Metrics, RequestKind};
@@ -35,8 +35,8 @@ use crate::actors::answer;
 use crate::actors::applier::{Applier, Checkpoint, CompactSlice, SetCompactionHashes};
 use crate::actors::raft::{RaftActor, Requests};
 use crate::actors::request::Proposal;
-use crate::actors::shared::Shared;
-use crate::actors::spawn::blocking;
+use crate::runtime::spawn::blocking;
+use crate::state::shared::Shared;
 
 /// A compaction has taken effect. The revisions that it superseded are to be dropped.
 #[derive(Message)]
@@ -541,7 +541,7 @@ mod tests {
                     rig.applier.clone(),
                     Context::<RaftActor>::new().address(),
                     Options { batch_limit: 1, sleep, request_timeout, hashed_bytes_max },
-                    AutoCompaction::new(quorate_core::autocompact::Retention::Off),
+                    AutoCompaction::new(quorate_core::policy::autocompact::Retention::Off),
                     None,
                 );
                 compactor.queue.extend([10, 20, 30, 40].map(|at| Job::new(at, Some(at - 10))));

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use quorate_core::cluster::downgrade::is_complete;
+use quorate_core::cluster::membership::Version;
 use quorate_core::command::{Command, LoggedCommand};
-use quorate_core::downgrade::is_complete;
-use quorate_core::membership::Version;
 use quorate_proto::membershippb::DowngradeInfoSetRequest;
 use tokio::sync::oneshot;
 
@@ -20,7 +20,7 @@ use crate::actors::integrity::Peers;
 use crate::actors::monitor::server_versions;
 use crate::actors::raft::{RaftActor, Requests};
 use crate::actors::request::Proposal;
-use crate::actors::shared::Shared;
+use crate::state::shared::Shared;
 
 /// The parts that the actor is connected to.
 #[derive(Clone)]

@@ -13,12 +13,12 @@ use std::time::Duration;
 use actix::prelude::*;
 use futures_util::future::{BoxFuture, join_all};
 use quorate_config::duration::GoDuration;
+use quorate_core::cluster::membership::{MemberRecord, Version};
 use quorate_core::command::{Command, LoggedCommand};
 use quorate_core::integrity::{
     self, CompactionCheck, CompactionVerdict, InitialCheckResult, MemberHash, Mismatch,
     MismatchKind, NoHash, PeerAnswer, PeriodicVerdict, StartVerdict,
 };
-use quorate_core::membership::{MemberRecord, Version};
 use quorate_core::mvcc::hash::KvHash;
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
@@ -27,8 +27,8 @@ use tokio::sync::oneshot;
 
 use crate::actors::raft::Requests;
 use crate::actors::request::{Proposal, ProposalResult};
-use crate::actors::shared::Shared;
-use crate::actors::spawn::blocking;
+use crate::runtime::spawn::blocking;
+use crate::state::shared::Shared;
 
 /// Queries to other members. Each has its own timeout, so callers need none.
 pub trait Peers: Send + Sync + 'static {
@@ -428,12 +428,12 @@ mod tests {
     use std::time::Instant;
 
     use quorate_core::apply::Reply;
-    use quorate_core::membership::Membership;
+    use quorate_core::cluster::membership::Membership;
     use quorate_core::types::ClusterId;
 
     use super::*;
     use crate::actors::request::AppliedReply;
-    use crate::actors::shared::tests::Bench;
+    use crate::state::shared::tests::Bench;
 
     const PATIENCE: Duration = Duration::from_secs(20);
     const INTERVAL: Duration = Duration::from_millis(5);

@@ -1,4 +1,4 @@
-//! The actors of a member. Each owns its state and at most one resource; [`spawn`] places it.
+//! The actors of a member. Each owns its state and at most one resource; [`spawn`](crate::runtime::spawn) places it.
 //!
 //! The write path:
 //!
@@ -40,7 +40,7 @@
 //!
 //! The map omits the messages that an actor sends to itself, and those inside `peer/`.
 //!
-//! [`shared`] lists what is not a message. These invariants must always hold:
+//! [`shared`](crate::state::shared) lists what is not a message. These invariants must always hold:
 //!
 //! - **Persist, then send what depends on it.** Raft holds such messages back until `Persisted`.
 //! - **Apply in index order, once.** Only raft sends `Apply`, and the applier skips the entries
@@ -63,29 +63,19 @@ pub mod applier;
 pub mod backup;
 pub mod committer;
 pub mod compactor;
-pub mod damage;
 pub mod downgrade;
-pub mod exit;
 pub mod integrity;
 pub mod lease;
-pub mod lease_audit;
 pub mod monitor;
 pub mod peer_messages;
 pub mod raft;
-pub mod read_ahead;
-pub mod replication_stats;
 pub mod request;
 pub mod scrubber;
-pub mod shared;
-pub mod snapshot_export;
 pub mod snapshotter;
-pub mod spawn;
 #[cfg(test)]
 pub(crate) mod test_support;
 pub mod timekeeper;
 pub mod transport;
-pub mod v2_watchers;
-pub mod value_cache;
 pub mod wal_writer;
 pub mod watch;
 

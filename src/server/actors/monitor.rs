@@ -5,7 +5,7 @@
 //!   version queries to the other members, through [`Peers`]
 //!
 //! If the cluster version may have to change, the leader asks all members for their versions, and
-//! proposes what `core/cluster_version.rs` derives from them.
+//! proposes what `core/cluster/cluster_version.rs` derives from them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,11 +14,12 @@ use std::time::Duration;
 use actix::prelude::*;
 use futures_util::future::join_all;
 use quorate_core::alarm::Alarms;
+use quorate_core::cluster::cluster_version;
+use quorate_core::cluster::membership::{MemberRecord, Version};
 use quorate_core::command::{Command, LoggedCommand};
-use quorate_core::membership::{MemberRecord, Version};
 use quorate_core::quota::{Limit, Quota, Recovery, Sizes};
 use quorate_core::types::{Index, MemberId, Term};
-use quorate_core::{cluster_version, v2};
+use quorate_core::v2;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::membershippb::ClusterVersionSetRequest;
 use quorate_telemetry::metrics::{Metrics, OpenFiles, RequestKind};
@@ -28,7 +29,7 @@ use tokio::time::Instant;
 use crate::actors::integrity::Peers;
 use crate::actors::raft::{RaftActor, Requests};
 use crate::actors::request::Proposal;
-use crate::actors::shared::{PublishedState, Shared};
+use crate::state::shared::{PublishedState, Shared};
 
 /// Shorter than a usual Prometheus scrape interval.
 const GAUGE_INTERVAL: Duration = Duration::from_secs(1);

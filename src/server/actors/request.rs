@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use quorate_core::apply::{ApplyError, Reply};
+use quorate_core::cluster::reconfig::ReconfigError;
 use quorate_core::raft::ProposeError;
-use quorate_core::reconfig::ReconfigError;
 use quorate_core::types::Term;
 use tokio::sync::oneshot;
 

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use failpoint::failpoint;
-use quorate_core::membership::Membership;
+use quorate_core::cluster::membership::Membership;
 use quorate_core::types::{Index, Term};
 use quorate_core::v2::StoreSnapshot;
 use quorate_proto::{raftpb, walpb};
@@ -31,10 +31,10 @@ use quorate_storage::wal;
 use quorate_telemetry::metrics::Metrics;
 
 use crate::actors::applier::SnapshotRecorded;
-use crate::actors::exit::Exit;
-use crate::actors::shared::Shared;
-use crate::actors::spawn::blocking;
 use crate::actors::wal_writer::{Release, SaveSnapshot, WalWriter};
+use crate::runtime::exit::Exit;
+use crate::runtime::spawn::blocking;
+use crate::state::shared::Shared;
 
 /// The engine is durable up to `index`. `members` and `v2` are the state at that index.
 #[derive(Message)]

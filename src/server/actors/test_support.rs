@@ -9,10 +9,10 @@ use bytes::Bytes;
 use engine_api::Engine;
 use prost::Message as _;
 use quorate_core::apply::{StateMachine, TokenChange};
-use quorate_core::autocompact::{AutoCompaction, Retention};
+use quorate_core::cluster::membership::{ChangeContext, MemberRecord, Membership};
 use quorate_core::command::{Command, LoggedCommand};
 use quorate_core::lease::LessorOptions;
-use quorate_core::membership::{ChangeContext, MemberRecord, Membership};
+use quorate_core::policy::autocompact::{AutoCompaction, Retention};
 use quorate_core::quota::Quota;
 use quorate_core::raft::{
     Config, MSG_APP, MSG_HEARTBEAT, MSG_HEARTBEAT_RESP, MSG_SNAP, Node, RestoredState,
@@ -29,16 +29,16 @@ use tokio::sync::{mpsc, oneshot};
 use crate::actors::applier::{self, Applier, Checkpoint};
 use crate::actors::committer::BatchCommitter;
 use crate::actors::compactor::{self, Compactor};
-use crate::actors::exit::{Exit, Reason};
 use crate::actors::lease::LeaseManager;
 use crate::actors::monitor::Monitor;
 use crate::actors::peer_messages::{Members, Send};
 use crate::actors::raft::{self, RaftActor, Step};
-use crate::actors::shared::{PublishedState, Shared};
 use crate::actors::snapshotter::{self, Snapshotter};
-use crate::actors::spawn::Mailbox;
 use crate::actors::wal_writer::{Close, WalWriter};
 use crate::actors::watch::WatchHub;
+use crate::runtime::exit::{Exit, Reason};
+use crate::runtime::spawn::Mailbox;
+use crate::state::shared::{PublishedState, Shared};
 
 /// The member under test, and the leader that the test plays.
 pub const LOCAL: u64 = 1;
@@ -406,7 +406,8 @@ pub fn checkpoint(id: i64, remaining_ttl: i64) -> Command {
 
 /// Exports a snapshot of `from`, and stores its database in `to` as if received from a peer.
 pub async fn transfer(from: &Rig, to: &SnapDir, dir: &Path) -> raftpb::Snapshot {
-    let exported = crate::actors::snapshot_export::export(&from.shared, &from.applier, dir).await;
+    let exported =
+        crate::actors::applier::snapshot_export::export(&from.shared, &from.applier, dir).await;
     let mut exported = exported.expect("an export");
     let index = exported.snapshot.metadata.as_ref().expect("metadata").index;
     let mut receiver = to.receive_db(index).expect("a file");

@@ -26,8 +26,8 @@ use tokio::sync::{Mutex, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::actors::raft::{RaftActor, Requests};
-use crate::actors::shared::Shared;
-use crate::actors::spawn::{blocking, task};
+use crate::runtime::spawn::{blocking, task};
+use crate::state::shared::Shared;
 
 /// The pause after a failed write.
 const WRITE_RETRY: Duration = Duration::from_secs(60);

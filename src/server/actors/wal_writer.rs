@@ -15,8 +15,8 @@ use quorate_storage::snap_dir::{SnapDir, SnapError};
 use quorate_storage::wal::{Extent, WalError, WalLog};
 use quorate_telemetry::metrics::Metrics;
 
-use crate::actors::exit::Exit;
 use crate::actors::snapshotter;
+use crate::runtime::exit::Exit;
 
 /// Appends entries and hard state to the WAL.
 #[derive(Message)]
@@ -323,7 +323,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::actors::exit::Reason;
+    use crate::runtime::exit::Reason;
 
     const WAL: &str = "/m/wal";
     const SNAP: &str = "/m/snap";

@@ -11,7 +11,7 @@ use axum::response::Response;
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use parking_lot::Mutex;
-use quorate_core::membership::ETCD_VERSION;
+use quorate_core::cluster::membership::ETCD_VERSION;
 use quorate_core::raft::failover::{Call, Refusals};
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb::AlarmType;

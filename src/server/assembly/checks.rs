@@ -5,23 +5,23 @@ use std::time::Duration;
 
 use actix::Actor;
 use quorate_config::{Config, Gate};
-use quorate_core::membership::server_version;
+use quorate_core::cluster::membership::server_version;
 use quorate_core::repair::DamageKind;
 use quorate_core::types::Index;
 use quorate_storage::disk::OsDisk;
 use quorate_storage::repair::Marks;
 
 use crate::actors::downgrade::{self, DowngradeMonitor};
-use crate::actors::exit::Exit;
 use crate::actors::integrity::{self, CorruptionChecker, Peers};
 use crate::actors::monitor::{AlarmOptions, Monitor};
-use crate::actors::shared::Shared;
-use crate::actors::spawn::{Mailbox, task};
 use crate::member::{Actors, Member};
 use crate::peer::auto_promote;
 use crate::peer::client::Dialer;
 use crate::peer::compare::Comparison;
 use crate::peer::hashkv::HashClient;
+use crate::runtime::exit::Exit;
+use crate::runtime::spawn::{Mailbox, task};
+use crate::state::shared::Shared;
 
 /// The parts of a member that its background tasks use.
 #[derive(Clone)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_storage::disk::{DirectoryMoved, PinnedDisk};
 
-use crate::actors::spawn::blocking;
+use crate::runtime::spawn::blocking;
 
 const EVERY: Duration = Duration::from_millis(500);
 

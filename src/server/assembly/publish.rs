@@ -6,7 +6,7 @@ use std::time::Duration;
 use failpoint::failpoint;
 use quorate_config::Config;
 use quorate_config::duration::GoDuration;
-use quorate_core::cluster_version;
+use quorate_core::cluster::cluster_version;
 use quorate_core::command::{Command, LoggedCommand};
 use quorate_proto::membershippb;
 use tokio::time::Instant;

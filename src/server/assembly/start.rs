@@ -7,10 +7,10 @@ use actix::prelude::*;
 use quorate_backup::ship::Tap;
 use quorate_config::{Config, Gate, Retention};
 use quorate_core::apply::StateMachine;
-use quorate_core::autocompact::{self, AutoCompaction};
 use quorate_core::backup::backlog::Backlog;
 use quorate_core::lease::LessorOptions;
 use quorate_core::mvcc::saved_index::SavePoint;
+use quorate_core::policy::autocompact::{self, AutoCompaction};
 use quorate_core::raft::Node;
 use quorate_core::raft::failover::Announcement;
 use quorate_core::types::Index;
@@ -28,15 +28,12 @@ use crate::actors::applier::{self, Applier};
 use crate::actors::backup::{self, BackupShipper};
 use crate::actors::committer::BatchCommitter;
 use crate::actors::compactor::{self, Compactor};
-use crate::actors::exit::Exit;
 use crate::actors::lease::LeaseManager;
 use crate::actors::monitor::Monitor;
 use crate::actors::peer_messages;
 use crate::actors::raft::{self, RaftActor};
 use crate::actors::scrubber::{self, Scrubber};
-use crate::actors::shared::Shared;
 use crate::actors::snapshotter::{self, Snapshotter};
-use crate::actors::spawn::{Mailbox, Thread, Threads};
 use crate::actors::timekeeper::Timekeeper;
 use crate::actors::transport::{self, Transports};
 use crate::actors::wal_writer::{self, WalWriter};
@@ -45,6 +42,9 @@ use crate::auth::token::Tokens;
 use crate::member::{self, Actors, Member, RequestLimits};
 use crate::peer::client::Dialer;
 use crate::peer::leader_client::LeaderClient;
+use crate::runtime::exit::Exit;
+use crate::runtime::spawn::{Mailbox, Thread, Threads};
+use crate::state::shared::Shared;
 
 /// Bytes of applied entries between two snapshots, whatever `snapshot-count` says. A start reads
 /// the WAL after the last snapshot, and holds it in memory for a moment. With an engine on disk, a

@@ -1,6 +1,6 @@
 //! Makes a member the whole cluster, at its operator's request: for a cluster that has lost its quorum for good.
 
-use quorate_core::membership::{ChangeContext, MemberRecord, Membership};
+use quorate_core::cluster::membership::{ChangeContext, MemberRecord, Membership};
 use quorate_core::raft::confchange;
 use quorate_core::types::{Index, MemberId};
 use quorate_proto::raftpb;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use quorate_config::duration::GoDuration;
 use quorate_config::{Config, Url};
-use quorate_core::membership::Version;
+use quorate_core::cluster::membership::Version;
 use quorate_core::repair::lineage::Lineage;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb;
@@ -289,7 +289,7 @@ async fn check_versions(
 mod tests {
     use std::cell::RefCell;
 
-    use quorate_core::membership::MemberRecord;
+    use quorate_core::cluster::membership::MemberRecord;
     use quorate_core::types::ClusterId;
 
     use super::*;

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use actix::Addr;
 use quorate_config::{Config, url};
-use quorate_core::membership::MemberRecord;
+use quorate_core::cluster::membership::MemberRecord;
 use quorate_core::repair::Finding;
 use quorate_core::repair::trust::{Founder, Founding};
 use quorate_core::types::{ClusterId, Index, MemberId};
@@ -23,10 +23,10 @@ use tokio::time::{sleep, timeout};
 use super::BootstrapError;
 use super::prior_run::find_own;
 use crate::actors::raft::{GetStatus, RaftActor};
-use crate::actors::shared::Shared;
-use crate::actors::spawn::blocking;
 use crate::peer::cluster_info;
 use crate::peer::context::PeerContext;
+use crate::runtime::spawn::blocking;
+use crate::state::shared::Shared;
 
 /// The pause between two questions. A peer that proves nothing dials until it is stopped.
 const PAUSE: Duration = Duration::from_millis(250);

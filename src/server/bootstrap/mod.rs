@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use quorate_config::duration::GoDuration;
 use quorate_config::{ClusterState, Config, ConfigError};
-use quorate_core::membership::Version;
+use quorate_core::cluster::membership::Version;
 use quorate_core::raft::confchange::ConfChangeError;
 use quorate_core::repair::{DamageKind, Finding};
 use quorate_core::types::{ClusterId, Index, MemberId};

@@ -2,7 +2,7 @@
 
 use quorate_config::Config;
 use quorate_config::validate::initial_text;
-use quorate_core::membership::cluster_id;
+use quorate_core::cluster::membership::cluster_id;
 use quorate_discovery::DiscoveryError;
 use quorate_storage::initial_log::{InitialLog, founders, initial_log, own};
 

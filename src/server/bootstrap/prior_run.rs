@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_config::{Url, url};
-use quorate_core::membership::{ChangeContext, MemberRecord};
+use quorate_core::cluster::membership::{ChangeContext, MemberRecord};
 use quorate_core::raft::confchange;
 use quorate_core::repair::lineage::RestoreId;
 use quorate_core::repair::trust::{self, Distrust, Situation};

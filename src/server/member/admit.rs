@@ -80,8 +80,8 @@ mod tests {
     use quorate_core::types::Term;
 
     use super::*;
-    use crate::actors::shared::PublishedState;
     use crate::member::tests::silent;
+    use crate::state::shared::PublishedState;
 
     const LARGE: Cost = Cost { keys: 1, bytes: 1 << 30 };
 

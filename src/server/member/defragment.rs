@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use super::Member;
-use crate::actors::spawn::task;
+use crate::runtime::spawn::task;
 use crate::status;
 
 /// `None` until the defragmentation has finished.

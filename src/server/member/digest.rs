@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Member;
 use crate::actors::applier::StateAt;
-use crate::actors::spawn::blocking;
+use crate::runtime::spawn::blocking;
 
 /// How long a request waits for its index to be applied.
 const APPLY_WAIT: Duration = Duration::from_secs(1);
@@ -91,7 +91,7 @@ impl Member {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::actors::shared::tests::Bench;
+    use crate::state::shared::tests::Bench;
 
     fn digest(bench: &Bench, slice: Slice, budget: usize) -> (u32, i64) {
         bench.shared.read(|now, values| slice.digest(&now.store, values.view()?, budget)).unwrap()

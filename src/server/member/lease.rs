@@ -15,8 +15,8 @@ use tonic::Status;
 use super::{LeaderFuture, Member, RETRY};
 use crate::actors::lease::{GetTimeToLive, ListLeases, RenewResult, TryRenew};
 use crate::actors::request::RequestError;
-use crate::actors::shared::PublishedState;
 use crate::actors::transport::Renew;
+use crate::state::shared::PublishedState;
 use crate::status;
 
 /// This member does not track lease expiry: it is not the leader, or has not applied the first

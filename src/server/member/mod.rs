@@ -38,9 +38,9 @@ pub use self::reconfig::{ChangeError, NOT_LEARNER, peer_urls};
 pub use self::refusal::refusable;
 pub use self::usage::UsageGuard;
 pub use self::watch::WatchStream;
-use quorate_core::downgrade::{self, DowngradeError};
+use quorate_core::cluster::downgrade::{self, DowngradeError};
+use quorate_core::cluster::membership::{MemberRecord, Version, server_version};
 use quorate_core::header;
-use quorate_core::membership::{MemberRecord, Version, server_version};
 use quorate_core::mvcc::hash::KvHash;
 use quorate_core::mvcc::{ReadError, ValueReader};
 use quorate_core::quota::Quota;
@@ -51,17 +51,17 @@ use quorate_telemetry::metrics::Metrics;
 
 use crate::actors::applier::{Applier, Checkpoint};
 use crate::actors::compactor::{AwaitCompaction, Compactor};
-use crate::actors::damage::EngineFailure;
-use crate::actors::exit::Exit;
 use crate::actors::integrity::Peers;
 use crate::actors::lease::LeaseManager;
 use crate::actors::monitor::{self, Monitor};
 use crate::actors::raft::{DropWaiters, GetStatus, RaftActor};
 use crate::actors::request::RequestError;
-use crate::actors::shared::{PublishedState, Shared};
 use crate::actors::timekeeper::Timekeeper;
 use crate::actors::transport::Transports;
 use crate::actors::watch::WatchHub;
+use crate::runtime::damage::EngineFailure;
+use crate::runtime::exit::Exit;
+use crate::state::shared::{PublishedState, Shared};
 
 /// The limits and settings that apply to client requests.
 #[derive(Clone, Copy, Debug)]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorate_core::membership::MemberRecord;
+use quorate_core::cluster::membership::MemberRecord;
 use quorate_core::types::{LeaseId, MemberId};
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::Instant;

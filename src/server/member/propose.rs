@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_core::auth::access::Caller;
+use quorate_core::cluster::reconfig::{self, TimeoutCause};
 use quorate_core::command::{Command, LoggedCommand};
 use quorate_core::quota;
-use quorate_core::reconfig::{self, TimeoutCause};
 use quorate_proto::etcdserverpb as pb;
 use quorate_telemetry::metrics::RequestKind;
 use quorate_telemetry::spans::{self, TracedProposal};

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use quorate_config::Url;
 use quorate_config::duration::GoDuration;
 use quorate_core::apply::ApplyError;
-use quorate_core::membership::{
+use quorate_core::cluster::membership::{
     ChangeContext, MemberRecord, Membership, MembershipError, member_id,
 };
+use quorate_core::cluster::reconfig::{self, ReconfigError};
 use quorate_core::raft::Role;
-use quorate_core::reconfig::{self, ReconfigError};
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::{self, ConfChangeType as Type};
 use tokio::sync::oneshot;
@@ -18,7 +18,7 @@ use tonic::Status;
 use super::{Member, NoAnswer, RETRY};
 use crate::actors::raft::{ChangeConf, ConfChangeCheck, TransferLeader};
 use crate::actors::request::RequestError;
-use crate::actors::shared::Shared;
+use crate::state::shared::Shared;
 use crate::status;
 
 /// Why a membership change failed.

@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use arc_swap::Guard;
-use quorate_core::cluster_version;
-use quorate_core::membership::{Version, server_version};
+use quorate_core::cluster::cluster_version;
+use quorate_core::cluster::membership::{Version, server_version};
 use quorate_core::repair::lineage::Claim;
 use quorate_core::types::{ClusterId, Index, MemberId, Term};
 use quorate_core::v2::Timestamp;
@@ -14,9 +14,9 @@ use quorate_telemetry::metrics::Metrics;
 use quorate_telemetry::spans::Tracer;
 
 use super::{Member, RequestLimits};
-use crate::actors::peer_messages::V2Support;
-use crate::actors::shared::{PublishedState, RevisionPin};
 use crate::scheduler::Scheduler;
+use crate::state::liveness::V2Support;
+use crate::state::shared::{PublishedState, RevisionPin};
 
 /// The member and its settings.
 impl Member {

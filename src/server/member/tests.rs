@@ -5,16 +5,16 @@ use std::sync::atomic::Ordering;
 use engine_memory::Memory;
 use futures_util::future::BoxFuture;
 use quorate_core::apply::StateMachine;
+use quorate_core::cluster::membership::{MemberRecord, Membership, Version};
 use quorate_core::command::Command;
-use quorate_core::membership::{MemberRecord, Membership, Version};
 use quorate_core::types::{ClusterId, LeaseId, MemberId};
 use quorate_proto::raftpb;
 
 use super::propose::{APPLY_LAG_MAX, PRIORITY_LAG_MAX};
 use super::*;
-use crate::actors::spawn::Mailbox;
 use crate::actors::transport;
 use crate::actors::transport::tests::FakeRaft;
+use crate::runtime::spawn::Mailbox;
 
 /// A member whose actors never run, so requests get no reply.
 pub struct Silent {

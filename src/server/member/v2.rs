@@ -10,10 +10,10 @@ use quorate_core::v2::{self, Stats, TEXT_BYTES_MAX};
 use tokio::sync::oneshot;
 
 use super::Member;
+use crate::actors::applier::v2_watchers::{GetStats, StartedWatch, Watch};
 use crate::actors::raft::GetAppends;
-use crate::actors::replication_stats::AppendStats;
 use crate::actors::request::RequestError;
-use crate::actors::v2_watchers::{GetStats, StartedWatch, Watch};
+use crate::state::replication_stats::AppendStats;
 
 /// The estimated size of a v2 node without its path and value.
 const NODE_OVERHEAD: u64 = 256;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use quorate_config::Url;
-use quorate_core::membership::MemberRecord;
+use quorate_core::cluster::membership::MemberRecord;
 use quorate_core::repair::lineage::{Claim, Lineage, RestoreId};
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_telemetry::logging::with_causes;

@@ -8,7 +8,7 @@ use actix::prelude::*;
 use arc_swap::ArcSwap;
 use http::{HeaderMap, HeaderValue};
 use quorate_config::{Url, url};
-use quorate_core::membership::{ETCD_VERSION, Membership};
+use quorate_core::cluster::membership::{ETCD_VERSION, Membership};
 use quorate_core::raft::MSG_PROP;
 use quorate_core::raft::failover::Announcement;
 use quorate_core::repair::lineage::Claim;
@@ -25,9 +25,9 @@ use super::raft_routes::{member_id, text_of};
 use super::snapshot::Snapshots;
 use super::witness::Witness;
 use super::{announcement, headers, v2_api_support};
-use crate::actors::exit::Exit;
-use crate::actors::peer_messages::Liveness;
 use crate::actors::raft::{Link, SnapshotDone, Step, Unreachable};
+use crate::runtime::exit::Exit;
+use crate::state::liveness::Liveness;
 
 /// The oldest release that this release works with. Members tell each other.
 pub const MIN_CLUSTER_VERSION: &str = "3.0.0";

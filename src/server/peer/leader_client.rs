@@ -15,7 +15,7 @@ use http_body_util::Full;
 use hyper::client::conn::http1::SendRequest;
 use prost::Message as _;
 use quorate_config::Url;
-use quorate_core::membership::MemberRecord;
+use quorate_core::cluster::membership::MemberRecord;
 use quorate_core::types::{LeaseId, MemberId};
 use quorate_proto::{etcdserverpb as pb, leasepb};
 use quorate_telemetry::logging::with_causes;
@@ -25,9 +25,9 @@ use tokio::time::Instant;
 use super::client::{self, CallError, Dialer};
 use super::cluster_info;
 use super::renewals::{self, LEASES_MAX, Renewal, Renewals};
-use crate::actors::shared::Shared;
-use crate::actors::spawn::task;
 use crate::member::{ChangeError, Leader, LeaderFuture, NOT_LEARNER, NoAnswer, RETRY};
+use crate::runtime::spawn::task;
+use crate::state::shared::Shared;
 use crate::status;
 
 /// Most requests of a thread that are under way to leaders at once. Further requests wait.

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use actix::prelude::*;
 use quorate_config::{Url, url};
-use quorate_core::membership::Membership;
+use quorate_core::cluster::membership::Membership;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message as RaftMessage;
 

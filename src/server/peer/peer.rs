@@ -27,7 +27,7 @@ use super::stream::{Reader, StreamError, StreamWriter};
 use super::urls::SharedUrls;
 use super::v2_api_support;
 use crate::actors::raft::{Link, SnapshotDone, Unreachable};
-use crate::actors::spawn::task;
+use crate::runtime::spawn::task;
 
 /// Forwarded proposals that wait for raft.
 const PROPOSALS_MAX: usize = 4096;

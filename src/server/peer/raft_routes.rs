@@ -13,7 +13,7 @@ use axum::routing::{any, get};
 use http_body_util::{BodyExt, Limited};
 use prost::Message as _;
 use quorate_config::duration::GoDuration;
-use quorate_core::membership::{ETCD_VERSION, Version};
+use quorate_core::cluster::membership::{ETCD_VERSION, Version};
 use quorate_core::raft::MSG_SNAP;
 use quorate_core::repair::lineage::Claim;
 use quorate_core::repair::trust::Distrust;

@@ -10,7 +10,7 @@
 //! A follower gets a snapshot when it needs entries that the leader no longer holds in memory.
 //!
 //! 1. The leader's peer receives a `MsgSnap` from raft.
-//! 2. The applier commits all applied entries to the engine (`actors/snapshot_export.rs`). A single
+//! 2. The applier commits all applied entries to the engine (`actors/applier/snapshot_export.rs`). A single
 //!    view of the engine is written as a bbolt file. It may be newer than raft's offer.
 //! 3. The receiver stores the file as `INDEX.snap.db`, and passes the message to raft.
 //! 4. If raft accepts it, the WAL writer writes the `.snap` file, the WAL record and the hard
@@ -50,10 +50,9 @@ use super::context::PeerContext;
 use super::peer::{Peer, undelivered};
 use super::pipeline::{Connection, PostError};
 use super::v2_api_support;
-use crate::actors::applier::Applier;
+use crate::actors::applier::{Applier, snapshot_export};
 use crate::actors::raft::SnapshotDone;
-use crate::actors::shared::Shared;
-use crate::actors::snapshot_export;
+use crate::state::shared::Shared;
 
 /// Snapshots on their way at once, to all members: each is a file of the database's size.
 const SENDING_MAX: usize = 16;

@@ -20,8 +20,8 @@ use axum::response::{IntoResponse, Response};
 use futures_util::future::join_all;
 use http::{HeaderMap, Method, StatusCode, header};
 use quorate_config::Url;
+use quorate_core::cluster::membership::{MemberRecord, Version};
 use quorate_core::command::V2Request;
-use quorate_core::membership::{MemberRecord, Version};
 use quorate_core::types::MemberId;
 use quorate_core::v2;
 use quorate_proto::raftpb::Message as RaftMessage;
@@ -35,9 +35,9 @@ use super::cluster_info::{self, Versions};
 use super::context::PeerContext;
 use super::pipeline::{Connection, PostError};
 use super::raft_routes::parse_version;
-use crate::actors::peer_messages::V2Support;
 use crate::api::http::response::{method_not_allowed, text_error};
 use crate::member::Member;
+use crate::state::liveness::V2Support;
 
 /// The page on the peer port with a [`Count`]. Other servers have no such page.
 pub const PATH: &str = "/quorate/v2";

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use http::Request;
 use quorate_config::Url;
 use quorate_config::url::Scheme;
-use quorate_core::membership::MemberRecord;
+use quorate_core::cluster::membership::MemberRecord;
 use quorate_core::repair::lineage::AcceptedRollback;
 use quorate_core::repair::witness::Position;
 use quorate_core::repair::{DamageKind, Finding};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 use quorate_config::{Config, Url};
-use quorate_core::membership::MemberRecord;
+use quorate_core::cluster::membership::MemberRecord;
 use quorate_core::repair::Finding;
 use quorate_core::repair::lineage::{AcceptedRollback, Claim, Lineage};
 use quorate_core::repair::mounts::{Directory, Mounts};

@@ -31,15 +31,15 @@ use quorate_telemetry::logging::with_causes;
 use tokio::sync::mpsc;
 
 use super::wire::{self, CHUNK_BYTES, CopyRequest, PeerState, STALLED};
+use crate::actors::applier::snapshot_export;
 use crate::actors::raft::HoldLog;
 use crate::actors::request::RequestError;
-use crate::actors::shared::Shared;
-use crate::actors::snapshot_export;
-use crate::actors::spawn::task;
 use crate::api::http::response::text_error;
 use crate::member::{Actors, Member};
 use crate::peer::client::{self, Dialer};
 use crate::peer::cluster_info::peer_urls;
+use crate::runtime::spawn::task;
+use crate::state::shared::Shared;
 
 /// The parts of a member that a copy needs.
 pub struct Donor {

@@ -100,9 +100,9 @@ use quorate_telemetry::logging::with_causes;
 use quorate_telemetry::metrics::Metrics;
 
 use self::wire::CopyRequest;
-use crate::actors::spawn::blocking;
 use crate::assembly::check_ledger;
 use crate::peer::client::Dialer;
+use crate::runtime::spawn::blocking;
 
 /// The pause between two rounds of questions to the peers.
 const POLL: Duration = Duration::from_millis(250);

@@ -9,7 +9,7 @@ use axum::response::Response;
 use axum::routing::get;
 use http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
-use quorate_core::membership::MemberRecord;
+use quorate_core::cluster::membership::MemberRecord;
 use quorate_core::repair::policy::Health;
 use tokio::sync::oneshot;
 

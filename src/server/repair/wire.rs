@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Method, Request, StatusCode, header};
 use http_body_util::Full;
 use quorate_config::Url;
-use quorate_core::membership::MemberRecord;
+use quorate_core::cluster::membership::MemberRecord;
 use quorate_core::repair::lineage::Claim;
 use quorate_core::repair::mounts::Mounts;
 use quorate_core::repair::policy::Health;

@@ -21,24 +21,24 @@ use std::sync::Arc;
 
 use engine_api::{Durability, Engine, EngineError, Table};
 use engine_bbolt::{CHECKSUMS_SUFFIX, NEXT_CHECKSUMS_SUFFIX};
+use engine_built_in::Home;
 use engine_shared::replace::{beside, follow_links};
+use quorate_core::apply::StoredState;
+use quorate_core::bbolt::{BboltError, LONG_KEYS, Reader};
+use quorate_core::cluster::membership::{Membership, Version};
+use quorate_core::cluster::membership_recovery::{self, FromLogError};
+use quorate_core::cluster::storage_version::STORAGE_VERSION;
+use quorate_core::meta::CONSISTENT_INDEX;
+use quorate_core::types::{ClusterId, MemberId};
+use quorate_core::v2::ReplayError;
 use quorate_proto::raftpb;
+use quorate_telemetry::logging::list;
 
 use super::FileError;
 use super::bulk_load::{fill, foreign_buckets};
 use super::index_file::IndexFile;
 use super::snap_dir::{SnapDir, SnapError};
 use crate::disk::{OpenMode, SharedDisk};
-use engine_built_in::Home;
-use quorate_core::apply::StoredState;
-use quorate_core::bbolt::{BboltError, LONG_KEYS, Reader};
-use quorate_core::membership::{Membership, Version};
-use quorate_core::membership_recovery::{self, FromLogError};
-use quorate_core::meta::CONSISTENT_INDEX;
-use quorate_core::storage_version::STORAGE_VERSION;
-use quorate_core::types::{ClusterId, MemberId};
-use quorate_core::v2::ReplayError;
-use quorate_telemetry::logging::list;
 
 /// Opens the configured engine in a directory, which an engine without files ignores.
 pub type OpenEngine = Arc<dyn Fn(&Path) -> Result<Arc<dyn Engine>, EngineError> + Send + Sync>;

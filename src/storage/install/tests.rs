@@ -3,16 +3,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use engine_api::Batch;
 use parking_lot::Mutex;
+use quorate_config::{LogFormat, LogLevel};
+use quorate_core::bbolt::{
+    BucketSource, ExportTarget, PAGE_BYTES, Pairs, write_compact, write_tables,
+};
+use quorate_core::cluster::membership::{MemberRecord, Membership};
+use quorate_core::snap::V2Membership;
+use quorate_telemetry::logging::{Line, Logger, Sink};
 
 use super::*;
 use crate::disk::{Disk, DiskFile, OsDisk};
 use crate::test_support::{installer, open_redb, version};
-use quorate_config::{LogFormat, LogLevel};
-use quorate_core::bbolt::{BucketSource, PAGE_BYTES, Pairs, write_compact};
-use quorate_core::bbolt::{ExportTarget, write_tables};
-use quorate_core::membership::{MemberRecord, Membership};
-use quorate_core::snap::V2Membership;
-use quorate_telemetry::logging::{Line, Logger, Sink};
 
 /// A disk that stops doing anything to directories after some operations, as if the power had failed.
 #[derive(Debug)]

@@ -3,16 +3,15 @@
 use std::path::PathBuf;
 
 use engine_api::EngineError;
+use quorate_core::bbolt::{BboltError, DigestError};
+use quorate_core::cluster::membership_recovery::FromLogError;
+use quorate_core::mvcc::ReadError;
 
+use super::compare::Difference;
 use crate::FileError;
 use crate::lock::LockError;
 use crate::snap_dir::SnapError;
 use crate::wal::WalError;
-use quorate_core::bbolt::{BboltError, DigestError};
-use quorate_core::membership_recovery::FromLogError;
-use quorate_core::mvcc::ReadError;
-
-use super::compare::Difference;
 
 /// A job that fails leaves no new directory, and has not changed the files that it reads.
 #[derive(thiserror::Error, Debug)]

@@ -1,7 +1,7 @@
 //! Reads what a damaged directory still tells about its cluster. The engine stays closed, because it may crash.
 
 use prost::Message;
-use quorate_core::membership::{MemberRecord, Membership};
+use quorate_core::cluster::membership::{MemberRecord, Membership};
 use quorate_core::raft::confchange;
 use quorate_core::snap::V2Membership;
 use quorate_core::types::{ClusterId, MemberId, Term};

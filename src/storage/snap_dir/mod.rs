@@ -18,18 +18,19 @@ use quorate_proto::{raftpb, walpb};
 
 use self::scrub::checksum_name;
 pub use self::scrub::{DAMAGED_SNAPSHOT, checksum_index};
-use super::FileError;
-use crate::disk::{DiskFile, OpenMode, SharedDisk, read_file};
-use crate::spool::SYNC_BYTES;
 use quorate_core::apply::StoredState;
 use quorate_core::bbolt::{ReadAt, Reader};
-use quorate_core::membership::Membership;
+use quorate_core::cluster::membership::Membership;
 use quorate_core::snap::{
     SnapDamage, SnapName, V2Membership, db_name, decode, frame, outline, parse_db_name,
     place_of_data,
 };
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_telemetry::metrics::Metrics;
+
+use super::FileError;
+use crate::disk::{DiskFile, OpenMode, SharedDisk, read_file};
+use crate::spool::SYNC_BYTES;
 
 /// Larger data goes to the disk piece by piece, past the system's cache. Otherwise its sync would
 /// write all of it at once, and each sync of the WAL would wait for that.

@@ -300,7 +300,7 @@ mod tests {
 
     #[test]
     fn callers_are_named_by_directory_and_file() {
-        assert_eq!(short_path("src/server/actors/lease.rs"), "actors/lease.rs");
+        assert_eq!(short_path("src/server/actors/monitor.rs"), "actors/monitor.rs");
         assert_eq!(short_path("src/main.rs"), "src/main.rs");
         assert_eq!(short_path("main.rs"), "main.rs");
         assert_eq!(short_path("/a/b/c.rs"), "b/c.rs");

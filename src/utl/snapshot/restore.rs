@@ -8,7 +8,7 @@ use engine_api::Options;
 use engine_built_in::BuiltIn;
 use quorate_config::validate::parse_initial;
 use quorate_config::{Config, Url};
-use quorate_core::membership::MemberRecord;
+use quorate_core::cluster::membership::MemberRecord;
 use quorate_core::types::MemberId;
 use quorate_ctl::size;
 use quorate_server::bootstrap::resolve;

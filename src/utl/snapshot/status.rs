@@ -4,17 +4,17 @@ use std::collections::HashSet;
 use std::path::Path;
 
 use engine_api::Table;
+use quorate_core::cluster::membership::Version;
+use quorate_core::cluster::storage_version::STORAGE_VERSION;
+use quorate_core::mvcc::encoding::{parse_revision_key, peek};
 use quorate_ctl::size;
+use quorate_storage::offline::backend::Database;
+use quorate_storage::offline::job::Job;
 use rustc_hash::FxBuildHasher;
 use serde::Serialize;
 
 use crate::error::UtlError;
 use crate::output::Cell;
-use quorate_core::membership::Version;
-use quorate_core::mvcc::encoding::{parse_revision_key, peek};
-use quorate_core::storage_version::STORAGE_VERSION;
-use quorate_storage::offline::backend::Database;
-use quorate_storage::offline::job::Job;
 
 /// The content of a backup.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Debug)]

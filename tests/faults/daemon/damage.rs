@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use engine_api::{Batch, Durability, Table};
 use quorate_core::auth::ENABLED;
-use quorate_core::storage_version::STORAGE_VERSION;
+use quorate_core::cluster::storage_version::STORAGE_VERSION;
 
 use crate::kit::etcd::{Etcd, etcdctl};
 use crate::kit::process::{Setup, copy_dir, files, runtime};

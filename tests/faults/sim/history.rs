@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
 use bytes::Bytes;
+use quorate_core::cluster::storage_version::FIRST_NAMED;
 use quorate_core::event::{EventKind, History as _};
-use quorate_core::storage_version::FIRST_NAMED;
 use quorate_core::types::LeaseId;
 use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::{KeyValue, etcdserverpb as pb};
-use quorate_server::actors::shared::{PublishedState, Shared, SharedHistory};
+use quorate_server::state::shared::{PublishedState, Shared, SharedHistory};
 use rustc_hash::FxHasher;
 use tokio::time::Instant;
 

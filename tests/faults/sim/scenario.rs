@@ -9,8 +9,8 @@ use std::time::Duration;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::maintenance_server::Maintenance as _;
 use quorate_server::actors::raft::TransferLeader;
-use quorate_server::actors::shared::PublishedState;
 use quorate_server::api::grpc::maintenance::Maintenance;
+use quorate_server::state::shared::PublishedState;
 use quorate_storage::disk::Fault;
 use tokio::time::Instant;
 
@@ -121,7 +121,7 @@ pub(crate) fn simulate<F: Future<Output = ()>>(
     set_up: impl FnOnce() -> (Rc<World>, F),
 ) -> Result<Report, Violation> {
     panics::keep();
-    quorate_server::actors::spawn::block_here();
+    quorate_server::runtime::spawn::block_here();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)

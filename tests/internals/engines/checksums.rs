@@ -10,8 +10,8 @@ use engine_api::{Batch, Durability, Engine, EngineError, Options, Table};
 use engine_built_in::find;
 use engine_conformance::Rng;
 use quorate_core::apply::StoredState;
-use quorate_core::membership::Membership;
-use quorate_core::storage_version;
+use quorate_core::cluster::membership::Membership;
+use quorate_core::cluster::storage_version;
 use quorate_core::types::{ClusterId, MemberId};
 
 use crate::kit::process::{Setup, copy_dir, files, runtime};

@@ -16,7 +16,7 @@ use quorate_core::mvcc::{ReadError, ValueReader};
 use quorate_core::quota::{Quota, Sizes};
 use quorate_core::types::{ClusterId, MemberId, Revision};
 use quorate_proto::{KeyValueBytes, etcdserverpb as pb};
-use quorate_server::actors::shared::{PublishedState, Shared, SharedHistory};
+use quorate_server::state::shared::{PublishedState, Shared, SharedHistory};
 
 use crate::internals::mvcc::model::Rng;
 use crate::internals::mvcc::rig::{entry, machine};

@@ -5,9 +5,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules of `src/server/lib.rs` and `src/quorate/lib.rs`, from the lowest layer to the highest. ARCHITECTURE.md draws them.
-const LAYERS: [&str; 20] = [
+const LAYERS: [&str; 22] = [
     "scheduler",
     "audit",
+    "runtime",
+    "state",
     "actors",
     "status",
     "tls",

@@ -16,7 +16,7 @@ use bytes::BytesMut;
 use engine_api::{Batch, Durability, Engine, Options, Reclaim, Survives, Table};
 use engine_built_in::BuiltIn;
 use quorate_core::bbolt::{ExportTarget, write_tables};
-use quorate_core::durability::DURABLE_AFTER_DELETES;
+use quorate_core::policy::durability::DURABLE_AFTER_DELETES;
 
 use self::job::{BATCH_BYTES_MAX, BATCH_MAX, doing};
 pub use self::job::{Event, Job, WorkloadError};

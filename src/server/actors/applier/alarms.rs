@@ -9,7 +9,7 @@ use super::Applier;
 use crate::actors::monitor::QuotaExceeded;
 use crate::actors::raft::Requests;
 use crate::actors::request::{Proposal, ProposalResult};
-use crate::actors::spawn::task;
+use crate::runtime::spawn::task;
 
 impl Applier {
     /// Raises the alarm, because request `id` exceeded `limit`. The caller gets its `result` once

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use actix::prelude::*;
-use quorate_core::write_throttle::WriteThrottle;
+use quorate_core::policy::write_throttle::WriteThrottle;
 use tokio::time::Instant;
 
 use super::{Applier, Apply};

@@ -12,7 +12,7 @@
 //! - always with the `bbolt` engine, because other tools read its file
 //!
 //! Until a value is in the engine, reads find it in the MVCC snapshot's overlay. From 16 MiB there,
-//! the applier slows down to the speed of the engine (`src/core/write_throttle.rs`). At 64 MiB it
+//! the applier slows down to the speed of the engine (`src/core/policy/write_throttle.rs`). At 64 MiB it
 //! pauses. A small memory budget lowers both limits.
 
 use std::collections::VecDeque;
@@ -23,10 +23,10 @@ use actix::prelude::*;
 use engine_api::Durability;
 use failpoint::failpoint;
 use quorate_core::apply::Effects;
-use quorate_core::batch_rule::{Action, BatchRule, Unbatched};
-use quorate_core::durability::DurabilityPolicy;
-use quorate_core::membership::Membership;
+use quorate_core::cluster::membership::Membership;
 use quorate_core::mvcc::saved_index::Encoder;
+use quorate_core::policy::batch_rule::{Action, BatchRule, Unbatched};
+use quorate_core::policy::durability::DurabilityPolicy;
 use quorate_core::types::{Index, Term, Uptime};
 use quorate_core::v2::StoreSnapshot;
 use tokio::sync::oneshot;

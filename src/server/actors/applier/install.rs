@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use failpoint::failpoint;
-use quorate_core::durability::DurabilityPolicy;
+use quorate_core::policy::durability::DurabilityPolicy;
 use quorate_core::types::Index;
 use quorate_core::v2::Store;
 use quorate_proto::raftpb;
@@ -14,9 +14,9 @@ use super::Applier;
 use crate::actors::compactor::StoreReplaced;
 use crate::actors::lease::LeasesReplaced;
 use crate::actors::peer_messages::Members;
-use crate::actors::shared::PublishedState;
 use crate::actors::snapshotter::Installed;
 use crate::actors::watch::Events;
+use crate::state::shared::PublishedState;
 
 /// How often to repeat cancelling a defragmentation of the old engine, until it has stopped.
 const RECLAIM_ENDS: Duration = Duration::from_millis(10);

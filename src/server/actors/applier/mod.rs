@@ -24,9 +24,11 @@ mod metrics;
 mod notify;
 mod publish;
 mod save_index;
+pub mod snapshot_export;
 mod state_at;
 #[cfg(test)]
 mod tests;
+pub mod v2_watchers;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,29 +36,29 @@ use std::time::Duration;
 use actix::prelude::*;
 use quorate_backup::ship::Tap;
 use quorate_core::apply::{StateMachine, TokenChange};
-use quorate_core::membership::Membership;
+use quorate_core::cluster::membership::Membership;
 use quorate_core::mvcc::compact::Compaction;
 use quorate_core::mvcc::saved_index::SavePoint;
+use quorate_core::policy::snapshot_rule::SnapshotRule;
 use quorate_core::quota::Quota;
 use quorate_core::raft::failover::{Attempt, PendingProposals};
-use quorate_core::snapshot_rule::SnapshotRule;
 use quorate_core::types::Index;
 use quorate_proto::raftpb;
 use quorate_storage::install::Installer;
 use quorate_telemetry::metrics::Metrics;
 
+use crate::actors::applier::v2_watchers::Waiters as V2Waiters;
 use crate::actors::committer::BatchCommitter;
 use crate::actors::compactor::{Compacted, StoreReplaced};
-use crate::actors::exit::Exit;
 use crate::actors::lease::{LeaseChanges, LeasesReplaced, Promoted};
 use crate::actors::monitor::QuotaExceeded;
 use crate::actors::peer_messages::Members;
 use crate::actors::raft::{DropWaiters, RaftActor};
-use crate::actors::shared::{LocalState, Shared};
 use crate::actors::snapshotter::{Installed, TakeSnapshot};
 use crate::actors::transport::Waiter;
-use crate::actors::v2_watchers::Waiters as V2Waiters;
 use crate::actors::watch::Events;
+use crate::runtime::exit::Exit;
+use crate::state::shared::{LocalState, Shared};
 
 pub use batches::{Checkpoint, Flush, RecordSnapshot};
 pub use compact::{CompactSlice, Slice};

@@ -11,7 +11,7 @@ use quorate_core::types::Index;
 
 use super::Applier;
 use crate::actors::lease::LeaseChanges;
-use crate::actors::shared::{Divergence, LocalState, PublishedState};
+use crate::state::shared::{Divergence, LocalState, PublishedState};
 
 /// The result of comparing this member with its peers. `None` clears a divergence.
 #[derive(Message)]

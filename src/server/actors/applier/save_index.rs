@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 
 use super::Applier;
 use crate::actors::answer;
-use crate::actors::spawn::blocking;
+use crate::runtime::spawn::blocking;
 
 /// Saves the key index without throttling, if that would speed up the next start. Replies when
 /// done.

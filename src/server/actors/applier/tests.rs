@@ -5,8 +5,8 @@ use std::task::{Wake, Waker};
 
 use engine_api::{Engine, Table};
 use futures_util::StreamExt as _;
+use quorate_core::cluster::membership::Version;
 use quorate_core::command::{Command, LoggedCommand};
-use quorate_core::membership::Version;
 use quorate_core::meta::CONSISTENT_INDEX;
 use quorate_core::mvcc::ValueReader;
 use quorate_core::raft::MSG_APP_RESP;
@@ -24,11 +24,11 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::actors::lease::{GetTimeToLive, ListLeases};
-use crate::actors::shared::PublishedState;
 use crate::actors::test_support::{
     LEADER, LOCAL, PATIENCE, Rig, checkpoint, compact, db_path, grant, hang, put, transfer,
 };
 use crate::actors::watch::{Outbox, StreamRequest};
+use crate::state::shared::PublishedState;
 
 /// Starts two members with a common raft log prefix. The first one is further ahead.
 async fn apart(dirs: [&Path; 2], persistent: bool) -> (Rig, Rig) {

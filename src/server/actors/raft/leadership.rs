@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::{AdvanceTicks, EndQuarantine, RaftActor, TransferLeader};
 use crate::actors::lease::LeaderChanged;
-use crate::actors::shared::TICKS_MISSED_MAX;
+use crate::state::shared::TICKS_MISSED_MAX;
 
 /// A leader whose process was paused may have been replaced without knowing. It must not renew
 /// leases until a quorum has confirmed it.

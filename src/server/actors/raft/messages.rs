@@ -1,15 +1,15 @@
 //! The messages to the raft actor.
 
 use actix::prelude::*;
+use quorate_core::cluster::reconfig::ReconfigError;
 use quorate_core::raft::failover::Announcement;
-use quorate_core::reconfig::ReconfigError;
 use quorate_core::types::{Index, MemberId};
 use quorate_proto::raftpb;
 use tokio::sync::oneshot;
 
-use crate::actors::replication_stats::AppendStats;
 use crate::actors::request::{Proposal, ProposalResult, ReadWaiter};
 use crate::actors::transport::Waiter;
+use crate::state::replication_stats::AppendStats;
 
 /// One batch of a transport actor, or the requests of another actor.
 #[derive(Message, Default)]

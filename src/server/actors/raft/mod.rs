@@ -41,12 +41,12 @@ use quorate_telemetry::metrics::Metrics;
 use tokio::time::Instant;
 
 use crate::actors::applier::Applier;
-use crate::actors::exit::Exit;
 use crate::actors::lease::LeaderChanged;
 use crate::actors::peer_messages::Send;
-use crate::actors::replication_stats::AppendStats;
-use crate::actors::shared::Shared;
 use crate::actors::wal_writer::{APPENDS_IN_FLIGHT, WalWriter};
+use crate::runtime::exit::Exit;
+use crate::state::replication_stats::AppendStats;
+use crate::state::shared::Shared;
 use apply_queue::ApplyQueue;
 use leadership::PauseDetector;
 use persist::WalProgress;

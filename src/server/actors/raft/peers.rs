@@ -11,7 +11,7 @@ use quorate_telemetry::logging::rate_limit::Seldom;
 
 use super::{GetAppends, RaftActor, Step, Unreachable};
 use crate::actors::peer_messages::Send;
-use crate::actors::replication_stats::AppendStats;
+use crate::state::replication_stats::AppendStats;
 
 impl RaftActor {
     /// Feeds a peer's message to the node. Returns false if it proves that this member has lost WAL

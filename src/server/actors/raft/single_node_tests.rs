@@ -1,9 +1,9 @@
 //! Tests of the raft actor on a leader, which starts as the sole voter.
 
+use quorate_core::cluster::membership::{ChangeContext, MemberRecord};
+use quorate_core::cluster::reconfig::ReconfigError;
 use quorate_core::command::LoggedCommand;
-use quorate_core::membership::{ChangeContext, MemberRecord};
 use quorate_core::raft::{MSG_HEARTBEAT, MSG_HEARTBEAT_RESP, MSG_PROP};
-use quorate_core::reconfig::ReconfigError;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb;
 use tokio::sync::oneshot;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use prost::Message as _;
-use quorate_core::membership::{ChangeContext, MemberRecord};
+use quorate_core::cluster::membership::{ChangeContext, MemberRecord};
 use quorate_core::raft::{MSG_APP, MSG_APP_RESP, MSG_PROP};
 use quorate_core::types::{Index, MemberId};
 use quorate_proto::raftpb;
@@ -14,10 +14,10 @@ use tokio::sync::oneshot;
 use super::apply_queue::take_part;
 use super::*;
 use crate::actors::applier::Flush;
-use crate::actors::exit::Reason;
 use crate::actors::request::{Proposal, ProposalResult};
 use crate::actors::test_support::{LEADER, LOCAL, PATIENCE, Rig, hang};
 use crate::actors::wal_writer::Release;
+use crate::runtime::exit::Reason;
 
 /// etcd's message types `MsgReadIndex` and `MsgReadIndexResp`.
 const MSG_READ_INDEX: u32 = 15;

@@ -19,9 +19,9 @@ use std::time::Duration;
 use actix::prelude::*;
 use engine_api::EngineError;
 use quorate_config::duration::GoDuration;
-use quorate_core::reconfig::Connectivity;
+use quorate_core::cluster::reconfig::Connectivity;
+use quorate_core::policy::scrub::{Response, Schedule};
 use quorate_core::repair::{DamageKind, Finding};
-use quorate_core::scrub::{Response, Schedule};
 use quorate_core::types::MemberId;
 use quorate_storage::disk::SharedDisk;
 use quorate_storage::scrub::{DamagedFile, read_time, write_time};
@@ -31,12 +31,12 @@ use quorate_telemetry::metrics::Metrics;
 use tokio::time::{Instant, sleep};
 
 use crate::actors::applier::Applier;
-use crate::actors::exit::Exit;
 use crate::actors::raft::RaftActor;
-use crate::actors::shared::Shared;
 use crate::actors::snapshotter::Snapshotter;
-use crate::actors::spawn::blocking;
 use crate::actors::wal_writer::WalWriter;
+use crate::runtime::exit::Exit;
+use crate::runtime::spawn::blocking;
+use crate::state::shared::Shared;
 
 /// The delay before the first scrub. Right after startup, the disk is busy and the membership may
 /// be unknown.

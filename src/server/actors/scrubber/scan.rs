@@ -13,10 +13,10 @@ use quorate_telemetry::logging::with_causes;
 use quorate_telemetry::metrics::Metrics;
 
 use super::{ENGINE, SNAPSHOT, ScrubError, Scrubber, WAL};
-use crate::actors::damage::EngineFailure;
 use crate::actors::snapshotter::GetRecorded;
-use crate::actors::spawn::blocks_here;
 use crate::actors::wal_writer::GetExtent;
+use crate::runtime::damage::EngineFailure;
+use crate::runtime::spawn::blocks_here;
 
 /// A scrub sleeps one second per this many bytes, in addition to the time spent reading.
 const BYTES_PER_SECOND: f64 = (32 << 20) as f64;

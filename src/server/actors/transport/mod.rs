@@ -30,7 +30,7 @@ use crate::actors::answer;
 use crate::actors::lease::{RenewResult, Renewals};
 use crate::actors::raft::Requests;
 use crate::actors::request::{Proposal, ProposalResult, ReadWaiter, RequestError};
-use crate::actors::spawn::task;
+use crate::runtime::spawn::task;
 
 pub use replies::{ReplyBatch, Waiter};
 

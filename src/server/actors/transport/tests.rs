@@ -4,7 +4,7 @@ use parking_lot::Mutex;
 
 use super::*;
 use crate::actors::lease::LeaseManager;
-use crate::actors::spawn::Mailbox;
+use crate::runtime::spawn::Mailbox;
 
 struct Recorder(Vec<Requests>);
 

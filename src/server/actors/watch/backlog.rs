@@ -1,17 +1,14 @@
 //! Limits the memory of the events in the hub's mailbox. The applier never waits for the hub:
 //! events that do not fit are dropped, and watchers read them from history.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 
 use quorate_core::admission::MemoryPlan;
 use quorate_core::event::{Event, EventBatch};
 
 use super::Events;
-use crate::actors::shared::RevisionPin;
-
-/// The bytes of changes in the hub's mailbox. The applier adds them, and the hub subtracts them.
-#[derive(Default)]
-pub struct Backlog(AtomicUsize);
+use crate::state::hub_backlog::Backlog;
+use crate::state::shared::RevisionPin;
 
 impl Backlog {
     /// Builds a message for the hub. It omits the events if the mailbox is full.

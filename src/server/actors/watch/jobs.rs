@@ -17,9 +17,9 @@ use quorate_core::watch::{
 };
 
 use super::NO_FLOW;
-use crate::actors::exit::Exit;
-use crate::actors::shared::{RevisionPin, Shared, SharedHistory};
+use crate::runtime::exit::Exit;
 use crate::scheduler::{Pool, Reservation};
+use crate::state::shared::{RevisionPin, Shared, SharedHistory};
 
 const SLICE_BYTES: usize = Cost::SLICE.bytes as usize;
 /// A response up to this size is encoded eagerly, once for all its streams. A put of the largest

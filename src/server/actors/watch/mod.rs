@@ -36,7 +36,6 @@ use quorate_proto::etcdserverpb::WatchRequest;
 use rustc_hash::FxHashMap;
 use tokio::sync::{mpsc, oneshot};
 
-pub use self::backlog::Backlog;
 use self::jobs::Jobs;
 pub use self::jobs::{Encoded, spare};
 pub use self::outbox::Outbox;
@@ -46,10 +45,10 @@ use quorate_core::watch::{CancelReason, Hub, Job, Response, Scan, Step, StreamId
 use quorate_telemetry::metrics::Metrics;
 
 use self::retention::Retention;
-use crate::actors::exit::Exit;
-use crate::actors::shared::{RevisionPin, Shared, SharedHistory};
-use crate::actors::spawn::{blocking, task};
+use crate::runtime::exit::Exit;
+use crate::runtime::spawn::{blocking, task};
 use crate::scheduler::Reservation;
+use crate::state::shared::{RevisionPin, Shared, SharedHistory};
 
 /// Changes just applied: whole main revisions, in order, up to `revision`.
 #[derive(Message)]
@@ -61,7 +60,7 @@ pub struct Events {
     /// The revision of a compaction applied with these changes. The pin delays its deletes until
     /// the hub has pinned what its watchers need.
     pub compacted: Option<(i64, RevisionPin)>,
-    /// The bytes of the events, as the [`Backlog`] counts them.
+    /// The bytes of the events, as the [`Backlog`](crate::state::hub_backlog::Backlog) counts them.
     pub bytes: usize,
 }
 

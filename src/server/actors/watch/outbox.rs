@@ -15,7 +15,7 @@ use quorate_core::watch::{Response, StreamId};
 
 use super::jobs::{Encoded, Encoding};
 use super::{Delivered, Open, WatchHub};
-use crate::actors::shared::Shared;
+use crate::state::shared::Shared;
 
 /// The capacity that an empty queue shrinks to.
 const IDLE_CAPACITY: usize = 32;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use quorate_core::watch::{Hub, StreamId};
 
-use crate::actors::shared::{RevisionPin, Shared, SharedHistory};
+use crate::state::shared::{RevisionPin, Shared, SharedHistory};
 
 pub(super) struct Retention {
     shared: Arc<Shared>,

@@ -14,8 +14,8 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::mvccpb;
 
 use super::*;
-use crate::actors::shared::tests::Bench;
 use crate::scheduler::Scheduler;
+use crate::state::shared::tests::Bench;
 
 /// The memory for watches.
 const SHARE: usize = 4 << 20;

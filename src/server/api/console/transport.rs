@@ -15,10 +15,10 @@ use hyper_util::rt::TokioIo;
 use quorate_client::Connector;
 use tokio::io::{DuplexStream, duplex};
 
-use crate::actors::spawn::task;
 use crate::admission::memory_budget::Account;
 use crate::admission::metered_body::MeteredRequest;
 use crate::api::listener::{LocalExecutor, Services};
+use crate::runtime::spawn::task;
 
 /// The bytes that may wait in each direction.
 const BUFFER: usize = 64 << 10;

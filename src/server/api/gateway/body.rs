@@ -17,9 +17,9 @@ use tonic::codec::{DecodeBuf, Decoder};
 use tonic::{Status, Streaming};
 
 use super::too_large;
-use crate::actors::spawn::task;
 use crate::admission::memory_budget::Account;
 use crate::admission::request_charge::{RequestCharge, length_max};
+use crate::runtime::spawn::task;
 use crate::status;
 
 /// Bytes of JSON for each byte of a message. base64 makes four bytes of three, and a large request is mostly a value.

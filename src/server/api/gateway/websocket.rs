@@ -32,11 +32,11 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
 
 use super::Gateway;
-use crate::actors::spawn::task;
 use crate::admission::memory_budget::{Account, CallGuard, Charge};
 use crate::admission::progress::Direction;
 use crate::admission::request_charge::RequestCharge;
 use crate::api::http::response::text_error;
+use crate::runtime::spawn::task;
 
 /// Texts of the client that wait until the call reads them.
 const TEXTS_AHEAD: usize = 1;

@@ -450,7 +450,7 @@ pub(super) mod tests {
 
     use bytes::Bytes;
     use quorate_core::apply::StateMachine;
-    use quorate_core::membership::{MemberRecord, Membership, Version};
+    use quorate_core::cluster::membership::{MemberRecord, Membership, Version};
     use quorate_core::types::{ClusterId, MemberId};
     use quorate_proto::etcdserverpb as pb;
 

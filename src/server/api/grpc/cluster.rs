@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_core::auth::access::AccessRequest;
-use quorate_core::membership::MemberRecord;
+use quorate_core::cluster::membership::MemberRecord;
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_telemetry::metrics::Method;

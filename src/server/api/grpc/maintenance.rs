@@ -8,9 +8,9 @@ use futures_util::{TryStreamExt, stream};
 use prost::Message as _;
 use quorate_core::admission::Cost;
 use quorate_core::admission::top::Usage;
+use quorate_core::cluster::downgrade;
+use quorate_core::cluster::membership::Version;
 use quorate_core::command::Command;
-use quorate_core::downgrade;
-use quorate_core::membership::Version;
 use quorate_core::mvcc::hash::hash_all;
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
@@ -26,11 +26,11 @@ use super::deadline::{self, Deadline};
 use super::response_stream::{AbortableStream, MeteredStream, Responses, leaderless};
 use super::snapshot::Snapshots;
 use crate::access::Access;
-use crate::actors::spawn::{blocking, task};
 use crate::admission::labels_of;
 use crate::admission::memory_budget::Account;
 use crate::auth::identity::Principal;
 use crate::member::Member;
+use crate::runtime::spawn::{blocking, task};
 use crate::status;
 
 #[derive(Clone)]
@@ -83,7 +83,7 @@ impl Maintenance {
         }));
         Ok(pb::StatusResponse {
             header: member.header_of(&now),
-            version: quorate_core::membership::ETCD_VERSION.to_string(),
+            version: quorate_core::cluster::membership::ETCD_VERSION.to_string(),
             db_size: now.engine.size().map_err(storage_error)? as i64,
             leader: leader.map_or(0, |id| id.0),
             raft_index: member.committed().0,

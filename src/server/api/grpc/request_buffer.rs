@@ -17,10 +17,10 @@ use tokio::task::JoinHandle;
 use tonic::Status;
 
 use super::request_stream::PART_MAX;
-use crate::actors::spawn::task;
 use crate::admission::memory_budget::{Account, Charge};
 use crate::admission::metered_body;
 use crate::admission::request_charge::STREAM_WINDOW;
+use crate::runtime::spawn::task;
 
 /// Read at most this many bytes ahead on a stream, which is about 70,000 lease renewals.
 const BUFFER_MAX: usize = 1 << 20;

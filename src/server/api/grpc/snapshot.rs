@@ -18,9 +18,9 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tonic::Status;
 
-use crate::actors::snapshot_export::with_producer;
-use crate::actors::spawn::blocking;
+use crate::actors::applier::snapshot_export::with_producer;
 use crate::member::Member;
+use crate::runtime::spawn::blocking;
 use crate::status;
 
 /// The maximum number of snapshot bytes in one message.

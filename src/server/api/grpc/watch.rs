@@ -33,12 +33,12 @@ use super::response_stream::{MeteredStream, Responses, StreamItem, stopped_or_un
 use super::unary::{self, GrpcBody};
 use super::{failover, traced};
 use crate::access::Access;
-use crate::actors::spawn::task;
 use crate::actors::watch::{Encoded, Outbox};
 use crate::admission::metered_body::Reserved;
 use crate::admission::{flow_of, flow_of_user, labels_of};
 use crate::auth::identity::Principal;
 use crate::member::{Member, WatchStream};
+use crate::runtime::spawn::task;
 use crate::scheduler::Scheduler;
 use crate::status;
 

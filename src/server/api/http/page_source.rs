@@ -23,7 +23,7 @@ pub struct HttpMember(pub Arc<Member>);
 
 impl PageSource for HttpMember {
     fn server_version(&self) -> String {
-        quorate_core::membership::ETCD_VERSION.to_string()
+        quorate_core::cluster::membership::ETCD_VERSION.to_string()
     }
 
     fn cluster_version(&self) -> Option<String> {

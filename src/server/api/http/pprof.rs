@@ -20,7 +20,7 @@ use quorate_telemetry::profiler::{self, Encoding};
 
 use super::pages::query_values;
 use super::response::{PLAIN_TEXT, page, plain, text_error};
-use crate::actors::spawn::blocking;
+use crate::runtime::spawn::blocking;
 
 /// The length of a CPU profile, unless the request names a length.
 const SECONDS: u64 = 30;

@@ -34,8 +34,8 @@ pub use self::services::Services;
 use quorate_core::admission::MemoryPlan;
 use quorate_telemetry::metrics::Metrics;
 
-use crate::actors::spawn::task;
 use crate::admission::memory_budget::{self, Account, Budget};
+use crate::runtime::spawn::task;
 use crate::scheduler::Scheduler;
 use crate::socket::{ConnectionScoped, DetachedSocket, Security};
 

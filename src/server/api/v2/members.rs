@@ -11,7 +11,7 @@ use http_body_util::{BodyExt, Limited};
 use quorate_config::Url;
 use quorate_config::url::UrlError;
 use quorate_core::apply::ApplyError;
-use quorate_core::membership::{MemberRecord, MembershipError};
+use quorate_core::cluster::membership::{MemberRecord, MembershipError};
 use quorate_core::types::MemberId;
 use serde::Deserialize;
 

@@ -18,15 +18,17 @@ use std::sync::Arc;
 use engine_api::{Durability, Engine, EngineError, Table, View};
 use quorate_config::{Config, Url};
 use quorate_core::apply::{RestoredMachine, StateMachine, StoredState};
+use quorate_core::cluster::membership::{
+    ETCD_VERSION, Membership, REPLACE_MEMBER, Version, server_version,
+};
+use quorate_core::cluster::membership_recovery::{self, FromLogError, Votes};
+use quorate_core::cluster::storage_version::STORAGE_VERSION;
 use quorate_core::lease::min_ttl;
-use quorate_core::membership::{ETCD_VERSION, Membership, REPLACE_MEMBER, Version, server_version};
-use quorate_core::membership_recovery::{self, FromLogError, Votes};
 use quorate_core::mvcc::saved_index::SavePoint;
 use quorate_core::mvcc::{self, restore};
 use quorate_core::raft::{self, Node, RaftError};
 use quorate_core::repair::lineage::{Lineage, RestoreId};
 use quorate_core::repair::{DamageKind, Finding};
-use quorate_core::storage_version::STORAGE_VERSION;
 use quorate_core::types::{ClusterId, Index, MemberId, Term};
 use quorate_core::v2::{self, ReplayError};
 use quorate_proto::raftpb;
@@ -42,8 +44,8 @@ use quorate_storage::snap_fallback::lost_snapshot_remedy;
 use quorate_storage::wal::{RecoveredWal, WalError, WalLog, WalOptions};
 use quorate_telemetry::logging::with_causes;
 
-use crate::actors::spawn::{hand_over, together};
 use crate::bootstrap::{BootstrapError, lone_founder};
+use crate::runtime::spawn::{hand_over, together};
 
 /// Why a data directory does not make a member.
 #[derive(thiserror::Error, Debug)]
@@ -540,7 +542,7 @@ mod tests {
     use engine_memory::Memory;
     use prost::Message;
     use quorate_config::flags::DROP_V2;
-    use quorate_core::membership::MemberRecord;
+    use quorate_core::cluster::membership::MemberRecord;
     use quorate_core::mvcc::encoding::revision_key;
     use quorate_core::snap::SnapName;
     use quorate_core::types::Revision;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use quorate_config::Config;
 use quorate_config::flags::DROP_V2;
 use quorate_core::apply::StateMachine;
-use quorate_core::membership::Membership;
+use quorate_core::cluster::membership::Membership;
 use quorate_core::snap::{SnapName, V2Membership};
 use quorate_core::v2::{ReplayError, Store, Timestamp};
 use quorate_proto::raftpb;

@@ -22,10 +22,10 @@ use quorate_core::compare::{Parts, Report, names};
 
 use super::client::Dialer;
 use crate::actors::applier::{Applier, SetDiverged};
-use crate::actors::exit::Exit;
-use crate::actors::shared::{Divergence, Shared};
-use crate::actors::spawn::{blocking, blocks_here};
 use crate::member::Member;
+use crate::runtime::exit::Exit;
+use crate::runtime::spawn::{blocking, blocks_here};
+use crate::state::shared::{Divergence, Shared};
 
 /// The time from a start to the first comparison.
 const FIRST_AFTER: Duration = Duration::from_secs(5);

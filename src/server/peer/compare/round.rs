@@ -9,10 +9,10 @@ use quorate_core::types::{Index, MemberId};
 use tokio::time::{Instant, sleep};
 
 use super::wire::{Answer, Remote, SLICE_BYTES};
-use crate::actors::spawn::blocking;
 use crate::member::{Member, NoDigest};
 use crate::peer::client::Dialer;
 use crate::peer::hashkv;
+use crate::runtime::spawn::blocking;
 
 /// How often a question is adjusted for members that cannot answer it.
 const TRIES: usize = 8;

@@ -12,8 +12,8 @@ use http::{Request, StatusCode, header};
 use http_body_util::Full;
 use hyper::client::conn::http1::SendRequest;
 use quorate_config::Url;
+use quorate_core::cluster::membership::MemberRecord;
 use quorate_core::compare::{Digests, Slice};
-use quorate_core::membership::MemberRecord;
 use quorate_core::types::{ClusterId, Index, MemberId};
 use serde::{Deserialize, Serialize};
 

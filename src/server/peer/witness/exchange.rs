@@ -20,11 +20,11 @@ use quorate_core::types::MemberId;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Witness;
-use crate::actors::spawn::task;
 use crate::api::http::response::text_error;
 use crate::peer::client::{self, Dialer};
 use crate::peer::raft_routes::{member_id, text_of};
 use crate::peer::{cluster_info, headers};
+use crate::runtime::spawn::task;
 
 const PATH: &str = "/quorate/witness";
 const BODY_MAX: usize = 256;

@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use quorate_core::membership::MemberRecord;
+use quorate_core::cluster::membership::MemberRecord;
 use quorate_core::repair::lineage::RestoreId;
 use quorate_core::repair::trust::{has_run, is_after_restore};
 use quorate_core::types::MemberId;
 use quorate_storage::lineage_file::{LineageFile, SavedLineage};
 use tokio::sync::Notify;
 
-use crate::actors::shared::Shared;
-use crate::actors::spawn::blocking;
 use crate::peer::client::Dialer;
 use crate::peer::cluster_info::{self, RemoteCluster, RemoteError, peer_urls};
+use crate::runtime::spawn::blocking;
+use crate::state::shared::Shared;
 
 /// The pause between two rounds of questions. A former member dials until it is stopped.
 const PAUSE: Duration = Duration::from_millis(500);

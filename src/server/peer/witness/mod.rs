@@ -34,9 +34,9 @@ use quorate_telemetry::logging::rate_limit::Seldom;
 use self::joined::Joined;
 use super::client::Dialer;
 use super::headers;
-use crate::actors::exit::Exit;
-use crate::actors::shared::Shared;
-use crate::actors::spawn::blocking;
+use crate::runtime::exit::Exit;
+use crate::runtime::spawn::blocking;
+use crate::state::shared::Shared;
 
 /// The header with the receiver's last report, as the sender has kept it.
 pub const HEADER: &str = "X-Quorate-Witnessed";

@@ -10,26 +10,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine_api::{EngineError, View};
-use quorate_proto::{raftpb, walpb};
-use serde::{Deserialize, Serialize};
-
-use crate::FileError;
-use crate::disk::{Disk, OsDisk};
-use crate::repair::Marks;
-use crate::snap_dir::SnapDir;
-use crate::snap_fallback::{self, Fallback, lost_snapshot_remedy};
-use crate::wal::{self, newest};
-use quorate_core::membership::REPLACE_MEMBER;
+use quorate_core::cluster::membership::REPLACE_MEMBER;
 use quorate_core::repair::DamageKind;
 use quorate_core::snap::SnapName;
 use quorate_core::wal::{SegmentName, first_segment};
+use quorate_proto::{raftpb, walpb};
+use serde::{Deserialize, Serialize};
 
 use self::engine::EngineFiles;
 use super::backend::engine_of;
 use super::directory::consistency::{Consistency, DataDir, check_consistency};
 use super::directory::source::lock_shared;
+use crate::FileError;
+use crate::disk::{Disk, OsDisk};
 use crate::offline::error::OfflineError;
 use crate::offline::job::Job;
+use crate::repair::Marks;
+use crate::snap_dir::SnapDir;
+use crate::snap_fallback::{self, Fallback, lost_snapshot_remedy};
+use crate::wal::{self, newest};
 
 const SELF_REPAIR: &str =
     "a member with sound peers repairs itself at its next start, unless --auto-repair=false";

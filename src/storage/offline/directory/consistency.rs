@@ -3,17 +3,17 @@
 use std::path::Path;
 
 use engine_api::{Batch, Table, View};
+use quorate_core::apply::StoredState;
+use quorate_core::cluster::membership::Membership;
+use quorate_core::cluster::membership_recovery::{self, Votes};
+use quorate_core::cluster::storage_version::STORAGE_VERSION;
+use quorate_core::snap::db_name;
+use quorate_core::types::{ClusterId, MemberId};
 use quorate_proto::{raftpb, walpb};
 
 use crate::disk::OsDisk;
 use crate::offline::error::OfflineError;
 use crate::wal;
-use quorate_core::apply::StoredState;
-use quorate_core::membership::Membership;
-use quorate_core::membership_recovery::{self, Votes};
-use quorate_core::snap::db_name;
-use quorate_core::storage_version::STORAGE_VERSION;
-use quorate_core::types::{ClusterId, MemberId};
 
 /// A data directory, and its names in messages.
 pub struct DataDir<'a> {

@@ -27,6 +27,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use engine_api::{EngineError, Options, Table};
 
 pub use self::staging::{Checked, Rewritten, Staging, raise_revision};
+use engine_built_in::BuiltIn;
+use quorate_core::bbolt::{DigestError, ReadAt, has_digest, hex, verify_digest_with};
+use quorate_core::cluster::membership::MemberRecord;
+use quorate_core::types::MemberId;
+
 use crate::FileError;
 use crate::bulk_load::foreign_buckets;
 use crate::offline::backend::{Backend, NamedEngine};
@@ -34,10 +39,6 @@ use crate::offline::directory::copy::{check_free_space, copy_part, create_dir};
 use crate::offline::error::OfflineError;
 use crate::offline::job::Job;
 use crate::sha::FastSha;
-use engine_built_in::BuiltIn;
-use quorate_core::bbolt::{DigestError, ReadAt, has_digest, hex, verify_digest_with};
-use quorate_core::membership::MemberRecord;
-use quorate_core::types::MemberId;
 
 /// The plan of a restore: the source, and the new member.
 #[derive(Debug)]

@@ -6,6 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use engine_api::{Batch, Durability, EngineError, Table, View};
+use quorate_core::cluster::membership::MemberRecord;
+use quorate_core::meta::{CONF_STATE, CONSISTENT_INDEX, TERM, conf_state_json};
+use quorate_core::mvcc::compact::SCHEDULED;
+use quorate_core::mvcc::encoding::{parse_revision_key, revision_key};
+use quorate_core::snap::{V2Member, V2Membership};
+use quorate_core::types::{MemberId, Revision};
+use quorate_core::wal::SegmentName;
 use quorate_proto::{raftpb, walpb};
 
 use super::wal_dir::WalDir;
@@ -20,13 +27,6 @@ use crate::offline::job::Job;
 use crate::offline::owner::AsOwner;
 use crate::snap_dir::SnapDir;
 use crate::wal::{self, WalLog, WalOptions};
-use quorate_core::membership::MemberRecord;
-use quorate_core::meta::{CONF_STATE, CONSISTENT_INDEX, TERM, conf_state_json};
-use quorate_core::mvcc::compact::SCHEDULED;
-use quorate_core::mvcc::encoding::{parse_revision_key, revision_key};
-use quorate_core::snap::{V2Member, V2Membership};
-use quorate_core::types::{MemberId, Revision};
-use quorate_core::wal::SegmentName;
 
 /// A plan whose engine and WAL directory will do. Nothing has changed yet.
 pub struct Checked<'a> {

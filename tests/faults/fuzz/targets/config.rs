@@ -10,7 +10,7 @@ use quorate_config::slot::parse_options;
 use quorate_config::{
     Asked, AuthToken, CompactionMode, Config, Retention, Surroundings, Url, duration,
 };
-use quorate_core::membership::Version;
+use quorate_core::cluster::membership::Version;
 use quorate_core::snap::{SnapName, db_name, parse_db_name};
 use quorate_core::wal::SegmentName;
 use tempfile::TempDir;

@@ -9,7 +9,7 @@ use engine_memory::Memory;
 use quorate_backup::read::{Backup, Listed, Replica};
 use quorate_core::backup::choice::Moment;
 use quorate_core::backup::layout::Name;
-use quorate_server::actors::shared::PublishedState;
+use quorate_server::state::shared::PublishedState;
 use quorate_storage::offline::backend::NamedEngine;
 use quorate_storage::offline::job::{Job, Progress};
 use tokio::time::{Instant, sleep};

@@ -9,11 +9,8 @@ use quorate_config::{Config, Gate, Url};
 use quorate_core::raft::Node;
 use quorate_core::repair::witness::Position;
 use quorate_core::types::Index;
-use quorate_server::actors::exit::{Exit, Reason};
 use quorate_server::actors::monitor::Monitor;
 use quorate_server::actors::peer_messages::MAILBOX;
-use quorate_server::actors::shared::{PublishedState, Shared};
-use quorate_server::actors::spawn::{Mailbox, Threads};
 use quorate_server::assembly::{
     self, Checks, Dependencies, MemberStorage, PeerHandles, RecoveredMember, StartedMember,
 };
@@ -25,6 +22,9 @@ use quorate_server::peer::questions;
 use quorate_server::peer::snapshot::{FromEngine, Snapshots};
 use quorate_server::peer::witness::{self, Witness};
 use quorate_server::repair::donor::{self, Donor};
+use quorate_server::runtime::exit::{Exit, Reason};
+use quorate_server::runtime::spawn::{Mailbox, Threads};
+use quorate_server::state::shared::{PublishedState, Shared};
 use quorate_storage::repair::Marks;
 use quorate_storage::snap_dir::SnapDir;
 use quorate_telemetry::metrics::Metrics;

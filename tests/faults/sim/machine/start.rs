@@ -11,7 +11,7 @@ use std::time::Duration;
 use engine_api::Table;
 use engine_built_in::Home;
 use quorate_config::{Config, Url};
-use quorate_core::membership::server_version;
+use quorate_core::cluster::membership::server_version;
 use quorate_core::meta::CONSISTENT_INDEX;
 use quorate_core::repair::{DamageKind, Finding};
 use quorate_core::v2::Timestamp;

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Wake};
 
 use futures_util::task::AtomicWaker;
-use quorate_server::actors::spawn::{Thread, Threads};
+use quorate_server::runtime::spawn::{Thread, Threads};
 use tokio::task::LocalSet;
 use tokio::time::Instant;
 

@@ -12,8 +12,8 @@ use fastrand::Rng;
 use quorate_core::apply::ApplyError;
 use quorate_core::command::V2Request;
 use quorate_core::v2::{Deadline, Event, HISTORY_EVENTS, Path, Reply, Timestamp, View, Watch};
+use quorate_server::actors::applier::v2_watchers::Events;
 use quorate_server::actors::request::RequestError;
-use quorate_server::actors::v2_watchers::Events;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::record::Record;

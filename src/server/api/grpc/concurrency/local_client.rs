@@ -18,8 +18,8 @@ use tonic::{Code, Extensions, Request, Response, Status};
 use super::contender::{Attempt, Contender, Entry, Lease};
 use super::queue::{Queue, created_at, op};
 use crate::access::Access;
-use crate::actors::spawn::task;
 use crate::api::grpc::{InternalCall, RequestContext, Responses, kv, lease, watch};
+use crate::runtime::spawn::task;
 use crate::status;
 
 /// The TTL in seconds of the lease that is granted when the client supplies none. The member does

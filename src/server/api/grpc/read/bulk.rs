@@ -14,8 +14,8 @@ use tokio::time::timeout_at;
 use tonic::Status;
 
 use super::cursor::{Cursor, Rows, memory_of};
-use crate::actors::shared::RevisionPin;
 use crate::scheduler::Reservation;
+use crate::state::shared::RevisionPin;
 
 /// hyper buffers about this many pieces of a response before it waits for the client.
 const PIECES_IN_FLIGHT: usize = 3;

@@ -14,9 +14,9 @@ use quorate_proto::KeyValueBytes;
 use tonic::Status;
 
 use super::{Reader, permission_for};
-use crate::actors::shared::RevisionPin;
 use crate::member::Member;
 use crate::scheduler::Reservation;
+use crate::state::shared::RevisionPin;
 use crate::status;
 
 pub type Rows = Vec<KeyValueBytes>;

@@ -17,11 +17,11 @@ use tonic::Status;
 use super::Reader;
 use super::bulk::{BulkRead, RowSource, Sizes, SortMemory};
 use super::cursor::{Cursor, Rows, memory_of};
-use crate::actors::shared::RevisionPin;
 use crate::admission::{first_key, labels_of};
 use crate::api::grpc::unary::RESPONSE_MAX;
 use crate::member::UsageGuard;
 use crate::scheduler::Reservation;
+use crate::state::shared::RevisionPin;
 use crate::status;
 
 /// Buffer at most this many bytes of rows. That is enough for one page of a Kubernetes list.

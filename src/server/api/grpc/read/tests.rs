@@ -6,8 +6,8 @@ use engine_memory::Memory;
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use prost::Message;
 use quorate_core::apply::{Effects, StateMachine};
+use quorate_core::cluster::membership::{Membership, Version};
 use quorate_core::command::{Command, LoggedCommand};
-use quorate_core::membership::{Membership, Version};
 use quorate_core::mvcc::ValueReader;
 use quorate_core::mvcc::range::Cutoff;
 use quorate_core::mvcc::write_cost::reply_query;
@@ -19,10 +19,10 @@ use quorate_proto::{etcdserverpb as pb, raftpb};
 
 use super::*;
 use crate::access::tests::test_access;
-use crate::actors::shared::PublishedState;
 use crate::actors::test_support::put;
 use crate::admission::metered_body::PREFIX;
 use crate::member::tests::silent_over;
+use crate::state::shared::PublishedState;
 
 const KEYS: u64 = 3000;
 const OTHER: Flow = Flow { user: 1, connection: 1 };

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engine_api::Table;
+use quorate_core::cluster::storage_version::STORAGE_VERSION;
 use quorate_core::meta::CONSISTENT_INDEX;
 use quorate_core::repair::DamageKind;
-use quorate_core::storage_version::STORAGE_VERSION;
 use quorate_proto::etcdserverpb as pb;
 use quorate_sim::client::Client;
 use quorate_sim::damage::inject::{self, Backup, disk};

@@ -1,7 +1,7 @@
 //! Tells whether etcd may still read what this cluster writes.
 
-use quorate_core::cluster_version;
-use quorate_core::membership::{Version, server_version};
+use quorate_core::cluster::cluster_version;
+use quorate_core::cluster::membership::{Version, server_version};
 use quorate_core::types::MemberId;
 
 use super::Shared;

@@ -3,7 +3,7 @@
 //! A snapshot becomes due after `--snapshot-count` entries, after a number of bytes, or on request.
 //! It is taken at the next durable batch, because it lets older WAL segments be deleted.
 
-use super::types::Index;
+use crate::types::Index;
 
 /// Writing this many v2 nodes takes a few milliseconds, so they do not delay a snapshot.
 const FEW_V2_NODES: u64 = 2000;

@@ -9,9 +9,9 @@ use quorate_core::types::LeaseId;
 
 use crate::actors::lease::LeaseManager;
 use crate::actors::request::{AppliedReply, ProposalResult};
-use crate::actors::shared::PublishedState;
-use crate::actors::spawn::blocking;
 use crate::audit::{AuditLog, Class, Client, Outcome, Record, Subject};
+use crate::runtime::spawn::blocking;
+use crate::state::shared::PublishedState;
 
 /// The lines of a larger lease are built on another thread, so that keep-alives do not wait.
 const INLINE_KEYS_MAX: usize = 1000;

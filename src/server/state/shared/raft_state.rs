@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_core::reconfig::Leadership;
+use quorate_core::cluster::reconfig::Leadership;
 use quorate_core::types::{MemberId, Term, Uptime};
 use tokio::sync::Notify;
 
@@ -162,7 +162,7 @@ impl Shared {
     }
 
     /// The leader, and the times of its election and of the last loss of a leader, for
-    /// [`quorate_core::reconfig::timeout_cause`].
+    /// [`quorate_core::cluster::reconfig::timeout_cause`].
     pub fn leadership(&self) -> Leadership {
         let times = *self.raft.times.lock();
         Leadership {

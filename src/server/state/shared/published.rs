@@ -6,15 +6,15 @@ use engine_api::Engine;
 use quorate_core::alarm::Alarms;
 use quorate_core::apply::{Effects, StateMachine};
 use quorate_core::auth::AuthStore;
+use quorate_core::cluster::membership::Membership;
 use quorate_core::lease::LeaseTable;
-use quorate_core::membership::Membership;
 use quorate_core::mvcc::Snapshot;
 use quorate_core::mvcc::hash::CompactionHashes;
 use quorate_core::types::{Index, Term};
 use quorate_core::v2;
 use tokio::sync::mpsc;
 
-use crate::actors::value_cache::ValueCache;
+use crate::state::value_cache::ValueCache;
 
 /// An immutable snapshot of all replicated state, with the engine that holds its values. Readers
 /// load both atomically, so they match even while a leader's snapshot replaces the engine.

@@ -15,8 +15,8 @@ use quorate_storage::outgoing::{Database, Producer, STALL_TIMEOUT};
 use tokio::sync::oneshot;
 
 use crate::actors::applier::{Applier, Flush};
-use crate::actors::shared::{PublishedState, Shared};
-use crate::actors::spawn::{blocking, blocks_here};
+use crate::runtime::spawn::{blocking, blocks_here};
+use crate::state::shared::{PublishedState, Shared};
 
 /// Exports a snapshot for a peer, with at least all entries that were applied before this call. Its
 /// temporary file goes into `dir`, and is removed on failure.
@@ -119,12 +119,12 @@ mod tests {
 
     use engine_api::{Table, View};
     use quorate_core::bbolt::{Reader, write_tables};
-    use quorate_core::cluster_version::CLUSTER_VERSION;
+    use quorate_core::cluster::cluster_version::CLUSTER_VERSION;
+    use quorate_core::cluster::storage_version::STORAGE_VERSION;
     use quorate_core::command::Command;
     use quorate_core::meta::CONSISTENT_INDEX;
     use quorate_core::mvcc::compact::FINISHED;
     use quorate_core::snap::V2Membership;
-    use quorate_core::storage_version::STORAGE_VERSION;
     use quorate_proto::etcdserverpb as pb;
 
     use super::*;

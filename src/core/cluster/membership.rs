@@ -6,7 +6,7 @@ use quorate_proto::raftpb;
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
-use super::types::{ClusterId, MemberId};
+use crate::types::{ClusterId, MemberId};
 
 fn first_eight_bytes(digest: impl AsRef<[u8]>) -> u64 {
     u64::from_be_bytes(digest.as_ref()[..8].try_into().expect("SHA-1 has 20 bytes"))
@@ -64,7 +64,7 @@ pub struct MemberRecord {
 }
 
 /// Go writes an empty list as `null`.
-pub(super) fn null_is_empty<'de, D: serde::Deserializer<'de>>(
+pub(crate) fn null_is_empty<'de, D: serde::Deserializer<'de>>(
     from: D,
 ) -> Result<Vec<String>, D::Error> {
     Ok(Option::deserialize(from)?.unwrap_or_default())

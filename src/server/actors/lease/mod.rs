@@ -17,6 +17,8 @@
 //! The revoke of an expired lease is proposed as the user `root`, because it needs write permission
 //! for the lease's keys. A member's other internal proposals carry no user.
 
+pub mod audit;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,12 +41,12 @@ use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
 
 use crate::actors::answer;
-use crate::actors::lease_audit::Expiry;
+use crate::actors::lease::audit::Expiry;
 use crate::actors::raft::{LeaderProposals, RaftActor};
 use crate::actors::request::{Proposal, ProposalResult};
-use crate::actors::shared::Shared;
-use crate::actors::spawn::task;
 use crate::audit::AuditLog;
+use crate::runtime::spawn::task;
+use crate::state::shared::Shared;
 
 /// Applied grants, revokes and checkpoints, in raft log order.
 #[derive(Message)]
@@ -426,9 +428,9 @@ mod tests {
     use quorate_core::lease::REVOKES_IN_FLIGHT;
 
     use super::*;
-    use crate::actors::shared::tests::Bench;
-    use crate::actors::spawn::Mailbox;
     use crate::actors::test_support::{PATIENCE, Rig, checkpoint, grant};
+    use crate::runtime::spawn::Mailbox;
+    use crate::state::shared::tests::Bench;
 
     /// A lagging applier also sends `Promoted` for older terms.
     #[test]

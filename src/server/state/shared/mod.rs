@@ -39,10 +39,10 @@ use arc_swap::ArcSwap;
 use engine_api::Engine;
 use parking_lot::Mutex;
 use quorate_core::admission::MemoryPlan;
-use quorate_core::membership::Version;
+use quorate_core::cluster::membership::Version;
+use quorate_core::cluster::reconfig::{Connectivity, STABLE_AFTER};
 use quorate_core::mvcc::hash::KvHash;
 use quorate_core::mvcc::{ReadError, ValueReader};
-use quorate_core::reconfig::{Connectivity, STABLE_AFTER};
 use quorate_core::repair::lineage::{Claim, Lineage};
 use quorate_core::repair::trust::{self, Situation};
 use quorate_core::repair::witness::{Ledger, Report};
@@ -52,11 +52,11 @@ use quorate_telemetry::metrics::{InFlight, Metrics};
 use quorate_telemetry::spans::Tracer;
 use tokio::time::Instant;
 
-use crate::actors::exit::Exit;
-use crate::actors::peer_messages::Liveness;
-use crate::actors::spawn::blocks_here;
-use crate::actors::watch::Backlog;
+use crate::runtime::exit::Exit;
+use crate::runtime::spawn::blocks_here;
 use crate::scheduler::Scheduler;
+use crate::state::hub_backlog::Backlog;
+use crate::state::liveness::Liveness;
 
 pub use clock::system_time;
 pub use history::SharedHistory;

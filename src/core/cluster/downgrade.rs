@@ -1,13 +1,13 @@
 //! Decides about downgrades, which prepare a cluster for members of the release before it.
 //!
 //! An entry of the raft log enables a downgrade. The leader then lowers the version of the cluster
-//! to the target ([`cluster_version`](super::cluster_version)), and every member is replaced by a
+//! to the target ([`cluster_version`](crate::cluster::cluster_version)), and every member is replaced by a
 //! server of the target. When all members run the target, another entry ends the downgrade.
 
 use serde::{Deserialize, Serialize};
 
-use super::membership::{Membership, Version};
-use super::types::MemberId;
+use crate::cluster::membership::{Membership, Version};
+use crate::types::MemberId;
 
 /// Key of the `cluster` table.
 pub const DOWNGRADE: &[u8] = b"downgrade";

@@ -4,7 +4,7 @@ use quorate_core::types::{Index, MemberId};
 use quorate_core::v2;
 
 use super::Shared;
-use crate::actors::peer_messages::V2Support;
+use crate::state::liveness::V2Support;
 
 impl Shared {
     /// Returns the v2 tree at `index`, if that is the index of one of the last two engine batches.

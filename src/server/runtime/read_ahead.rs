@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use quorate_storage::page_cache::ReadAheadQueue;
 
-use crate::actors::spawn::{blocking, task};
+use crate::runtime::spawn::{blocking, task};
 
 /// The approximate startup time per key without a saved index, on a fast disk. Waiting longer would
 /// cancel the benefit of the saved index.

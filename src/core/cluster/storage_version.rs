@@ -6,9 +6,9 @@
 use engine_api::{Batch, EngineError, Table, View};
 use quorate_proto::raftpb;
 
-use super::command::{Command, LoggedCommand};
-use super::membership::Version;
-use super::meta::TERM;
+use crate::cluster::membership::Version;
+use crate::command::{Command, LoggedCommand};
+use crate::meta::TERM;
 
 /// Key of the table `meta`. A member writes the row for itself, once the cluster's version is 3.6 or later.
 pub const STORAGE_VERSION: &[u8] = b"storageVersion";

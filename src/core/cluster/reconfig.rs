@@ -3,8 +3,8 @@
 //! The strict check keeps an operator from a change that would cost the cluster its quorum. It uses the state that the
 //! asked member can see. The change itself is checked again when it is applied, in the same way on every member.
 
-use super::membership::Membership;
-use super::types::{Index, MemberId};
+use crate::cluster::membership::Membership;
+use crate::types::{Index, MemberId};
 
 /// Why a change is refused before it is proposed.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,7 +36,7 @@ pub fn quorum(n: usize) -> usize {
     n / 2 + 1
 }
 
-fn voters(members: &Membership) -> impl Iterator<Item = &super::membership::MemberRecord> {
+fn voters(members: &Membership) -> impl Iterator<Item = &crate::cluster::membership::MemberRecord> {
     members.members().filter(|member| !member.is_learner)
 }
 
@@ -179,7 +179,7 @@ pub fn timeout_cause(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::membership::MemberRecord;
+    use crate::cluster::membership::MemberRecord;
     use crate::types::ClusterId;
 
     /// Members from 1 on; this member is 1. `s` is a started voter, `n` a voter that never ran, `l` a learner.

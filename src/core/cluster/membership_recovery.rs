@@ -16,7 +16,7 @@ use engine_api::{Batch, Table};
 use quorate_proto::raftpb;
 
 use crate::apply::StoredState;
-use crate::membership::{MemberRecord, Membership};
+use crate::cluster::membership::{MemberRecord, Membership};
 use crate::meta::TERM;
 use crate::raft::confchange::{self, ConfChangeError};
 use crate::snap::V2Membership;
@@ -233,7 +233,7 @@ mod tests {
     use raftpb::ConfChangeType as Type;
 
     use super::*;
-    use crate::membership::ChangeContext;
+    use crate::cluster::membership::ChangeContext;
     use crate::snap::V2Member;
     use crate::types::{ClusterId, Term};
 

@@ -1,7 +1,7 @@
 //! Decides the version of the cluster, and the form in which its raft log can store this version.
 
-use super::downgrade;
-use super::membership::Version;
+use crate::cluster::downgrade;
+use crate::cluster::membership::Version;
 
 /// Key of the table `cluster`.
 pub const CLUSTER_VERSION: &[u8] = b"clusterVersion";

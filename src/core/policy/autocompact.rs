@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::types::Uptime;
+use crate::types::Uptime;
 
 const HOUR_MS: u64 = 3_600_000;
 const REVISION_INTERVAL_MS: u64 = 300_000;

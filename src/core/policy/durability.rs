@@ -11,7 +11,7 @@
 
 use engine_api::Durability;
 
-use super::types::Uptime;
+use crate::types::Uptime;
 
 /// Buffered batches are synced this long after the previous durable batch.
 pub const DURABLE_AFTER_MS: u64 = 10_000;

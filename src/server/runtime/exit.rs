@@ -8,7 +8,7 @@ use quorate_core::repair::{DamageKind, Finding};
 use quorate_telemetry::logging::with_causes;
 use tokio::sync::mpsc;
 
-use crate::actors::damage::EngineFailure;
+use crate::runtime::damage::EngineFailure;
 
 /// Why the member stops by itself.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -2,7 +2,7 @@
 //!
 //! It is keyed by revision, and needs no invalidation: a revision's value never changes, and reads
 //! of compacted revisions are rejected before they get here. When a snapshot from the leader
-//! replaces the store, [`PublishedState`](super::shared::PublishedState) starts with an empty
+//! replaces the store, [`PublishedState`](crate::state::shared::PublishedState) starts with an empty
 //! cache.
 //!
 //! Eviction uses the CLOCK algorithm. A full cache admits a value from a read only on its second
@@ -210,7 +210,7 @@ mod tests {
     use quorate_core::mvcc::encoding::revision_key;
 
     use super::*;
-    use crate::actors::shared::tests::Bench;
+    use crate::state::shared::tests::Bench;
 
     const BUDGET: usize = 1 << 20;
     /// The cache holds 2048 values of this size.
