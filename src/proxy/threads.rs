@@ -28,7 +28,7 @@ impl Threads {
                 let handle = runtime.handle().clone();
                 thread::Builder::new().name(format!("proxy-{number}")).spawn(move || {
                     // Members and clients on the same machine do the same, and would go first each time.
-                    quorate_sched::prompt();
+                    quorate_priority::prompt();
                     runtime.block_on(std::future::pending::<()>());
                 })?;
                 Ok(handle)

@@ -372,6 +372,7 @@ impl Security {
 mod tests {
     use std::sync::Arc;
 
+    use pki::{Authority, Issued, Leaf, replace};
     use quorate_config::Config;
     use quorate_telemetry::metrics::Metrics;
     use rustls::ClientConfig;
@@ -382,7 +383,6 @@ mod tests {
     use tokio_rustls::TlsConnector;
 
     use super::*;
-    use crate::tls::tests::pki::{Authority, Issued, Leaf, replace};
 
     const PATIENCE: Duration = Duration::from_secs(20);
 

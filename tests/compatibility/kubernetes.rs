@@ -2,11 +2,11 @@
 
 use std::process::Command;
 
+use pki::Leaf;
 use serde_json::{Value, json};
 
 use crate::kit::apiserver::{ApiServer, Watch, version};
 use crate::kit::deck::{Deck, shows};
-use crate::kit::pki::Leaf;
 use crate::kit::process::BINARY;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;

@@ -11,13 +11,13 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use pki::Leaf;
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::time::timeout;
 
 use crate::kit::Process;
 use crate::kit::deck::{Deck, flag};
-use crate::kit::pki::Leaf;
 use crate::kit::ports::free_port;
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::{PATIENCE, wait_for};

@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use pki::{Authority, Files, Issued, Leaf};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 use tempfile::TempDir;
 
-use crate::kit::pki::{self, Authority, Files, Issued, Leaf};
 use crate::kit::rig::cluster::Options;
 use crate::kit::rig::secure::{Connector, Secure};
 

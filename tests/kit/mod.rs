@@ -12,7 +12,6 @@ pub mod login;
 pub mod manual;
 pub mod page;
 pub mod peers;
-pub mod pki;
 pub mod process;
 pub mod raw;
 pub mod record;

@@ -201,7 +201,7 @@ impl Session {
                 .name(format!("bench-{thread}"))
                 .spawn(move || {
                     // Otherwise the thread would measure its own wait for a CPU.
-                    quorate_sched::prompt();
+                    quorate_priority::prompt();
                     context.main(receiver)
                 })
                 .map_err(BenchError::Runtime)?;

@@ -19,9 +19,6 @@ use super::*;
 mod ended;
 mod unread;
 
-#[path = "../../../tests/kit/pki/mod.rs"]
-mod pki;
-
 use pki::{Authority, Leaf, replace};
 
 /// A request as it came.

@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use pki::certificates::{Case, Cases};
+use pki::{Authority, Issued, Leaf, replace};
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -14,12 +16,6 @@ use super::crl::RevocationLists;
 use super::files::Roots;
 use super::verify::{ClientVerifier, ServerVerifier};
 use super::*;
-
-#[path = "../../../tests/kit/pki/mod.rs"]
-mod pki;
-
-use pki::certificates::{Case, Cases};
-use pki::{Authority, Issued, Leaf, replace};
 
 fn chain(issued: &Issued) -> Vec<CertificateDer<'static>> {
     CertificateDer::pem_slice_iter(issued.chain.as_bytes()).map(|c| c.unwrap()).collect()

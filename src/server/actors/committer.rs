@@ -109,7 +109,7 @@ impl Actor for BatchCommitter {
         // Keep the nice value: under overload, writes are throttled to this thread's speed. In the
         // simulator, the thread is shared, so leave it alone.
         if !blocks_here() {
-            quorate_sched::patient();
+            quorate_priority::patient();
         }
         self.add_checksums(ctx);
     }

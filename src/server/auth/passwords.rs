@@ -167,7 +167,7 @@ impl Drop for Passwords {
 }
 
 fn work(inner: &Inner) {
-    quorate_sched::lower_priority(NICE);
+    quorate_priority::lower_priority(NICE);
     let mut queue = inner.queue.lock();
     loop {
         if let Some(job) = queue.waiting.pop_front() {

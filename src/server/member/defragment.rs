@@ -85,7 +85,7 @@ async fn begin(member: Arc<Member>, end: watch::Sender<DefragResult>) {
     let spawned = std::thread::Builder::new().name("defragment".into()).spawn(move || {
         // Normal priority, since the copy throttles itself. With less than an equal share of a busy
         // CPU, its clients would time out.
-        quorate_sched::lower_priority(0);
+        quorate_priority::lower_priority(0);
         let ended = run(&member);
         end.send_replace(Some(ended));
     });

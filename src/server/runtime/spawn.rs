@@ -87,7 +87,7 @@ impl Threads for Arbiters {
 thread_local! {
     static BLOCKS_HERE: Cell<bool> = const { Cell::new(false) };
     /// Lowers the priority of a blocking-pool thread on first use.
-    static LOW_PRIORITY: () = quorate_sched::lower_priority(5);
+    static LOW_PRIORITY: () = quorate_priority::lower_priority(5);
 }
 
 /// Makes [`blocking`] run its work on this thread from now on, so that a simulation is
@@ -176,7 +176,7 @@ pub fn hand_over<T: Send>(
 pub fn arbiter(name: &'static str) -> Arbiter {
     let arbiter = Arbiter::new();
     arbiter.spawn_fn(move || {
-        quorate_sched::prompt();
+        quorate_priority::prompt();
         // The name only helps debugging, so a failure is ignored.
         let name = std::ffi::CString::new(name).expect("names have no zero byte");
         nix::sys::prctl::set_name(&name).ok();

@@ -65,8 +65,8 @@ impl Scheduler {
             oversize_responses: Pool::new("oversize_responses", "watch", 1),
             small_writes: Pool::new("small_writes", "proposals", window),
             bulk_writes: Pool::new("bulk_writes", "proposals", window),
-            small_readers: Readers::new("small_reads", small, quorate_sched::prompt),
-            bulk_readers: Readers::new("bulk_reads", bulk, || quorate_sched::lower_priority(5)),
+            small_readers: Readers::new("small_reads", small, quorate_priority::prompt),
+            bulk_readers: Readers::new("bulk_reads", bulk, || quorate_priority::lower_priority(5)),
         })
     }
 

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use pki::{Authority, Issued, Leaf, replace};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     PKCS_ECDSA_P256_SHA256, PKCS_RSA_SHA256,
@@ -23,11 +24,6 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
 use super::*;
-
-#[path = "../../../tests/kit/pki/mod.rs"]
-pub(crate) mod pki;
-
-use pki::{Authority, Issued, Leaf, replace};
 
 /// How long a test waits for an effect of the next look at the files.
 const PATIENCE: Duration = Duration::from_secs(20);

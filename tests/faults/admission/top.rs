@@ -4,12 +4,12 @@ use std::process::{Command, Output};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use pki::Leaf;
 use quorate_proto::etcdserverpb as pb;
 use serde_json::{Value, json};
 
 use crate::features::proxy::Front;
 use crate::kit::deck::{Deck, shows};
-use crate::kit::pki::Leaf;
 use crate::kit::ports::free_address;
 use crate::kit::process::BINARY;
 use crate::kit::rig::cluster::{Cluster, Options};

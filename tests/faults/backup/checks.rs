@@ -21,7 +21,7 @@ fn flip(path: &Path) {
     let mut bytes = fs::read(path).unwrap();
     let at = bytes.len() * 2 / 3;
     bytes[at] ^= 4;
-    crate::kit::pki::replace(path, &bytes);
+    pki::replace(path, &bytes);
 }
 
 /// The objects in a folder of a history, the newest first.

@@ -119,7 +119,7 @@ fn no_log_has_the_credentials() {
     store.url += &format!("&credentials-file={}", file.display());
     let save = |more: &str| {
         let keys = format!("aws_access_key_id={key_id}\naws_secret_access_key={}", s3::SECRET);
-        crate::kit::pki::replace(&file, format!("[default]\n{keys}\n{more}\n").as_bytes());
+        pki::replace(&file, format!("[default]\n{keys}\n{more}\n").as_bytes());
     };
     with_own_cluster(async {
         save(&format!("aws_session_token={TOKEN}"));

@@ -3,6 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use pki::Leaf;
+
 use super::faults::{self, flip_entry, flip_value, wipe};
 use super::{
     A, B, C, REPAIRED, all_agree, binary, direct, filled, is_repaired, read_keys, repairs,
@@ -10,7 +12,6 @@ use super::{
 };
 use crate::compatibility::v2::member::Call;
 use crate::kit::deck::{Deck, shows};
-use crate::kit::pki::Leaf;
 use crate::kit::process::wait_for;
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::scenario::{metric, with_own_cluster};

@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use pki::Leaf;
 use quorate_proto::authpb::permission::Type;
 use serde_json::json;
 use tonic::transport::Endpoint;
@@ -10,7 +11,6 @@ use super::Log;
 use crate::features::tls::etcdctl::etcdctl;
 use crate::kit::deck::{Deck, shows};
 use crate::kit::login::{CHEAP, password, secure};
-use crate::kit::pki::Leaf;
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::program::Program;
 use crate::kit::rig::run;

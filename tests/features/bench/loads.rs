@@ -1,14 +1,15 @@
 //! `quorate bench` against a real etcd: the report has to agree with the content of the server.
 
-use crate::kit::etcd;
-use crate::kit::pki::{Authority, Leaf};
-use crate::kit::process::Setup;
 use std::ffi::OsString;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::thread;
 
+use pki::{Authority, Leaf};
 use serde_json::Value;
+
+use crate::kit::etcd;
+use crate::kit::process::Setup;
 
 /// A cluster of one etcd, which is killed when this value is dropped.
 struct Etcd {

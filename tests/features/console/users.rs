@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use pki::Leaf;
 use quorate_proto::authpb::permission::Type;
 use serde_json::{Value, json};
 
@@ -9,7 +10,6 @@ use super::{Browser, all_ways};
 use crate::kit::browser::{b64, column, texts};
 use crate::kit::deck::{Deck, client_config, flag, shows};
 use crate::kit::login::{Session, User, password, secure};
-use crate::kit::pki::Leaf;
 use crate::kit::process::wait_for;
 use crate::kit::server::{Kind, Member, subjects};
 

@@ -11,13 +11,12 @@ mod users;
 use std::process::{Command, Output};
 
 use bytes::Bytes;
+use pki::Leaf;
 use quorate_client::{Client, Dialer, Security, methods};
-use quorate_proto::KeyValue;
-use quorate_proto::etcdserverpb as pb;
+use quorate_proto::{KeyValue, etcdserverpb as pb};
 use serde_json::Value;
 
 use crate::kit::deck::{Deck, shows};
-use crate::kit::pki::Leaf;
 use crate::kit::process::BINARY;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use pki::{Authority, Leaf};
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 
@@ -17,7 +18,6 @@ use super::deploy::{deploy, read};
 use crate::faults::cluster::corrupt;
 use crate::kit::page::{Prometheus, fetch};
 use crate::kit::peers;
-use crate::kit::pki::{self, Authority, Leaf};
 use crate::kit::ports::free_address;
 use crate::kit::process::Setup;
 use crate::kit::rig::client::Client;

@@ -7,13 +7,13 @@ use std::process::{Command, Output, Stdio};
 
 use launcher::{Process, wait_for};
 use nix::sys::signal::Signal;
+use pki::Leaf;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::{ROOT, ctl, enable_auth, endpoints, etcd, must, start};
 use crate::kit::apiserver::ApiServer;
 use crate::kit::deck::{Deck, flag, shows};
-use crate::kit::pki::Leaf;
 use crate::kit::process::BINARY;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use pki::{Authority, Files, Leaf, replace};
 use quorate_client::Security;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::event::EventType;
@@ -11,7 +12,6 @@ use tonic::Code;
 use tonic::metadata::MetadataMap;
 
 use super::{Front, behind};
-use crate::kit::pki::{Authority, Files, Leaf, replace};
 use crate::kit::process::{Setup, http};
 use crate::kit::rig::wait_for;
 use crate::kit::server::{

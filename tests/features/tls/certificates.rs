@@ -5,6 +5,8 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pki::Issued;
+use pki::certificates::{Case, Cases};
 use rustls::client::WebPkiServerVerifier;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -14,12 +16,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::kit::deck::Deck;
-use crate::kit::pki::certificates::{Case, Cases};
-use crate::kit::pki::{self, Issued};
 use crate::kit::rig::program::Program;
 use crate::kit::rig::{run, wait_for};
-use crate::kit::{Process, sole_member_flags};
-use crate::kit::{peers, ports};
+use crate::kit::{Process, peers, ports, sole_member_flags};
 
 /// A client that shows `shown`, even if rustls would refuse it. It speaks TLS 1.2, where the handshake is complete
 /// only after the server's verdict.

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pki::{Authority, Files, Leaf};
 use quorate_config::Url;
 use quorate_server::peer::client::{self, Dialer};
 
 use crate::kit::deck::{Deck, flag};
-use crate::kit::pki::{self, Authority, Files, Leaf};
 use crate::kit::record::{Load, Recorder};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;

@@ -2,8 +2,9 @@
 
 use std::process::Command;
 
+use pki::Leaf;
+
 use crate::kit::deck::Deck;
-use crate::kit::pki::Leaf;
 use crate::kit::ports::free_port;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use pki::{Authority, Files, Issued, Leaf};
 use quorate_config::{Config, Url};
 use quorate_server::peer::client::{Connection, Dialer};
 use quorate_server::tls;
@@ -17,7 +18,6 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
 use crate::kit::deck::Deck;
-use crate::kit::pki::{self, Authority, Files, Issued, Leaf};
 use crate::kit::rig::run;
 
 /// Far longer than a handshake takes.

@@ -3,9 +3,10 @@
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
+use pki::{Authority, Issued, Leaf};
+
 use crate::kit::ctl;
 use crate::kit::deck::{Deck, client_config, flag, shows};
-use crate::kit::pki::{self, Authority, Issued, Leaf};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
 use crate::kit::rig::run;

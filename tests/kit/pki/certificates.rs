@@ -182,6 +182,12 @@ fn at_most(below: u8, params: &mut CertificateParams) {
 
 fn plain(_: &mut CertificateParams) {}
 
+impl Default for Cases {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Cases {
     pub fn new() -> Cases {
         let mut cases = Cases { trusted: String::new(), all: Vec::new() };

@@ -7,13 +7,13 @@ mod waiting;
 use std::process::Command;
 use std::sync::Arc;
 
+use pki::{Files, Leaf};
 use quorate_proto::authpb::permission::Type;
 
 use crate::features::auth::access::{grant_lease, put_leased};
 use crate::kit::ctl::{self, Printed, etcdctl};
 use crate::kit::deck::{Deck, shows};
 use crate::kit::login::{Session, User, password, secure};
-use crate::kit::pki::{Files, Leaf};
 use crate::kit::server::{Kind, Member, subjects};
 
 /// The way in which users connect.

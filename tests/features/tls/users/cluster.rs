@@ -1,6 +1,7 @@
 //! Users of a cluster with TLS everywhere: requests that followers pass on for them, and their view while certificates
 //! and the CA are replaced.
 
+use pki::{Authority, Leaf};
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb as pb;
 use tokio::sync::mpsc;
@@ -12,7 +13,6 @@ use crate::features::tls::calls::run_learner;
 use crate::features::tls::rotation::{all_ports, der};
 use crate::kit::deck::{Deck, client_config};
 use crate::kit::login::{Session, login, password};
-use crate::kit::pki::{self, Authority, Leaf};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;

@@ -4,6 +4,7 @@ use std::process::Command;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use pki::{Files, Leaf};
 use serde_json::{Value, json};
 
 use super::{api, connector, enable};
@@ -11,7 +12,6 @@ use crate::features::tls::etcdctl::serve;
 use crate::kit::ctl::Running;
 use crate::kit::deck::{Deck, flag};
 use crate::kit::login::{CHEAP, password};
-use crate::kit::pki::{Files, Leaf};
 use crate::kit::rig::program::Program;
 use crate::kit::rig::run;
 

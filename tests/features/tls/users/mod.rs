@@ -7,6 +7,7 @@ mod pages;
 
 use std::time::Duration;
 
+use pki::{Files, Issued, Leaf};
 use quorate_proto::authpb::UserAddOptions;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb as pb;
@@ -19,7 +20,6 @@ use crate::features::tls::etcdctl::{Said, etcdctl, serve};
 use crate::kit::ctl::Running;
 use crate::kit::deck::{Deck, client_config, flag, shows};
 use crate::kit::login::{CHEAP, Session, User, password, secure};
-use crate::kit::pki::{Files, Issued, Leaf};
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::program::Program;
 use crate::kit::rig::secure::Connector;

@@ -4,12 +4,12 @@
 use std::process::Command;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use pki::{Files, Leaf};
 use serde_json::Value;
 
 use super::{CHEAP, api, call, credentials, enable};
 use crate::features::tls::etcdctl::etcdctl;
 use crate::kit::deck::Deck;
-use crate::kit::pki::{Files, Leaf};
 use crate::kit::ports::free_port;
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::program::Program;

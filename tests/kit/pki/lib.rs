@@ -1,7 +1,6 @@
 //! Certificates for tests: CAs, certificates that they sign, and revocation lists.
 
-// Several test binaries share this module, and each uses a part of it.
-#![allow(dead_code)]
+#![forbid(unsafe_code)]
 
 pub mod certificates;
 
