@@ -24,7 +24,6 @@ use std::time::Instant;
 use clap::CommandFactory;
 use clap::error::ErrorKind;
 use engine_api::Options;
-use engine_built_in as engines;
 use engine_built_in::BuiltIn;
 use quorate_config::slot::parse_options;
 use quorate_core::cluster::membership::ETCD_VERSION;

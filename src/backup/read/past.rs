@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use engine_api::Options;
-use engine_built_in::{self as engines, BuiltIn};
+use engine_built_in::BuiltIn;
 use quorate_core::backup::Point;
 use quorate_core::backup::choice::Moment;
 use quorate_core::backup::layout::HistoryId;
@@ -40,7 +40,7 @@ pub(super) fn empty_engine(
 }
 
 pub(super) fn scratch_engine(dir: &Path) -> Result<NamedEngine, BackupError> {
-    empty_engine(engines::DEFAULT, &Options::defaults(engines::DEFAULT.about), dir)
+    empty_engine(engine_built_in::DEFAULT, &Options::defaults(engine_built_in::DEFAULT.about), dir)
 }
 
 impl Backup {

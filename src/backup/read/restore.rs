@@ -4,7 +4,6 @@ use std::io::{BufWriter, Write};
 use std::path::Path;
 
 use engine_api::{Batch, Durability, Table};
-use engine_built_in as engines;
 use engine_built_in::BuiltIn;
 use engine_shared::replace::dir_of;
 use quorate_core::alarm::Alarms;
@@ -80,8 +79,10 @@ impl Backup {
         job: &Job<'_>,
     ) -> Result<&'static BuiltIn, BackupError> {
         let manifest = self.manifest_for(history, moment, job)?;
-        let engine = manifest.and_then(|manifest| engines::find(&manifest.engine));
-        Ok(engine.filter(|it| it.home_in(Path::new("")).is_some()).unwrap_or(engines::DEFAULT))
+        let engine = manifest.and_then(|manifest| engine_built_in::find(&manifest.engine));
+        Ok(engine
+            .filter(|it| it.home_in(Path::new("")).is_some())
+            .unwrap_or(engine_built_in::DEFAULT))
     }
 
     fn manifest_for(

@@ -26,7 +26,7 @@ use super::memory::Sampler;
 use super::options::duration;
 use super::report::model::{Command, Outcome, Report, Run, SCHEMA, Set, Subject};
 use super::report::table;
-use engine_built_in::{self as engines, BuiltIn};
+use engine_built_in::BuiltIn;
 use worker::{Worker, WorkerMessage};
 use workload::{Event, Job};
 
@@ -91,7 +91,7 @@ pub struct Output {
 /// Why there is no report.
 #[derive(thiserror::Error, Debug)]
 pub enum EnginesError {
-    #[error("--engine {name}: unknown engine; built in are {}", engines::names())]
+    #[error("--engine {name}: unknown engine; built in are {}", engine_built_in::names())]
     Unknown { name: String },
     #[error("--{option}: {value} is given twice")]
     Twice { option: &'static str, value: String },
@@ -139,12 +139,12 @@ pub fn keeps_nothing(engine: &BuiltIn) -> bool {
 /// If an engine is not built in, or named twice.
 pub fn chosen(names: &[String]) -> Result<Vec<&'static BuiltIn>, EnginesError> {
     if names == ["all"] {
-        return Ok(engines::ALL.to_vec());
+        return Ok(engine_built_in::ALL.to_vec());
     }
     let mut chosen: Vec<&BuiltIn> = Vec::new();
     for name in names {
-        let engine =
-            engines::find(name).ok_or_else(|| EnginesError::Unknown { name: name.clone() })?;
+        let engine = engine_built_in::find(name)
+            .ok_or_else(|| EnginesError::Unknown { name: name.clone() })?;
         if chosen.contains(&engine) {
             return Err(EnginesError::Twice { option: "engine", value: name.clone() });
         }
@@ -451,7 +451,7 @@ fn run(
     let (samples, most) = sampler.finish();
     measures.extend(most);
     let subject = job.engine.clone();
-    let reference = engines::find(&subject).is_some_and(keeps_nothing);
+    let reference = engine_built_in::find(&subject).is_some_and(keeps_nothing);
     Ok(Run { subject, reference, outcome, measures, samples })
 }
 
@@ -474,11 +474,14 @@ mod tests {
 
     #[test]
     fn engines_are_taken_from_the_registry() {
-        assert_eq!(chosen(&words(&["all"])).unwrap(), engines::ALL);
+        assert_eq!(chosen(&words(&["all"])).unwrap(), engine_built_in::ALL);
         let two = chosen(&words(&["memory", "redb"])).unwrap();
         assert_eq!([two[0].name(), two[1].name()], ["memory", "redb"]);
         let error = chosen(&words(&["memory", "x"])).unwrap_err().to_string();
-        assert_eq!(error, format!("--engine x: unknown engine; built in are {}", engines::names()));
+        assert_eq!(
+            error,
+            format!("--engine x: unknown engine; built in are {}", engine_built_in::names())
+        );
         let error = chosen(&words(&["redb", "redb"])).unwrap_err().to_string();
         assert_eq!(error, "--engine: redb is given twice");
     }

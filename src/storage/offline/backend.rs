@@ -12,7 +12,7 @@ use crate::FileError;
 use crate::bulk_load::{Visit, fill};
 use crate::disk::OsDisk;
 use crate::lock::{DataDirLock, LockError};
-use engine_built_in::{self as engines, BuiltIn};
+use engine_built_in::BuiltIn;
 use engine_shared::files::private_file;
 use engine_shared::replace::own_like;
 use quorate_core::bbolt::{LONG_KEYS, ReadAt, Reader};
@@ -97,12 +97,12 @@ pub fn engine_of(data_dir: &Path) -> Result<&'static BuiltIn, OfflineError> {
     let dir = data_dir.display();
     let member = data_dir.join("member");
     fs::metadata(&member).map_err(FileError::at("find", &member))?;
-    let present = engines::present(data_dir).map_err(FileError::at("examine", data_dir))?;
+    let present = engine_built_in::present(data_dir).map_err(FileError::at("examine", data_dir))?;
     match &present[..] {
         [engine] => Ok(*engine),
         [] => Err(OfflineError::Refused(format!(
             "data directory {dir} holds the files of none of the engines {}",
-            engines::names()
+            engine_built_in::names()
         ))),
         several => {
             let names: Vec<&str> = several.iter().map(|engine| engine.name()).collect();

@@ -15,7 +15,7 @@ use crate::lock::LockError;
 use crate::times_file::REVISION_TIMES;
 use crate::wal;
 use crate::witness_file::WITNESSED;
-use engine_built_in::{self as engines, BuiltIn};
+use engine_built_in::BuiltIn;
 use quorate_core::wal::SegmentName;
 
 use super::copy::{Item, Tree};
@@ -62,7 +62,7 @@ impl Source {
         }
         let locks = lock_shared(&dir, &wal, job)?;
         let mut found = Vec::new();
-        for engine in engines::ALL {
+        for engine in engine_built_in::ALL {
             let Some(home) = engine.home(&dir) else { continue };
             // If a crash has interrupted the installation of a snapshot, the old engine is beside its place.
             let beside = Some(home.replaced()).filter(|_| home.file.is_none());
@@ -79,7 +79,7 @@ impl Source {
                 return Err(refused(format!(
                     "holds the files of none of the engines {}; a member with an engine that has no \
                      files is moved by starting it with another one, which is filled from the WAL",
-                    engines::names()
+                    engine_built_in::names()
                 )));
             }
             several => {
@@ -250,7 +250,9 @@ mod tests {
 
     #[test]
     fn the_engine_is_found_by_its_files() {
-        for engine in engines::ALL.iter().filter(|engine| engine.home(Path::new("")).is_some()) {
+        for engine in
+            engine_built_in::ALL.iter().filter(|engine| engine.home(Path::new("")).is_some())
+        {
             let temp = directory(engine);
             let source = Source::take(temp.path(), None, &Job::silent()).unwrap();
             assert_eq!(source.engine, *engine);
@@ -267,7 +269,7 @@ mod tests {
 
     #[test]
     fn a_directory_in_use_is_refused_and_one_being_read_cannot_be_used() {
-        let temp = directory(engines::DEFAULT);
+        let temp = directory(engine_built_in::DEFAULT);
         let wal = temp.path().join("member/wal");
         let member = DataDirLock::take(&OsDisk, temp.path(), &wal).unwrap();
         let begun = Instant::now();
@@ -295,11 +297,11 @@ mod tests {
         fs::create_dir_all(temp.path().join("member")).unwrap();
         let said = refusal(temp.path());
         assert!(said.contains("no WAL") && said.ends_with("--from-wal-dir"), "{said}");
-        let temp = directory(engines::DEFAULT);
+        let temp = directory(engine_built_in::DEFAULT);
         fs::create_dir(temp.path().join(CONVERTING)).unwrap();
         assert!(refusal(temp.path()).contains("has not come to its end"));
-        let temp = directory(engines::DEFAULT);
-        fs::remove_dir(engines::DEFAULT.dir(temp.path()).unwrap()).unwrap();
+        let temp = directory(engine_built_in::DEFAULT);
+        fs::remove_dir(engine_built_in::DEFAULT.dir(temp.path()).unwrap()).unwrap();
         assert!(refusal(temp.path()).contains("none of the engines"));
     }
 }
