@@ -59,7 +59,6 @@ pub struct KeyError {
 
 impl KeyError {
     pub const KEY_NOT_FOUND: u32 = 100;
-    pub const COMPARE_FAILED: u32 = 101;
     pub const KEY_EXISTS: u32 = 105;
     /// The history does not reach back to the index from which a watch wants to begin.
     pub const INDEX_CLEARED: u32 = 401;
