@@ -9,7 +9,6 @@ use std::process::{Command, Stdio};
 use quorate::metrics::CATALOGUE;
 
 use super::fields::Fields;
-use crate::kit::page::FAMILIES;
 use crate::kit::ports::free_address;
 use crate::kit::process::{BINARY, Daemon, PATIENCE, Setup, http, wait_for};
 
@@ -153,13 +152,12 @@ fn routes_and_the_metrics_of_proxies_stay() {
     }
 }
 
-/// `tests/features/metrics` compares `FAMILIES` with the page, and `CATALOGUE` adds the metrics
-/// that need TLS or a flag. Those tables follow the product, and this list does not.
+/// `tests/features/metrics` compares `CATALOGUE` with the page. That table follows the product, and
+/// this list does not.
 #[test]
 fn the_metrics_of_a_member_stay() {
-    let shown = FAMILIES.iter().map(|(name, kind, labels, _)| (*name, *kind, *labels));
     let described = CATALOGUE.iter().flat_map(|(_, group)| *group);
-    let all = shown.chain(described.map(|it| (it.name, it.kind, it.labels)));
+    let all = described.map(|it| (it.name, it.kind, it.labels));
     let now = BTreeSet::from_iter(all.map(|(name, kind, labels)| {
         let labels = BTreeSet::from_iter(labels.iter().copied());
         Vec::from_iter([name, kind].into_iter().chain(labels)).join(" ")

@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_telemetry::metrics::AT_ZERO;
 
-use crate::kit::page::{FAMILIES, fetch, parse};
+use crate::kit::page::{described, fetch, parse};
 use crate::kit::rig::client::Client;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
@@ -389,7 +389,7 @@ fn all_metrics_move() {
             .await;
 
         let elsewhere = |name: &str| ELSEWHERE.iter().any(|(other, _)| *other == name);
-        let all: Vec<_> = FAMILIES.iter().map(|family| family.0).collect();
+        let all: Vec<_> = described().map(|metric| metric.name).collect();
         let still = watcher.missing(&all);
         let still: BTreeSet<_> =
             still.iter().map(String::as_str).filter(|name| !elsewhere(name)).collect();

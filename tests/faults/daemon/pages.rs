@@ -6,7 +6,9 @@ use std::process::Command;
 use quorate_proto::etcdserverpb as pb;
 
 use crate::kit::Process;
-use crate::kit::page::{FAMILIES, Prometheus, parse};
+use quorate_telemetry::metrics::Description;
+
+use crate::kit::page::{Prometheus, described, parse};
 use crate::kit::peers;
 use crate::kit::ports::free_address;
 use crate::kit::process::{Client, Daemon, Http, Setup, http, runtime, try_http, wait_for};
@@ -345,7 +347,7 @@ fn after_some_traffic_every_metric_is_there_and_a_prometheus_reads_it() {
         let shown = late.iter().all(|name| families[*name].samples[""] > 0.0);
         if shown { Ok(families) } else { Err(page.body) }
     });
-    for (name, kind, labels, _) in FAMILIES {
+    for Description { name, kind, labels, .. } in described() {
         let Some(family) = families.get(*name) else {
             assert!(is_of_others(name) && !labels.is_empty(), "{name} is missing");
             continue;

@@ -215,7 +215,7 @@ async fn denied_reads_and_streams_get_a_line_without_the_setting() {
             "Lease.LeaseKeepAlive",
             "Election.Leader",
         ];
-        crate::kit::page::wait_for(|| {
+        crate::kit::process::wait_for("the audit log", || {
             let lines = log.lines();
             let denied = lines.iter().filter(|line| line["result"] == "denied").skip(before);
             let seen: Vec<_> = denied.filter(|line| line["user"] == user).collect();

@@ -11,7 +11,7 @@ use tonic::Code;
 
 use super::http::send;
 use super::{Log, api, lines_of, make_fifo, metric};
-use crate::kit::page::wait_for;
+use crate::kit::process::wait_for;
 use crate::kit::process::{Daemon, Setup};
 use crate::kit::server::{Api, get, op, put_of};
 use crate::kit::tmpfs::Tmpfs;
@@ -40,9 +40,11 @@ async fn put_until_refused(api: &mut Api) -> usize {
 }
 
 fn wait_until_written(daemon: &Daemon) {
-    wait_for(|| match metric(daemon, "quorate_audit_pending_since_timestamp_seconds") {
-        0.0 => Ok(()),
-        since => Err(format!("a write is pending since {since}")),
+    wait_for("the audit log", || {
+        match metric(daemon, "quorate_audit_pending_since_timestamp_seconds") {
+            0.0 => Ok(()),
+            since => Err(format!("a write is pending since {since}")),
+        }
     });
 }
 
@@ -204,7 +206,9 @@ async fn a_strict_member_goes_on_when_its_full_disk_has_room_again() {
     let mut api = api(&setup);
     write_long_lines(&mut api, 1).await;
     let puts = put_until_refused(&mut api).await;
-    wait_for(|| daemon.logged("cannot write the audit log").ok_or_else(|| daemon.log_text()));
+    wait_for("the audit log", || {
+        daemon.logged("cannot write the audit log").ok_or_else(|| daemon.log_text())
+    });
     disk.resize(4);
     log.expect(json!({"op": "audit.Gap", "dropped": 0, "refused": 1}));
     assert_eq!(log.count(json!({"result": "ok"})), 1 + puts);

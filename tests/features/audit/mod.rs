@@ -12,7 +12,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::kit::deck::flag;
-use crate::kit::page::wait_for;
+use crate::kit::process::wait_for;
 use crate::kit::process::{Daemon, Setup};
 use crate::kit::server::Api;
 
@@ -48,7 +48,7 @@ impl Log {
     /// Waits for a line with all fields of `wanted`. A field that is null has to be missing.
     #[track_caller]
     fn expect(&self, wanted: Value) -> Value {
-        wait_for(|| {
+        wait_for("the audit log", || {
             let found = self.lines().into_iter().find(|line| has(line, &wanted));
             found.ok_or_else(|| format!("no line has {wanted}:\n{:.20000}", self.text()))
         })

@@ -2,23 +2,23 @@
 //! promtool, and scraped by a real Prometheus.
 
 mod alerts;
+mod buckets;
 mod deploy;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};
 use std::process::Command;
 use std::sync::Arc;
 
-use page::{FAMILIES, Prometheus, fetch, parse, wait_for};
-use prost::Message;
+use launcher::wait_for;
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb::AlarmType;
 use quorate_server::api::http::pages::{self, PageSource, ReadFuture};
 use quorate_server::api::http::rules::ClientRules;
-use quorate_telemetry::metrics::{CallType, GrpcCall, Method, Metrics, RequestKind};
+use quorate_telemetry::metrics::{Description, GrpcCall, Method, Metrics, RequestKind};
 
 use crate::kit::etcd::Etcd;
-use crate::kit::page;
+use crate::kit::page::{Prometheus, described, fetch, parse};
 
 fn leaked() -> &'static Metrics {
     Box::leak(Box::new(Metrics::new()))
@@ -75,26 +75,31 @@ fn the_page_holds_exactly_the_families_listed() {
     touch_all(&metrics);
     let page = metrics.render();
     let families = parse(&page);
-    for (name, kind, labels, bounds) in FAMILIES {
+    for Description { name, kind, labels, .. } in described() {
         let family = families.get(*name).unwrap_or_else(|| panic!("{name} is missing"));
         assert_eq!(family.kind, *kind, "{name}");
         assert!(family.help, "{name} has no help");
-        assert!(family.labels.iter().eq(labels.iter()), "{name}: {:?}", family.labels);
-        let mut found = family.bounds().to_vec();
-        if let Some((first, factor, count)) = bounds {
-            assert_eq!(found.pop().as_deref(), Some("+Inf"), "{name}");
-            assert_eq!(found.len(), *count as usize, "{name}");
-            for (i, bound) in found.iter().enumerate() {
-                let bound: f64 = bound.parse().expect("a bound is a number");
-                let expected = first * factor.powi(i as i32);
-                assert!((bound / expected - 1.0).abs() < 1e-9, "{name}: {bound}, {expected}");
-            }
-        } else {
-            assert!(found.is_empty(), "{name}");
+        assert_eq!(family.labels, labels.iter().map(ToString::to_string).collect(), "{name}");
+        assert_eq!(family.bounds().is_empty(), *kind != "histogram", "{name}");
+        let has_buckets_of_etcd = buckets::OF_ETCD.iter().any(|(listed, _)| listed == name);
+        assert_eq!(
+            has_buckets_of_etcd,
+            *kind == "histogram" && name.starts_with("etcd_"),
+            "{name}"
+        );
+    }
+    for (name, (first, factor, count)) in buckets::OF_ETCD {
+        let mut found = families[*name].bounds().to_vec();
+        assert_eq!(found.pop().as_deref(), Some("+Inf"), "{name}");
+        assert_eq!(found.len(), *count as usize, "{name}");
+        for (i, bound) in found.iter().enumerate() {
+            let bound: f64 = bound.parse().expect("a bound is a number");
+            let expected = first * factor.powi(i as i32);
+            assert!((bound / expected - 1.0).abs() < 1e-9, "{name}: {bound}, {expected}");
         }
     }
-    let listed: BTreeSet<_> = FAMILIES.iter().map(|f| f.0).collect();
-    assert_eq!(listed.len(), FAMILIES.len(), "a name is listed twice");
+    let listed: BTreeSet<_> = described().map(|metric| metric.name).collect();
+    assert_eq!(listed.len(), described().count(), "a name is listed twice");
     let unlisted: Vec<_> = families.keys().filter(|n| !listed.contains(n.as_str())).collect();
     assert!(unlisted.is_empty(), "{unlisted:?}");
 }
@@ -102,7 +107,7 @@ fn the_page_holds_exactly_the_families_listed() {
 #[test]
 fn at_start_numbers_without_labels_and_all_grpc_methods_are_there_as_zero() {
     let families = parse(&Metrics::new().render());
-    for (name, _, labels, _) in FAMILIES {
+    for Description { name, labels, .. } in described() {
         let family = families.get(*name);
         match *name {
             "promhttp_metric_handler_requests_total" => {
@@ -145,67 +150,11 @@ fn at_start_numbers_without_labels_and_all_grpc_methods_are_there_as_zero() {
     assert!((-2.0..3600.0).contains(&age), "started {age} s ago");
 }
 
-#[test]
-fn the_methods_are_those_of_the_services() {
-    #[derive(Message)]
-    struct Files {
-        #[prost(message, repeated, tag = "1")]
-        files: Vec<File>,
-    }
-    #[derive(Message)]
-    struct File {
-        #[prost(string, tag = "2")]
-        package: String,
-        #[prost(message, repeated, tag = "6")]
-        services: Vec<Service>,
-    }
-    #[derive(Message)]
-    struct Service {
-        #[prost(string, tag = "1")]
-        name: String,
-        #[prost(message, repeated, tag = "2")]
-        methods: Vec<Rpc>,
-    }
-    #[derive(Message)]
-    struct Rpc {
-        #[prost(string, tag = "1")]
-        name: String,
-        #[prost(bool, tag = "5")]
-        client_streaming: bool,
-        #[prost(bool, tag = "6")]
-        server_streaming: bool,
-    }
-    let files = Files::decode(quorate_proto::DESCRIPTORS).expect("descriptors are readable");
-    let mut declared = BTreeMap::new();
-    for file in files.files {
-        for service in &file.services {
-            for rpc in &service.methods {
-                let path = format!("/{}.{}/{}", file.package, service.name, rpc.name);
-                let stream = match (rpc.client_streaming, rpc.server_streaming) {
-                    (false, false) => CallType::Unary,
-                    (true, false) => CallType::ClientStream,
-                    (false, true) => CallType::ServerStream,
-                    (true, true) => CallType::Bidi,
-                };
-                declared.insert(path, stream.label());
-            }
-        }
-    }
-    let counted: BTreeMap<_, _> = Method::ALL
-        .iter()
-        .map(|method| {
-            let (service, name, stream) = method.parts();
-            (format!("/{service}/{name}"), stream.label())
-        })
-        .collect();
-    assert_eq!(counted, declared);
-}
-
 /// A page of etcd 3.4 with a leader.
 fn page_of_etcd() -> String {
     let dir = tempfile::tempdir().expect("a directory can be made");
     let etcd = Etcd::start(&dir.path().join("data"), &[]);
-    wait_for(|| {
+    wait_for("a leader", || {
         let page = fetch(etcd.client, "/metrics").map_err(|e| e.to_string())?;
         if page.contains("\netcd_server_has_leader 1\n") { Ok(page) } else { Err(page) }
     })

@@ -1,0 +1,36 @@
+//! The buckets of etcd's histograms. Dashboards and alerts name their bounds.
+
+/// Each histogram with its first bound, the factor between two bounds, and their number.
+#[rustfmt::skip]
+pub const OF_ETCD: &[(&str, (f64, f64, i32))] = &[
+    ("etcd_server_request_duration_seconds", (0.001, 2.0, 14)),
+    ("etcd_server_apply_duration_seconds", (0.0001, 2.0, 20)),
+    ("etcd_server_range_duration_seconds", (0.0001, 2.0, 20)),
+    ("etcd_network_peer_round_trip_time_seconds", (0.0001, 2.0, 16)),
+    ("etcd_network_snapshot_send_total_duration_seconds", (0.1, 2.0, 10)),
+    ("etcd_network_snapshot_receive_total_duration_seconds", (0.1, 2.0, 10)),
+    ("etcd_disk_wal_fsync_duration_seconds", (0.001, 2.0, 14)),
+    ("etcd_disk_wal_write_duration_seconds", (0.001, 2.0, 14)),
+    ("etcd_disk_backend_commit_duration_seconds", (0.001, 2.0, 14)),
+    ("etcd_disk_backend_defrag_duration_seconds", (0.1, 2.0, 13)),
+    ("etcd_disk_backend_snapshot_duration_seconds", (0.01, 2.0, 17)),
+    ("etcd_snap_fsync_duration_seconds", (0.001, 2.0, 14)),
+    ("etcd_snap_db_fsync_duration_seconds", (0.001, 2.0, 14)),
+    ("etcd_snap_db_save_total_duration_seconds", (0.1, 2.0, 10)),
+    ("etcd_mvcc_hash_duration_seconds", (0.01, 2.0, 15)),
+    ("etcd_mvcc_hash_rev_duration_seconds", (0.01, 2.0, 15)),
+    ("etcd_debugging_disk_backend_commit_rebalance_duration_seconds", (0.001, 2.0, 14)),
+    ("etcd_debugging_disk_backend_commit_spill_duration_seconds", (0.001, 2.0, 14)),
+    ("etcd_debugging_disk_backend_commit_write_duration_seconds", (0.001, 2.0, 14)),
+    ("etcd_debugging_lease_ttl_total", (1.0, 2.0, 24)),
+    ("etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds", (0.5, 2.0, 14)),
+    ("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds", (1.0, 2.0, 13)),
+    ("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds", (100.0, 2.0, 14)),
+    ("etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds", (0.001, 2.0, 14)),
+    ("etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds", (0.001, 2.0, 14)),
+    ("etcd_debugging_server_watch_send_loop_control_stream_duration_seconds", (0.001, 2.0, 14)),
+    ("etcd_debugging_server_watch_send_loop_progress_duration_seconds", (0.001, 2.0, 14)),
+    ("etcd_debugging_snap_save_marshalling_duration_seconds", (0.001, 2.0, 14)),
+    ("etcd_debugging_snap_save_total_duration_seconds", (0.001, 2.0, 14)),
+    ("etcd_http_successful_duration_seconds", (0.0005, 2.0, 13)),
+];
