@@ -70,11 +70,8 @@ fn open(dir: &Path) -> Bbolt {
 
 /// The least cache, so that pages are written before their time and read again.
 pub(crate) fn small(sync_freelist: bool) -> Options {
-    let given = [
-        (CACHE_BYTES.to_owned(), (1 << 20).to_string()),
-        (SYNC_FREELIST.to_owned(), sync_freelist.to_string()),
-    ];
-    Options::new(&ABOUT, &given.into()).unwrap()
+    let given = [(CACHE_BYTES, "1048576"), (SYNC_FREELIST, &sync_freelist.to_string())];
+    engine_conformance::options(&ABOUT, &given)
 }
 
 pub(crate) fn open_small(dir: &Path, sync_freelist: bool) -> Bbolt {
@@ -631,8 +628,7 @@ fn reclaim_does_not_read_its_copy_again() {
 
 #[test]
 fn reclaim_keeps_to_its_rate() {
-    let rate = [(RECLAIM_RATE.name.to_owned(), "16".to_owned())].into();
-    let options = Options::new(&ABOUT, &rate).unwrap();
+    let options = engine_conformance::options(&ABOUT, &[(RECLAIM_RATE.name, "16")]);
     engine_conformance::cases::reclaim_keeps_to_its_rate(|dir: &Path| synced(dir, &options));
 }
 

@@ -53,6 +53,15 @@ pub use model::Model;
 pub use numbered::{check_numbered, numbered, numbered_value};
 pub use spawn::undisturbed;
 
+/// Returns an engine's options with these values, and the defaults for all others.
+///
+/// # Panics
+/// If the engine refuses a name or a value.
+pub fn options(about: &'static engine_api::About, given: &[(&str, &str)]) -> engine_api::Options {
+    let given = given.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+    engine_api::Options::new(about, &given.collect()).expect("the engine takes these options")
+}
+
 /// The tests that an engine must pass; see the crate's documentation.
 #[macro_export]
 macro_rules! suite {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use engine_conformance::{Mirror, Model, Rng, check_numbered, numbered};
+use engine_conformance::{Mirror, Model, Rng, check_numbered, numbered, options};
 
 use super::*;
 use crate::journal::Scan;
@@ -26,14 +26,8 @@ fn open(dir: &Path) -> Fjall {
     Fjall::open(dir, &Options::defaults(&ABOUT)).unwrap()
 }
 
-fn options(given: &[(&str, &str)]) -> Options {
-    let given: BTreeMap<String, String> =
-        given.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-    Options::new(&ABOUT, &given).unwrap()
-}
-
 fn small() -> Options {
-    options(&[(MEMTABLE_BYTES, "1048576"), (CACHE_BYTES, "1048576")])
+    options(&ABOUT, &[(MEMTABLE_BYTES, "1048576"), (CACHE_BYTES, "1048576")])
 }
 
 fn open_small(dir: &Path) -> Fjall {
@@ -517,7 +511,8 @@ fn journals_go_once_the_tables_hold_all_of_them() {
 fn compressed_tables_take_less() {
     let filled = |compression| {
         let dir = tempfile::tempdir().unwrap();
-        let engine = Fjall::open(dir.path(), &options(&[(COMPRESSION, compression)])).unwrap();
+        let engine =
+            Fjall::open(dir.path(), &options(&ABOUT, &[(COMPRESSION, compression)])).unwrap();
         let mut batch = Batch::default();
         for n in 0..10_000_u64 {
             batch.put(Table::Key, n.to_be_bytes().to_vec(), format!("{n:0400}"));
@@ -824,7 +819,7 @@ fn unfinished_and_foreign_directories() {
 #[test]
 fn another_compression_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let lz4 = options(&[(COMPRESSION, "lz4")]);
+    let lz4 = options(&ABOUT, &[(COMPRESSION, "lz4")]);
     Fjall::open(dir.path(), &lz4).unwrap().commit(&numbered(1), Durability::Buffered).unwrap();
     let error = error_of(dir.path());
     assert!(matches!(error, EngineError::Unusable(_)), "{error}");

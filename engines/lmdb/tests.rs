@@ -7,7 +7,7 @@ use std::process::Command;
 
 use bytes::Bytes;
 use engine_api::Table;
-use engine_conformance::{Mirror, Model, Rng, check_numbered, numbered, numbered_value};
+use engine_conformance::{Mirror, Model, Rng, check_numbered, numbered, numbered_value, options};
 
 use super::*;
 
@@ -18,11 +18,6 @@ mod conformance {
 
 fn open(dir: &Path) -> Lmdb {
     Lmdb::open(dir, &Options::defaults(&ABOUT)).unwrap()
-}
-
-fn options(given: &[(&str, &str)]) -> Options {
-    let given = given.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-    Options::new(&ABOUT, &given.collect()).unwrap()
 }
 
 fn error_of(dir: &Path) -> EngineError {
@@ -44,7 +39,7 @@ fn the_row_files_have_the_rows() {
 #[test]
 fn without_read_ahead_no_file_is_named_to_be_read() {
     let dir = tempfile::tempdir().unwrap();
-    let engine = Lmdb::open(dir.path(), &options(&[(READ_AHEAD, "false")])).unwrap();
+    let engine = Lmdb::open(dir.path(), &options(&ABOUT, &[(READ_AHEAD, "false")])).unwrap();
     assert_eq!(engine.row_files(), Vec::<PathBuf>::new());
 }
 
@@ -62,7 +57,7 @@ fn random_operations_match_a_mirrored_model() {
 
 #[test]
 fn small_buffers_change_nothing() {
-    let small = options(&[(BUFFER_BYTES, "65536"), (READ_AHEAD, "false")]);
+    let small = options(&ABOUT, &[(BUFFER_BYTES, "65536"), (READ_AHEAD, "false")]);
     let open = |dir: &Path| Lmdb::open(dir, &small).unwrap();
     engine_conformance::cases::random_operations_with_reopening(open);
     engine_conformance::cases::commits_and_reads_go_on_during_reclaim(open);
@@ -70,7 +65,7 @@ fn small_buffers_change_nothing() {
 
 #[test]
 fn reclaim_keeps_to_its_rate() {
-    let slow = options(&[(RECLAIM_RATE.name, "16")]);
+    let slow = options(&ABOUT, &[(RECLAIM_RATE.name, "16")]);
     engine_conformance::cases::reclaim_keeps_to_its_rate(|dir: &Path| {
         Lmdb::open(dir, &slow).unwrap()
     });
@@ -174,7 +169,7 @@ fn power_loss_keeps_what_was_durable() {
 #[test]
 fn buffered_commits_become_durable_by_themselves() {
     let (dir, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let engine = Lmdb::open(dir.path(), &options(&[(BUFFER_BYTES, "1300000")])).unwrap();
+    let engine = Lmdb::open(dir.path(), &options(&ABOUT, &[(BUFFER_BYTES, "1300000")])).unwrap();
     for n in 1..=4 {
         let mut batch = numbered(n);
         batch.put(Table::Lease, "lease", vec![7; 300_000]);
@@ -190,7 +185,7 @@ fn buffered_commits_become_durable_by_themselves() {
 #[test]
 fn churn_reuses_space_also_without_durable_commits() {
     let dir = tempfile::tempdir().unwrap();
-    let engine = Lmdb::open(dir.path(), &options(&[(BUFFER_BYTES, "262144")])).unwrap();
+    let engine = Lmdb::open(dir.path(), &options(&ABOUT, &[(BUFFER_BYTES, "262144")])).unwrap();
     for n in 1..=3_000 {
         engine.commit(&numbered(n), Durability::Buffered).unwrap();
     }
@@ -283,7 +278,7 @@ fn full_map_is_a_full_disk_and_a_larger_one_opens_it() {
     let dir = tempfile::tempdir().unwrap();
     let mut durable = 0;
     {
-        let engine = Lmdb::open(dir.path(), &options(&[(MAP_BYTES, "1048576")])).unwrap();
+        let engine = Lmdb::open(dir.path(), &options(&ABOUT, &[(MAP_BYTES, "1048576")])).unwrap();
         let error = (1..)
             .find_map(|n| {
                 let mut batch = numbered(n);
@@ -531,7 +526,7 @@ fn opening_lacks_address_space() {
     assert!(matches!(error, EngineError::Unusable(_)), "{error:?}");
     assert!(error.to_string().contains("1099511627776 bytes of address space"), "{error}");
     assert!(error.to_string().contains("map-bytes"), "{error}");
-    let engine = Lmdb::open(dir, &options(&[(MAP_BYTES, "1073741824")])).unwrap();
+    let engine = Lmdb::open(dir, &options(&ABOUT, &[(MAP_BYTES, "1073741824")])).unwrap();
     engine.commit(&numbered(1), Durability::Durable).unwrap();
 }
 

@@ -481,8 +481,3 @@ pub fn may_run_as(user: u32) -> bool {
     }
     may
 }
-
-/// A number from the environment.
-pub fn env_number(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().unwrap())
-}

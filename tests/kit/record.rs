@@ -7,11 +7,11 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use quorate_proto::KeyValueBytes;
-use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
+use quorate_proto::{KeyValueBytes, etcdserverpb as pb};
+use seeded::Random;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
@@ -24,7 +24,6 @@ use crate::kit::check::{
 use crate::kit::rig::client::{Client, certainly_failed, revision};
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::net::Node;
-use crate::kit::rig::random::Random;
 use crate::kit::rig::{PATIENCE, wait_for};
 
 /// The work of the clients.

@@ -9,12 +9,12 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use seeded::Random;
 use tempfile::{TempDir, TempPath};
 
 use crate::kit::Process;
 use crate::kit::ports::{free_address, free_listener, free_port};
 use crate::kit::process::{PATIENCE, wait_for};
-use crate::kit::rig::random::Random;
 
 const KEY_ID: &str = "test-key-id";
 pub const SECRET: &str = "test-secret-0f3c9a71";
@@ -226,7 +226,7 @@ fn serve(mut client: TcpStream, server: SocketAddr, state: &Mutex<State>) -> io:
         let state = &mut *state.lock().unwrap();
         let planned = state.next_puts.pop_if(|_| head.starts_with("PUT "));
         let fault =
-            planned.or((state.rule)(&head)).unwrap_or_else(|| *state.random.pick(&state.faults));
+            planned.or((state.rule)(&head)).unwrap_or_else(|| state.random.pick(&state.faults));
         if fault == Fault::Hang {
             state.hanging.push(client);
             return Ok(());

@@ -29,7 +29,7 @@ fn open(dir: &Path) -> Redb {
 
 /// The least cache, so that pages spill.
 fn small() -> Options {
-    Options::new(&ABOUT, &[(CACHE_BYTES.to_owned(), (1 << 20).to_string())].into()).unwrap()
+    engine_conformance::options(&ABOUT, &[(CACHE_BYTES, "1048576")])
 }
 
 fn error_of(dir: &Path) -> EngineError {
@@ -270,8 +270,7 @@ fn reclaim_that_cannot_create_its_file_leaves_the_engine_as_it_was() {
 
 #[test]
 fn reclaim_keeps_to_its_rate() {
-    let rate = [(RECLAIM_RATE.name.to_owned(), "16".to_owned())].into();
-    let options = Options::new(&ABOUT, &rate).unwrap();
+    let options = engine_conformance::options(&ABOUT, &[(RECLAIM_RATE.name, "16")]);
     let open = undisturbed(|dir: &Path| Redb::open(dir, &options).unwrap());
     engine_conformance::cases::reclaim_keeps_to_its_rate(open);
 }

@@ -6,27 +6,11 @@ use std::ops::{Bound, ControlFlow};
 use engine_bbolt::format::{
     BRANCH, ELEMENT_BYTES, HEADER_BYTES, KEY_BYTES_MAX, u16_at, u32_at, u64_at,
 };
-use fastrand::Rng;
+use seeded::Random;
 
 use super::*;
 
 type Content = BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, Vec<u8>>>;
-
-struct Random(Rng);
-
-impl Random {
-    fn new(seed: u64) -> Self {
-        Random(Rng::with_seed(seed))
-    }
-
-    fn below(&mut self, bound: usize) -> usize {
-        self.0.usize(..bound)
-    }
-
-    fn bytes(&mut self, length: usize) -> Vec<u8> {
-        (0..length).map(|_| self.0.u8(..)).collect()
-    }
-}
 
 fn write(content: &Content, page_bytes: usize) -> Vec<u8> {
     let pairs: Vec<(&[u8], Vec<(&[u8], &[u8])>)> = content
@@ -83,10 +67,10 @@ fn check_pages(bytes: &[u8], page_bytes: usize) {
 fn sample(random: &mut Random, buckets: usize, pairs: usize, value_max: usize) -> Content {
     (0..buckets)
         .map(|n| {
-            let pairs = (0..random.below(pairs + 1))
+            let pairs = (0..random.index(pairs + 1))
                 .map(|_| {
-                    let key_bytes = 1 + random.below(40);
-                    let value_bytes = random.below(value_max + 1);
+                    let key_bytes = 1 + random.index(40);
+                    let value_bytes = random.index(value_max + 1);
                     (random.bytes(key_bytes), random.bytes(value_bytes))
                 })
                 .collect();
@@ -158,8 +142,8 @@ fn scans_keep_to_their_bounds() {
     let mut random = Random::new(3);
     for _ in 0..300 {
         let mut bound = |keys: &mut Vec<u8>| {
-            *keys = (random.below(4100) as u32).to_be_bytes().to_vec();
-            random.below(5)
+            *keys = (random.index(4100) as u32).to_be_bytes().to_vec();
+            random.index(5)
         };
         let (mut from, mut to) = (Vec::new(), Vec::new());
         let make = |kind, key| match kind {
@@ -326,19 +310,19 @@ fn no_mutation_makes_the_reader_panic_or_loop() {
     let mut sound = 0;
     for _ in 0..25_000 {
         let mut file = file.clone();
-        for _ in 0..1 + random.below(3) {
+        for _ in 0..1 + random.index(3) {
             // Mostly headers and elements, where structure is.
-            let page = random.below(file.len() / 1024);
-            let offset = if random.below(4) == 0 { random.below(1024) } else { random.below(96) };
+            let page = random.index(file.len() / 1024);
+            let offset = if random.index(4) == 0 { random.index(1024) } else { random.index(96) };
             let at = page * 1024 + offset;
-            match random.below(3) {
-                0 => file[at] ^= 1 << random.below(8),
-                1 => file[at] = random.below(256) as u8,
-                _ => file[at] = random.below(20) as u8,
+            match random.index(3) {
+                0 => file[at] ^= 1 << random.index(8),
+                1 => file[at] = random.index(256) as u8,
+                _ => file[at] = random.index(20) as u8,
             }
         }
-        if random.below(20) == 0 {
-            file.truncate(random.below(file.len()));
+        if random.index(20) == 0 {
+            file.truncate(random.index(file.len()));
         }
         sound += usize::from(read(&file).is_ok());
     }

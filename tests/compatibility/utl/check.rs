@@ -3,9 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use crate::kit::process::{copy_dir, env_number, files};
+use seeded::env_number;
 
 use super::{done, persistent, saved, str, text, utl};
+use crate::kit::process::{copy_dir, files};
 
 /// What a check of a damaged directory prints.
 fn damaged(data: &Path, parts: &[&str]) {

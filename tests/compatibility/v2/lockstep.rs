@@ -3,11 +3,10 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
+use seeded::{Random, env_number};
 use serde_json::{Value as Json, json};
 
 use super::member::{Call, Member, Program, Reply};
-use crate::kit::process::env_number;
-use crate::kit::rig::random::Random;
 
 /// Headers that say something to clients of the v2 API.
 const HEADERS: [&str; 7] = [

@@ -9,15 +9,13 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use quorate_proto::KeyValue;
-use quorate_proto::etcdserverpb as pb;
+use quorate_proto::{KeyValue, etcdserverpb as pb};
+use seeded::{Random, env_number};
 use tokio::task::JoinSet;
 
 use super::{Store, destroy, keys, start, text};
 use crate::kit::rig::client::Client;
 use crate::kit::rig::cluster::{Cluster, Options};
-use crate::kit::rig::env_number;
-use crate::kit::rig::random::Random;
 use crate::kit::s3::{self, S3Server};
 use crate::kit::scenario::with_own_cluster;
 use crate::kit::server::op;

@@ -1,9 +1,10 @@
 //! Real S3 servers, behind a proxy that injects errors, throttling and cut replies.
 
+use seeded::{Random, env_number};
+
 use super::{OFTEN, Store, destroy, keys, number, start, write};
 use crate::kit::rig::cluster::Options;
-use crate::kit::rig::random::Random;
-use crate::kit::rig::{env_number, wait_for};
+use crate::kit::rig::wait_for;
 use crate::kit::s3::{self, Fault, S3Proxy, S3Server};
 use crate::kit::scenario::{fill, with_own_cluster};
 

@@ -15,6 +15,7 @@ use quorate_proto::v3electionpb::election_client::ElectionClient;
 use quorate_proto::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, ResignRequest};
 use quorate_proto::v3lockpb::lock_client::LockClient;
 use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
+use seeded::Random;
 use tokio::task::JoinHandle;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status};
@@ -23,7 +24,6 @@ use crate::kit::rig::client::{Client, revision};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
-use crate::kit::rig::random::Random;
 use crate::kit::rig::{PATIENCE, wait_for};
 use crate::kit::scenario::with_own_cluster;
 

@@ -5,12 +5,12 @@ use std::ops::{Bound, ControlFlow};
 
 use quorate_core::bbolt::{DIGEST_BYTES, Reader};
 use quorate_proto::etcdserverpb as pb;
+use seeded::Random;
 use tonic::Streaming;
 
 use crate::kit::page::fetch;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::rig::random::Random;
 use crate::kit::rig::{self, wait_for};
 use crate::kit::server::{Kind, Member, op};
 

@@ -4,16 +4,14 @@
 use std::time::{Duration, Instant};
 
 use quorate_proto::etcdserverpb::DefragmentRequest;
+use seeded::{Random, env_number};
 
 use super::v2::Queue;
 use crate::kit::record::{Load, Recorder};
-use crate::kit::rig;
 use crate::kit::rig::cluster::{Cluster, Options};
-use crate::kit::rig::env_number;
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
-use crate::kit::rig::random::Random;
-use crate::kit::rig::{PATIENCE, wait_for};
+use crate::kit::rig::{self, PATIENCE, wait_for};
 use crate::kit::scenario::{fill, others, under_load};
 
 /// The action that brings a member to a point.
@@ -210,7 +208,7 @@ fn members_of_a_cluster_die_anywhere() {
             }
             let point = left.swap_remove(random.below(left.len() as u64) as usize);
             let leader = cluster.leader().await;
-            let follower = *random.pick(&others(leader));
+            let follower = random.pick(&others(leader));
             let follows = matches!(point.1, By::Following | By::Snapshot);
             let leads = point.0 == "raftBeforeLeaderSend";
             let node = if leads || !follows && random.percent(50) { leader } else { follower };

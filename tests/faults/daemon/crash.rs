@@ -7,9 +7,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
+use seeded::{Random, env_number};
 
-use crate::kit::process::{Client, PATIENCE, Setup, copy_dir, env_number, files, runtime};
-use crate::kit::rig::random::Random;
+use crate::kit::process::{Client, PATIENCE, Setup, copy_dir, files, runtime};
 
 /// Clients that write at the same time, each to keys of its own.
 const CLIENTS: usize = 4;

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use engine_api::{Batch, Durability, Table};
 use quorate_core::auth::ENABLED;
 use quorate_core::cluster::storage_version::STORAGE_VERSION;
+use seeded::Random;
 
 use crate::kit::etcd::{Etcd, etcdctl};
 use crate::kit::process::{Setup, copy_dir, files, runtime};
-use crate::kit::rig::random::Random;
 
 const SEGMENT: &str = "0000000000000000-0000000000000000.wal";
 

@@ -15,7 +15,8 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
-use mutate::{Random, mutated};
+use mutate::mutated;
+use seeded::Random;
 
 /// The time after which a run counts as an endless loop. Every run should take only milliseconds.
 const HANG: Duration = Duration::from_secs(60);
@@ -110,7 +111,7 @@ fn run(name: &str, target: fn(&[u8]), rounds: usize) {
     // Kept open: ext4 waits for the disk whenever a file is closed that was written anew.
     let file = File::create(&at_hand).unwrap();
     let work = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-        let mut random = Random(fastrand::Rng::with_seed(seed));
+        let mut random = Random::new(seed);
         let mutations = (0..mutations).map(|_| mutated(&corpus, &mut random));
         for input in corpus.iter().cloned().chain(mutations) {
             file.set_len(0).unwrap();

@@ -3,15 +3,15 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use seeded::{Random, env_number};
+
 use crate::faults::linearizability::nemesis::Nemesis;
 use crate::features::proxy::Front;
-use crate::kit::peers;
 use crate::kit::ports::free_address;
 use crate::kit::record::{Load, Recorder};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::rig::random::Random;
-use crate::kit::rig::{self, env_number};
+use crate::kit::{peers, rig};
 
 async fn front(cluster: &Cluster, program: &Path) -> Front {
     let ports = cluster.client_ports();

@@ -13,12 +13,12 @@ mod proxied;
 use std::time::{Duration, Instant};
 
 use check::Violation;
-use nemesis::Nemesis;
 use record::{Load, Recorder};
 use rig::cluster::{Cluster, Options};
-use rig::env_number;
 use rig::program::Program;
-use rig::random::Random;
+use seeded::env_number;
+
+use nemesis::Nemesis;
 
 #[test]
 fn under_faults_clients_see_one_store() {

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use seeded::Random;
+
 use crate::kit::rig::cluster::Cluster;
-use crate::kit::rig::failpoints;
 use crate::kit::rig::net::{Node, Rule};
-use crate::kit::rig::random::Random;
-use crate::kit::rig::wait_for;
+use crate::kit::rig::{failpoints, wait_for};
 
 /// Faults, and the members that they hit.
 pub struct Nemesis {
@@ -70,9 +70,9 @@ impl Nemesis {
     pub async fn strike(&mut self, fault: &str, cluster: &mut Cluster) {
         let all: Vec<Node> = (0..cluster.members.len()).collect();
         let leader = cluster.leader().await;
-        let anyone = *self.random.pick(&all);
+        let anyone = self.random.pick(&all);
         let followers: Vec<Node> = all.iter().copied().filter(|node| *node != leader).collect();
-        let follower = *self.random.pick(&followers);
+        let follower = self.random.pick(&followers);
         let rest = |one: Node| all.iter().copied().filter(|node| *node != one).collect::<Vec<_>>();
         println!("{fault}: leader {leader}, follower {follower}, anyone {anyone}");
         match fault {

@@ -3,14 +3,14 @@
 
 use std::time::{Duration, Instant};
 
+use seeded::{Random, env_number};
+
 use crate::faults::linearizability::nemesis::Nemesis;
 use crate::features::proxy::Front;
-use crate::kit::peers;
 use crate::kit::record::{Load, Recorder};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::rig::random::Random;
-use crate::kit::rig::{self, env_number};
+use crate::kit::{peers, rig};
 
 #[test]
 fn through_proxies_clients_see_one_store() {

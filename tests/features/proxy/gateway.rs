@@ -131,7 +131,7 @@ async fn a_broken_connection_is_no_end() {
 #[tokio::test]
 async fn idle_connections_are_cheap() {
     needs::require!(OpenFiles(2048));
-    let connections = crate::kit::rig::env_number("GATEWAY_CONNECTIONS", 400);
+    let connections = seeded::env_number("GATEWAY_CONNECTIONS", 400);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let front = gateway(&[listener.local_addr().unwrap()], &[]).await;
     let memory = || {

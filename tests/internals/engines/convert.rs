@@ -14,13 +14,13 @@ use quorate_core::bbolt::{BucketSource, PAGE_BYTES, Pairs, Reader, write_compact
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_storage::offline::directory::target::CONVERTING;
+use seeded::{Random, env_number};
 use serde_json::Value;
 use tonic::transport::Endpoint;
 
 use super::{persistent, quorate, text, written};
 use crate::kit::Process;
-use crate::kit::process::{Setup, env_number, files, limit_file_bytes, runtime, wait_for};
-use crate::kit::rig::random::Random;
+use crate::kit::process::{Setup, files, limit_file_bytes, runtime, wait_for};
 use crate::kit::tmpfs::Tmpfs;
 
 fn convert(from: &Path, to: &Path, engine: &str) -> Command {

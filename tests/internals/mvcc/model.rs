@@ -23,39 +23,10 @@ use quorate_core::validate;
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::{KeyValueBytes, etcdserverpb as pb};
+use seeded::Random;
 
 use crate::internals::mvcc::rig::Rig;
 use crate::internals::mvcc::twin::{Refusal, Twin};
-
-/// Numbers that follow from a seed.
-pub struct Rng(fastrand::Rng);
-
-impl Rng {
-    pub fn new(seed: u64) -> Self {
-        Rng(fastrand::Rng::with_seed(seed))
-    }
-
-    pub fn next(&mut self) -> u64 {
-        self.0.u64(..)
-    }
-
-    pub fn below(&mut self, n: u64) -> u64 {
-        self.0.u64(..n)
-    }
-
-    pub fn one_in(&mut self, n: u64) -> bool {
-        self.below(n) == 0
-    }
-
-    pub fn pick<T: Copy>(&mut self, of: &[T]) -> T {
-        of[self.0.usize(..of.len())]
-    }
-
-    /// A number from `low..=high`.
-    pub fn within(&mut self, low: i64, high: i64) -> i64 {
-        self.0.i64(low..=high)
-    }
-}
 
 const KEYS: [&[u8]; 9] = [b"\0", b"a", b"aa", b"ab", b"b", b"b\0", b"c", b"\xff", b"\xff\xff"];
 const ENDS: [&[u8]; 8] = [b"", b"", b"", b"\0", b"b", b"c", b"\xff", b"a"];
@@ -65,7 +36,7 @@ const LEASES: [i64; 5] = [1, 2, 3, -4, i64::MAX];
 
 /// Draws requests that suit a twin's present state.
 struct Maker<'a> {
-    rng: &'a mut Rng,
+    rng: &'a mut Random,
     revision: i64,
     compacted: i64,
 }
@@ -86,7 +57,7 @@ impl Maker<'_> {
 
     fn range(&mut self) -> pb::RangeRequest {
         let rng = &mut *self.rng;
-        let bound = |rng: &mut Rng, revision| {
+        let bound = |rng: &mut Random, revision| {
             if rng.one_in(6) { rng.within(-1, revision + 1) } else { 0 }
         };
         pb::RangeRequest {
@@ -219,7 +190,7 @@ struct Sliced {
 }
 
 struct Run {
-    rng: Rng,
+    rng: Random,
     rig: Rig,
     twin: Twin,
     /// The twin's revision after each log entry.
@@ -237,7 +208,7 @@ impl Run {
         rig.saves_index = !seed.is_multiple_of(4);
         rig.gathered_max = [2, 9, usize::MAX][(seed % 3) as usize];
         Run {
-            rng: Rng::new(seed),
+            rng: Random::new(seed),
             rig,
             twin: Twin::new(),
             revisions: vec![1],

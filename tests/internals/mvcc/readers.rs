@@ -17,8 +17,8 @@ use quorate_core::quota::{Quota, Sizes};
 use quorate_core::types::{ClusterId, MemberId, Revision};
 use quorate_proto::{KeyValueBytes, etcdserverpb as pb};
 use quorate_server::state::shared::{PublishedState, Shared, SharedHistory};
+use seeded::Random;
 
-use crate::internals::mvcc::model::Rng;
 use crate::internals::mvcc::rig::{entry, machine};
 use crate::internals::mvcc::twin::{self, Twin};
 
@@ -29,8 +29,8 @@ fn key(n: u64) -> Bytes {
 }
 
 /// Puts, deletes of ranges and transactions over a few keys, no two alike.
-fn requests(rng: &mut Rng, count: usize) -> Vec<Command> {
-    let put = |rng: &mut Rng, n: usize| pb::PutRequest {
+fn requests(rng: &mut Random, count: usize) -> Vec<Command> {
+    let put = |rng: &mut Random, n: usize| pb::PutRequest {
         key: key(rng.below(24)),
         value: format!("value {n}").into(),
         ..Default::default()
@@ -58,7 +58,7 @@ fn requests(rng: &mut Rng, count: usize) -> Vec<Command> {
 }
 
 /// Applies everything, as the applier does, beside a thread that commits.
-fn write(shared: &Shared, requests: &[Command], rng: &mut Rng) {
+fn write(shared: &Shared, requests: &[Command], rng: &mut Random) {
     let mut machine = machine();
     let engine = &*shared.published.load_full().engine.clone();
     let publish = |machine: &_| {
@@ -154,7 +154,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn range(&self, rng: &mut Rng) {
+    fn range(&self, rng: &mut Random) {
         let newest = self.shared.published.load().store.revision();
         let back = rng.within(0, 12).min(newest - 1);
         let request = pb::RangeRequest {
@@ -184,7 +184,7 @@ impl Reader<'_> {
         }
     }
 
-    fn history(&self, rng: &mut Rng) {
+    fn history(&self, rng: &mut Random) {
         let history = SharedHistory::new(self.shared);
         let to = history.revision();
         let from = (to - rng.within(0, 20)).max(1);
@@ -210,7 +210,7 @@ impl Reader<'_> {
         }
     }
 
-    fn value_at(&self, rng: &mut Rng) {
+    fn value_at(&self, rng: &mut Random) {
         let history = SharedHistory::new(self.shared);
         let at = (history.revision() - rng.within(0, 12)).max(1);
         let key = key(rng.below(24));
@@ -222,7 +222,7 @@ impl Reader<'_> {
         }
     }
 
-    fn hash(&mut self, rng: &mut Rng) {
+    fn hash(&mut self, rng: &mut Random) {
         let newest = self.shared.published.load().store.revision();
         let at = (newest - rng.within(0, 12)).max(1);
         match self.shared.hash_kv(at) {
@@ -237,7 +237,7 @@ impl Reader<'_> {
         }
     }
 
-    fn run(&mut self, mut rng: Rng, stop: &AtomicBool) {
+    fn run(&mut self, mut rng: Random, stop: &AtomicBool) {
         // At least some reads of the final state, too.
         let mut rest = 50;
         while rest > 0 {
@@ -258,7 +258,7 @@ impl Reader<'_> {
 }
 
 fn race(engine: Arc<dyn Engine>, writes: usize, seed: u64) {
-    let mut rng = Rng::new(seed);
+    let mut rng = Random::new(seed);
     let requests = requests(&mut rng, writes);
     let mut twin = Twin::new();
     for request in &requests {
@@ -271,10 +271,10 @@ fn race(engine: Arc<dyn Engine>, writes: usize, seed: u64) {
     std::thread::scope(|threads| {
         for n in 0..READERS {
             let (shared, twin, met, stop) = (&shared, &twin, &met, &stop);
-            let seed = rng.next() ^ n as u64;
+            let seed = rng.draw() ^ n as u64;
             threads.spawn(move || {
                 let mut reader = Reader { shared, twin, met, hashes: BTreeMap::new() };
-                reader.run(Rng::new(seed), stop);
+                reader.run(Random::new(seed), stop);
             });
         }
         write(&shared, &requests, &mut rng);

@@ -73,28 +73,28 @@ fn bad_messages_are_named() {
 }
 
 fn random_entry(random: &mut Random, index: u64, term: u64) -> Entry {
-    let data = match random.below(4) {
+    let data = match random.index(4) {
         0 => confchange::encode(&ConfChange {
-            id: random.next(),
-            r#type: random.below(6) as i32,
-            node_id: random.below(5) as u64,
+            id: random.draw(),
+            r#type: random.index(6) as i32,
+            node_id: random.index(5) as u64,
             context: Bytes::new(),
         }),
-        1 => Bytes::from(random.next().to_be_bytes().to_vec()),
+        1 => Bytes::from(random.draw().to_be_bytes().to_vec()),
         _ => Bytes::new(),
     };
-    Entry { r#type: if random.chance(70) { 0 } else { random.below(4) as i32 }, term, index, data }
+    Entry { r#type: if random.percent(70) { 0 } else { random.index(4) as i32 }, term, index, data }
 }
 
 fn random_number(random: &mut Random, near: u64) -> u64 {
-    match random.below(12) {
+    match random.index(12) {
         0 => 0,
-        1 => random.next(),
-        2 => u64::MAX - random.below(3) as u64,
-        3 => (u64::MAX >> 1) - random.below(3) as u64,
+        1 => random.draw(),
+        2 => u64::MAX - random.index(3) as u64,
+        3 => (u64::MAX >> 1) - random.index(3) as u64,
         4..=6 => near,
-        7 | 8 => near.saturating_add(random.below(3) as u64),
-        _ => near.saturating_sub(random.below(4) as u64),
+        7 | 8 => near.saturating_add(random.index(3) as u64),
+        _ => near.saturating_sub(random.index(4) as u64),
     }
 }
 
@@ -102,41 +102,41 @@ fn random_number(random: &mut Random, near: u64) -> u64 {
 fn random_message(random: &mut Random, node: &Node) -> Message {
     let (term, last, commit) = (node.term().0, node.last_index().0, node.committed().0);
     // Most terms stay close. Otherwise the term would soon be so high that the member refuses every message.
-    let near = if random.chance(3) { term + 1 } else { term };
-    let term = if random.chance(3) { random_number(random, term) } else { near };
-    let kind = random.below(21) as u32;
-    let position = if random.chance(50) { last } else { commit };
-    let index = if random.chance(70) { position } else { random_number(random, position) };
+    let near = if random.percent(3) { term + 1 } else { term };
+    let term = if random.percent(3) { random_number(random, term) } else { near };
+    let kind = random.index(21) as u32;
+    let position = if random.percent(50) { last } else { commit };
+    let index = if random.percent(70) { position } else { random_number(random, position) };
     let log_term = match node.term_at(Index(index)) {
-        Some(term) if random.chance(80) => term.0,
+        Some(term) if random.percent(80) => term.0,
         _ => random_number(random, term),
     };
-    let count = if random.chance(50) {
-        random.below(4) as u64
+    let count = if random.percent(50) {
+        random.index(4) as u64
     } else {
         u64::from(matches!(kind, 2 | 15 | 16))
     };
     let mut entries = Vec::new();
     for at in 1..=count {
         let index = index.wrapping_add(at);
-        let index = if random.chance(95) { index } else { random_number(random, last) };
-        let term = if random.chance(90) { term } else { random_number(random, term) };
+        let index = if random.percent(95) { index } else { random_number(random, last) };
+        let term = if random.percent(90) { term } else { random_number(random, term) };
         entries.push(random_entry(random, index, term));
     }
-    let member = |random: &mut Random| random.below(5) as u64;
-    let snapshot = random.chance(60).then(|| Snapshot {
+    let member = |random: &mut Random| random.index(5) as u64;
+    let snapshot = random.percent(60).then(|| Snapshot {
         data: Bytes::new(),
-        metadata: random.chance(95).then(|| SnapshotMetadata {
-            conf_state: random.chance(95).then(|| ConfState {
-                voters: if random.chance(50) {
+        metadata: random.percent(95).then(|| SnapshotMetadata {
+            conf_state: random.percent(95).then(|| ConfState {
+                voters: if random.percent(50) {
                     vec![1, 2, 3]
                 } else {
-                    (0..random.below(4)).map(|_| member(random)).collect()
+                    (0..random.index(4)).map(|_| member(random)).collect()
                 },
-                learners: (0..random.below(2)).map(|_| member(random)).collect(),
-                voters_outgoing: if random.chance(95) { vec![] } else { vec![1] },
+                learners: (0..random.index(2)).map(|_| member(random)).collect(),
+                voters_outgoing: if random.percent(95) { vec![] } else { vec![1] },
                 learners_next: vec![],
-                auto_leave: random.chance(2),
+                auto_leave: random.percent(2),
             }),
             index: random_number(random, last),
             term: random_number(random, term),
@@ -144,17 +144,17 @@ fn random_message(random: &mut Random, node: &Node) -> Message {
     });
     Message {
         r#type: kind,
-        to: if random.chance(97) { 1 } else { member(random) },
+        to: if random.percent(97) { 1 } else { member(random) },
         from: member(random),
-        term: if matches!(kind, 2 | 15) && random.chance(90) { 0 } else { term },
+        term: if matches!(kind, 2 | 15) && random.percent(90) { 0 } else { term },
         log_term,
         index,
         entries,
-        commit: if random.chance(60) { commit } else { random_number(random, last) },
+        commit: if random.percent(60) { commit } else { random_number(random, last) },
         snapshot,
-        reject: random.chance(30),
+        reject: random.percent(30),
         reject_hint: random_number(random, last),
-        context: if random.chance(20) {
+        context: if random.percent(20) {
             Bytes::from_static(b"CampaignTransfer")
         } else {
             Bytes::new()
@@ -168,16 +168,16 @@ fn random_message(random: &mut Random, node: &Node) -> Message {
 fn no_message_ends_the_process() {
     let (mut taken, mut led) = (0, 0);
     for seed in 0..100 {
-        let mut random = Random(Rng::with_seed(seed));
+        let mut random = Random::new(seed);
         let mut cluster = Cluster::new(3, seed);
         cluster.members.retain(|id, _| *id == 1);
         for _ in 0..1000 {
             let mut message = random_message(&mut random, cluster.node(1));
-            if random.chance(10) {
+            if random.percent(10) {
                 let mut bytes = message.encode_to_vec();
-                for _ in 0..=random.below(3) {
-                    let at = random.below(bytes.len());
-                    bytes[at] = random.next() as u8;
+                for _ in 0..=random.index(3) {
+                    let at = random.index(bytes.len());
+                    bytes[at] = random.draw() as u8;
                 }
                 match Message::decode(Bytes::from(bytes)) {
                     Ok(mutated) => message = mutated,
@@ -187,19 +187,19 @@ fn no_message_ends_the_process() {
             taken += usize::from(cluster.node(1).step(message).is_ok());
             led += usize::from(cluster.node(1).is_leader());
             let node = cluster.node(1);
-            match random.below(12) {
-                0 => node.advance_ticks(1 + random.below(30)),
+            match random.index(12) {
+                0 => node.advance_ticks(1 + random.index(30)),
                 1 => node.campaign(),
                 2 => drop(node.propose(Bytes::from_static(b"x"))),
                 3 => node.report_unreachable(MemberId(2)),
-                4 => node.report_snapshot(MemberId(3), random.chance(50)),
-                5 => node.transfer_leader(MemberId(1 + random.below(4) as u64)),
-                6 => node.read_index(random.next()),
+                4 => node.report_snapshot(MemberId(3), random.percent(50)),
+                5 => node.transfer_leader(MemberId(1 + random.index(4) as u64)),
+                6 => node.read_index(random.draw()),
                 7 => node.compact(node.last_applied()),
-                8 if random.chance(10) => (0..25).for_each(|_| node.tick()),
+                8 if random.percent(10) => (0..25).for_each(|_| node.tick()),
                 _ => {}
             }
-            if random.chance(60) {
+            if random.percent(60) {
                 // Entries that a stranger has made the member commit are applied without any comparison.
                 while cluster.node(1).has_output() {
                     let output = cluster.node(1).output();
@@ -217,14 +217,14 @@ fn no_message_ends_the_process() {
                 }
             }
             let member = cluster.member(1);
-            for _ in 0..random.below(4) {
+            for _ in 0..random.index(4) {
                 let Some(write) = member.writes.pop_front() else { break };
                 member.node().persisted(write.number);
                 if let Some(snapshot) = write.snapshot {
                     member.node().applied(Index(snapshot.index));
                 }
             }
-            for _ in 0..random.below(4) {
+            for _ in 0..random.index(4) {
                 let Some(entry) = member.committed.pop_front() else { break };
                 if entry.index <= member.node().last_applied().0 {
                     continue;

@@ -15,7 +15,6 @@ mod snapshots;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use fastrand::Rng;
 use prost::Message as _;
 use quorate_core::raft::{
     Config, LeaderChange, Node, Output, ProgressState, ProposeError, ReadState, RestoredState,
@@ -26,6 +25,7 @@ use quorate_proto::raftpb::{
     ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState, Message, Snapshot,
     SnapshotMetadata,
 };
+use seeded::Random;
 
 const PROP: u32 = 2;
 const APP: u32 = 3;
@@ -35,22 +35,6 @@ const HEARTBEAT: u32 = 8;
 const HEARTBEAT_RESP: u32 = 9;
 const READ_INDEX: u32 = 15;
 const READ_INDEX_RESP: u32 = 16;
-
-struct Random(Rng);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0.u64(..)
-    }
-
-    fn below(&mut self, n: usize) -> usize {
-        self.0.usize(..n)
-    }
-
-    fn chance(&mut self, percent: usize) -> bool {
-        self.below(100) < percent
-    }
-}
 
 /// The state that survives a crash.
 #[derive(Default)]
@@ -137,8 +121,8 @@ struct Cluster {
     /// The members that are cut off.
     cut: BTreeSet<u64>,
     /// Percent of messages lost and doubled.
-    loss: usize,
-    double: usize,
+    loss: u64,
+    double: u64,
     /// Whether snapshots are made when they are sent, with the entries that the sender has applied by then.
     made_late: bool,
     /// The committed entries, as the first member that applied them saw them.
@@ -178,7 +162,7 @@ fn bootstrapped(n: u64) -> Disk {
 impl Cluster {
     fn new(n: u64, seed: u64) -> Cluster {
         let mut cluster = Cluster {
-            random: Random(Rng::with_seed(seed)),
+            random: Random::new(seed),
             seed,
             members: BTreeMap::new(),
             network: Vec::new(),
@@ -335,14 +319,14 @@ impl Cluster {
                 message.snapshot.as_mut().expect("a snapshot").metadata = Some(metadata.clone());
             }
             assert_eq!(message.from != 0, message.to != 0);
-            let lost = self.random.chance(self.loss);
+            let lost = self.random.percent(self.loss);
             if lost && message.r#type == SNAP {
                 self.node(id).report_snapshot(MemberId(message.to), false);
             }
             if lost {
                 continue;
             }
-            if self.random.chance(self.double) {
+            if self.random.percent(self.double) {
                 self.network.push(message.clone());
             }
             self.sent += 1;
@@ -539,29 +523,29 @@ fn chaos(seed: u64, steps: usize) -> (u64, usize) {
     let mut proposed = 0u64;
     for step in 0..steps {
         let ids = cluster.ids();
-        let id = ids[cluster.random.below(ids.len())];
+        let id = ids[cluster.random.index(ids.len())];
         let runs = cluster.members[&id].node.is_some();
-        match cluster.random.below(100) {
+        match cluster.random.index(100) {
             0..=19 if runs => cluster.node(id).tick(),
             20..=54 => {
-                for _ in 0..cluster.random.below(12).min(cluster.network.len()) {
+                for _ in 0..cluster.random.index(12).min(cluster.network.len()) {
                     // Mostly in order, now and then from anywhere.
-                    let newest = if cluster.random.chance(80) { 1 } else { cluster.network.len() };
-                    let at = cluster.random.below(newest);
+                    let newest = if cluster.random.percent(80) { 1 } else { cluster.network.len() };
+                    let at = cluster.random.index(newest);
                     cluster.deliver(at);
                 }
             }
             55..=69 if runs => {
-                let count = cluster.random.below(4);
+                let count = cluster.random.index(4);
                 cluster.persist(id, count);
             }
             70..=79 if runs => {
-                let count = cluster.random.below(6);
+                let count = cluster.random.index(6);
                 cluster.apply(id, count);
             }
             80..=86 if runs => {
                 proposed += 1;
-                let size = cluster.random.below(120);
+                let size = cluster.random.index(120);
                 let mut data = proposed.to_be_bytes().to_vec();
                 data.resize(8 + size, 0);
                 let _ = cluster.node(id).propose(data.into());
@@ -570,8 +554,8 @@ fn chaos(seed: u64, steps: usize) -> (u64, usize) {
                 cluster.read(id);
             }
             90 if runs => cluster.node(id).retry_reads(),
-            91 if runs && cluster.random.chance(40) => {
-                let survive = cluster.random.below(3);
+            91 if runs && cluster.random.percent(40) => {
+                let survive = cluster.random.index(3);
                 cluster.crash(id, survive);
             }
             92 if !runs => cluster.start(id),
@@ -587,22 +571,22 @@ fn chaos(seed: u64, steps: usize) -> (u64, usize) {
                     cluster.node(id).compact(Index(applied.saturating_sub(3)));
                 }
             }
-            94 if cluster.random.chance(30) => {
+            94 if cluster.random.percent(30) => {
                 cluster.cut.clear();
-                for _ in 0..cluster.random.below(3) {
-                    let at = cluster.random.below(ids.len());
+                for _ in 0..cluster.random.index(3) {
+                    let at = cluster.random.index(ids.len());
                     cluster.cut.insert(ids[at]);
                 }
             }
-            95 if cluster.random.chance(20) => {
+            95 if cluster.random.percent(20) => {
                 if let Some(leader) = cluster.leader() {
                     cluster.node(leader).transfer_leader(MemberId(id));
                 }
             }
-            96 if cluster.random.chance(30) => {
+            96 if cluster.random.percent(30) => {
                 if let Some(leader) = cluster.leader() {
                     let state = cluster.node(leader).conf_state();
-                    let change = match cluster.random.below(3) {
+                    let change = match cluster.random.index(3) {
                         _ if !state.voters.contains(&6) && !state.learners.contains(&6) => {
                             conf_change(ConfChangeType::AddLearnerNode, 6)
                         }
@@ -617,7 +601,7 @@ fn chaos(seed: u64, steps: usize) -> (u64, usize) {
             }
             97 => {
                 let hangs = cluster.members[&id].hangs;
-                if cluster.random.chance(if hangs { 80 } else { 10 }) {
+                if cluster.random.percent(if hangs { 80 } else { 10 }) {
                     cluster.member(id).hangs = !hangs;
                 }
             }
@@ -680,17 +664,17 @@ fn grow_and_shrink(seed: u64) -> usize {
     let (mut newest, mut alone) = (1, 0);
     for _ in 0..6000 {
         let ids = cluster.ids();
-        let id = ids[cluster.random.below(ids.len())];
-        match cluster.random.below(100) {
+        let id = ids[cluster.random.index(ids.len())];
+        match cluster.random.index(100) {
             0..=19 => cluster.node(id).tick(),
             20..=54 => {
-                for _ in 0..cluster.random.below(12).min(cluster.network.len()) {
+                for _ in 0..cluster.random.index(12).min(cluster.network.len()) {
                     cluster.deliver(0);
                 }
             }
             55..=72 => cluster.persist(id, 2),
             73..=82 => {
-                let count = cluster.random.below(4);
+                let count = cluster.random.index(4);
                 cluster.apply(id, count);
             }
             83..=92 => {
@@ -698,18 +682,18 @@ fn grow_and_shrink(seed: u64) -> usize {
             }
             93 => {
                 cluster.cut.clear();
-                if cluster.random.chance(50) {
+                if cluster.random.percent(50) {
                     cluster.cut.insert(id);
                 }
             }
             _ => {
                 let Some(leader) = cluster.leader() else { continue };
                 let voters = cluster.node(leader).conf_state().voters;
-                let joins = voters.len() == 1 || (voters.len() == 2 && cluster.random.chance(30));
+                let joins = voters.len() == 1 || (voters.len() == 2 && cluster.random.percent(30));
                 let change = if joins {
                     conf_change(ConfChangeType::AddNode, newest + 1)
                 } else {
-                    let leaves = voters[cluster.random.below(voters.len())];
+                    let leaves = voters[cluster.random.index(voters.len())];
                     conf_change(ConfChangeType::RemoveNode, leaves)
                 };
                 if cluster.node(leader).propose_conf_change(&change).is_ok() && joins {

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use seeded::Random;
+
 use super::watch::{Log, Told};
 use super::*;
-use crate::kit::rig::random::Random;
 
 /// A store that does one thing at a time, and what its clients and watchers see of it.
 #[derive(Default)]

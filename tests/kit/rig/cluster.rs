@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use quorate_proto::etcdserverpb as pb;
+use seeded::Random;
 use tempfile::TempDir;
 
 use super::client::Client;
 use super::net::{Net, Node};
 use super::program::Program;
-use super::random::Random;
 use super::secure::Secure;
 use super::{PATIENCE, Pauses, wait_for};
 use crate::kit::Process;

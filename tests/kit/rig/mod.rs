@@ -15,7 +15,6 @@ pub mod cluster;
 pub mod failpoints;
 pub mod net;
 pub mod program;
-pub mod random;
 pub mod secure;
 
 use std::future::Future;
@@ -92,12 +91,4 @@ impl Pauses {
 pub fn run<T>(test: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     tokio::task::LocalSet::new().block_on(&runtime, test)
-}
-
-/// The value of an environment variable, or `default`.
-pub fn env_number(name: &str, default: u64) -> u64 {
-    match std::env::var(name) {
-        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")),
-        Err(_) => default,
-    }
 }

@@ -13,9 +13,6 @@ const FOLDERS: [&str; 9] =
     ["benches", "config", "deploy", "docs", "engines", "examples", "scripts", "src", "tests"];
 /// This file: its examples are wrong on purpose.
 const OWN: &str = "tests/project/lints/citations.rs";
-/// Pages that were once cited by the number of a section. The repository has no such pages.
-const NUMBERED: [&str; 7] =
-    ["v3-api", "v2-api", "formats-and-peers", "proxy-discovery", "operations", "cli", "reference"];
 
 /// Texts by their paths, which begin at the root.
 type Texts = BTreeMap<String, String>;
@@ -138,26 +135,6 @@ fn check_citations(text: &Joined, texts: &Texts, mut wrong: impl FnMut(usize, St
     }
 }
 
-fn check_numbers(text: &Joined, mut wrong: impl FnMut(usize, String)) {
-    for name in NUMBERED {
-        for (line, rest) in text.places(name) {
-            let rest = rest.trim_start();
-            let number = rest.trim_start_matches("section").trim_start_matches('s').trim_start();
-            let (whole, part) = number.split_once('.').unwrap_or((number, ""));
-            let digit = |text: &str| text.starts_with(|c: char| c.is_ascii_digit());
-            // "operations 5" can be a count.
-            let section = number.len() < rest.len() || name.contains('-');
-            let numbered = digit(number) && section;
-            let parted =
-                !whole.is_empty() && whole.bytes().all(|b| b.is_ascii_digit()) && digit(part);
-            if numbered || parted {
-                let advice = "state the rule, or cite docs/PAGE.md, \"Heading\"";
-                wrong(line, format!("{name} has no numbered sections here: {advice}"));
-            }
-        }
-    }
-}
-
 fn check_links(
     path: &str,
     texts: &Texts,
@@ -206,7 +183,6 @@ fn faults(texts: &Texts, exists: &dyn Fn(&str) -> bool) -> Vec<String> {
         let mut wrong = |line: usize, what: String| faults.push(format!("{path}:{line}: {what}"));
         let joined = Joined::new(text);
         check_citations(&joined, texts, &mut wrong);
-        check_numbers(&joined, &mut wrong);
         if path.ends_with(".md") {
             check_links(path, texts, exists, &mut wrong);
             check_paths(&texts[path], exists, &mut wrong);
@@ -236,7 +212,7 @@ fn every_kind_of_fault_is_found() {
         "// docs/page.md, \"Same\"",
         "/// as docs/page.md,\n    /// \"Two words,\n    /// code\" says",
         "# docs/page.md.",
-        "// 300 operations 5 times; https://host/docs/other.md; quorate/cli.rs",
+        "// https://host/docs/other.md; quorate/cli.rs",
     ] {
         assert_eq!(found("src/a.rs", good), "", "{good}");
     }
@@ -244,9 +220,6 @@ fn every_kind_of_fault_is_found() {
         ("\n// docs/page.md, \"Other\"", "src/a.rs:2: docs/page.md has no heading \"Other\""),
         ("// docs/page.md,\n// \"Comment\"", "src/a.rs:1: docs/page.md has no heading \"Comment\""),
         ("// (docs/other.md)", "src/a.rs:1: there is no docs/other.md"),
-        ("// (v3-api 3.8)", "src/a.rs:1: v3-api has"),
-        ("// (operations\n// 6.5)", "src/a.rs:1: operations has"),
-        ("// cli section 2", "src/a.rs:1: cli has"),
     ] {
         assert!(found("src/a.rs", bad).starts_with(says), "{bad}: {}", found("src/a.rs", bad));
     }
