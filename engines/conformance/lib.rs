@@ -57,7 +57,7 @@ pub use spawn::undisturbed;
 ///
 /// # Panics
 /// If the engine refuses a name or a value.
-pub fn options(about: &'static engine_api::About, given: &[(&str, &str)]) -> engine_api::Options {
+pub fn options(about: &engine_api::About, given: &[(&str, &str)]) -> engine_api::Options {
     let given = given.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
     engine_api::Options::new(about, &given.collect()).expect("the engine takes these options")
 }

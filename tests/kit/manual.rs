@@ -1,4 +1,9 @@
 //! The commands that the manual names, so that tests carry out their procedures as an operator does.
+//!
+//! A page marks them with [`MARK`]: directly behind a code span, or on the line before a code block.
+//! So the text around a command may change freely.
+
+const MARK: &str = "<!-- tested -->";
 
 const PAGES: [&str; 9] = [
     include_str!("../../docs/backup.md"),
@@ -12,17 +17,27 @@ const PAGES: [&str; 9] = [
     include_str!("../../docs/operations/upgrade.md"),
 ];
 
-/// The command of a section that contains `words`, without its comment. `changes` replace the page's examples.
+/// The marked commands of a text, without their comments.
+fn marked(text: &str) -> Vec<String> {
+    // A command may continue on the next line.
+    let text = text.replace("\\\n", "");
+    let code = text.match_indices(MARK).map(|(at, _)| match text[..at].strip_suffix('`') {
+        Some(before) => before.rsplit('`').next().expect("a code span"),
+        None => text[at..].split("```").nth(1).expect("a code block follows the mark"),
+    });
+    let without_comment = |line: &str| line.split('#').next().unwrap_or(line).trim().to_owned();
+    code.flat_map(str::lines).map(without_comment).collect()
+}
+
+/// The one marked command of a section that contains `words`. `changes` replace the page's examples.
 pub fn command(section: &str, words: &str, changes: &[(&str, &str)]) -> String {
     let sections = PAGES.iter().flat_map(|page| page.split("\n## "));
     let found: Vec<_> = sections.filter(|text| text.lines().next() == Some(section)).collect();
     let [section] = found[..] else { panic!("{} sections are named {section:?}", found.len()) };
-    // A command may continue on the next line.
-    let section = section.replace("\\\n", "");
-    let at = section.find(words).unwrap_or_else(|| panic!("no {words:?} in {section}"));
-    let begin = section[..at].rfind(['`', '\n']).map_or(0, |before| before + 1);
-    let text = &section[begin..];
-    let mut command = text[..text.find(['`', '\n', '#']).unwrap_or(text.len())].trim().to_owned();
+    let mut commands = marked(section);
+    commands.retain(|command| command.contains(words));
+    assert_eq!(commands.len(), 1, "commands with {MARK} and {words:?}: {commands:?} in {section}");
+    let mut command = commands.remove(0);
     for (example, real) in changes {
         assert!(command.contains(example), "no {example} in {command}");
         command = command.replace(example, real);

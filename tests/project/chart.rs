@@ -407,6 +407,7 @@ fn the_default_volume_has_room_for_a_repair_at_the_default_quotas() {
     let (live, engine, wal) = (2 << 30, 4 << 30, 1 << 30);
     assert!(gib << 30 >= 2 * engine + wal + repair_bytes(Need::Barrier, live));
     assert!(
-        include_str!("../../docs/operations/setup.md").contains(&format!("which is {gib} GiB"))
+        include_str!("../../docs/operations/setup.md")
+            .contains(&format!(" {gib} GiB<!-- the chart's volume -->"))
     );
 }
