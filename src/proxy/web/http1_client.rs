@@ -1,19 +1,24 @@
 //! Requests over HTTP/1.1 to members.
 
+use std::error::Error as _;
 use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use http::uri::{PathAndQuery, Scheme};
 use http::{HeaderValue, Request, Response, Uri, header};
 use hyper::body::Incoming;
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper_util::rt::TokioIo;
-use parking_lot::Mutex;
-use quorate_client::{Security, spawn};
+use hyper_util::client::legacy::{
+    self,
+    connect::{Connected, Connection},
+};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use quorate_client::Security;
 use quorate_net::tls::{
     AllowedNames, Client, ClientSettings, Pair, Policy, ServerName, Source, TlsError, Trust,
 };
-use rustc_hash::FxHashMap;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 
@@ -46,101 +51,94 @@ pub(crate) fn tls(security: &Security) -> Result<Client, TlsError> {
 pub(crate) enum Http1Error {
     #[error("{0:?} is no URL of a server")]
     Url(String),
-    #[error("cannot connect: {0}")]
-    Connect(#[from] io::Error),
-    #[error("cannot send the request: {0}")]
-    NotSent(#[source] hyper::Error),
+    #[error("cannot connect: {}", cause(.0))]
+    Connect(legacy::Error),
+    #[error("cannot send the request: {}", cause(.0))]
+    NotSent(legacy::Error),
     /// The server may have got the request.
+    #[error("{}", cause(.0))]
+    Unanswered(legacy::Error),
     #[error(transparent)]
-    Http(#[from] hyper::Error),
+    Body(#[from] hyper::Error),
+}
+
+/// The client's own error names only its kind.
+fn cause(error: &legacy::Error) -> String {
+    error.source().unwrap_or(error).to_string()
+}
+
+impl From<legacy::Error> for Http1Error {
+    fn from(error: legacy::Error) -> Self {
+        let source = error.source().and_then(|source| source.downcast_ref::<hyper::Error>());
+        if error.is_connect() {
+            Http1Error::Connect(error)
+        } else if error.connect_info().is_none() || source.is_some_and(hyper::Error::is_canceled) {
+            // No connection was ready for the request, or hyper cancelled it before the first byte.
+            Http1Error::NotSent(error)
+        } else {
+            Http1Error::Unanswered(error)
+        }
+    }
 }
 
 impl Http1Error {
     /// Whether the server has certainly not executed the request.
     pub(crate) fn is_before_execution(&self) -> bool {
-        !matches!(self, Http1Error::Http(_))
+        !matches!(self, Http1Error::Unanswered(_) | Http1Error::Body(_))
     }
 }
 
-fn wrong(base: &str) -> Http1Error {
-    Http1Error::Url(base.to_owned())
-}
-
-fn url(base: &str) -> Result<Uri, Http1Error> {
-    base.parse().ok().filter(|url: &Uri| url.authority().is_some()).ok_or_else(|| wrong(base))
-}
-
-/// Makes requests, and keeps connections. They are served by the thread that has made them, so each thread better has its
-/// own.
-pub(crate) struct Http1Client {
-    tls: Client,
-    dial_timeout: Duration,
-    limits: Limits,
-    idle: Mutex<FxHashMap<String, Vec<SendRequest<Body>>>>,
-}
+/// A client with a connection pool. A connection is served by the thread that opened it, so each
+/// thread should have its own client.
+pub(crate) struct Http1Client(legacy::Client<Connector, Body>);
 
 impl Http1Client {
     /// `tls` has to offer HTTP/1.1.
     pub(crate) fn new(tls: Client, dial_timeout: Duration, limits: Limits) -> Self {
-        Http1Client { tls, dial_timeout, limits, idle: Mutex::default() }
+        let mut builder = legacy::Client::builder(TokioExecutor::new());
+        builder.pool_max_idle_per_host(IDLE_MAX).pool_idle_timeout(None);
+        Http1Client(builder.build(Connector { tls, dial_timeout, limits }))
     }
 
     /// Sends a request to the server of `base`, which is `http://host:port` or `https://host:port`.
-    ///
-    /// # Errors
-    /// If no response comes.
     pub(crate) async fn send(
         &self,
         base: &str,
         mut request: Request<Body>,
     ) -> Result<Response<Incoming>, Http1Error> {
-        if !request.headers().contains_key(header::HOST) {
-            let url = url(base)?;
-            let host = url.authority().and_then(|host| HeaderValue::try_from(host.as_str()).ok());
-            request.headers_mut().insert(header::HOST, host.ok_or_else(|| wrong(base))?);
-        }
-        loop {
-            // `ready` only on connections whose last response has been read.
-            let kept = self.idle.lock().get_mut(base).and_then(|idle| {
-                idle.retain(|sender| !sender.is_closed());
-                idle.iter().position(SendRequest::is_ready).map(|at| idle.swap_remove(at))
-            });
-            let is_kept = kept.is_some();
-            let mut sender = match kept {
-                Some(sender) => sender,
-                None => self.connect(&url(base)?).await?,
-            };
-            let mut failed = match sender.try_send_request(request).await {
-                Ok(response) => {
-                    self.keep(base, sender);
-                    return Ok(response);
-                }
-                Err(failed) => failed,
-            };
-            match failed.take_message() {
-                // The server has closed a kept connection just now, and has seen nothing.
-                Some(unsent) if is_kept => request = unsent,
-                Some(_) => return Err(Http1Error::NotSent(failed.into_error())),
-                None => return Err(failed.into_error().into()),
-            }
-        }
+        let wrong = || Http1Error::Url(base.to_owned());
+        let mut url = base.parse::<Uri>().map_err(|_| wrong())?.into_parts();
+        let host =
+            url.authority.as_ref().and_then(|host| HeaderValue::try_from(host.as_str()).ok());
+        request.headers_mut().entry(header::HOST).or_insert(host.ok_or_else(wrong)?);
+        url.scheme.get_or_insert(Scheme::HTTP);
+        let target = request.uri().path_and_query().cloned();
+        url.path_and_query = target.or(Some(PathAndQuery::from_static("/")));
+        *request.uri_mut() = Uri::from_parts(url).map_err(|_| wrong())?;
+        Ok(self.0.request(request).await?)
     }
+}
 
-    fn keep(&self, base: &str, sender: SendRequest<Body>) {
-        let mut all = self.idle.lock();
-        match all.get_mut(base) {
-            Some(idle) if idle.len() < IDLE_MAX => idle.push(sender),
-            Some(_) => {}
-            None => drop(all.insert(base.to_owned(), vec![sender])),
-        }
+/// A connection with or without TLS.
+trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
+
+impl Connection for Box<dyn Stream> {
+    fn connected(&self) -> Connected {
+        Connected::new()
     }
+}
 
-    async fn connect(&self, base: &Uri) -> Result<SendRequest<Body>, Http1Error> {
-        let late = |_| io::Error::from(io::ErrorKind::TimedOut);
-        timeout(self.dial_timeout, self.dial(base)).await.map_err(late)?
-    }
+#[derive(Clone)]
+struct Connector {
+    tls: Client,
+    dial_timeout: Duration,
+    limits: Limits,
+}
 
-    async fn dial(&self, base: &Uri) -> Result<SendRequest<Body>, Http1Error> {
+impl Connector {
+    async fn dial(&self, base: &Uri) -> io::Result<Box<dyn Stream>> {
         let is_tls = base.scheme_str() == Some("https");
         let host = base.host().unwrap_or_default();
         let host = host.trim_start_matches('[').trim_end_matches(']');
@@ -149,19 +147,27 @@ impl Http1Client {
         crate::sockets::prepare_dialled(&stream);
         let stream = TimeoutIo::new(stream, self.limits);
         if !is_tls {
-            return begin(stream).await;
+            return Ok(Box::new(stream));
         }
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        begin(self.tls.connect(name, stream).await?).await
+        Ok(Box::new(self.tls.connect(name, stream).await?))
     }
 }
 
-async fn begin(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-) -> Result<SendRequest<Body>, Http1Error> {
-    let begun = http1::handshake(TokioIo::new(stream)).await;
-    let (sender, connection) = begun.map_err(Http1Error::NotSent)?;
-    // Its end reaches the request that is under way.
-    spawn(async { drop(connection.await) });
-    Ok(sender)
+impl tower::Service<Uri> for Connector {
+    type Response = TokioIo<Box<dyn Stream>>;
+    type Error = io::Error;
+    type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, base: Uri) -> Self::Future {
+        let this = self.clone();
+        Box::pin(async move {
+            let dialled = timeout(this.dial_timeout, this.dial(&base)).await;
+            dialled.map_err(|_| io::ErrorKind::TimedOut)?.map(TokioIo::new)
+        })
+    }
 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{HeaderValue, Request, Response, header};
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1::SendRequest;
+use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use quorate_config::Url;
 use rustls::pki_types::ServerName;
@@ -117,6 +117,18 @@ impl Dialer {
         Dialer { timeout, ..self.clone() }
     }
 
+    /// Opens an HTTP/1.1 connection to `url`. The caller has to poll its second half.
+    pub async fn http1<B>(
+        &self,
+        url: &Url,
+    ) -> io::Result<(SendRequest<B>, http1::Connection<TokioIo<Box<dyn Connection>>, B>)>
+    where
+        B: hyper::body::Body<Data: Send, Error: Into<axum::BoxError>> + 'static,
+    {
+        let stream = TokioIo::new(self.connect(url).await?);
+        http1::handshake(stream).await.map_err(io::Error::other)
+    }
+
     /// Connects to `url`. Connections over a unix socket use no TLS, whatever their URL says, because no peer's
     /// listener has TLS there.
     ///
@@ -202,11 +214,9 @@ pub async fn open(
     dialer: &Dialer,
     url: &Url,
 ) -> Result<(SendRequest<Full<Bytes>>, JoinHandle<hyper::Result<()>>), CallError> {
-    let name = || url.as_str().to_string();
-    let stream = dialer.connect(url).await;
-    let stream = stream.map_err(|source| CallError::Connect { url: name(), source })?;
-    let shaken = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
-    let (sender, connection) = shaken.map_err(|source| CallError::Http { url: name(), source })?;
+    let opened = dialer.http1(url).await;
+    let (sender, connection) =
+        opened.map_err(|source| CallError::Connect { url: url.as_str().to_string(), source })?;
     Ok((sender, tokio::spawn(connection)))
 }
 

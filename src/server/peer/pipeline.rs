@@ -11,7 +11,6 @@ use http::{Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
-use hyper_util::rt::TokioIo;
 use prost::Message as _;
 use quorate_config::Url;
 use quorate_core::raft::is_stamped_proposal;
@@ -67,9 +66,7 @@ pub struct Connection {
 impl Connection {
     /// Connects to `url`.
     pub async fn open(net: &PeerContext, url: &Url) -> Result<Self, PostError> {
-        let stream = net.dialer.connect(url).await.map_err(PostError::Connect)?;
-        let (sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+        let (sender, connection) = net.dialer.http1(url).await.map_err(PostError::Connect)?;
         let driver = Task::spawn(async move {
             if let Err(error) = connection.await {
                 tracing::debug!(%error, "connection to a peer ended");

@@ -15,7 +15,6 @@ use bytes::Bytes;
 use futures_util::{TryStreamExt, stream};
 use http::{Method, StatusCode, header};
 use http_body_util::Full;
-use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use prost::Message;
 use quorate_config::Url;
@@ -221,8 +220,7 @@ impl Donor {
             .header(wire::CHECKSUM, format!("{:x}", crc32c::crc32c_append(crc32c, &message)))
             .body(Body::from_stream(stream::poll_fn(move |cx| unsent.poll_recv(cx))))
             .expect("numbers make a request");
-        let stream = TokioIo::new(self.dialer.connect(url).await?);
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
+        let (mut sender, connection) = self.dialer.http1(url).await?;
         let connection = task(async move { drop(connection.await) });
         let answer = sender.send_request(put);
         let sent = async {
