@@ -52,7 +52,7 @@ pub struct Load {
 impl Default for Load {
     fn default() -> Self {
         Load {
-            seed: Random::fresh_seed(),
+            seed: seeded::seed("LOAD_SEED"),
             clients_per_member: 3,
             pause_max: Duration::from_millis(40),
             deadline: Duration::from_secs(3),

@@ -118,8 +118,7 @@ fn check(state: &mut State, from: i64, to: i64, record: &[Write], restored: &Sta
 #[test]
 fn each_restore_after_the_loss_of_all_disks_equals_the_cluster_at_some_revision() {
     let (rounds, rate) = (env_number("BACKUP_ROUNDS", 2), env_number("BACKUP_RATE", 100));
-    let seed = env_number("BACKUP_SEED", Random::fresh_seed());
-    println!("BACKUP_SEED={seed}");
+    let seed = seeded::seed("BACKUP_SEED");
     let binary = std::env::var_os("BACKUP_PROGRAM").map(|it| PathBuf::from(it).canonicalize());
     let binary = binary.transpose().expect("BACKUP_PROGRAM is a file");
     let server = needs::Need::S3Servers.is_met().then(S3Server::minio);

@@ -1,7 +1,5 @@
 //! Real S3 servers, behind a proxy that injects errors, throttling and cut replies.
 
-use seeded::{Random, env_number};
-
 use super::{OFTEN, Store, destroy, keys, number, start, write};
 use crate::kit::rig::cluster::Options;
 use crate::kit::rig::wait_for;
@@ -18,8 +16,7 @@ const FAULTS: [Fault; 6] = [
 ];
 
 async fn survives_faults(server: S3Server) {
-    let seed = env_number("BACKUP_SEED", Random::fresh_seed());
-    println!("BACKUP_SEED={seed}");
+    let seed = seeded::seed("BACKUP_SEED");
     let proxy = S3Proxy::before(&server, seed);
     let prefix = "prod/etcd%20main";
     let [store, direct] = [proxy.address, server.address].map(|at| Store::at(s3::url(at, prefix)));

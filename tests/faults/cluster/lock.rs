@@ -311,8 +311,7 @@ async fn under_contention(
     trouble: Trouble,
     event: impl AsyncFnOnce(&mut Cluster, &Record),
 ) {
-    let seed = Random::fresh_seed();
-    println!("seed {seed}");
+    let seed = seeded::seed("LOCK_SEED");
     let mut random = Random::new(seed);
     let record = Rc::new(Record::default());
     let mut contenders = Vec::new();

@@ -194,9 +194,9 @@ fn a_member_alone_dies_everywhere() {
 
 #[test]
 fn members_of_a_cluster_die_anywhere() {
-    let seed = env_number("CRASH_SEED", Random::fresh_seed());
+    let seed = seeded::seed("CRASH_SEED");
     let rounds = env_number("CRASH_ROUNDS", 3);
-    println!("CRASH_SEED={seed} CRASH_ROUNDS={rounds}");
+    println!("CRASH_ROUNDS={rounds}");
     let mut random = Random::new(seed);
     under_load(Options { seed, ..options() }, async |cluster, recorder| {
         let queue = Queue::start(&cluster.client_ports());

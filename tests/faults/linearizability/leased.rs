@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use seeded::{Random, env_number};
+use seeded::env_number;
 
 use crate::faults::linearizability::nemesis::Nemesis;
 use crate::features::proxy::Front;
@@ -25,9 +25,9 @@ async fn front(cluster: &Cluster, program: &Path) -> Front {
 
 /// The seed, and the duration, which is `seconds` unless a variable has another.
 fn seeded(seconds: u64) -> (u64, u64) {
-    let seed = env_number("LIN_SEED", Random::fresh_seed());
+    let seed = seeded::seed("LIN_SEED");
     let seconds = env_number("LIN_SECONDS", seconds);
-    println!("LIN_SEED={seed} LIN_SECONDS={seconds}");
+    println!("LIN_SECONDS={seconds}");
     (seed, seconds)
 }
 

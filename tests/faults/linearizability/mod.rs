@@ -22,9 +22,9 @@ use nemesis::Nemesis;
 
 #[test]
 fn under_faults_clients_see_one_store() {
-    let seed = env_number("LIN_SEED", Random::fresh_seed());
+    let seed = seeded::seed("LIN_SEED");
     let seconds = env_number("LIN_SECONDS", 15);
-    println!("LIN_SEED={seed} LIN_SECONDS={seconds}");
+    println!("LIN_SECONDS={seconds}");
     rig::run(async {
         let options = Options { seed, ..Options::brisk() };
         let mut cluster = Cluster::start(Program::from_env(), 3, options).await;

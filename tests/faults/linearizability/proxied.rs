@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use seeded::{Random, env_number};
+use seeded::env_number;
 
 use crate::faults::linearizability::nemesis::Nemesis;
 use crate::features::proxy::Front;
@@ -25,8 +25,8 @@ fn through_proxies_clients_see_one_store_of_etcd() {
 }
 
 fn judge(program: Program, options: Options, seconds: u64) {
-    let seed = env_number("LIN_SEED", Random::fresh_seed());
-    println!("LIN_SEED={seed} LIN_SECONDS={seconds}");
+    let seed = seeded::seed("LIN_SEED");
+    println!("LIN_SECONDS={seconds}");
     rig::run(async {
         let mut cluster = Cluster::start(program, 3, Options { seed, ..options }).await;
         let endpoints: Vec<String> =

@@ -328,8 +328,7 @@ fn an_interrupted_conversion_leaves_the_source_alone_and_is_run_again() {
     let whole = began.elapsed().as_millis() as u64;
     std::fs::remove_dir_all(&to).unwrap();
 
-    let seed = env_number("CONVERT_SEED", u64::from(std::process::id()));
-    println!("CONVERT_SEED={seed}");
+    let seed = seeded::seed("CONVERT_SEED");
     let mut random = Random::new(seed);
     let (mut interrupted, mut left) = (0, 0);
     for round in 0..env_number("CONVERT_ROUNDS", 12) {

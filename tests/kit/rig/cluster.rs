@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use quorate_proto::etcdserverpb as pb;
-use seeded::Random;
 use tempfile::TempDir;
 
 use super::client::Client;
@@ -49,7 +48,7 @@ impl Default for Options {
             own_args: Vec::new(),
             own_programs: Vec::new(),
             binary: None,
-            seed: Random::fresh_seed(),
+            seed: seeded::seed("NET_SEED"),
             secure: None,
             is_direct: false,
         }

@@ -14,17 +14,26 @@ pub fn env_number(name: &str, default: u64) -> u64 {
     }
 }
 
+/// Returns a test's seed, and prints how to repeat it.
+///
+/// It is the number in the variable `name`, or else 1, so that a commit fails only for its own
+/// faults. `TEST_SEED=random` draws a new seed for each test of a long run.
+pub fn seed(name: &str) -> u64 {
+    let default = match env::var("TEST_SEED").as_deref() {
+        Ok("random") => fastrand::u64(..),
+        _ => env_number("TEST_SEED", 1),
+    };
+    let seed = env_number(name, default);
+    println!("{name}={seed} repeats this seed");
+    seed
+}
+
 #[derive(Clone, Debug)]
 pub struct Random(Rng);
 
 impl Random {
     pub fn new(seed: u64) -> Self {
         Random(Rng::with_seed(seed))
-    }
-
-    /// A seed that no other run has had.
-    pub fn fresh_seed() -> u64 {
-        fastrand::u64(..)
     }
 
     pub fn draw(&mut self) -> u64 {
