@@ -35,7 +35,7 @@ async fn assert_listed(api: &ApiServer, maps: &[Value]) {
 async fn serves_kubernetes(watch_cache: &str) {
     let deck = Deck::new();
     let Options { args, secure, .. } = deck.options();
-    let options = Options { args, secure, is_direct: true, ..Options::calm() };
+    let options = Options { args, secure, is_direct: true, ..Options::default() };
     let mut cluster = Cluster::start(Program::from_env(), 3, options).await;
     // A compaction would end the paged lists and the watch at random, so it comes last.
     let api =

@@ -83,7 +83,7 @@ async fn once_healthy<T, F: Future<Output = Said<T>>>(what: &str, mut ask: impl 
 #[test]
 fn a_single_member_is_not_talked_into_losing_its_quorum() {
     run(async {
-        let mut cluster = Cluster::start(Program::Quorate, 1, Options::brisk()).await;
+        let mut cluster = Cluster::start(Program::Quorate, 1, Options::default()).await;
         let client = cluster.client(0);
         let own = cluster.id(0).await;
         let bad = || refused(Code::InvalidArgument, "given member URLs are invalid");
@@ -150,7 +150,7 @@ fn a_single_member_is_not_talked_into_losing_its_quorum() {
 #[test]
 fn members_join_as_learners_are_promoted_and_removed() {
     run(async {
-        let mut cluster = Cluster::start(Program::Quorate, 3, Options::calm()).await;
+        let mut cluster = Cluster::start(Program::Quorate, 3, Options::default()).await;
         let leader = cluster.leader().await;
         let follower = cluster.follower().await;
         let asked = cluster.client(follower);
@@ -225,7 +225,7 @@ async fn ended_as_removed(cluster: &mut Cluster, node: usize) {
 fn leadership_is_moved_and_handed_over() {
     run(async {
         // Long enough that an election by itself would be noticed.
-        let options = Options { heartbeat_ms: 100, election_ms: 4000, ..Options::default() };
+        let options = Options { heartbeat_ms: 100, election_ms: 4000, ..Options::stock() };
         let election = options.election();
         let mut cluster = Cluster::start(Program::Quorate, 3, options).await;
         let leader = cluster.leader().await;
@@ -261,7 +261,7 @@ fn leadership_is_moved_and_handed_over() {
 #[test]
 fn leases_are_kept_alive_through_any_member() {
     run(async {
-        let mut cluster = Cluster::start(Program::Quorate, 3, Options::default()).await;
+        let mut cluster = Cluster::start(Program::Quorate, 3, Options::stock()).await;
         let leader = cluster.leader().await;
         let follower = cluster.follower().await;
         let client = cluster.client(follower);
@@ -368,8 +368,8 @@ async fn answered(cluster: &Cluster, method: &str, path: &str, body: &[u8]) -> [
 #[test]
 fn a_leader_answers_the_other_members_as_etcd_does() {
     run(async {
-        let ours = Cluster::start(Program::Quorate, 1, Options::brisk()).await;
-        let theirs = Cluster::start(Program::judge(), 1, Options::brisk()).await;
+        let ours = Cluster::start(Program::Quorate, 1, Options::default()).await;
+        let theirs = Cluster::start(Program::judge(), 1, Options::default()).await;
         for cluster in [&ours, &theirs] {
             let client = cluster.client(0);
             let request = pb::LeaseGrantRequest { ttl: 6000, id: 7 };
@@ -417,7 +417,7 @@ fn a_leader_answers_the_other_members_as_etcd_does() {
 fn without_a_leader_each_call_says_so_in_its_way() {
     run(async {
         // These are etcd's answers. `faults::cluster::failover` has those of the default.
-        let options = Options::brisk().with(&["--fast-failover=false"]);
+        let options = Options::default().with(&["--fast-failover=false"]);
         let mut cluster = Cluster::start(Program::Quorate, 3, options).await;
         let leader = cluster.leader().await;
         let client = cluster.client_within(leader, PATIENCE);

@@ -75,7 +75,7 @@ impl Deck {
         let mut args = self.client_args();
         args.extend(self.peer_args(&self.member));
         let secure = Secure { client: Some(self.connector()), peers: true };
-        Options { args, secure: Some(secure), ..Options::brisk() }
+        Options { args, secure: Some(secure), ..Options::default() }
     }
 }
 

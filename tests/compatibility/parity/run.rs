@@ -46,7 +46,7 @@ impl Setting {
         let options = Options {
             binary: Some(server.binary(api)?),
             is_direct: cell.fault.is_changed_by_proxies(),
-            ..Options::default().with(args)
+            ..Options::stock().with(args)
         };
         let logs = server.results().join("logs").join(cell.run_name());
         Some(Setting { options, patience: Duration::from_secs(20), logs })

@@ -64,7 +64,7 @@ async fn start(members: usize, options: Options) -> Cluster {
 #[test]
 fn writes_lists_streams_and_events_count_for_their_prefix() {
     with_own_cluster(async {
-        let cluster = start(1, Options::brisk()).await;
+        let cluster = start(1, Options::default()).await;
         let (mut client, ctl) = (cluster.client(0), Ctl::at(cluster.members[0].client_port));
         let mut before = [0; 3];
         // Each step moves the same ten values once.
@@ -159,7 +159,7 @@ fn certificates_name_users_and_only_root_may_ask() {
 #[test]
 fn v2_counts_its_own_users_and_its_events() {
     with_own_cluster(async {
-        let cluster = start(1, Options::brisk().with(&["--enable-v2"])).await;
+        let cluster = start(1, Options::default().with(&["--enable-v2"])).await;
         let port = cluster.members[0].client_port;
         for line in [
             "user add root:r",
@@ -185,7 +185,7 @@ fn v2_counts_its_own_users_and_its_events() {
 #[test]
 fn each_member_answers_also_through_proxies() {
     with_own_cluster(async {
-        let mut cluster = start(3, Options::brisk()).await;
+        let mut cluster = start(3, Options::default()).await;
         let ports = cluster.client_ports();
         let members = |json: &[u8]| {
             let reports: Vec<Value> = serde_json::from_slice(json).unwrap();
@@ -223,7 +223,7 @@ fn each_member_answers_also_through_proxies() {
 fn against_etcd_the_error_says_why() {
     needs::require!(Etcd34);
     with_own_cluster(async {
-        let cluster = Cluster::start(Program::Etcd, 1, Options::brisk()).await;
+        let cluster = Cluster::start(Program::Etcd, 1, Options::default()).await;
         Ctl::at(cluster.members[0].client_port).fails("top", "top is an extension of Quorate");
     });
 }

@@ -42,7 +42,7 @@ async fn assert_heals(harm: fn(&Path)) {
     let store = Store::directory();
     let key = format!("--backup-public-key={}", store.keygen("key"));
     let flags = [OFTEN, &key, "--backup-check-interval=200ms"];
-    let mut cluster = store.prepare(3, Options::calm().with(&flags));
+    let mut cluster = store.prepare(3, Options::default().with(&flags));
     start(&mut cluster).await;
     cluster.let_lead(0).await;
     let client = cluster.client(0);

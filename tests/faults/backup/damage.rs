@@ -39,7 +39,7 @@ impl Fixture {
         store.wait_for(write(&cluster.client(0), 1).await).await;
         cluster.kill(0);
         cluster.members[0].args.clear();
-        cluster.options = Options::brisk();
+        cluster.options = Options::default();
         start(&mut cluster).await;
         let other = Store::directory();
         let (_member, client) = other.member(&[OFTEN]).await;

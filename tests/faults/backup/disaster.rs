@@ -129,7 +129,7 @@ fn each_restore_after_the_loss_of_all_disks_equals_the_cluster_at_some_revision(
     println!("the store is {}", store.url);
     store.program = binary.clone().unwrap_or(store.program);
     with_own_cluster(async {
-        let mut cluster = store.prepare(3, Options { binary, ..Options::default() });
+        let mut cluster = store.prepare(3, Options { binary, ..Options::stock() });
         let (mut random, mut state, mut losses) = (Random::new(seed), State::new(), Vec::new());
         start(&mut cluster).await;
         for round in 1..=rounds {

@@ -8,7 +8,7 @@ use crate::kit::scenario::with_own_cluster;
 
 /// A place for a member with the name, the peer URL and so the IDs of the only member of `cluster`.
 fn twin(store: &Store, cluster: &Cluster) -> Cluster {
-    let mut twin = store.prepare(1, Options::brisk().with(&[OFTEN]));
+    let mut twin = store.prepare(1, Options::default().with(&[OFTEN]));
     twin.members[0].peer_url.clone_from(&cluster.members[0].peer_url);
     twin.members[0].initial_cluster.clone_from(&cluster.members[0].initial_cluster);
     twin
@@ -101,7 +101,7 @@ fn a_drill_with_the_url_of_production_is_not_taken_for_it_in_silence() {
         let store = Store::directory();
         let (_production, client) = store.member(&[OFTEN]).await;
         let old = store.histories().remove(0);
-        let mut drill = store.prepare(1, Options::brisk().with(&[OFTEN]));
+        let mut drill = store.prepare(1, Options::default().with(&[OFTEN]));
         store.restore(&drill, &[]);
         start(&mut drill).await;
         store.wait_for(write(&drill.client(0), 1).await).await;

@@ -69,7 +69,7 @@ fn a_deleted_config_map_is_back_and_a_running_watcher_keeps_nothing_stale() {
     with_own_cluster(async {
         let (deck, store) = (Deck::new(), Store::directory());
         let Options { args, secure, .. } = deck.options();
-        let mut cluster = store.prepare(3, Options { args, secure, ..Options::calm() });
+        let mut cluster = store.prepare(3, Options { args, secure, ..Options::default() });
         start(&mut cluster).await;
         let api = ApiServer::start(&cluster, &deck, &[]).await;
         api.ok("POST", "/api/v1/namespaces", Some(&json!({"metadata": {"name": "test"}}))).await;

@@ -96,7 +96,7 @@ impl Store {
 
     /// A single member that ships to this store, once the store can restore it.
     async fn member(&self, args: &[&str]) -> (Cluster, Client) {
-        let mut cluster = self.prepare(1, Options::brisk().with(args));
+        let mut cluster = self.prepare(1, Options::default().with(args));
         start(&mut cluster).await;
         let client = cluster.client(0);
         self.wait_for(client.put("first", "").await.unwrap()).await;
@@ -219,7 +219,7 @@ impl Store {
 
     /// A new single member with `flags` and without a backup, which runs on a restore with `args`.
     async fn restored(&self, args: &[&str], flags: &[&str]) -> (Cluster, Client) {
-        let options = Options { is_direct: true, ..Options::brisk().with(flags) };
+        let options = Options { is_direct: true, ..Options::default().with(flags) };
         let mut cluster = Cluster::prepare(Program::Quorate, 1, options);
         self.restore(&cluster, args);
         start(&mut cluster).await;

@@ -35,7 +35,7 @@ fn an_absent_directory_is_bridged_up_to_the_bound_and_then_leaves_a_gap() {
         let unmount = || std::fs::rename(&mount, &away).unwrap();
         let remount = || std::fs::rename(&away, &mount).unwrap();
         let bound = format!("--backup-backlog-bytes={BOUND}");
-        let mut cluster = store.prepare(1, Options::brisk().with(&[OFTEN, &bound]));
+        let mut cluster = store.prepare(1, Options::default().with(&[OFTEN, &bound]));
         unmount();
         start(&mut cluster).await;
         let client = cluster.client(0);
@@ -90,7 +90,7 @@ fn a_store_that_hangs_or_refuses_holds_up_no_start_write_or_stop() {
     let proxy = S3Proxy::before(&server, 0);
     let store = Store::at(s3::url(proxy.address, "outage"));
     with_own_cluster(async {
-        let mut cluster = store.prepare(1, Options::brisk().with(&[OFTEN]));
+        let mut cluster = store.prepare(1, Options::default().with(&[OFTEN]));
         proxy.set(&[Fault::Hang]);
         start(&mut cluster).await;
         for fault in [Fault::Hang, Fault::AccessDenied, Fault::CutRequest, Fault::Hang] {
@@ -119,7 +119,7 @@ fn a_store_without_conditional_puts_is_refused_unless_the_url_accepts_it() {
     proxy.set(&[Fault::IgnoredCondition]);
     let store = Store::at(s3::url(proxy.address, "unconditional"));
     with_own_cluster(async {
-        let mut cluster = store.prepare(1, Options::brisk().with(&[OFTEN]));
+        let mut cluster = store.prepare(1, Options::default().with(&[OFTEN]));
         start(&mut cluster).await;
         cluster.wait_logged(0, 0, "the store ignores conditional puts").await;
         assert_serves(&cluster).await;

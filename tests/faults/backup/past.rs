@@ -84,7 +84,7 @@ fn keys_are_reverted_to_a_time_in_an_encrypted_backup() {
 
         // A second attempt has to aim at the same state, so the advice has no relative time.
         store.wait_for(client.revision().await.unwrap()).await;
-        let options = Options { is_direct: true, ..Options::brisk() };
+        let options = Options { is_direct: true, ..Options::default() };
         let empty = Cluster::start(Program::Quorate, 1, options).await;
         let partial = revert(&empty, &[key, "--at", "0s ago", "--max-request-bytes=1000"]);
         assert_has(&text(&partial.stderr), &["is incomplete", "again with --at 20"]);

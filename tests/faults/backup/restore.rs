@@ -71,7 +71,7 @@ fn each_engine_ships_and_is_restored_into() {
             destroy(&mut cluster);
             let flag = format!("--engine={}", engine.name());
             assert_eq!(store.restore(&cluster, &[&flag]), seen);
-            cluster.options = Options::brisk().with(&[OFTEN, &flag]);
+            cluster.options = Options::default().with(&[OFTEN, &flag]);
             start(&mut cluster).await;
             let client = cluster.client(0);
             assert_eq!(keys(&client, 0).await, state, "{flag}");
@@ -115,7 +115,7 @@ fn etcd_starts_on_a_snapshot_file_and_on_a_directory_of_bbolt() {
 
         for is_file in [true, false] {
             let binary = Some(release.join("etcd"));
-            let options = Options { binary, is_direct: true, ..Options::brisk() };
+            let options = Options { binary, is_direct: true, ..Options::default() };
             let mut etcd = Cluster::prepare(Program::Quorate, 1, options);
             let member = &etcd.members[0];
             if is_file {
@@ -142,7 +142,7 @@ fn etcd_starts_on_a_snapshot_file_and_on_a_directory_of_bbolt() {
 fn users_and_the_keys_of_the_v2_api_come_back() {
     with_own_cluster(async {
         let (store, flags) = (Store::directory(), [CHEAP[0], CHEAP[1], "--enable-v2"]);
-        let mut cluster = store.prepare(1, Options::brisk().with(&flags));
+        let mut cluster = store.prepare(1, Options::default().with(&flags));
         let address = ([127, 0, 0, 1], cluster.members[0].client_port).into();
         let v2 = |method, target: &str| Call::new(method, target).reply(address).unwrap();
         // One key is in the snapshot, and the others are in the log.

@@ -44,7 +44,7 @@ fn no_object_has_a_login_token_or_a_password() {
         // The second token is shipped from the WAL, after a start.
         for (revision, interval) in [(3, OFTEN), (4, "--backup-interval=1h"), (5, OFTEN)] {
             cluster.kill(0);
-            cluster.options = Options::brisk().with(&[interval]);
+            cluster.options = Options::default().with(&[interval]);
             cluster.run_until(0, "ready to serve client requests").await;
             let token = login(&api(&cluster), "root", &password("root")).await.unwrap();
             let root = Session::with_token(api(&cluster), &token);
@@ -93,7 +93,7 @@ fn an_encrypted_backup_needs_its_private_keys() {
 
         // A new key gets a snapshot, so the newest state needs no old key.
         cluster.kill(0);
-        cluster.options = Options::brisk().with(&[OFTEN, "--backup-public-key", &public]);
+        cluster.options = Options::default().with(&[OFTEN, "--backup-public-key", &public]);
         start(&mut cluster).await;
         let client = cluster.client(0);
         write(&client, 1).await;
@@ -123,7 +123,7 @@ fn no_log_has_the_credentials() {
     };
     with_own_cluster(async {
         save(&format!("aws_session_token={TOKEN}"));
-        let mut cluster = store.prepare(1, Options::brisk().with(&[OFTEN, "--log-level=debug"]));
+        let mut cluster = store.prepare(1, Options::default().with(&[OFTEN, "--log-level=debug"]));
         // Its refusal repeats the request, with the token.
         proxy.set(&[Fault::AccessDenied]);
         start(&mut cluster).await;

@@ -23,7 +23,7 @@ async fn survives_faults(server: S3Server) {
     // A member begins a round anew after each failure, so it gets fewer than the tools.
     proxy.set(&[&FAULTS[..], &[Fault::None; 54]].concat());
     proxy.set_for_puts(&[Fault::LostReply]);
-    let mut cluster = store.prepare(1, Options::brisk().with(&[OFTEN]));
+    let mut cluster = store.prepare(1, Options::default().with(&[OFTEN]));
     start(&mut cluster).await;
     let client = cluster.client(0);
     fill(&client, 100, 10_000).await;
@@ -42,7 +42,7 @@ async fn survives_faults(server: S3Server) {
     proxy.set(&[&FAULTS[..], &[Fault::None; 12]].concat());
     assert_eq!(store.restore(&cluster, &[]), last);
     proxy.set(&[Fault::None]);
-    cluster.options = Options::brisk().with(&[OFTEN, "--backup-retention=1s"]);
+    cluster.options = Options::default().with(&[OFTEN, "--backup-retention=1s"]);
     start(&mut cluster).await;
     assert_eq!(keys(&cluster.client(0), 0).await, state);
     // Retention shortens the new history, and leaves the one before the restore alone.
@@ -57,7 +57,7 @@ async fn survives_faults(server: S3Server) {
     .await;
     // Retention must not run beside the checks.
     cluster.kill(0);
-    cluster.options = Options::brisk().with(&[OFTEN]);
+    cluster.options = Options::default().with(&[OFTEN]);
     start(&mut cluster).await;
     assert_eq!(direct.histories()[0], before);
     direct.assert_has_all(&cluster.client(0)).await;

@@ -58,14 +58,14 @@ fn a_stop_ships_the_last_writes_and_a_start_those_that_a_kill_has_left() {
         let (mut cluster, _) = store.member(&[OFTEN]).await;
         cluster.kill(0);
         for is_killed in [false, true] {
-            cluster.options = Options::brisk().with(&["--backup-interval=1h"]);
+            cluster.options = Options::default().with(&["--backup-interval=1h"]);
             start(&mut cluster).await;
             let last = write(&cluster.client(0), 20).await;
             let states =
                 [keys(&cluster.client(0), last - 7).await, keys(&cluster.client(0), 0).await];
             if is_killed {
                 cluster.kill(0);
-                cluster.options = Options::brisk().with(&[OFTEN]);
+                cluster.options = Options::default().with(&[OFTEN]);
                 start(&mut cluster).await;
                 store.wait_for(last).await;
             } else {
@@ -83,7 +83,7 @@ fn a_stop_ships_the_last_writes_and_a_start_those_that_a_kill_has_left() {
 fn a_long_interval_does_not_delay_the_first_snapshot() {
     with_own_cluster(async {
         let store = Store::directory();
-        let mut cluster = store.prepare(3, Options::brisk().with(&["--backup-interval=1h"]));
+        let mut cluster = store.prepare(3, Options::default().with(&["--backup-interval=1h"]));
         start(&mut cluster).await;
         store.wait_for(1).await;
     });
@@ -93,7 +93,7 @@ fn a_long_interval_does_not_delay_the_first_snapshot() {
 fn changes_of_leader_keep_one_history() {
     with_own_cluster(async {
         let store = Store::directory();
-        let mut cluster = store.prepare(3, Options::default().with(&["--backup-interval=100ms"]));
+        let mut cluster = store.prepare(3, Options::stock().with(&["--backup-interval=100ms"]));
         start(&mut cluster).await;
         store.wait_for(1).await;
         for node in [1, 2, 0] {
@@ -134,7 +134,7 @@ fn a_follower_ships_under_a_leader_that_is_an_etcd() {
     let Some(release) = crate::kit::peers::followed() else { return };
     with_own_cluster(async {
         let store = Store::directory();
-        let mut cluster = store.prepare(3, Options::calm());
+        let mut cluster = store.prepare(3, Options::default());
         cluster.members[0].binary = Some(release.join("etcd"));
         cluster.members[0].args.clear();
         start(&mut cluster).await;
@@ -182,7 +182,7 @@ fn retention_keeps_the_chain_and_what_is_not_its_own() {
         let (_other, _) = store.member(&[]).await;
         let other = id(&store.histories()[0]).to_owned();
         let mut cluster =
-            store.prepare(1, Options::brisk().with(&["--backup-retention=2s", OFTEN]));
+            store.prepare(1, Options::default().with(&["--backup-retention=2s", OFTEN]));
         start(&mut cluster).await;
         let client = cluster.client(0);
         let history = store.wait_for(write(&client, 5).await).await;

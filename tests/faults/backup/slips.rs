@@ -11,7 +11,7 @@ fn the_members_with_the_key_ship_for_a_leader_without_it() {
     with_own_cluster(async {
         let store = Store::directory();
         let public = store.keygen("key");
-        let mut cluster = store.prepare(3, Options::calm().with(&[OFTEN]));
+        let mut cluster = store.prepare(3, Options::default().with(&[OFTEN]));
         for member in &mut cluster.members {
             member.args.push(format!("--backup-public-key={public}"));
         }

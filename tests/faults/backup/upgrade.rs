@@ -30,7 +30,7 @@ fn a_rolling_upgrade_continues_the_history() {
         PathBuf::from(std::env::var_os("UPGRADE_FROM").expect("UPGRADE_FROM names a program"));
     with_own_cluster(async {
         let mut store = Store::directory();
-        let options = Options { binary: Some(old.clone()), ..Options::calm() };
+        let options = Options { binary: Some(old.clone()), ..Options::default() };
         let mut cluster = store.prepare(3, options.with(&[OFTEN]));
         start(&mut cluster).await;
         store.wait_for(1).await;

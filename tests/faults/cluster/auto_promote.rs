@@ -14,7 +14,7 @@ use crate::kit::server::Api;
 const READY: &str = "ready to serve client requests";
 
 async fn promotes_itself(leader: Program, with_auth: bool) {
-    let options = Options { own_programs: vec![leader, Program::Quorate], ..Options::calm() };
+    let options = Options { own_programs: vec![leader, Program::Quorate], ..Options::default() };
     let mut cluster = Cluster::start(Program::Quorate, 1, options).await;
     fill(&cluster.client(0), 50, 100).await;
     let learner = cluster.place_joining(&[0]);

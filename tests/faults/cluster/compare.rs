@@ -138,7 +138,7 @@ fn sound_members_are_equal_under_writes_and_compactions() {
             ["--engine=lmdb", "--feature-gates=LeaseCheckpoint=true"],
         ];
         let own_args = own_args.map(|args| args.map(String::from).into()).into();
-        let options = Options { own_args, ..Options::calm() }.with(&[OFTEN]);
+        let options = Options { own_args, ..Options::default() }.with(&[OFTEN]);
         let mut cluster = Cluster::start(Program::Quorate, 3, options).await;
         fill(&cluster.client(0), 30, 50_000).await;
         let mut load = tokio::task::JoinSet::new();
@@ -169,7 +169,7 @@ fn keys_are_compared_with_members_of_etcd() {
     on_redb(async {
         let own_programs = vec![Program::Quorate, Program::Etcd, Program::Etcd];
         let own_args = vec![vec![OFTEN.to_owned()], vec![], vec![]];
-        let options = Options { own_programs, own_args, ..Options::calm() };
+        let options = Options { own_programs, own_args, ..Options::default() };
         let mut cluster = Cluster::start(Program::Quorate, 3, options).await;
         let load = tokio::spawn(busy(cluster.client(1), 0));
         logs_again(&cluster, 0, ROUND, 5).await;

@@ -41,7 +41,7 @@ pub fn on_redb(test: impl Future<Output = ()>) {
 /// A cluster with ten keys, each put twice, that all members have applied.
 pub async fn filled(members: usize, args: &[&str]) -> Cluster {
     // Elections are rare: the tests follow the log of the leader.
-    let options = Options::calm().with(args);
+    let options = Options::default().with(args);
     let cluster = Cluster::start(Program::from_env(), members, options).await;
     let client = cluster.client(0);
     let mut revision = 0;
@@ -387,7 +387,7 @@ fn members_over_different_engines_are_found_equal() {
     on_redb(async {
         let engines = ["redb", "memory", "redb"];
         let own_args = engines.iter().map(|engine| vec![format!("--engine={engine}")]).collect();
-        let options = Options { own_args, ..Options::brisk() };
+        let options = Options { own_args, ..Options::default() };
         let options = options.with(&COMPACTIONS).with(&["--corrupt-check-time=200ms"]);
         let mut cluster = Cluster::start(Program::from_env(), 3, options).await;
         let mut load = tokio::task::JoinSet::new();

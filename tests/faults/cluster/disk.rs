@@ -14,7 +14,7 @@ use crate::kit::tmpfs::Tmpfs;
 #[test]
 fn a_full_disk_takes_one_member_out_and_nothing_with_it() {
     with_own_cluster(async {
-        let mut cluster = Cluster::prepare(Program::from_env(), 3, Options::brisk());
+        let mut cluster = Cluster::prepare(Program::from_env(), 3, Options::default());
         // One segment of the WAL has 64 MB.
         let Some(tmpfs) = Tmpfs::mount(&cluster.members[0].data, 80) else { return };
         for node in 0..3 {

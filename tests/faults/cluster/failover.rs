@@ -18,7 +18,7 @@ use crate::kit::scenario::{metric, others, with_own_cluster};
 #[test]
 fn writes_that_die_with_the_leader_take_effect_once() {
     with_own_cluster(async {
-        let mut cluster = Cluster::start(Program::Quorate, 3, Options::calm()).await;
+        let mut cluster = Cluster::start(Program::Quorate, 3, Options::default()).await;
         let leader = cluster.leader().await;
         let rest = others(leader);
         // Fast elections need the announcements of all voters.
@@ -106,7 +106,7 @@ fn a_member_that_is_cut_off_refuses_only_marked_calls_unless_that_is_switched_of
 #[test]
 fn ctl_renews_a_lease_beside_a_member_that_is_cut_off() {
     with_own_cluster(async {
-        let cluster = Cluster::start(Program::Quorate, 3, Options::calm()).await;
+        let cluster = Cluster::start(Program::Quorate, 3, Options::default()).await;
         let request = pb::LeaseGrantRequest { ttl: 600, id: 0 };
         let id = cluster.client(1).lease.lease_grant(request).await.unwrap().into_inner().id;
         cluster.let_lead(1).await;
@@ -126,7 +126,7 @@ fn a_tie_breaker_hands_the_leadership_over() {
     with_own_cluster(async {
         let own_args = vec![vec![], vec![], vec!["--leader-priority=-1".to_owned()]];
         let cluster =
-            Cluster::start(Program::Quorate, 3, Options { own_args, ..Options::calm() }).await;
+            Cluster::start(Program::Quorate, 3, Options { own_args, ..Options::default() }).await;
         cluster.let_lead(2).await;
         cluster.wait_logged(2, 0, r#""cause":"priority""#).await;
         has_metric(&cluster, 2, "etcd_server_is_leader", 0.0).await;

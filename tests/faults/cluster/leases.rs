@@ -11,7 +11,7 @@ use crate::kit::scenario::with_own_cluster;
 #[test]
 fn a_lease_whose_keys_are_gone_is_not_listed() {
     with_own_cluster(async {
-        let cluster = Cluster::start(Program::Quorate, 1, Options::brisk()).await;
+        let cluster = Cluster::start(Program::Quorate, 1, Options::default()).await;
         let client = cluster.client(0);
         client.lease.clone().lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 5 }).await.unwrap();
         let put = pb::PutRequest { key: "k".into(), lease: 5, ..Default::default() };

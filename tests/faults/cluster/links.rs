@@ -64,7 +64,7 @@ fn each_hears_only_one_other() {
 
 #[test]
 fn links_that_lose_a_third() {
-    under_load(Options::default(), async |cluster, recorder| {
+    under_load(Options::stock(), async |cluster, recorder| {
         cluster.net.set_all(3, Rule { loss_percent: 30, ..Rule::default() });
         recorder.progress(80).await;
     });

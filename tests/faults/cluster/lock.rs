@@ -84,7 +84,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 #[test]
 fn twenty_contenders_are_served_in_order() {
     with_own_cluster(async {
-        let cluster = Cluster::start(Program::from_env(), 3, Options::calm()).await;
+        let cluster = Cluster::start(Program::from_env(), 3, Options::default()).await;
         let client = cluster.client(0);
         let mut waiting = Vec::new();
         for lease in 1..=CONTENDERS {
@@ -359,7 +359,7 @@ async fn progress(record: &Record, count: usize) {
 #[test]
 fn no_two_hold_a_lock_when_the_leader_is_killed() {
     with_own_cluster(async {
-        let mut cluster = Cluster::start(Program::from_env(), 3, Options::default()).await;
+        let mut cluster = Cluster::start(Program::from_env(), 3, Options::stock()).await;
         under_contention(&mut cluster, Trouble::None, async |cluster, record| {
             for _ in 0..2 {
                 let leader = cluster.leader().await;
@@ -379,7 +379,7 @@ fn no_two_hold_a_lock_when_callers_leave_and_leases_end() {
         return needs::missing("etcd before 3.5 gives locks to those whose leases have ended");
     }
     with_own_cluster(async {
-        let mut cluster = Cluster::start(Program::from_env(), 3, Options::default()).await;
+        let mut cluster = Cluster::start(Program::from_env(), 3, Options::stock()).await;
         under_contention(&mut cluster, Trouble::Leases, async |cluster, record| {
             progress(record, 40).await;
             let leader = cluster.leader().await;
@@ -395,7 +395,7 @@ fn no_two_hold_a_lock_when_callers_leave_and_leases_end() {
 #[test]
 fn who_waits_outlives_the_leader() {
     with_own_cluster(async {
-        let mut cluster = Cluster::start(Program::from_env(), 3, Options::calm()).await;
+        let mut cluster = Cluster::start(Program::from_env(), 3, Options::default()).await;
         let leader = cluster.leader().await;
         let followers: Vec<Node> = (0..3).filter(|node| *node != leader).collect();
         let client = cluster.client(followers[1]);
@@ -441,7 +441,7 @@ fn who_waits_outlives_the_leader() {
 #[test]
 fn a_member_that_is_cut_off_gives_no_locks() {
     with_own_cluster(async {
-        let cluster = Cluster::start(Program::from_env(), 3, Options::calm()).await;
+        let cluster = Cluster::start(Program::from_env(), 3, Options::default()).await;
         let leader = cluster.leader().await;
         let cut = (0..3).find(|node| *node != leader).unwrap();
         let client = cluster.client(leader);
@@ -471,7 +471,7 @@ fn a_member_that_is_cut_off_gives_no_locks() {
 #[test]
 fn a_learner_gives_no_locks() {
     with_own_cluster(async {
-        let mut cluster = Cluster::start(Program::from_env(), 1, Options::brisk()).await;
+        let mut cluster = Cluster::start(Program::from_env(), 1, Options::default()).await;
         let joining = cluster.place_joining(&[0]);
         let url = cluster.members[joining].peer_url.clone();
         cluster.client(0).member_add(&url, true).await.unwrap();

@@ -24,7 +24,7 @@ const WIPED: &str = "has already been bootstrapped";
 const RESTORED: &str = "was restored from a backup";
 
 fn without_repair() -> Options {
-    Options::brisk().with(&["--auto-repair=false"])
+    Options::default().with(&["--auto-repair=false"])
 }
 
 async fn three(options: Options) -> Cluster {
@@ -160,7 +160,7 @@ fn a_wiped_member_does_not_vote_under_its_old_id() {
 #[test]
 fn a_member_is_restored_only_together_with_the_others() {
     with_own_cluster(async {
-        let mut cluster = three(Options::brisk()).await;
+        let mut cluster = three(Options::default()).await;
         put_all(&cluster).await;
         has_all_puts(&mut cluster, A).await;
         let backup = save(&cluster);
@@ -192,7 +192,7 @@ fn a_member_is_restored_only_together_with_the_others() {
 #[test]
 fn an_empty_member_does_not_found_a_cluster_with_a_restored_one() {
     with_own_cluster(async {
-        let mut cluster = three(Options::brisk()).await;
+        let mut cluster = three(Options::default()).await;
         put_all(&cluster).await;
         has_all_puts(&mut cluster, A).await;
         let backup = save(&cluster);
@@ -218,7 +218,7 @@ fn an_empty_member_does_not_found_a_cluster_with_a_restored_one() {
 fn a_cluster_that_etcdctl_3_4_has_restored_with_its_old_ids_starts() {
     needs::require!(Etcd34);
     with_own_cluster(async {
-        let mut cluster = three(Options::brisk()).await;
+        let mut cluster = three(Options::default()).await;
         put_all(&cluster).await;
         has_all_puts(&mut cluster, A).await;
         let backup = save(&cluster);

@@ -13,7 +13,7 @@ use crate::kit::scenario::{measured, others, outage_max};
 
 #[test]
 fn the_leader_is_killed() {
-    measured(Options::default(), async |cluster, recorder| {
+    measured(Options::stock(), async |cluster, recorder| {
         let leader = cluster.leader().await;
         cluster.kill(leader);
         let killed = Instant::now();
@@ -67,7 +67,7 @@ fn the_leader_stands_still_and_wakes_up() {
 
 #[test]
 fn the_leader_is_cut_off() {
-    measured(Options::default(), async |cluster, recorder| {
+    measured(Options::stock(), async |cluster, recorder| {
         let leader = cluster.leader().await;
         let rest = others(leader);
         cluster.net.part(&[leader], &rest);
@@ -94,7 +94,7 @@ fn a_follower_is_cut_off() {
 
 #[test]
 fn slow_links() {
-    measured(Options::default(), async |cluster, recorder| {
+    measured(Options::stock(), async |cluster, recorder| {
         let delay = Duration::from_millis(200);
         cluster.net.set_all(3, Rule { delay, ..Rule::default() });
         let deadline = Instant::now() + PATIENCE;

@@ -60,7 +60,7 @@ fn a_long_name_that_an_etcd_took_ends_nobody() {
         arg => vec![arg.to_owned()],
     });
     let own_programs = programs.into();
-    let options = Options { own_args: own_args.into(), own_programs, ..Options::calm() };
+    let options = Options { own_args: own_args.into(), own_programs, ..Options::default() };
     let names = ["u", "r"].map(|first| first.repeat(2100));
     run(async {
         let mut cluster = Cluster::start(Program::Quorate, 3, options).await;
@@ -103,7 +103,7 @@ fn a_transaction_that_etcd_mishandles_is_refused_until_the_last_etcd_is_gone() {
     needs::require!(Etcd34);
     let own_programs = vec![Program::Quorate, Program::Etcd];
     run(async {
-        let options = Options { own_programs, ..Options::calm() };
+        let options = Options { own_programs, ..Options::default() };
         let mut cluster = Cluster::start(Program::Quorate, 2, options).await;
         let url = format!("http://127.0.0.1:{}", cluster.client_ports()[0]);
         let client = crate::kit::process::Client::new(&url);

@@ -75,7 +75,7 @@ async fn all_hold_the_data(cluster: &Cluster) {
 }
 
 async fn three() -> Cluster {
-    three_of(Options::calm()).await
+    three_of(Options::default()).await
 }
 
 async fn three_of(options: Options) -> Cluster {
@@ -87,7 +87,7 @@ async fn three_of(options: Options) -> Cluster {
 /// Members of the followed release of etcd.
 async fn three_of_etcd() -> Option<Cluster> {
     let etcd = crate::kit::server::Kind::etcd()?.program();
-    Some(three_of(Options { binary: Some(etcd), ..Options::calm() }).await)
+    Some(three_of(Options { binary: Some(etcd), ..Options::default() }).await)
 }
 
 /// What a command says about each member.
@@ -132,7 +132,7 @@ async fn restored(mut old: Cluster, backup: &str) -> Cluster {
     for node in old.running() {
         old.terminate(node).await;
     }
-    let mut cluster = Cluster::prepare(Program::Quorate, 3, Options::calm());
+    let mut cluster = Cluster::prepare(Program::Quorate, 3, Options::default());
     let initial = cluster.initial_cluster(&[0, 1, 2]);
     for member in &cluster.members {
         let changes: [(&str, &str); 5] = [
@@ -222,7 +222,7 @@ fn a_backup_becomes_a_new_cluster() {
         let status = run(&cluster, &command(SECTION, "snapshot status", &[])).unwrap();
         assert!(!status.is_empty());
         run(&cluster, &command(SECTION, "snapshot restore", &[])).unwrap();
-        let mut restored = Cluster::prepare(Program::Quorate, 1, Options::brisk());
+        let mut restored = Cluster::prepare(Program::Quorate, 1, Options::default());
         copy_dir(&cluster.path().join("new.etcd"), &restored.members[0].data);
         restored.run(0);
         restored.wait_serving(0).await;
@@ -287,7 +287,7 @@ fn a_cluster_goes_back_to_etcd_3_6() {
     with_own_cluster(async {
         const SECTION: &str = "Going back to etcd 3.6";
         let engines = ["bbolt", "redb", "bbolt"].map(|engine| vec![format!("--engine={engine}")]);
-        let options = Options { own_args: engines.into(), ..Options::calm() };
+        let options = Options { own_args: engines.into(), ..Options::default() };
         let mut cluster = three_of(options).await;
         run(&cluster, &command(SECTION, "snapshot save", &[])).unwrap();
         // The cluster agrees on its version after its start.

@@ -23,7 +23,7 @@ async fn mismatch_is_logged(cluster: &Cluster, nodes: &[Node]) {
 
 #[test]
 fn a_member_with_the_token_of_another_cluster() {
-    under_load_of(Load::default(), Options::brisk(), async |cluster, recorder| {
+    under_load_of(Load::default(), Options::default(), async |cluster, recorder| {
         // The member loses its directory and is started anew with another token, so it belongs to another cluster.
         let stray = cluster.follower().await;
         let rest: Vec<Node> = (0..3).filter(|node| *node != stray).collect();
@@ -55,7 +55,7 @@ fn a_member_with_the_directory_of_another_cluster() {
     with_own_cluster(async {
         let program = Program::from_env();
         let foreign = {
-            let mut other = Cluster::prepare(program, 3, Options::brisk());
+            let mut other = Cluster::prepare(program, 3, Options::default());
             for node in 0..3 {
                 other.members[node].token = "other".to_string();
                 other.run(node);
@@ -67,7 +67,7 @@ fn a_member_with_the_directory_of_another_cluster() {
             std::fs::rename(&other.members[0].data, foreign.path().join("data")).unwrap();
             foreign
         };
-        let mut cluster = Cluster::start(program, 3, Options::brisk()).await;
+        let mut cluster = Cluster::start(program, 3, Options::default()).await;
         let recorder = Recorder::start(&cluster, &[0, 1, 2], Load::default());
         recorder.progress(60).await;
         let stray = cluster.follower().await;
@@ -94,7 +94,7 @@ fn a_member_with_the_directory_of_another_cluster() {
 
 #[test]
 fn a_member_that_nobody_has_added() {
-    under_load_of(Load::default(), Options::brisk(), async |cluster, recorder| {
+    under_load_of(Load::default(), Options::default(), async |cluster, recorder| {
         // The new process asks the members for their list, and is not in it.
         let stray = cluster.place_joining(&[0, 1, 2]);
         let (status, log) = cluster.refused(stray).await;
@@ -108,7 +108,7 @@ fn a_member_that_nobody_has_added() {
 #[test]
 fn a_member_that_joins_with_nobody_there() {
     with_own_cluster(async {
-        let mut cluster = Cluster::prepare(Program::from_env(), 2, Options::brisk());
+        let mut cluster = Cluster::prepare(Program::from_env(), 2, Options::default());
         let stray = cluster.place_joining(&[0, 1]);
         let started = std::time::Instant::now();
         let (status, log) = cluster.refused(stray).await;

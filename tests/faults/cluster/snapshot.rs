@@ -12,7 +12,7 @@ use crate::kit::scenario::{fill, metric, others, under_load, under_load_of, with
 
 /// A snapshot each hundred entries, and as few entries kept behind it as can be.
 fn options() -> Options {
-    let options = Options::brisk().with(&["--snapshot-count=100"]);
+    let options = Options::default().with(&["--snapshot-count=100"]);
     match Program::from_env() {
         Program::Quorate => options.with(&["--snapshot-catchup-entries=20"]),
         Program::Etcd => options,
@@ -70,7 +70,7 @@ fn only_to_who_lacks_more_than_is_kept() {
         return;
     }
     run(async {
-        let options = Options::brisk();
+        let options = Options::default();
         let options = options.with(&["--snapshot-count=10", "--snapshot-catchup-entries=10"]);
         let mut cluster = Cluster::start(Program::Quorate, 3, options).await;
         assert_eq!(snapshots_after(&mut cluster, 5).await, 0.0);
@@ -88,7 +88,7 @@ fn only_to_who_lacks_more_than_is_kept() {
 fn to_the_second_member_of_a_cluster() {
     for is_learner in [false, true] {
         with_own_cluster(async {
-            let mut cluster = Cluster::start(Program::Quorate, 1, Options::brisk()).await;
+            let mut cluster = Cluster::start(Program::Quorate, 1, Options::default()).await;
             let first = cluster.client(0);
             fill(&first, 100, 2000).await;
             let revision = first.revision().await.unwrap();

@@ -54,7 +54,7 @@ fn each_member_lifts_its_own_alarm() {
         return;
     }
     run(async {
-        let options = Options::calm().with(&["--quota-backend-bytes=16777216"]);
+        let options = Options::default().with(&["--quota-backend-bytes=16777216"]);
         let cluster = Cluster::start(Program::from_env(), 3, options).await;
         for round in 0..2 {
             fill(&cluster, &format!("round{round}-")).await;
@@ -90,7 +90,8 @@ fn the_leader_lifts_the_alarm_of_a_removed_member() {
     run(async {
         let own_args = vec![vec![], vec![], vec!["--quota-backend-bytes=1000000".to_owned()]];
         let cluster =
-            Cluster::start(Program::from_env(), 3, Options { own_args, ..Options::calm() }).await;
+            Cluster::start(Program::from_env(), 3, Options { own_args, ..Options::default() })
+                .await;
         cluster.let_lead(0).await;
         let (client, id) = (cluster.client(0), cluster.id(2).await);
         client.put("long", vec![b'v'; 1_200_000]).await.unwrap();

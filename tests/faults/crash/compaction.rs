@@ -52,7 +52,7 @@ fn deleted(cluster: &Cluster) -> u64 {
 
 async fn interrupt_compactions(engine: &str) {
     let flags = [&format!("--engine={engine}"), "--compaction-batch-limit=64"];
-    let mut cluster = Cluster::start(Program::Quorate, 1, Options::brisk().with(&flags)).await;
+    let mut cluster = Cluster::start(Program::Quorate, 1, Options::default().with(&flags)).await;
     let judge = Member::start(Kind::judge()).await;
     let (mut etcd, mut random) = (judge.api(), Random::new(1));
     // Each compaction drops about 1,200 revisions, so each of its steps takes about 19 slices.

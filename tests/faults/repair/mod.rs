@@ -70,7 +70,7 @@ fn options(engine: &str) -> Options {
 
 /// With the default timeouts, and without proxies: peers dial a member that is down all the time.
 fn direct(engine: &str) -> Options {
-    let Options { heartbeat_ms, election_ms, .. } = Options::default();
+    let Options { heartbeat_ms, election_ms, .. } = Options::stock();
     Options { is_direct: true, heartbeat_ms, election_ms, ..options(engine) }
 }
 

@@ -42,7 +42,7 @@ fn link_as_etcd(member: &mut Member) -> PathBuf {
 /// The leader B meets `fault` in its mapped file, on a thread of low priority. Returns its log from
 /// then on.
 async fn leader_restarts_in_place(fault: fn(&Member)) -> String {
-    let options = Options { args: options("lmdb").args, ..Options::calm() };
+    let options = Options { args: options("lmdb").args, ..Options::default() };
     let mut cluster = filled(3, options).await;
     cluster.terminate(B).await;
     let link = link_as_etcd(&mut cluster.members[B]);

@@ -161,11 +161,8 @@ fn a_restored_member_is_refused_on_its_old_directory() {
 fn etcd_is_refused_as_a_former_member_and_admitted_as_a_restored_one() {
     let Some(etcd) = crate::kit::peers::followed() else { return };
     with_own_cluster(async {
-        let mut cluster = Cluster::prepare(
-            Program::Quorate,
-            3,
-            Options { is_direct: true, ..Options::default() },
-        );
+        let mut cluster =
+            Cluster::prepare(Program::Quorate, 3, Options { is_direct: true, ..Options::stock() });
         cluster.members[C].binary = Some(etcd.join("etcd"));
         cluster.heal();
         fill(&cluster).await;

@@ -191,7 +191,7 @@ fn a_heartbeat_of_etcd_shows_a_rollback_without_a_witness() {
         let own_programs = vec![Program::Etcd, Program::Quorate, Program::Quorate];
         let no_reports = vec!["--unsafe-no-fsync".to_owned()];
         let own_args = vec![vec![], no_reports, vec![]];
-        let options = Options { own_programs, own_args, ..Options::calm() };
+        let options = Options { own_programs, own_args, ..Options::default() };
         let mut cluster = Cluster::start(Program::Quorate, 3, options).await;
         cluster.let_lead(A).await;
         let copy = copy_stopped(&mut cluster, B).await;

@@ -267,7 +267,7 @@ async fn locks_and_elections_show_their_user_and_their_writes() {
 fn a_write_that_is_applied_after_its_caller_has_left_has_a_line() {
     run(async {
         let log = Log::new();
-        let options = Options::calm().with(&[&log.flag()]);
+        let options = Options::default().with(&[&log.flag()]);
         let cluster = Cluster::start(Program::Quorate, 1, options).await;
         let address = format!("127.0.0.1:{}", cluster.client_ports()[0]);
         let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{address}"));

@@ -59,7 +59,7 @@ async fn secured_by(node: Node, options: Options, users: &[User]) -> Cluster {
 }
 
 fn mixed(programs: [Program; 3]) -> Options {
-    Options { own_programs: programs.into(), ..Options::brisk() }
+    Options { own_programs: programs.into(), ..Options::default() }
 }
 
 /// Checks that all members have the same data, and the same users as far as clients can see them. Root logs in on the
@@ -125,7 +125,7 @@ async fn tokens_are_good_everywhere(cluster: &Cluster, rounds: usize) {
 #[test]
 fn a_token_of_one_member_is_good_on_the_others() {
     run(async {
-        let cluster = secured(Options::calm(), &[USER]).await;
+        let cluster = secured(Options::default(), &[USER]).await;
         tokens_are_good_everywhere(&cluster, 10).await;
         // And where the entries come late.
         for to in ALL {
@@ -213,7 +213,7 @@ async fn changes_are_seen(cluster: &Cluster, hashes: Node, made: Node) {
 #[test]
 fn changes_on_each_member_are_seen_on_all() {
     run(async {
-        let cluster = secured(Options::calm(), &[USER]).await;
+        let cluster = secured(Options::default(), &[USER]).await;
         for made in ALL {
             changes_are_seen(&cluster, made, made).await;
         }
@@ -235,7 +235,7 @@ fn changes_on_each_member_are_seen_on_all() {
 #[test]
 fn members_that_die_come_back_with_their_users() {
     run(async {
-        let mut cluster = secured(Options::brisk(), &[USER]).await;
+        let mut cluster = secured(Options::default(), &[USER]).await;
         for dies in ALL {
             let other = (dies + 1) % 3;
             cluster.kill(dies);
@@ -276,7 +276,7 @@ fn members_that_die_come_back_with_their_users() {
 #[test]
 fn a_snapshot_brings_users_and_roles() {
     run(async {
-        let options = Options::brisk().with(&["--snapshot-count=100"]);
+        let options = Options::default().with(&["--snapshot-count=100"]);
         let (options, entries) = match Program::from_env() {
             Program::Quorate => (options.with(&["--snapshot-catchup-entries=20"]), 300),
             // etcd 3.4 always keeps 5000 entries.

@@ -60,7 +60,7 @@ async fn figures_and_alarms_come_from_quorate_and_from_etcd() {
 #[test]
 fn the_overview_outlasts_the_quorum() {
     run(async {
-        let mut cluster = Cluster::start(Program::Quorate, 3, Options::brisk()).await;
+        let mut cluster = Cluster::start(Program::Quorate, 3, Options::default()).await;
         let port = cluster.members[0].client_port;
         let command = Browser::on_command(&[format!("--endpoints=127.0.0.1:{port}")]);
         let pages = [Browser::on_member(port), command];
@@ -117,7 +117,8 @@ fn a_member_does_not_lend_its_certificate_to_reach_the_others() {
 #[test]
 fn a_login_without_a_quorum_names_the_cause() {
     run(async {
-        let mut cluster = Cluster::start(Program::Quorate, 2, Options::calm().with(&CHEAP)).await;
+        let mut cluster =
+            Cluster::start(Program::Quorate, 2, Options::default().with(&CHEAP)).await;
         let port = cluster.members[0].client_port;
         let (endpoints, root) =
             (format!("--endpoints=127.0.0.1:{port}"), format!("root:{}", password("root")));

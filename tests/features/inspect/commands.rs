@@ -92,7 +92,7 @@ async fn check_texts(user: &User) {
 #[test]
 fn quorate_and_etcd_give_the_same_harmless_text() {
     with_own_cluster(async {
-        for cluster in both(Options::calm()).await {
+        for cluster in both(Options::default()).await {
             let user = User::of(&cluster);
             check_texts(&user).await;
             user.ok("compaction 4 --physical");
@@ -114,7 +114,7 @@ fn quorate_and_etcd_give_the_same_harmless_text() {
 fn a_release_that_reports_progress_early_gives_the_whole_history() {
     needs::require!(Etcd34);
     with_own_cluster(async {
-        let cluster = start(Program::Etcd, Options::calm()).await;
+        let cluster = start(Program::Etcd, Options::default()).await;
         check_texts(&User::of(&cluster)).await;
     });
 }
@@ -122,7 +122,7 @@ fn a_release_that_reports_progress_early_gives_the_whole_history() {
 #[test]
 fn wrong_arguments_are_named() {
     with_own_cluster(async {
-        let cluster = start(Program::Quorate, Options::calm()).await;
+        let cluster = start(Program::Quorate, Options::default()).await;
         let user = User::of(&cluster);
         let long = format!("ls --search {}", "x".repeat(5000));
         for (line, code, words) in [
@@ -156,7 +156,7 @@ fn wrong_arguments_are_named() {
 #[test]
 fn sizes_and_searches_run_in_the_member_and_are_charged_to_their_prefix() {
     with_own_cluster(async {
-        let cluster = start(Program::Quorate, Options::calm()).await;
+        let cluster = start(Program::Quorate, Options::default()).await;
         let user = User::of(&cluster);
         // A transaction counts for its first key.
         user.put_all(&[numbered("/a/", 1, 0), numbered("/b/", 10, 100_000)].concat(), 128).await;
@@ -179,7 +179,7 @@ fn sizes_and_searches_run_in_the_member_and_are_charged_to_their_prefix() {
 fn a_time_stands_for_a_revision_where_the_server_knows_it() {
     with_own_cluster(async {
         let now = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as i64;
-        for cluster in both(Options::calm()).await {
+        for cluster in both(Options::default()).await {
             let user = User::of(&cluster);
             user.put(b"k", b"good").await;
             if cluster.program == Program::Etcd {
@@ -224,7 +224,7 @@ fn a_time_stands_for_a_revision_where_the_server_knows_it() {
 #[test]
 fn a_bare_du_looks_behind_the_leading_slash() {
     with_own_cluster(async {
-        let cluster = start(Program::Quorate, Options::calm()).await;
+        let cluster = start(Program::Quorate, Options::default()).await;
         let user = User::of(&cluster);
         user.put_all(&["/a/x/1", "/b/1", "c/x/1"].map(|key| (key.into(), "".into())), 128).await;
         let du = user.ok("du");

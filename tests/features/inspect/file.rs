@@ -17,7 +17,7 @@ fn a_hundred_thousand_binary_keys_come_back_with_equal_bytes() {
             .map(|n| ([b"a", &n.to_be_bytes()[..], &noise(8)].concat().into(), noise(64).into()))
             .collect();
         let file = tempfile::NamedTempFile::new().unwrap();
-        for cluster in both(Options::calm()).await {
+        for cluster in both(Options::default()).await {
             let user = User::of(&cluster);
             let revision = user.put_all(&pairs, 125).await;
             // With fragments, etcd would never finish this watch.
@@ -36,7 +36,7 @@ fn a_hundred_thousand_binary_keys_come_back_with_equal_bytes() {
 #[test]
 fn an_import_checks_the_whole_file_moves_a_prefix_and_attaches_no_lease() {
     with_own_cluster(async {
-        for cluster in both(Options::calm()).await {
+        for cluster in both(Options::default()).await {
             let user = User::of(&cluster);
             user.put(b"a/1", b"\xff").await;
             user.put_leased("a/2");

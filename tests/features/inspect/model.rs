@@ -221,7 +221,7 @@ async fn check_random_store(user: &User) {
 #[test]
 fn results_equal_those_of_plain_ranges() {
     with_own_cluster(async {
-        for cluster in both(Options::calm()).await {
+        for cluster in both(Options::default()).await {
             check_random_store(&User::of(&cluster)).await;
         }
     });
@@ -230,7 +230,7 @@ fn results_equal_those_of_plain_ranges() {
 #[test]
 fn a_namespace_of_the_proxy_hides_all_other_keys() {
     with_own_cluster(async {
-        let cluster = start(Program::Quorate, Options::calm()).await;
+        let cluster = start(Program::Quorate, Options::default()).await;
         let endpoints = format!("--endpoints=127.0.0.1:{}", cluster.members[0].client_port);
         let plain = Front::start(&["grpc-proxy", "start", &endpoints]).await;
         let inner = Front::start(&["grpc-proxy", "start", &endpoints, "--namespace=ns/"]).await;
@@ -253,7 +253,7 @@ fn a_namespace_of_the_proxy_hides_all_other_keys() {
 fn scans_go_on_over_slices_and_pages() {
     with_own_cluster(async {
         for cluster in
-            both(Options::calm().with(&["--max-txn-ops=2000", "--unsafe-no-fsync"])).await
+            both(Options::default().with(&["--max-txn-ops=2000", "--unsafe-no-fsync"])).await
         {
             let user = User::of(&cluster);
             let first = user.put(b"/early/k", b"").await;

@@ -85,7 +85,7 @@ fn ten_thousand_deleted_keys_are_back_by_one_command_with_tls_and_users() {
 #[test]
 fn leased_newer_and_meanwhile_changed_keys_are_left_alone() {
     with_own_cluster(async {
-        for cluster in both(Options::calm()).await {
+        for cluster in both(Options::default()).await {
             let user = User::of(&cluster);
             let lease = user.ok("lease grant 600").split(' ').nth(1).unwrap().to_owned();
             user.ok(&format!("put had-lease old --lease {lease}"));
@@ -134,7 +134,7 @@ fn leased_newer_and_meanwhile_changed_keys_are_left_alone() {
 fn batches_shrink_to_the_limits_of_the_server() {
     with_own_cluster(async {
         for cluster in
-            both(Options::calm().with(&["--max-txn-ops=5", "--max-request-bytes=30000"])).await
+            both(Options::default().with(&["--max-txn-ops=5", "--max-request-bytes=30000"])).await
         {
             let user = User::of(&cluster);
             // A put of this value fits, but not with its guard.
@@ -155,7 +155,7 @@ fn batches_shrink_to_the_limits_of_the_server() {
 #[test]
 fn pages_and_batches_shrink_to_the_limits_of_the_command() {
     with_own_cluster(async {
-        for cluster in both(Options::calm()).await {
+        for cluster in both(Options::default()).await {
             let (user, pairs) = (User::of(&cluster), numbered("k", 40, 1000));
             user.put(b"large", &[0; 6000]).await;
             let before = user.put_all(&pairs, 128).await;
@@ -178,7 +178,7 @@ fn pages_and_batches_shrink_to_the_limits_of_the_command() {
 #[test]
 fn a_revert_that_ends_early_tells_exactly_what_is_written() {
     with_own_cluster(async {
-        let mut cluster = start(Program::Quorate, Options::calm()).await;
+        let mut cluster = start(Program::Quorate, Options::default()).await;
         let (user, pairs) = (User::of(&cluster), numbered("k", 500, 1));
         let revision = user.put_all(&pairs, 128).await;
         user.ok("del k --prefix");
@@ -228,7 +228,7 @@ fn a_backup_brings_compacted_keys_back_also_into_another_cluster() {
     with_own_cluster(async {
         let [store, scratch] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let url = format!("file://{}", store.path().display());
-        let options = Options::calm().with(&[&format!("--backup-to={url}")]);
+        let options = Options::default().with(&[&format!("--backup-to={url}")]);
         let cluster = start(Program::Quorate, options).await;
         let (user, pairs) = (User::of(&cluster), numbered("/app/", 300, 10));
         let from = format!("--from {url} --temp-dir {}", scratch.path().display());
@@ -255,7 +255,7 @@ fn a_backup_brings_compacted_keys_back_also_into_another_cluster() {
         assert_eq!(user.pairs().await, pairs);
         user.fails(&format!("revert k {from}"), 128, "either --at or --rev");
 
-        for other in both(Options::calm()).await {
+        for other in both(Options::default()).await {
             let other = User::of(&other);
             other.put(b"/app/00007", b"theirs").await;
             assert!(other.ok(&format!("revert {source} --yes")).contains("299 created, 1 updated"));

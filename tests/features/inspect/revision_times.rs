@@ -40,7 +40,7 @@ async fn timed_put(user: &User) -> (i64, i64) {
 #[test]
 fn times_pass_the_proxy_and_etcd_says_that_it_has_none() {
     with_own_cluster(async {
-        for cluster in both(Options::calm()).await {
+        for cluster in both(Options::default()).await {
             let endpoints = format!("--endpoints=127.0.0.1:{}", cluster.members[0].client_port);
             let front = Front::start(&["grpc-proxy", "start", &endpoints, "--namespace=n/"]).await;
             let user = User::at(front.address.port());
@@ -64,7 +64,7 @@ fn times_pass_the_proxy_and_etcd_says_that_it_has_none() {
 #[test]
 fn a_call_is_bounded_and_needs_a_user() {
     with_own_cluster(async {
-        let cluster = start(Program::Quorate, Options::calm().with(&["--bcrypt-cost=4"])).await;
+        let cluster = start(Program::Quorate, Options::default().with(&["--bcrypt-cost=4"])).await;
         let user = User::of(&cluster);
         let refusal = async |count| {
             let request = RevisionTimesRequest { revisions: vec![1; count], times: vec![] };
@@ -109,7 +109,7 @@ fn times_survive_a_restart_but_neither_damage_nor_a_rollback() {
 #[test]
 fn a_member_has_no_times_for_what_it_has_caught_up_on() {
     with_own_cluster(async {
-        let mut cluster = Cluster::start(Program::Quorate, 3, Options::calm()).await;
+        let mut cluster = Cluster::start(Program::Quorate, 3, Options::default()).await;
         let (leader, follower) = (cluster.leader().await, cluster.follower().await);
         let ports = cluster.client_ports();
         let user = |node: usize| User::at(ports[node]);

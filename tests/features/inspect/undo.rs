@@ -11,7 +11,7 @@ use crate::kit::scenario::with_own_cluster;
 #[test]
 fn a_plan_has_the_keys_of_its_revisions_and_tells_which_have_changed_since() {
     with_own_cluster(async {
-        for cluster in both(Options::calm()).await {
+        for cluster in both(Options::default()).await {
             let (user, mut random) = (User::of(&cluster), fastrand::Rng::with_seed(1));
             let all = numbered("k", 300, 0);
             for step in 0..30 {
@@ -56,7 +56,7 @@ fn a_plan_has_the_keys_of_its_revisions_and_tells_which_have_changed_since() {
 #[test]
 fn later_writes_stay_unless_they_are_chosen() {
     with_own_cluster(async {
-        for cluster in both(Options::calm()).await {
+        for cluster in both(Options::default()).await {
             let user = User::of(&cluster);
             for (keys, value) in [(["/a", "b", "z"], "old"), (["/a", "n", "z"], "bad")] {
                 user.put_all(&keys.map(|key| (key.into(), value.into())), 128).await;
@@ -85,7 +85,7 @@ fn later_writes_stay_unless_they_are_chosen() {
 #[test]
 fn a_key_gets_its_lease_back_only_on_request_and_while_it_lives() {
     with_own_cluster(async {
-        for cluster in both(Options::calm()).await {
+        for cluster in both(Options::default()).await {
             let user = User::of(&cluster);
             let leases = ["a", "b", "c"].map(|key| user.put_leased(key));
             user.put(b"d", b"plain").await;
@@ -117,7 +117,7 @@ fn a_key_gets_its_lease_back_only_on_request_and_while_it_lives() {
 #[test]
 fn the_question_shows_an_overwrite_first_and_around_its_difference() {
     with_own_cluster(async {
-        let cluster = start(Program::Quorate, Options::calm()).await;
+        let cluster = start(Program::Quorate, Options::default()).await;
         let user = User::of(&cluster);
         let config = |limit| format!("{} max_connections: {limit}", "x".repeat(2000));
         user.put_all(&numbered("k", 30, 0), 128).await;
@@ -146,7 +146,7 @@ fn the_question_shows_an_overwrite_first_and_around_its_difference() {
 #[test]
 fn kubernetes_objects_get_warnings_and_secrets_are_masked() {
     with_own_cluster(async {
-        let cluster = start(Program::Quorate, Options::calm()).await;
+        let cluster = start(Program::Quorate, Options::default()).await;
         let user = User::of(&cluster);
         let [plain, marked] = ["null", "\"t\""].map(|mark| {
             let metadata = format!(r#"{{"uid":"u","deletionTimestamp":{mark}}}"#);
@@ -185,7 +185,7 @@ fn kubernetes_objects_get_warnings_and_secrets_are_masked() {
 fn a_release_that_reports_progress_early_gets_a_whole_undo() {
     needs::require!(Etcd34);
     with_own_cluster(async {
-        let cluster = start(Program::Etcd, Options::calm()).await;
+        let cluster = start(Program::Etcd, Options::default()).await;
         let (user, pairs) = (User::of(&cluster), numbered("k", 300, 0));
         let before = user.put_all(&pairs, 128).await;
         user.ok("del k001 --prefix");

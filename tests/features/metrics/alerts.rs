@@ -363,7 +363,7 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
         let quick = Options { heartbeat_ms: 20, election_ms: 200, ..Options::default() };
         let quick = quick.with(&["--metrics=extensive", "--memory-budget-bytes=67108864"]);
         let (healthy, mut memory, stuck, quota, files, disk, hangs, mut down, ()) = tokio::join!(
-            Cluster::start(Program::Quorate, 3, Options::calm()),
+            Cluster::start(Program::Quorate, 3, Options::default()),
             member(&["--engine=memory"]),
             member(&[]),
             member(&full),

@@ -161,7 +161,7 @@ async fn term(cluster: &Cluster) -> u64 {
 fn proxies_follow_their_cluster_through_the_replacement_of_every_member() {
     rig::run(async {
         // With this check, a cluster waits for five seconds before it takes the next member.
-        let options = Options::brisk().with(&["--strict-reconfig-check=false"]);
+        let options = Options::default().with(&["--strict-reconfig-check=false"]);
         let mut cluster = Cluster::start(Program::Quorate, MEMBERS, options).await;
         let before = term(&cluster).await;
         let (grpc, forwarding) = (grpc(&cluster).await, forwarding(&cluster).await);

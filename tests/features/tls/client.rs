@@ -41,7 +41,7 @@ fn a_member_with_tls_and_users_serves_the_client() {
         args.extend(CHEAP.map(str::to_string));
         args.push(format!("--auth-token-ttl={TOKEN_TTL_S}"));
         let secure = Some(Secure { client: Some(deck.connector()), peers: false });
-        let options = rig::cluster::Options { args, secure, ..rig::cluster::Options::brisk() };
+        let options = rig::cluster::Options { args, secure, ..rig::cluster::Options::default() };
         let cluster = Cluster::start(Program::Quorate, 1, options).await;
         let port = cluster.members[0].client_port;
         let open = |user: Option<&str>| {

@@ -67,7 +67,7 @@ fn two_members_and_one_of_etcd_replicate_over_tls() {
 /// Clients come in the clear, members each with a certificate that it has made for itself.
 fn auto_tls() -> Options {
     let secure = Some(Secure { client: None, peers: true });
-    Options { secure, ..Options::brisk() }.with(&["--peer-auto-tls"])
+    Options { secure, ..Options::default() }.with(&["--peer-auto-tls"])
 }
 
 #[test]

@@ -124,7 +124,7 @@ fn a_certificate_that_a_member_has_made_is_kept() {
     run(async {
         // Clients cannot check this certificate, so they do not verify it.
         let secure = Some(Secure { client: Some(deck.connector()), peers: false });
-        let options = Options { secure, ..Options::brisk() }.with(&["--auto-tls"]);
+        let options = Options { secure, ..Options::default() }.with(&["--auto-tls"]);
         let mut cluster = Cluster::prepare(Program::Quorate, 1, options);
         let port = cluster.members[0].client_port;
         let file = cluster.members[0].data.join("fixtures/client/cert.pem");

@@ -47,7 +47,7 @@ fn words(words: &[&str]) -> Vec<String> {
 /// A member of its own, with TLS on the client port as `args` say.
 pub async fn serve(program: Program, args: &[String], connector: Connector) -> Cluster {
     let secure = Secure { client: Some(connector), peers: false };
-    let options = Options { args: args.to_vec(), secure: Some(secure), ..Options::brisk() };
+    let options = Options { args: args.to_vec(), secure: Some(secure), ..Options::default() };
     Cluster::start(program, 1, options).await
 }
 

@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use crate::kit::deck::{Deck, client_config};
 use crate::kit::manual::command;
 use crate::kit::rig::client::Client;
-use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
 use crate::kit::rig::secure::{Connector, Secure};
@@ -235,8 +235,6 @@ fn ca_and_certificates_are_replaced_under_load_and_no_request_fails() {
     run(async {
         let current = Current::new(client_config(&old_pem, Some(&deck.user)));
         let mut options = deck.options();
-        // An election would lose requests whatever the certificates are.
-        options.election_ms = Options::calm().election_ms;
         options.secure = Some(Secure { client: Some(current.connector()), peers: true });
         let mut cluster = Cluster::start(Program::Quorate, 3, options).await;
         let load = Rc::<Load>::default();

@@ -39,11 +39,13 @@ pub struct Options {
     pub is_direct: bool,
 }
 
+/// The election timeout is so long that a busy machine deposes no leader. So a test may expect each
+/// call to succeed.
 impl Default for Options {
     fn default() -> Self {
         Options {
             heartbeat_ms: 100,
-            election_ms: 1000,
+            election_ms: 3000,
             args: Vec::new(),
             own_args: Vec::new(),
             own_programs: Vec::new(),
@@ -56,15 +58,15 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Options for tests with many events and without measured times.
+    /// Options for tests of elections. Their clients have to retry, because a busy machine adds
+    /// elections of its own.
     pub fn brisk() -> Options {
         Options { heartbeat_ms: 50, election_ms: 500, ..Options::default() }
     }
 
-    /// Options for tests whose calls must all succeed. A busy machine holds no leader up for so long that the others
-    /// elect another one.
-    pub fn calm() -> Options {
-        Options { election_ms: 3000, ..Options::default() }
+    /// etcd's default timeouts, for tests of what a user sees with them.
+    pub fn stock() -> Options {
+        Options { election_ms: 1000, ..Options::default() }
     }
 
     pub fn with(mut self, args: &[&str]) -> Options {
