@@ -120,6 +120,12 @@ fn act(point: usize) -> Option<String> {
             std::thread::sleep(time);
             None
         }
+        Action::Pause => {
+            while is_set(point) {
+                std::thread::sleep(std::time::Duration::from_millis(1));
+            }
+            None
+        }
         Action::Panic => {
             let _answered = answering();
             panic!("failpoint panic: {name}")

@@ -3,12 +3,12 @@
 //! ```text
 //! terms  = term *("->" term)                 the first term whose conditions hold is done
 //! term   = *(count "*" / percent "%") action
-//! action = "off" / "panic" / "print" / "return" [value] / "sleep" value
+//! action = "off" / "panic" / "pause" / "print" / "return" [value] / "sleep" value
 //! value  = "(" [number / quoted text / "true" / "false"] ")"
 //! ```
 //!
 //! `sleep` takes milliseconds or a duration such as `"1m30s"`. `2*sleep(50)->panic` sleeps twice and panics the third
-//! time.
+//! time. `pause`, which gofail lacks, blocks until the point is cleared.
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
@@ -20,6 +20,7 @@ pub enum Action {
     /// Returns with this value, a text.
     Return(String),
     Sleep(Duration),
+    Pause,
     Panic,
     Print,
 }
@@ -120,6 +121,7 @@ fn term(text: &str) -> Result<Term, String> {
     let action = match (name, value) {
         ("off", _) => Action::Off,
         ("panic", _) => Action::Panic,
+        ("pause", _) => Action::Pause,
         ("print", _) => Action::Print,
         ("return", value) => Action::Return(unquoted(value.unwrap_or_default()).to_string()),
         ("sleep", Some(value)) => Action::Sleep(match value.parse() {

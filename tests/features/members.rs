@@ -141,9 +141,9 @@ fn a_single_member_is_not_talked_into_losing_its_quorum() {
         })
         .await;
         // The member cannot hand its leadership over, and does not wait for it.
-        let started = Instant::now();
         cluster.terminate(0).await;
-        assert!(started.elapsed() < Duration::from_secs(5), "{:?}", started.elapsed());
+        let log = cluster.members[0].log_text();
+        assert!(log.contains("skipped leadership transfer; local server is not leader"), "{log}");
     });
 }
 
@@ -224,10 +224,7 @@ async fn ended_as_removed(cluster: &mut Cluster, node: usize) {
 #[test]
 fn leadership_is_moved_and_handed_over() {
     run(async {
-        // Long enough that an election by itself would be noticed.
-        let options = Options { heartbeat_ms: 100, election_ms: 4000, ..Options::stock() };
-        let election = options.election();
-        let mut cluster = Cluster::start(Program::Quorate, 3, options).await;
+        let mut cluster = Cluster::start(Program::Quorate, 3, Options::default()).await;
         let leader = cluster.leader().await;
         let follower = cluster.follower().await;
         let (from, to) = (cluster.client(leader), cluster.client(follower));
@@ -236,21 +233,22 @@ fn leadership_is_moved_and_handed_over() {
         assert_eq!(move_leader(&to, target).await, not_leader);
         let unknown = refused(Code::FailedPrecondition, "bad leader transferee");
         assert_eq!(move_leader(&from, 1).await, unknown);
-        let started = Instant::now();
+        let term = from.status().await.unwrap().raft_term;
         assert_eq!(move_leader(&from, target).await, Ok(()));
-        assert!(started.elapsed() < election, "{:?}", started.elapsed());
         // The answer comes when the old leader knows the new one.
-        assert_eq!(from.status().await.unwrap().leader, target);
+        let status = from.status().await.unwrap();
+        assert_eq!((status.leader, status.raft_term), (target, term + 1));
         assert_eq!(cluster.leader().await, follower);
 
-        let started = Instant::now();
         let status = cluster.terminate(follower).await;
         assert_eq!(status.signal(), Some(15));
         let rest = cluster.running();
-        let outage = cluster.writable_after(&rest, started).await;
-        assert!(outage < election, "no writes for {outage:?}");
         let log = cluster.members[follower].log_text();
         assert!(log.contains("leadership transfer finished"), "{log}");
+        // The first write succeeds in the term of that transfer, so none waits for an election.
+        let client = cluster.client(rest[0]);
+        client.put("k", "v").await.unwrap();
+        assert_eq!(client.status().await.unwrap().raft_term, term + 2);
 
         // No member is left to take the leadership.
         cluster.kill(rest[0]);
@@ -447,18 +445,28 @@ fn without_a_leader_each_call_says_so_in_its_way() {
             if status.leader == 0 && told { Ok(()) } else { Err(format!("{status:?}")) }
         })
         .await;
-        let lost = Instant::now();
         let no_leader = || refused(Code::Unavailable, "no leader");
-        let range = pb::RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
-        let served = client.range(range.clone()).await.unwrap();
-        assert_eq!(served.kvs.len(), 1);
-        let asked = client.kv.clone().range(with_leader(range)).await;
-        assert_eq!(said(asked.map(|_| ())), no_leader());
-        let not_leader = refused(Code::FailedPrecondition, "not leader");
-        assert_eq!(move_leader(&client, cluster.id(leader).await).await, not_leader);
-        let unhealthy = refused(Code::Unavailable, "unhealthy cluster");
-        assert_eq!(add(&client, &["http://127.0.0.1:1"], true).await.map(|_| ()), unhealthy);
-        assert!(lost.elapsed() < Duration::from_secs(5));
+        let answered_at_once = async || {
+            let range =
+                pb::RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
+            let served = client.range(range.clone()).await.unwrap();
+            assert_eq!(served.kvs.len(), 1);
+            let asked = client.kv.clone().range(with_leader(range)).await;
+            assert_eq!(said(asked.map(|_| ())), no_leader());
+            let not_leader = refused(Code::FailedPrecondition, "not leader");
+            assert_eq!(move_leader(&client, cluster.id(leader).await).await, not_leader);
+            let unhealthy = refused(Code::Unavailable, "unhealthy cluster");
+            assert_eq!(add(&client, &["http://127.0.0.1:1"], true).await.map(|_| ()), unhealthy);
+        };
+        // A call that waited for a leader could never overtake an earlier read that does so.
+        wait_for("answers that do not wait for a leader", || async {
+            tokio::select! {
+                biased;
+                read = client.get("k") => Err(format!("an earlier read ended first: {read:?}")),
+                () = answered_at_once() => Ok(()),
+            }
+        })
+        .await;
         assert_eq!(said(careful.message().await.map(|_| ())), no_leader());
 
         // These calls wait as long as a request may: 5 s and two election timeouts.

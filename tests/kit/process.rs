@@ -475,7 +475,9 @@ pub fn copy_dir(from: &Path, to: &Path) {
 /// Whether a member can be started as `user`: that needs root, and a binary outside root's home. If not, a skip is
 /// recorded.
 pub fn may_run_as(user: u32) -> bool {
-    let may = Command::new(BINARY).arg("--version").uid(user).gid(user).output().is_ok();
+    // Without root, this succeeds for the test's own user, who is no other user.
+    let may = nix::unistd::geteuid().is_root()
+        && Command::new(BINARY).arg("--version").uid(user).gid(user).output().is_ok();
     if !may {
         needs::forbidden("the binary cannot be started as another user");
     }

@@ -1,5 +1,7 @@
 //! Sizes, and giving space back.
 
+use engine_shared::reclaim::BETWEEN_SLICES;
+
 use super::random::Twin;
 use super::*;
 
@@ -205,8 +207,17 @@ pub fn reclaim_keeps_to_its_rate<E: Engine>(open: impl Fn(&Path) -> E) {
     let mut batches = 0_u64;
     for attempt in 1.. {
         let (before, ended) = (batches, AtomicBool::new(false));
+        let (committed, commits) = std::sync::mpsc::channel();
         let took = thread::scope(|scope| {
             let reclaim = scope.spawn(|| {
+                // The built-in engines wait for three more commits after each slice.
+                BETWEEN_SLICES.set(Some(Box::new(move || {
+                    commits.try_iter().count();
+                    for _ in 0..3 {
+                        let waited = commits.recv_timeout(Duration::from_secs(60));
+                        waited.expect("commits go on between two slices");
+                    }
+                })));
                 let started = Instant::now();
                 let result = engine.reclaim();
                 ended.store(true, Ordering::Release);
@@ -216,6 +227,7 @@ pub fn reclaim_keeps_to_its_rate<E: Engine>(open: impl Fn(&Path) -> E) {
                 let key = batches.to_be_bytes().to_vec();
                 buffered(&engine, |batch| batch.put(Table::Meta, key, "m"));
                 batches += 1;
+                committed.send(()).ok();
                 assert!(get(&engine, Table::Key, &kept[0].0).unwrap() == kept[0].1);
                 // otherwise there would soon be more new rows than old rows
                 thread::sleep(Duration::from_micros(100));
@@ -227,7 +239,7 @@ pub fn reclaim_keeps_to_its_rate<E: Engine>(open: impl Fn(&Path) -> E) {
         if took.as_secs_f64() > 1.5 && committed > 100 {
             break;
         }
-        // a busy machine may hold up the commits, and the copy gives way only to commits that it meets
+        // Another engine does not wait for the commits, and a busy machine may hold them up.
         assert!(attempt < 5, "{took:?}, and {committed} batches were committed meanwhile");
     }
     for context in ["at its rate", "alone"] {

@@ -17,6 +17,7 @@
 //! Then it blocks commits and calls [`Copier::complete`] for the small remainder. The engine must
 //! itself ensure that a crash leaves either the old file or the new one.
 
+use std::cell::RefCell;
 use std::io;
 use std::ops::{Bound, ControlFlow};
 use std::path::{Path, PathBuf};
@@ -116,6 +117,12 @@ pub fn check_space(path: &Path, free: u64, left: u64) -> Result<(), EngineError>
         free >> 20
     );
     Err(failed("reclaim space in", path, io::Error::new(io::ErrorKind::StorageFull, what)))
+}
+
+thread_local! {
+    /// What a copy on this thread calls after each slice. A test steps its commits with it, so that
+    /// its result does not depend on which thread gets a CPU.
+    pub static BETWEEN_SLICES: RefCell<Option<Box<dyn FnMut()>>> = const { RefCell::new(None) };
 }
 
 /// Allows one reclaim of an engine at a time, and lets it be cancelled.
@@ -388,6 +395,7 @@ impl<'t> Copier<'t> {
             if self.pace.copied > self.bytes_max {
                 return Err(self.outrun());
             }
+            BETWEEN_SLICES.with_borrow_mut(|hook| hook.iter_mut().for_each(|hook| hook()));
             self.turn.wait_until(due)?;
         }
     }

@@ -238,6 +238,9 @@ impl Daemon {
             self.member.cancel_defragmentation();
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
+        if let connections @ 1.. = self.client_ports.workers.connections() {
+            tracing::warn!(connections, "client connections are still busy; closing them");
+        }
         self.member.save_times().await;
         self.member.hand_over().await;
         if let Some(backup) = &self.backup

@@ -11,19 +11,9 @@ use tonic::Code;
 use crate::kit::rig;
 use crate::kit::rig::client::Client;
 use crate::kit::rig::cluster::{Cluster, Options};
-use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
-use crate::kit::rig::{PATIENCE, Pauses, wait_for};
+use crate::kit::rig::{Pauses, wait_for};
 use crate::kit::scenario::{measured, metric, others, outage_max, page};
-
-/// The time that a single sync of the WAL hangs. The test needs a few seconds of it, and a busy
-/// machine may pause.
-const HANGS: Duration = Duration::from_secs(15);
-
-async fn hang(cluster: &Cluster, node: Node) -> Instant {
-    cluster.fail(node, "walBeforeSync", &format!("1*sleep({})", HANGS.as_millis())).await;
-    Instant::now()
-}
 
 /// A lease of the shortest life, kept alive over one member until the end.
 struct Kept {
@@ -102,7 +92,8 @@ fn a_leader_whose_disk_hangs_is_replaced_and_comes_back() {
         ];
         let (longest, reader) = read_on(cluster.client(rest[1]));
         let pauses = Pauses::watch();
-        let hung = hang(cluster, old).await;
+        cluster.fail(old, "walBeforeSync", "pause").await;
+        let hung = Instant::now();
         let other = cluster.client(rest[0]);
         wait_for("another leader", || async {
             let status = other.status().await.map_err(|error| error.to_string())?;
@@ -131,10 +122,9 @@ fn a_leader_whose_disk_hangs_is_replaced_and_comes_back() {
         assert_eq!(metric(cluster, old, "quorate_disk_stalled").await, 1.0);
         // As on etcd, this waits for the request timeout.
         assert_eq!(page(cluster, old, "/health").await.0, 503);
-        assert!(hung.elapsed() < HANGS, "it was not looked at in time");
 
+        cluster.fail_no_more(old, "walBeforeSync").await;
         cluster.wait_serving(old).await;
-        println!("serves again {:?} after the disk hung", hung.elapsed());
         recorder.progress(60).await;
         assert_eq!(metric(cluster, old, "quorate_disk_stalled").await, 0.0);
         assert_eq!(metric(cluster, old, "quorate_disk_stalls_total").await, 1.0);
@@ -163,48 +153,31 @@ fn a_member_alone_whose_disk_hangs_is_alive_and_not_ready() {
             let (found, body) = page(&cluster, 0, path).await;
             if found == status { Ok(()) } else { Err(format!("{path}: {found} {body}")) }
         };
-        // Less than a request may take.
-        let hangs = Duration::from_secs(4);
-        let tells = async |hung: Instant| -> Result<(), String> {
+        for (point, value) in [("walBeforeSync", "1"), ("raftBeforeSave", "2")] {
+            wait_for("the member to be ready", || is("/readyz", 200)).await;
+            cluster.fail(0, point, "pause").await;
+            let writer = client.clone();
+            // The call may time out meanwhile. `a_member_alone_waits_for_its_disk` checks its answer.
+            tokio::task::spawn_local(async move { writer.put("a", value).await });
             for (path, reason) in [
                 ("/readyz", "[-]linearizable_read failed: the disk under the WAL"),
                 ("/health", "\"reason\":\"DISK STALLED:the disk under the WAL"),
             ] {
-                while let Err(ready) = is(path, 503).await {
-                    if hung.elapsed() >= hangs {
-                        return Err(ready);
-                    }
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                }
+                wait_for("the member to notice its disk", || is(path, 503)).await;
                 let (_, body) = page(&cluster, 0, path).await;
-                if !body.contains(reason) {
-                    return Err(body);
-                }
+                assert!(body.contains(reason), "{point}: {body}");
             }
             // A restart would not help, and it serves reads meanwhile.
             for path in ["/livez", "/health?serializable=true", "/readyz/serializable_read"] {
-                is(path, 200).await?;
+                assert_eq!(is(path, 200).await, Ok(()), "{point}");
             }
-            client.revision().await.map(|_| ()).map_err(|status| status.to_string())
-        };
-        for point in ["walBeforeSync", "raftBeforeSave"] {
-            let deadline = Instant::now() + PATIENCE;
-            loop {
-                wait_for("the member to be ready", || is("/readyz", 200)).await;
-                let hung = Instant::now();
-                cluster.fail(0, point, &format!("1*sleep({})", hangs.as_millis())).await;
-                let writer = client.clone();
-                let written = tokio::task::spawn_local(async move { writer.put("a", "1").await });
-                let told = tells(hung).await;
-                let in_time = hung.elapsed() < hangs;
-                written.await.expect("no panic").expect("it is written in the end");
-                if in_time {
-                    assert_eq!(told, Ok(()), "{point}");
-                    break;
-                }
-                // On a busy machine, the disk may answer before the test has seen everything.
-                assert!(Instant::now() < deadline, "{point}: {told:?}");
-            }
+            client.revision().await.expect("a linearizable read");
+            cluster.fail_no_more(0, point).await;
+            wait_for("the write", || async {
+                let found = client.get("a").await.map_err(|status| status.to_string())?;
+                found.filter(|kv| kv.value == value).ok_or("it is not applied".to_owned())
+            })
+            .await;
         }
         wait_for("the member to be ready", || is("/readyz", 200)).await;
         wait_for("the member to be well", || is("/health", 200)).await;

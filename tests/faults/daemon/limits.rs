@@ -208,18 +208,15 @@ fn a_lease_expires_in_time_and_keepalives_prevent_it() {
         let mut answers =
             client.lease.clone().lease_keep_alive(requests).await.unwrap().into_inner();
         let beating = tokio::spawn(async move {
-            let mut count = 0;
             while beats.send(pb::LeaseKeepAliveRequest { id: kept }).await.is_ok() {
                 let answer = answers.message().await.unwrap().unwrap();
                 assert_eq!((answer.id, answer.ttl), (kept, 4));
-                count += 1;
                 tokio::time::sleep(Duration::from_millis(300)).await;
                 // Longer than the lease lives without them.
                 if granted.elapsed() > Duration::from_secs(6) {
                     break;
                 }
             }
-            count
         });
         let deleted = |response: pb::WatchResponse| {
             let names = response.events.iter().map(|event| {
@@ -236,7 +233,7 @@ fn a_lease_expires_in_time_and_keepalives_prevent_it() {
         assert!(client.get("left-a").await.unwrap().is_none());
         assert_eq!(client.time_to_live(left).await.unwrap().ttl, -1);
 
-        assert!(beating.await.unwrap() > 5);
+        beating.await.unwrap();
         assert_eq!(client.get("kept").await.unwrap().unwrap().lease, kept);
         assert!(client.time_to_live(kept).await.unwrap().ttl > 0);
         let next = tokio::time::timeout(PATIENCE, responses.message()).await;
@@ -245,39 +242,28 @@ fn a_lease_expires_in_time_and_keepalives_prevent_it() {
     daemon.stop();
 }
 
+/// The simulator checks that their time begins anew, in `tests/faults/sim/tests/seeds/idle.rs`.
 #[test]
-fn leases_outlive_the_process_with_their_time_begun_anew() {
+fn leases_outlive_the_process() {
     let setup = Setup::new(&[]);
     let daemon = setup.start();
     let runtime = runtime();
-    let (short, long) = runtime.block_on(async {
+    let lease = runtime.block_on(async {
         let client = daemon.client();
-        let (short, long) = (client.grant(4).await.unwrap(), client.grant(1000).await.unwrap());
-        client.put_with("short", "v", short).await.unwrap();
-        client.put_with("long", "v", long).await.unwrap();
+        let lease = client.grant(1000).await.unwrap();
+        client.put_with("leased", "v", lease).await.unwrap();
         client.put("none", "v").await.unwrap();
-        (short, long)
+        lease
     });
     daemon.kill();
-    // While the member is down, no lease expires, even if it is overdue.
-    std::thread::sleep(Duration::from_secs(5));
-    let restarted = Instant::now();
     let daemon = setup.start();
     runtime.block_on(async {
         let client = daemon.client();
-        let found = client.time_to_live(short).await.unwrap();
-        assert_eq!((found.granted_ttl, &found.keys[..]), (4, &["short".into()][..]), "{found:?}");
-        assert!(found.ttl >= 1, "{found:?}");
-        let found = client.time_to_live(long).await.unwrap();
+        let found = client.time_to_live(lease).await.unwrap();
+        assert_eq!((found.granted_ttl, &found.keys[..]), (1000, &["leased".into()][..]));
         assert!((900..=1001).contains(&found.ttl), "{found:?}");
-        let deadline = Instant::now() + PATIENCE;
-        while client.get("short").await.unwrap().is_some() {
-            assert!(Instant::now() < deadline, "the lease does not expire");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-        assert!(restarted.elapsed() >= Duration::from_secs(4), "{:?}", restarted.elapsed());
         assert_eq!(client.count().await.unwrap(), 2);
-        assert_eq!(client.get("long").await.unwrap().unwrap().lease, long);
+        assert_eq!(client.get("leased").await.unwrap().unwrap().lease, lease);
     });
     // The stop waits for connections that this would leave open.
     drop(runtime);
@@ -308,26 +294,6 @@ fn history_is_compacted_by_itself() {
     });
     daemon.wait_logged("completed auto compaction");
     daemon.wait_logged("finished scheduled compaction");
-    daemon.stop();
-}
-
-#[test]
-fn a_member_without_traffic_writes_nothing() {
-    let setup = Setup::new(&["--auto-compaction-retention=1s"]);
-    let mut daemon = setup.start();
-    // The last work of a start.
-    daemon.wait_logged("completed auto compaction");
-    let committed = || {
-        let page = crate::kit::page::parse(&daemon.http("/metrics").body);
-        page["etcd_server_proposals_committed_total"].samples[""]
-    };
-    crate::kit::process::wait_for("the cluster version", || {
-        let version = daemon.http("/version").body;
-        if version.contains("\"etcdcluster\":\"3.7.0\"") { Ok(()) } else { Err(version) }
-    });
-    let settled = committed();
-    std::thread::sleep(Duration::from_secs(3));
-    assert_eq!(committed(), settled);
     daemon.stop();
 }
 

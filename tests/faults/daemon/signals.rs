@@ -5,7 +5,6 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram, UnixListener, UnixStream};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -13,6 +12,9 @@ use nix::unistd::Pid;
 use crate::kit::process::{
     BINARY, Client, Daemon, PATIENCE, Setup, heed_signals, runtime, wait_for,
 };
+
+/// What a stopping member logs when it has waited for its clients as long as it may.
+const GAVE_UP: &str = "client connections are still busy; closing them";
 
 #[test]
 fn a_signal_drains_and_the_next_start_replays_nothing() {
@@ -157,6 +159,7 @@ fn a_second_signal_changes_nothing_and_a_client_that_hangs_is_not_waited_for_wit
         daemon.signal(Signal::SIGTERM);
         let status = daemon.wait();
         assert_eq!(status.signal(), Some(Signal::SIGTERM as i32), "{}", daemon.log_text());
+        assert!(daemon.logged(GAVE_UP).is_some(), "{}", daemon.log_text());
         assert!(daemon.logged("engine is on disk").is_some(), "{}", daemon.log_text());
     });
     let daemon = setup.start();
@@ -284,16 +287,14 @@ fn clients_can_be_listened_for_on_a_unix_socket() {
 #[test]
 fn an_idle_connection_does_not_hold_up_the_end() {
     let setup = Setup::new(&[]);
-    let daemon = setup.start();
+    let mut daemon = setup.start();
     let mut idle = std::net::TcpStream::connect(setup.client).unwrap();
     idle.set_read_timeout(Some(PATIENCE)).unwrap();
     idle.write_all(b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
     let mut byte = [0];
     idle.read_exact(&mut byte).unwrap();
     let silent = std::net::TcpStream::connect(setup.client).unwrap();
-    let started = std::time::Instant::now();
-    daemon.stop();
-    // The bound for clients that hang is 7 s.
-    assert!(started.elapsed() < Duration::from_secs(7), "{:?}", started.elapsed());
+    assert_eq!(daemon.child.terminate().signal(), Some(Signal::SIGTERM as i32));
+    assert_eq!(daemon.logged(GAVE_UP), None);
     drop(silent);
 }

@@ -122,7 +122,7 @@ fn a_member_has_no_times_for_what_it_has_caught_up_on() {
             }
             let (missed, time) = timed_put(&user(leader)).await;
             // A shorter absence still gives a time.
-            tokio::time::sleep(Duration::from_millis(3100)).await;
+            while timed_put(&user(leader)).await.1 < time + 3100 {}
             if is_killed {
                 cluster.run(follower)
             } else {

@@ -145,9 +145,18 @@ fn at_start_numbers_without_labels_and_all_grpc_methods_are_there_as_zero() {
         assert!(families[name].samples[""] >= 1.0, "{name}");
     }
     let started = families["process_start_time_seconds"].samples[""];
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    let age = now.expect("it is after 1970").as_secs_f64() - started;
-    assert!((-2.0..3600.0).contains(&age), "started {age} s ago");
+    let expected = start_of_this_process();
+    assert!((started - expected).abs() <= 2.0, "started at {expected}, not at {started}");
+}
+
+/// The start time of this process in Unix seconds, as the kernel has recorded it.
+fn start_of_this_process() -> f64 {
+    let system = std::fs::read_to_string("/proc/stat").unwrap();
+    let boot = system.lines().find_map(|line| line.strip_prefix("btime ")).unwrap();
+    let own = std::fs::read_to_string("/proc/self/stat").unwrap();
+    // Field 22, in hundredths of a second. The second field is a name that may contain spaces.
+    let ticks = own.rsplit_once(") ").unwrap().1.split(' ').nth(19).unwrap();
+    boot.parse::<f64>().unwrap() + ticks.parse::<f64>().unwrap() / 100.0
 }
 
 /// A page of etcd 3.4 with a leader.

@@ -250,7 +250,12 @@ fn etcd_does_the_same() {
     ] {
         pair.call("PUT", key, parameters);
     }
-    thread::sleep(Duration::from_millis(6500));
+    for key in ["/x/f", "/x/d"] {
+        launcher::wait_for("the key to expire", || {
+            let answer = pair.etcd.call("GET", &format!("/v2/keys{key}"));
+            if answer["errorCode"] == 100 { Ok(()) } else { Err(answer.to_string()) }
+        });
+    }
     let time = pair.now.0 + 6500 * MILLISECOND;
     let sync = V2Request { method: "SYNC".to_owned(), time, ..V2Request::default() };
     assert!(pair.store.apply(&sync, pair.now).is_ok());

@@ -3,6 +3,7 @@
 mod backup;
 mod failover;
 mod founders;
+mod idle;
 mod locks;
 mod mounts;
 mod priorities;
