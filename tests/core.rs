@@ -17,4 +17,5 @@ mod internals {
 
 mod project {
     pub mod lints;
+    pub mod summary;
 }

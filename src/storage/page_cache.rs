@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn later_reads_need_no_disk_and_later_writes_count_as_small() {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir_in(needs::disk()).unwrap();
         let (path, places) = (dir.path().join("file"), (0..3).chain(40..55));
         let file = write(&path, places.clone());
         let ahead = counted("read_bytes: ", || {
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn a_pause_follows_only_a_turn_in_which_others_have_read() {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir_in(needs::disk()).unwrap();
         let file = write(&dir.path().join("file"), 0..7);
         // The counts before and after each of four turns. The last turn is slow.
         let mut counts = [0, 0, 0, 8, 16, 16, 16, 24].into_iter();
@@ -196,7 +196,7 @@ mod tests {
     fn only_the_reads_of_other_threads_count() {
         // Half of what is read: pages that are still on their way stay in the cache.
         const BLOCKS: i64 = MIB as i64 / 512 / 2;
-        let dir = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir_in(needs::disk()).unwrap();
         let file = write(&dir.path().join("file"), 0..1);
         let read = || {
             engine_shared::write_back::forget(&file);
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn what_is_appended_behind_a_hole_between_two_steps_is_left_out() {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir_in(needs::disk()).unwrap();
         let path = dir.path().join("file");
         let file = write(&path, 0..16);
         file.set_len(20 * MIB).unwrap();
@@ -231,7 +231,7 @@ mod tests {
 
     #[test]
     fn the_limit_counts_the_data_of_all_files() {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir_in(needs::disk()).unwrap();
         let paths = ["sparse", "long"].map(|name| dir.path().join(name));
         write(&paths[0], [0, 40]);
         write(&paths[1], 0..18);
@@ -244,7 +244,7 @@ mod tests {
 
     #[test]
     fn directories_are_entered_and_missing_files_are_left_out() {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir_in(needs::disk()).unwrap();
         let path = |name| dir.path().join(name);
         fs::create_dir_all(path("trees/keys")).unwrap();
         write(&path("trees/keys/table"), 0..2);
@@ -257,7 +257,7 @@ mod tests {
 
     #[test]
     fn a_file_that_is_removed_between_two_steps_is_given_up() {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir_in(needs::disk()).unwrap();
         let paths = ["removed", "next"].map(|name| dir.path().join(name));
         write(&paths[0], 0..17);
         write(&paths[1], 0..2);

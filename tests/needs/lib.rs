@@ -1,7 +1,7 @@
 //! What a test needs beyond Rust, and the record of what was skipped for the lack of it.
 //!
 //! Rust's test harness counts a test that returns early as passed. So each skip is appended to the file that
-//! `TEST_SKIPS` names, and `scripts/skipped` lists them. See docs/testing.md, "Skipped tests".
+//! `TEST_SKIPS` names, and `scripts/testing/summary` counts them. See docs/testing.md, "Skipped tests".
 //!
 //! Only Quorate may stand in for a missing program. Another release of that program has other answers, and a machine
 //! with all programs, such as CI's, would never show that.
@@ -28,6 +28,9 @@ macro_rules! require {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Need {
+    /// Time: the test takes more than a few seconds. It runs with `TEST_SLOW=1` or `TEST_FULL=1`,
+    /// and when tests are chosen by name. State this need first.
+    Slow,
     /// etcd and etcdctl 3.4.23. The tests know the answers of this release, so no other will do.
     Etcd34,
     Curl,
@@ -53,6 +56,7 @@ pub enum Need {
 /// Why something is skipped.
 #[derive(Clone)]
 enum Reason {
+    Slow,
     Missing(String),
     Forbidden(String),
 }
@@ -67,6 +71,7 @@ impl Need {
         drop(probed);
         match &result {
             Ok(()) => {}
+            Err(Reason::Slow) => record("slow", "it is slow"),
             Err(Reason::Missing(why)) => missing(why),
             Err(Reason::Forbidden(why)) => forbidden(why),
         }
@@ -77,6 +82,9 @@ impl Need {
         let demand = |met: bool, why: &str| met.then_some(()).ok_or(Reason::Missing(why.into()));
         let is_set = |name| env::var_os(name).is_some_and(|value| value == "1");
         match self {
+            Need::Slow => (is_set("TEST_SLOW") || is_set("TEST_FULL") || has_filter(env::args()))
+                .then_some(())
+                .ok_or(Reason::Slow),
             Need::Etcd34 => demand(
                 prints("etcd", &["--version"], "etcd Version: 3.4.23\n")
                     && prints("etcdctl", &["version"], "etcdctl version: 3.4.23\n"),
@@ -137,6 +145,12 @@ pub fn path(name: &str) -> PathBuf {
     find(name).unwrap_or_else(|| panic!("{name} is not in PATH: the test lacks a needs::require!"))
 }
 
+/// A folder for temporary files on a real disk. The usual one may be in memory, which has no page
+/// cache to drop, no direct I/O and no cost of a sync.
+pub fn disk() -> PathBuf {
+    env::var_os("TEST_DISK").map_or_else(env::temp_dir, PathBuf::from)
+}
+
 /// Records a skip for the lack of something that can be installed. It fails `scripts/test --full`.
 #[track_caller]
 pub fn missing(why: &str) {
@@ -163,6 +177,21 @@ fn record(kind: &str, why: &str) {
     let file = File::options().create(true).append(true).open(&path);
     file.and_then(|mut file| file.write_all(line.as_bytes()))
         .unwrap_or_else(|error| panic!("TEST_SKIPS={}: {error}", path.display()));
+}
+
+/// Whether the arguments of a test program choose tests by name.
+fn has_filter(mut args: impl Iterator<Item = String>) -> bool {
+    const WITH_VALUE: [&str; 6] =
+        ["--skip", "--format", "--color", "--test-threads", "--logfile", "-Z"];
+    args.next();
+    while let Some(arg) = args.next() {
+        if WITH_VALUE.contains(&&*arg) {
+            args.next();
+        } else if !arg.starts_with('-') {
+            return true;
+        }
+    }
+    false
 }
 
 fn find(name: &str) -> Option<PathBuf> {

@@ -54,7 +54,8 @@ fn late_mounts_on_one_member_after_the_other_lose_no_write() {
 #[test]
 fn a_member_waits_for_its_volume_unless_a_flag_overrides_that() {
     with_own_cluster(async {
-        let (volume, bare) = (tempfile::tempdir().unwrap(), Path::new("bare"));
+        let volume = tempfile::tempdir_in(needs::disk()).unwrap();
+        let bare = Path::new("bare");
         if mounts(&OsDisk, volume.path(), volume.path()).unwrap().data == Mount::Volume {
             return needs::forbidden("TMPDIR is not on the root file system");
         }

@@ -3,6 +3,5 @@
 mod citations;
 mod kubeadm;
 mod layers;
-mod skips;
-mod suites;
+mod modules;
 mod version;

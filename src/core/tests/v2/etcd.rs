@@ -4,7 +4,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::{Path as FsPath, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -39,7 +39,7 @@ impl Etcd {
             return None;
         }
         let [client, peer] = [(); 2].map(|()| free_address().to_string());
-        let folder = FsPath::new(env!("CARGO_TARGET_TMPDIR")).join(format!("v2-{peer}"));
+        let folder = std::env::temp_dir().join(format!("quorate-v2-{peer}"));
         let _ = fs::remove_dir_all(&folder);
         let [client_url, peer_url] = [&client, &peer].map(|address| format!("http://{address}"));
         let mut command = Command::new("etcd");

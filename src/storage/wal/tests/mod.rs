@@ -503,7 +503,7 @@ fn old_bytes_behind_the_end_never_come_back() {
 #[test]
 fn a_small_sync_counts_as_a_few_written_blocks() {
     const SYNCS: u64 = 400;
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = tempfile::tempdir_in(needs::disk()).unwrap();
     let options = WalOptions { prepare_ahead: false, ..WalOptions::default() };
     let dir = scratch.path().join("wal");
     let mut log = WalLog::create_with(Arc::new(OsDisk), &dir, &metadata(), options).unwrap();

@@ -1,0 +1,91 @@
+//! What a run of tests ends with. These tests start their own program again through the runner.
+
+use std::path::Path;
+use std::process::Command;
+
+const CHILD: &str = "project::summary::child";
+
+/// The subject of the other tests. `SUMMARY_CHILD` says what it does.
+#[test]
+#[ignore = "started by the other tests of this file"]
+fn child() {
+    match std::env::var("SUMMARY_CHILD").as_deref() {
+        Ok("fails") => panic!("it fails"),
+        Ok("crashes") => std::process::exit(3),
+        Ok("misses") => needs::require!(Program("sh"), Program("no-such-program")),
+        Ok("is forbidden") => return needs::forbidden("no mounts"),
+        Ok("is slow") => needs::require!(Slow),
+        _ => return assert_eq!(std::env::var_os("ETCD_DATA_DIR"), None),
+    }
+    panic!("it goes on");
+}
+
+/// Runs the child. Returns whether the summary passes, and its text.
+fn summary(child: &str, filters: &[&str], variables: &[(&str, &str)]) -> (bool, String) {
+    let results = tempfile::tempdir().unwrap();
+    let script = |name: &str| {
+        let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/testing");
+        let mut command = Command::new(scripts.join(name));
+        for name in ["TEST_SLOW", "TEST_FULL", "TEST_EXCEPT", "TEST_ON_DISK"] {
+            command.env_remove(name);
+        }
+        command.envs(variables.iter().copied());
+        command
+    };
+    let mut runner = script("runner");
+    runner.arg(std::env::current_exe().unwrap()).args(["--ignored", "--test-threads", "2"]);
+    runner.args(filters).env("CARGO_PKG_NAME", "quorate").env("SUMMARY_CHILD", child);
+    let run = runner.env("TEST_RESULTS", results.path()).output().unwrap();
+    let output = script("summary").arg(results.path()).output().unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert_eq!(run.status.success(), !text.contains("repeat the failures"), "{run:?} {text}");
+    (
+        output.status.success(),
+        text.replace(results.path().to_str().unwrap(), "DIR").trim().to_owned(),
+    )
+}
+
+/// Chooses the child without naming it.
+const UNNAMED: &[&str] = &["--skip", "internals::", "--skip", "compatibility::"];
+
+#[test]
+fn a_test_does_not_see_the_settings_of_a_real_member() {
+    let found = summary("passes", &[CHILD], &[("ETCD_DATA_DIR", "/var/lib/etcd")]);
+    assert_eq!(found, (true, "Tests: 1 passed, 0 failed, 0 ignored.".to_owned()));
+}
+
+#[test]
+fn a_failure_comes_with_the_command_that_repeats_it() {
+    let (passes, text) = summary("fails", &[CHILD], &[]);
+    assert!(!passes && text.starts_with("Tests: 0 passed, 1 failed"), "{text}");
+    assert!(text.contains(&format!("\n  cargo test --test core -- --exact {CHILD}  #")), "{text}");
+    let (passes, text) = summary("crashes", &[CHILD], &[]);
+    assert!(!passes && text.ends_with("--test core  # quorate ended with status 3"), "{text}");
+}
+
+#[test]
+fn a_missing_program_is_listed_and_fails_a_full_run() {
+    let (passes, text) = summary("misses", &[CHILD], &[]);
+    assert!(passes && text.ends_with(" 1 no-such-program is not in PATH"), "{text}");
+    assert!(!summary("misses", &[CHILD], &[("TEST_FULL", "1")]).0);
+}
+
+#[test]
+fn what_the_kernel_forbids_is_listed_and_passes_a_full_run() {
+    let (passes, text) = summary("is forbidden", &[CHILD], &[("TEST_FULL", "1")]);
+    assert!(passes && text.ends_with(" 1 no mounts"), "{text}");
+}
+
+#[test]
+fn a_slow_test_runs_only_on_request_and_does_not_count_as_passed() {
+    let (passes, text) = summary("is slow", UNNAMED, &[]);
+    assert!(passes && text.starts_with("Tests: 0 passed") && text.contains(" 1 slow "), "{text}");
+    for (filters, variables) in [
+        (&[CHILD][..], &[][..]),
+        (UNNAMED, &[("TEST_SLOW", "1")]),
+        (UNNAMED, &[("TEST_FULL", "1")]),
+    ] {
+        let (_, text) = summary("is slow", filters, variables);
+        assert!(text.starts_with("Tests: 0 passed, 1 failed"), "{variables:?}: {text}");
+    }
+}
