@@ -146,6 +146,7 @@ fn range_all() -> Bytes {
 
 #[test]
 fn messages_that_are_never_finished() {
+    needs::require!(Slow);
     let target = Target::start(&[]);
     let mut attack = Attack::on(&target);
     // 1.4 of 1.5 MB each: 1.1 GB in all.
@@ -166,6 +167,7 @@ fn messages_that_are_never_finished() {
 
 #[test]
 fn ranges_that_are_never_read() {
+    needs::require!(Slow);
     let target = Target::with_values(30);
     let mut attack = Attack::on(&target);
     // 42 MB each: 4 GB in all.
@@ -183,6 +185,7 @@ fn ranges_that_are_never_read() {
 
 #[test]
 fn watches_that_are_never_read() {
+    needs::require!(Slow);
     let target = Target::with_values(40);
     let mut attack = Attack::on(&target);
     for n in 0..4 {
@@ -204,6 +207,7 @@ fn watches_that_are_never_read() {
 
 #[test]
 fn snapshots_that_are_never_read() {
+    needs::require!(Slow);
     let target = Target::with_values(10);
     let mut attack = Attack::on(&target);
     let request = Bytes::from(framed(&pb::SnapshotRequest::default().encode_to_vec(), false));
@@ -229,6 +233,7 @@ fn snapshots_that_are_never_read() {
 
 #[test]
 fn keepalives_without_end_and_without_ear() {
+    needs::require!(Slow);
     let target = Target::start(&[]);
     let mut attack = Attack::on(&target);
     let one = framed(&pb::LeaseKeepAliveRequest { id: 77 }.encode_to_vec(), false);
@@ -244,6 +249,7 @@ fn keepalives_without_end_and_without_ear() {
 
 #[test]
 fn calls_that_say_nothing() {
+    needs::require!(Slow);
     let target = Target::start(&[]);
     let mut raw = Raw::connect(target.server.addr);
     // One stream more than the limit: the member refuses the last stream and leaves the others alone.
@@ -267,6 +273,7 @@ fn calls_that_say_nothing() {
 
 #[test]
 fn thousands_of_idle_connections() {
+    needs::require!(Slow);
     const COUNT: usize = 5000;
     needs::require!(OpenFiles(8192));
     let target = Target::start(&[]);
@@ -296,7 +303,7 @@ fn thousands_of_idle_connections() {
 
 #[test]
 fn connections_that_say_nothing_make_room() {
-    needs::require!(OpenFiles(2048));
+    needs::require!(Slow, OpenFiles(2048));
     // 188 connections, as the other files are kept for the member itself and its peers.
     let target = Target::of(Server::start_with_files(400, &[]));
     let mut connections = Vec::new();
@@ -318,6 +325,7 @@ fn connections_that_say_nothing_make_room() {
 
 #[test]
 fn headers_that_dribble() {
+    needs::require!(Slow);
     let target = Target::start(&[]);
     let addr = target.server.addr;
     let mut slow: Vec<TcpStream> = (0..200)
@@ -353,6 +361,7 @@ fn headers_that_dribble() {
 
 #[test]
 fn giant_headers() {
+    needs::require!(Slow);
     let target = Target::start(&[]);
     let server = &target.server;
     let giant = "h".repeat(60_000);
@@ -432,6 +441,7 @@ fn giant_headers() {
 
 #[test]
 fn connections_end_at_their_age() {
+    needs::require!(Slow);
     let flags = ["--max-connection-age=1s", "--max-connection-age-grace=1s"];
     let target = Target::start(&flags);
     let mut idle = Raw::connect(target.server.addr);

@@ -39,7 +39,7 @@ fn compare(expected: &Verdict, suite: impl Fn(&Cluster) -> Results + Sync) {
 
 #[test]
 fn etcd3_of_python_finds_what_it_finds_with_etcd() {
-    needs::require!(ClientLibraries, Etcd34, Python, Program("kill"));
+    needs::require!(Slow, ClientLibraries, Etcd34, Python, Program("kill"));
     let suite = python::Suite {
         library: "etcd3",
         requirements: include_str!("requirements-etcd3.txt"),
@@ -60,7 +60,7 @@ fn etcd3_of_python_finds_what_it_finds_with_etcd() {
 
 #[test]
 fn aetcd_of_python_finds_what_it_finds_with_etcd() {
-    needs::require!(ClientLibraries, Etcd34, Python, Program("kill"));
+    needs::require!(Slow, ClientLibraries, Etcd34, Python, Program("kill"));
     let suite = python::Suite {
         library: "aetcd",
         requirements: include_str!("requirements-aetcd.txt"),
@@ -74,7 +74,7 @@ fn aetcd_of_python_finds_what_it_finds_with_etcd() {
 
 #[test]
 fn etcd3gw_of_python_finds_what_it_finds_with_etcd() {
-    needs::require!(ClientLibraries, Etcd34, Python, Program("kill"));
+    needs::require!(Slow, ClientLibraries, Etcd34, Python, Program("kill"));
     let suite = python::Suite {
         library: "etcd3gw",
         requirements: include_str!("requirements-etcd3gw.txt"),
@@ -88,7 +88,7 @@ fn etcd3gw_of_python_finds_what_it_finds_with_etcd() {
 
 #[test]
 fn etcd3_of_node_finds_what_it_finds_with_etcd() {
-    needs::require!(ClientLibraries, Etcd34, Program("node"), Program("npm"));
+    needs::require!(Slow, ClientLibraries, Etcd34, Program("node"), Program("npm"));
     let expected = Verdict { passes_min: 23, unfit: &[], later: &[] };
     let Some(suite) = node::Suite::prepare() else { return };
     compare(&expected, |cluster| suite.run(cluster));

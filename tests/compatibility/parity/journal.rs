@@ -116,6 +116,7 @@ impl Entries {
 
 #[test]
 fn only_a_complete_answer_counts() {
+    needs::require!(Slow);
     let entries =
         Entries::parse("1 call 1\n2 call 2\n3 call 3\nnoise\n4 ok 1\n5 failed 2 a b\n6 ok 3");
     let succeeded: Vec<bool> = entries.calls.values().map(Call::has_succeeded).collect();

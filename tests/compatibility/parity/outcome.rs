@@ -82,6 +82,7 @@ impl Outcome {
 
 #[test]
 fn only_an_observed_loss_on_etcd_excuses_a_loss() {
+    needs::require!(Slow);
     let cell = super::cells::CELLS[0];
     let with = |what: &str, verdict: Result<(), String>| Outcome {
         verdicts: [(what.to_owned(), verdict)].into(),

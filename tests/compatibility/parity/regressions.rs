@@ -40,6 +40,7 @@ fn assert_kept(fault: Fault, expected: &[(Program, &[&str])]) {
 
 #[test]
 fn patroni_leaves_a_member_that_is_cut_off_and_a_patient_go_client_waits_for_it() {
+    needs::require!(Slow);
     let patroni = Program::Patroni(PATRONI_4_0, Mode::Etcd3);
     assert_kept(
         Fault::FollowerCutOff,
@@ -49,16 +50,19 @@ fn patroni_leaves_a_member_that_is_cut_off_and_a_patient_go_client_waits_for_it(
 
 #[test]
 fn patroni_over_v2_leaves_a_member_whose_disk_hangs() {
+    needs::require!(Slow);
     assert_kept(Fault::DiskHang, &[(Program::Patroni(PATRONI_4_1, Mode::V2), &["role"])]);
 }
 
 #[test]
 fn patroni_in_failsafe_mode_stays_primary_without_a_quorum() {
+    needs::require!(Slow);
     assert_kept(Fault::QuorumLost, &[(Program::Patroni(PATRONI_4_0, Mode::Failsafe), &["role"])]);
 }
 
 #[test]
 fn a_disk_pause_fails_no_call_of_node_or_python() {
+    needs::require!(Slow);
     let all: &[&str] = &["every call", "lock", "watch"];
     assert_kept(
         Fault::DiskPause,
@@ -68,20 +72,24 @@ fn a_disk_pause_fails_no_call_of_node_or_python() {
 
 #[test]
 fn a_disk_pause_ends_no_new_watch_of_a_go_client_with_a_login() {
+    needs::require!(Slow);
     assert_kept(Fault::DiskPause, &[(Program::GoLogin, &["every call", "lock", "watch"])]);
 }
 
 #[test]
 fn the_login_of_a_go_client_leaves_a_member_that_is_cut_off() {
+    needs::require!(Slow);
     assert_kept(Fault::FollowerCutOff, &[(Program::GoLogin, &["later calls"])]);
 }
 
 #[test]
 fn a_short_reset_of_all_links_deposes_no_leader() {
+    needs::require!(Slow);
     assert_kept(Fault::LinksReset, &[(Program::Go, &["leader", "lock", "watch"])]);
 }
 
 #[test]
 fn node_keeps_its_connection_under_large_puts() {
+    needs::require!(Slow);
     assert_kept(Fault::LargePuts, &[(Program::Node, &["every call", "watch"])]);
 }

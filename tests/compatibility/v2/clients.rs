@@ -31,7 +31,7 @@ fn run(command: &mut Command) -> String {
 
 #[test]
 fn etcdctl_prints_what_it_prints_with_etcd() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     let commands: &[&[&str]] = &[
         &["set", "/dir/a", "1"],
         &["get", "/dir/a"],
@@ -69,7 +69,7 @@ fn etcdctl_prints_what_it_prints_with_etcd() {
 
 #[test]
 fn curl_gets_what_it_gets_of_etcd() {
-    needs::require!(Etcd34, Curl);
+    needs::require!(Slow, Etcd34, Curl);
     let requests: &[&[&str]] = &[
         &["-X", "PUT", "-d", "value=Hello world", "/v2/keys/message"],
         &["/v2/keys/message"],
@@ -94,7 +94,7 @@ fn curl_gets_what_it_gets_of_etcd() {
 
 #[test]
 fn python_etcd_gets_what_it_gets_of_etcd() {
-    needs::require!(ClientLibraries, Etcd34, Python);
+    needs::require!(Slow, ClientLibraries, Etcd34, Python);
     let requirements = include_str!("../libraries/requirements-python-etcd.txt");
     let dir = installed("python-etcd", requirements, |dir| {
         let file = dir.join("requirements.txt");

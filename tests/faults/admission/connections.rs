@@ -82,6 +82,7 @@ fn encoded(message: &impl Message) -> Bytes {
 
 #[tokio::test]
 async fn interleaved_long_puts_wait_unread_while_small_calls_pass() {
+    needs::require!(Slow);
     const PUTS: usize = 200;
     let server = Server::start(QUORATE, &[BUDGET]);
     let sender = h2_client(&server).await;
@@ -116,6 +117,7 @@ async fn interleaved_long_puts_wait_unread_while_small_calls_pass() {
 
 #[tokio::test]
 async fn slow_uploads_that_fill_the_share_hold_up_no_put_and_are_served() {
+    needs::require!(Slow);
     let server = Server::start(QUORATE, &[BUDGET]);
     let mut rest = encoded(&put(b"long", vec![7; 1_400_000]));
     let (first, mut slow) = (rest.split_to(2000), Vec::new());
@@ -141,6 +143,7 @@ async fn slow_uploads_that_fill_the_share_hold_up_no_put_and_are_served() {
 
 #[test]
 fn the_rest_of_a_long_put_needs_no_further_round_trip() {
+    needs::require!(Slow);
     let server = Server::start(QUORATE, &[BUDGET]);
     let mut raw = Raw::connect(server.addr);
     let next_settings = |raw: &mut Raw| {
@@ -159,6 +162,7 @@ fn the_rest_of_a_long_put_needs_no_further_round_trip() {
 
 #[test]
 fn long_json_and_v2_requests_beyond_the_share_are_all_served() {
+    needs::require!(Slow);
     let server = Server::start(QUORATE, &[BUDGET, "--enable-v2"]);
     let value = "QUFB".repeat(150_000);
     let requests = [
@@ -185,6 +189,7 @@ fn long_json_and_v2_requests_beyond_the_share_are_all_served() {
 
 #[test]
 fn a_small_reply_overtakes_the_long_ones_of_its_connection() {
+    needs::require!(Slow);
     let server = Server::start(QUORATE, &["--memory-budget-bytes=4294967296"]);
     put_long(&server);
     let mut raw = connect(&server);
@@ -208,6 +213,7 @@ fn a_small_reply_overtakes_the_long_ones_of_its_connection() {
 
 #[test]
 fn stalled_readers_make_room_and_a_slow_reader_stays() {
+    needs::require!(Slow);
     const GETS: usize = 4;
     let server = Server::start(QUORATE, &[BUDGET]);
     put_long(&server);

@@ -88,6 +88,7 @@ impl Call {
 
 #[test]
 fn a_slow_list_shows_one_revision_under_writes_and_a_compaction() {
+    needs::require!(Slow);
     let server = filled();
     let list = Call::begin(&server, RANGE, &all());
     compact(&server, replace_keys(&server), false);
@@ -107,6 +108,7 @@ fn a_slow_list_shows_one_revision_under_writes_and_a_compaction() {
 
 #[test]
 fn a_list_too_long_to_keep_gives_way_to_a_compaction_and_may_be_retried() {
+    needs::require!(Slow);
     let server = filled();
     let op = pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(all())) };
     let twice = pb::TxnRequest { success: vec![op; 2], ..Default::default() };
@@ -119,6 +121,7 @@ fn a_list_too_long_to_keep_gives_way_to_a_compaction_and_may_be_retried() {
 
 #[test]
 fn a_slow_reader_of_an_oversize_reply_holds_up_no_write_and_gets_its_reply() {
+    needs::require!(Slow);
     let server = filled();
     let sorted = pb::RangeRequest { sort_order: 2, sort_target: 4, ..all() };
     let slow = Call::begin(&server, RANGE, &sorted);
@@ -141,6 +144,7 @@ fn a_slow_reader_of_an_oversize_reply_holds_up_no_write_and_gets_its_reply() {
 
 #[test]
 fn indivisible_replies_above_their_share_are_answered() {
+    needs::require!(Slow);
     let server = filled();
     let sorted = pb::RangeRequest { sort_order: 2, sort_target: 4, ..all() };
     let sorted = pb::RangeResponse::decode(server.call(RANGE, &sorted).body).unwrap();
@@ -153,6 +157,7 @@ fn indivisible_replies_above_their_share_are_answered() {
 
 #[test]
 fn a_reply_above_the_limit_of_grpc_is_refused() {
+    needs::require!(Slow);
     let op = pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(all())) };
     let reply =
         filled().call(TXN, &pb::TxnRequest { success: vec![op; 128], ..Default::default() });
@@ -186,6 +191,7 @@ fn json_length(server: &Server) -> usize {
 
 #[test]
 fn many_lists_of_every_kind_stay_within_the_budget() {
+    needs::require!(Slow);
     let server = &filled();
     let request = Some(pb::request_op::Request::RequestRange(all()));
     let txn = &pb::TxnRequest { success: vec![pb::RequestOp { request }], ..Default::default() };

@@ -63,6 +63,7 @@ async fn start(members: usize, options: Options) -> Cluster {
 
 #[test]
 fn writes_lists_streams_and_events_count_for_their_prefix() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let cluster = start(1, Options::default()).await;
         let (mut client, ctl) = (cluster.client(0), Ctl::at(cluster.members[0].client_port));
@@ -122,7 +123,7 @@ fn writes_lists_streams_and_events_count_for_their_prefix() {
 
 #[test]
 fn certificates_name_users_and_only_root_may_ask() {
-    needs::require!(Curl);
+    needs::require!(Slow, Curl);
     with_own_cluster(async {
         // The other port then serves only gRPC.
         let (deck, web) = (Deck::new(), format!("https://{}", free_address()));
@@ -158,6 +159,7 @@ fn certificates_name_users_and_only_root_may_ask() {
 
 #[test]
 fn v2_counts_its_own_users_and_its_events() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let cluster = start(1, Options::default().with(&["--enable-v2"])).await;
         let port = cluster.members[0].client_port;
@@ -184,6 +186,7 @@ fn v2_counts_its_own_users_and_its_events() {
 
 #[test]
 fn each_member_answers_also_through_proxies() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = start(3, Options::default()).await;
         let ports = cluster.client_ports();
@@ -221,7 +224,7 @@ fn each_member_answers_also_through_proxies() {
 
 #[test]
 fn against_etcd_the_error_says_why() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     with_own_cluster(async {
         let cluster = Cluster::start(Program::Etcd, 1, Options::default()).await;
         Ctl::at(cluster.members[0].client_port).fails("top", "top is an extension of Quorate");

@@ -6,6 +6,7 @@ use crate::kit::server::{Kind, Member, kv, op, revision};
 
 #[tokio::test]
 async fn a_revision_above_the_share_for_watches_arrives_whole_or_in_fragments() {
+    needs::require!(Slow);
     const KEYS: usize = 16;
     let member = Member::with_flags(Kind::Redb, &["--memory-budget-bytes=67108864"]).await;
     let mut api = member.api();
@@ -46,6 +47,7 @@ async fn a_revision_above_the_share_for_watches_arrives_whole_or_in_fragments() 
 
 #[tokio::test]
 async fn a_compaction_right_after_a_mass_delete_cancels_no_watcher() {
+    needs::require!(Slow);
     const TXNS: usize = 40;
     const PUTS: usize = 100;
     let member = Member::with_flags(Kind::Redb, &["--memory-budget-bytes=67108864"]).await;

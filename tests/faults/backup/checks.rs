@@ -89,16 +89,19 @@ async fn assert_heals(harm: fn(&Path)) {
 
 #[test]
 fn each_kind_of_deleted_object_is_counted_and_healed() {
+    needs::require!(Slow);
     with_own_cluster(assert_heals(delete));
 }
 
 #[test]
 fn each_kind_of_damaged_object_is_counted_and_healed() {
+    needs::require!(Slow);
     with_own_cluster(assert_heals(flip));
 }
 
 #[test]
 fn a_start_finds_what_was_lost_meanwhile() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let (mut cluster, _) = store.member(&[OFTEN]).await;
@@ -124,6 +127,7 @@ fn a_start_finds_what_was_lost_meanwhile() {
 
 #[test]
 fn verify_fails_unless_the_newest_state_can_be_restored() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let (mut cluster, _) = store.member(&[OFTEN, "--backup-check-interval=100ms"]).await;

@@ -40,6 +40,7 @@ fn shift(store: &Store, revisions: RangeInclusive<i64>, hours: i64) {
 
 #[test]
 fn a_spell_of_a_wrong_clock_hides_no_writes() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let (mut cluster, client) = store.member(&[OFTEN]).await;
@@ -73,6 +74,7 @@ fn a_spell_of_a_wrong_clock_hides_no_writes() {
 
 #[test]
 fn an_unknown_tz_is_an_error_only_for_a_time_without_a_zone() {
+    needs::require!(Slow);
     let mut store = Store::directory();
     store.env.push(("TZ", "Europe/Berln".to_owned()));
     assert_has(&store.refused("show", &["--at=yesterday 6:00 PM"]), &["TZ=Europe/Berln"]);
@@ -81,6 +83,7 @@ fn an_unknown_tz_is_an_error_only_for_a_time_without_a_zone() {
 
 #[test]
 fn a_history_that_ends_in_the_future_does_not_pass_for_the_newest() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let (mut cluster, client) = store.member(&[OFTEN]).await;

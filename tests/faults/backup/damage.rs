@@ -98,6 +98,7 @@ fn named(object: &str, flaw: Flaw) -> String {
 
 #[test]
 fn a_bad_object_of_the_log_is_named_with_the_last_moment_before_it() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let (cluster, client) = store.member(&[OFTEN]).await;
@@ -146,6 +147,7 @@ fn a_bad_object_of_the_log_is_named_with_the_last_moment_before_it() {
 
 #[test]
 fn a_bad_snapshot_is_named_and_replaced_by_the_one_before() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let (mut cluster, client) = store.member(&[OFTEN]).await;
@@ -202,6 +204,7 @@ fn a_bad_snapshot_is_named_and_replaced_by_the_one_before() {
 
 #[test]
 fn a_member_begins_again_if_its_history_is_deleted_or_its_end_is_damaged() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let (mut cluster, client) = store.member(&[OFTEN]).await;

@@ -117,6 +117,7 @@ fn check(state: &mut State, from: i64, to: i64, record: &[Write], restored: &Sta
 
 #[test]
 fn each_restore_after_the_loss_of_all_disks_equals_the_cluster_at_some_revision() {
+    needs::require!(Slow);
     let (rounds, rate) = (env_number("BACKUP_ROUNDS", 2), env_number("BACKUP_RATE", 100));
     let seed = seeded::seed("BACKUP_SEED");
     let binary = std::env::var_os("BACKUP_PROGRAM").map(|it| PathBuf::from(it).canonicalize());

@@ -45,6 +45,7 @@ async fn assert_kept_apart(store: &Store, mut pair: [Cluster; 2]) {
 
 #[test]
 fn two_clusters_that_one_command_has_restored_get_two_histories() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let (mut cluster, client) = store.member(&[OFTEN]).await;
@@ -62,6 +63,7 @@ fn two_clusters_that_one_command_has_restored_get_two_histories() {
 
 #[test]
 fn a_copy_of_the_disks_gets_a_history_of_its_own() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let (mut cluster, _) = store.member(&[OFTEN]).await;
@@ -74,6 +76,7 @@ fn a_copy_of_the_disks_gets_a_history_of_its_own() {
 
 #[test]
 fn a_cluster_that_is_founded_anew_by_mistake_leaves_the_old_data_restorable() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let (mut cluster, client) = store.member(&[OFTEN]).await;
@@ -97,6 +100,7 @@ fn a_cluster_that_is_founded_anew_by_mistake_leaves_the_old_data_restorable() {
 
 #[test]
 fn a_drill_with_the_url_of_production_is_not_taken_for_it_in_silence() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let (_production, client) = store.member(&[OFTEN]).await;

@@ -65,7 +65,7 @@ fn map(name: &str, color: &str) -> Value {
 
 #[test]
 fn a_deleted_config_map_is_back_and_a_running_watcher_keeps_nothing_stale() {
-    needs::require!(KubeApiserver);
+    needs::require!(Slow, KubeApiserver);
     with_own_cluster(async {
         let (deck, store) = (Deck::new(), Store::directory());
         let Options { args, secure, .. } = deck.options();

@@ -127,6 +127,7 @@ async fn follow_the_manual(data_dir: &str) {
 
 #[test]
 fn the_manual_restores_members_with_dots_in_their_names() {
+    needs::require!(Slow);
     for data_dir in ["--data-dir var/lib/quorate", "", "--data-dir srv/etcd-NAME"] {
         with_own_cluster(follow_the_manual(data_dir));
     }
@@ -196,7 +197,7 @@ fn container(
 
 #[test]
 fn the_chart_verifies_and_restores_from_a_store_with_a_self_signed_certificate() {
-    needs::require!(Program("helm"), S3Servers, Openssl);
+    needs::require!(Slow, Program("helm"), S3Servers, Openssl);
     with_own_cluster(async {
         let (certificates, others) = (s3::self_signed(), s3::self_signed());
         let server = S3Server::minio_with(Some(certificates.path()));

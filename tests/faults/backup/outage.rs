@@ -28,6 +28,7 @@ async fn assert_serves(cluster: &Cluster) {
 
 #[test]
 fn an_absent_directory_is_bridged_up_to_the_bound_and_then_leaves_a_gap() {
+    needs::require!(Slow);
     const BOUND: f64 = 200_000.0;
     with_own_cluster(async {
         let store = Store::directory();
@@ -85,7 +86,7 @@ fn an_absent_directory_is_bridged_up_to_the_bound_and_then_leaves_a_gap() {
 
 #[test]
 fn a_store_that_hangs_or_refuses_holds_up_no_start_write_or_stop() {
-    needs::require!(S3Servers);
+    needs::require!(Slow, S3Servers);
     let server = S3Server::minio();
     let proxy = S3Proxy::before(&server, 0);
     let store = Store::at(s3::url(proxy.address, "outage"));
@@ -113,7 +114,7 @@ fn a_store_that_hangs_or_refuses_holds_up_no_start_write_or_stop() {
 
 #[test]
 fn a_store_without_conditional_puts_is_refused_unless_the_url_accepts_it() {
-    needs::require!(S3Servers);
+    needs::require!(Slow, S3Servers);
     let server = S3Server::minio();
     let proxy = S3Proxy::before(&server, 0);
     proxy.set(&[Fault::IgnoredCondition]);

@@ -12,6 +12,7 @@ use crate::kit::server::op;
 
 #[test]
 fn keys_are_shown_and_compared_behind_a_compaction() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let (_cluster, client) = store.member(&[OFTEN]).await;
@@ -56,6 +57,7 @@ fn keys_are_shown_and_compared_behind_a_compaction() {
 
 #[test]
 fn keys_are_reverted_to_a_time_in_an_encrypted_backup() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let public = format!("--backup-public-key={}", store.keygen("private.key"));

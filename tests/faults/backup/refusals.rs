@@ -8,6 +8,7 @@ use crate::kit::scenario::with_own_cluster;
 
 #[test]
 fn members_and_tools_refuse_a_bad_url_without_repeating_its_secret() {
+    needs::require!(Slow);
     let endpoint = format!("endpoint=http://{}", free_address());
     for (url, why) in [
         ("backups".to_owned(), "want file:///DIR or s3://"),
@@ -31,6 +32,7 @@ fn members_and_tools_refuse_a_bad_url_without_repeating_its_secret() {
 
 #[test]
 fn a_member_refuses_a_bad_key_or_half_of_its_credentials() {
+    needs::require!(Slow);
     let store = Store::directory();
     let public = store.keygen("key");
     let private = store.path("key").display().to_string();
@@ -45,6 +47,7 @@ fn a_member_refuses_a_bad_key_or_half_of_its_credentials() {
 
 #[test]
 fn a_moment_that_the_backup_lacks_is_refused_with_those_that_it_has() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         assert_has(&store.refused("restore", &[]), &["Ann's backup", "No such file"]);

@@ -32,6 +32,7 @@ pub fn api(cluster: &Cluster) -> Api {
 
 #[test]
 fn a_revision_or_a_time_is_restored_and_no_revision_repeats() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let (_cluster, client) = store.member(&[]).await;
@@ -61,6 +62,7 @@ fn a_revision_or_a_time_is_restored_and_no_revision_repeats() {
 
 #[test]
 fn each_engine_ships_and_is_restored_into() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let (mut cluster, client) = store.member(&[OFTEN, "--engine=memory"]).await;
@@ -97,6 +99,7 @@ fn each_engine_ships_and_is_restored_into() {
 
 #[test]
 fn etcd_starts_on_a_snapshot_file_and_on_a_directory_of_bbolt() {
+    needs::require!(Slow);
     let Some(release) = crate::kit::peers::followed() else { return };
     with_own_cluster(async {
         let store = Store::directory();
@@ -140,6 +143,7 @@ fn etcd_starts_on_a_snapshot_file_and_on_a_directory_of_bbolt() {
 
 #[test]
 fn users_and_the_keys_of_the_v2_api_come_back() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let (store, flags) = (Store::directory(), [CHEAP[0], CHEAP[1], "--enable-v2"]);
         let mut cluster = store.prepare(1, Options::default().with(&flags));
@@ -186,6 +190,7 @@ fn users_and_the_keys_of_the_v2_api_come_back() {
 
 #[test]
 fn a_lease_starts_with_its_full_ttl() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let gates = "--feature-gates=LeaseCheckpoint=true,LeaseCheckpointPersist=true";
@@ -220,6 +225,7 @@ fn a_lease_starts_with_its_full_ttl() {
 
 #[test]
 fn a_dry_run_pins_the_state_and_no_restore_replaces_a_member() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let (_cluster, client) = store.member(&[OFTEN]).await;
@@ -242,6 +248,7 @@ fn a_dry_run_pins_the_state_and_no_restore_replaces_a_member() {
 
 #[test]
 fn a_restored_cluster_gets_new_member_ids_unless_it_is_given_the_old_token() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let (cluster, _) = store.member(&[OFTEN]).await;

@@ -36,6 +36,7 @@ fn readable(store: &Store) -> Vec<u8> {
 
 #[test]
 fn no_object_has_a_login_token_or_a_password() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let (mut cluster, _) = store.member(&[OFTEN, CHEAP[0], CHEAP[1]]).await;
@@ -66,6 +67,7 @@ fn no_object_has_a_login_token_or_a_password() {
 
 #[test]
 fn an_encrypted_backup_needs_its_private_keys() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let (old, new) = (store.keygen("old.key"), store.keygen("new.key"));
@@ -110,6 +112,7 @@ fn an_encrypted_backup_needs_its_private_keys() {
 
 #[test]
 fn no_log_has_the_credentials() {
+    needs::require!(Slow);
     const TOKEN: &str = "session-token-5be1c07d";
     needs::require!(S3Servers);
     let server = S3Server::minio();

@@ -65,12 +65,12 @@ async fn survives_faults(server: S3Server) {
 
 #[test]
 fn minio_with_errors_throttling_and_cut_replies_loses_and_doubles_nothing() {
-    needs::require!(S3Servers);
+    needs::require!(Slow, S3Servers);
     with_own_cluster(survives_faults(S3Server::minio()));
 }
 
 #[test]
 fn seaweedfs_with_errors_throttling_and_cut_replies_loses_and_doubles_nothing() {
-    needs::require!(S3Servers);
+    needs::require!(Slow, S3Servers);
     with_own_cluster(survives_faults(S3Server::seaweedfs()));
 }

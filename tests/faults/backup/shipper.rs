@@ -198,6 +198,7 @@ impl Member {
 
 #[tokio::test(start_paused = true)]
 async fn a_clock_that_is_ahead_expires_nothing_for_a_day_across_restarts() {
+    needs::require!(Slow);
     // Release 0.3.0 has left no records.
     for has_records in [true, false] {
         let mut member = Member::new();
@@ -216,6 +217,7 @@ async fn a_clock_that_is_ahead_expires_nothing_for_a_day_across_restarts() {
 
 #[tokio::test(start_paused = true)]
 async fn a_short_retention_goes_on_across_frequent_leader_changes() {
+    needs::require!(Slow);
     let mut member = Member::new();
     member.options.retention = Some(10 * MINUTE);
     for _ in 0..12 {
@@ -227,6 +229,7 @@ async fn a_short_retention_goes_on_across_frequent_leader_changes() {
 
 #[tokio::test(start_paused = true)]
 async fn checksums_rotate_within_the_budget_and_sizes_need_none() {
+    needs::require!(Slow);
     let mut member = Member::new();
     (member.state, member.options.thresholds.object_bytes) = (vec![0; 4 << 20].into(), 1);
     member.options.check_bytes = 0;
@@ -247,6 +250,7 @@ async fn checksums_rotate_within_the_budget_and_sizes_need_none() {
 
 #[tokio::test(start_paused = true)]
 async fn an_archived_object_is_replaced_within_one_interval() {
+    needs::require!(Slow);
     for kind in ["/origin", "/snapshots/", "/parts/", "/merged/", "/log/"] {
         let member = Member::new();
         let work = async {
@@ -263,6 +267,7 @@ async fn an_archived_object_is_replaced_within_one_interval() {
 
 #[tokio::test(start_paused = true)]
 async fn a_start_passes_over_a_history_that_it_cannot_read() {
+    needs::require!(Slow);
     for kind in [Failure::Archived, Failure::Denied] {
         let mut member = Member::new();
         member.run_and_write(2, MINUTE).await;
@@ -281,6 +286,7 @@ async fn a_start_passes_over_a_history_that_it_cannot_read() {
 
 #[tokio::test(start_paused = true)]
 async fn a_flawed_snapshot_from_the_future_leads_to_a_new_history() {
+    needs::require!(Slow);
     let mut member = Member { ahead_ms: DAY_MS, ..Member::new() };
     member.run_and_write(1, MINUTE).await;
     member.ahead_ms = 0;
@@ -291,6 +297,7 @@ async fn a_flawed_snapshot_from_the_future_leads_to_a_new_history() {
 
 #[tokio::test(start_paused = true)]
 async fn a_store_that_spoils_every_snapshot_gets_one_in_an_interval() {
+    needs::require!(Slow);
     let member = Member::new();
     member.bucket.fail("/parts/", Failure::Archived);
     member.run_and_write(1, 10 * HOUR).await;
@@ -299,6 +306,7 @@ async fn a_store_that_spoils_every_snapshot_gets_one_in_an_interval() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lasting_conflict_is_retried_as_a_failure() {
+    needs::require!(Slow);
     for put in ["put log", "put origin"] {
         let member = Member::new();
         member.bucket.fail(put, Failure::Transient);
@@ -310,6 +318,7 @@ async fn a_lasting_conflict_is_retried_as_a_failure() {
 
 #[tokio::test(start_paused = true)]
 async fn shipping_merges_checks_and_retention_do_not_list_the_names_of_merged_segments() {
+    needs::require!(Slow);
     let member = Member::new();
     let work = async {
         member.write(200, MINUTE).await;
@@ -324,6 +333,7 @@ async fn shipping_merges_checks_and_retention_do_not_list_the_names_of_merged_se
 
 #[tokio::test(start_paused = true)]
 async fn no_lost_object_lets_a_member_without_the_key_upload() {
+    needs::require!(Slow);
     for lost in [&[][..], &["/origin"], &["/log/"], &["/snapshots/"], &["/snapshots/", "/log/"]] {
         let mut member = Member::new();
         member.options.key = Some(PrivateKey::generate().public);
@@ -338,6 +348,7 @@ async fn no_lost_object_lets_a_member_without_the_key_upload() {
 
 #[tokio::test(start_paused = true)]
 async fn a_history_that_a_flaw_has_ended_expires() {
+    needs::require!(Slow);
     let mut member = Member::new();
     member.options.retention = Some(4 * HOUR);
     member.run_and_write(3, MINUTE).await;
@@ -351,6 +362,7 @@ async fn a_history_that_a_flaw_has_ended_expires() {
 
 #[tokio::test(start_paused = true)]
 async fn retention_keeps_the_snapshot_before_a_damaged_one() {
+    needs::require!(Slow);
     let mut member = Member::new();
     member.options.retention = Some(4 * HOUR);
     member.run_and_write(1, MINUTE).await;
@@ -370,6 +382,7 @@ async fn retention_keeps_the_snapshot_before_a_damaged_one() {
 
 #[tokio::test(start_paused = true)]
 async fn a_clock_that_is_ahead_at_a_gap_expires_no_history() {
+    needs::require!(Slow);
     let mut member = Member::new();
     member.run_and_write(3, MINUTE).await;
     let oldest = member.bucket.names("/snapshots/").remove(0);
@@ -384,6 +397,7 @@ async fn a_clock_that_is_ahead_at_a_gap_expires_no_history() {
 
 #[tokio::test(start_paused = true)]
 async fn followers_that_step_in_together_begin_one_history() {
+    needs::require!(Slow);
     let one = Member { role: Role::Follower, ..Member::new() };
     let other =
         Member { role: Role::Follower, bucket: one.bucket.clone(), ahead_ms: 1, ..Member::new() };

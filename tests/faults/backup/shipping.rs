@@ -31,6 +31,7 @@ async fn put_some(cluster: &Cluster, name: &str) {
 
 #[test]
 fn nothing_is_shipped_while_clients_only_read_and_keep_leases_alive() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let (cluster, client) = store.member(&[OFTEN, "--enable-v2"]).await;
@@ -53,6 +54,7 @@ fn nothing_is_shipped_while_clients_only_read_and_keep_leases_alive() {
 
 #[test]
 fn a_stop_ships_the_last_writes_and_a_start_those_that_a_kill_has_left() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let (mut cluster, _) = store.member(&[OFTEN]).await;
@@ -81,6 +83,7 @@ fn a_stop_ships_the_last_writes_and_a_start_those_that_a_kill_has_left() {
 
 #[test]
 fn a_long_interval_does_not_delay_the_first_snapshot() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let mut cluster = store.prepare(3, Options::default().with(&["--backup-interval=1h"]));
@@ -91,6 +94,7 @@ fn a_long_interval_does_not_delay_the_first_snapshot() {
 
 #[test]
 fn changes_of_leader_keep_one_history() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let mut cluster = store.prepare(3, Options::stock().with(&["--backup-interval=100ms"]));
@@ -131,6 +135,7 @@ fn changes_of_leader_keep_one_history() {
 
 #[test]
 fn a_follower_ships_under_a_leader_that_is_an_etcd() {
+    needs::require!(Slow);
     let Some(release) = crate::kit::peers::followed() else { return };
     with_own_cluster(async {
         let store = Store::directory();
@@ -151,6 +156,7 @@ fn a_follower_ships_under_a_leader_that_is_an_etcd() {
 
 #[test]
 fn merged_segments_keep_each_revision() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let (mut cluster, client) = store.member(&[OFTEN]).await;
@@ -177,6 +183,7 @@ fn merged_segments_keep_each_revision() {
 
 #[test]
 fn retention_keeps_the_chain_and_what_is_not_its_own() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let (_other, _) = store.member(&[]).await;

@@ -8,6 +8,7 @@ use crate::kit::scenario::with_own_cluster;
 
 #[test]
 fn the_members_with_the_key_ship_for_a_leader_without_it() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let public = store.keygen("key");
@@ -42,6 +43,7 @@ fn the_members_with_the_key_ship_for_a_leader_without_it() {
 
 #[test]
 fn a_start_logs_its_retention_and_a_doubtful_store() {
+    needs::require!(Slow);
     let store = Store::directory();
     let first = Setup::new(&[]);
     first.start().stop();
@@ -63,6 +65,7 @@ fn a_start_logs_its_retention_and_a_doubtful_store() {
 
 #[test]
 fn a_restart_right_after_a_raft_snapshot_leaves_no_gap() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let (mut cluster, _) = store.member(&[OFTEN, "--snapshot-count=1"]).await;

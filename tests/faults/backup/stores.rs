@@ -32,7 +32,7 @@ async fn assert_deletes(store: &Store, client: &Client) {
 
 #[test]
 fn azure_takes_a_backup_expires_it_and_restores_it() {
-    needs::require!(Program("node"), Program("azurite-blob"));
+    needs::require!(Slow, Program("node"), Program("azurite-blob"));
     with_own_cluster(async {
         let server = Azurite::start();
         let with =
@@ -55,7 +55,7 @@ fn azure_takes_a_backup_expires_it_and_restores_it() {
 
 #[test]
 fn a_bucket_may_demand_a_kms_key_lack_bulk_delete_and_have_odd_names() {
-    needs::require!(S3Servers);
+    needs::require!(Slow, S3Servers);
     with_own_cluster(async {
         let server = S3Server::minio();
         let proxy = S3Proxy::before(&server, 0);
@@ -97,7 +97,7 @@ fn a_bucket_may_demand_a_kms_key_lack_bulk_delete_and_have_odd_names() {
 
 #[test]
 fn tools_do_not_list_merged_segments_and_get_past_histories_that_they_may_not_read() {
-    needs::require!(S3Servers);
+    needs::require!(Slow, S3Servers);
     with_own_cluster(async {
         let server = S3Server::minio();
         let proxy = S3Proxy::before(&server, 0);
@@ -130,6 +130,7 @@ fn tools_do_not_list_merged_segments_and_get_past_histories_that_they_may_not_re
 
 #[test]
 fn odd_names_in_a_directory_stop_neither_members_nor_tools() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let (mut cluster, client) = store.member(&[OFTEN]).await;

@@ -9,6 +9,7 @@ use crate::kit::scenario::{metric, with_own_cluster};
 
 #[test]
 fn a_backup_of_release_0_3_0_restores() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let store = Store::directory();
         let written =

@@ -57,6 +57,7 @@ async fn promotes_itself(leader: Program, with_auth: bool) {
 
 #[test]
 fn a_learner_promotes_itself() {
+    needs::require!(Slow);
     for with_auth in [false, true] {
         with_own_cluster(promotes_itself(Program::Quorate, with_auth));
     }
@@ -64,7 +65,7 @@ fn a_learner_promotes_itself() {
 
 #[test]
 fn a_learner_promotes_itself_under_a_leader_of_etcd() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     for with_auth in [false, true] {
         with_own_cluster(promotes_itself(Program::Etcd, with_auth));
     }

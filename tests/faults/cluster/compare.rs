@@ -41,6 +41,7 @@ pub async fn peer_status(cluster: &Cluster, node: Node, request: &str, body: &st
 
 #[test]
 fn an_outvoted_leader_reports_itself_and_is_replaced_on_request() {
+    needs::require!(Slow);
     on_redb(async {
         let mut cluster = filled(3, &[OFTEN]).await;
         // The changed value lies behind the first slice.
@@ -80,6 +81,7 @@ fn an_outvoted_leader_reports_itself_and_is_replaced_on_request() {
 
 #[test]
 fn an_outvoted_leader_lets_another_member_send_the_snapshot() {
+    needs::require!(Slow);
     on_redb(async {
         let flags = [OFTEN, "--snapshot-count=20", "--snapshot-catchup-entries=5"];
         let mut cluster = filled(3, &flags).await;
@@ -101,6 +103,7 @@ fn an_outvoted_leader_lets_another_member_send_the_snapshot() {
 
 #[test]
 fn leases_and_users_are_compared_after_a_start_without_any_flag() {
+    needs::require!(Slow);
     on_redb(async {
         let mut cluster = filled(3, &[]).await;
         cluster
@@ -131,6 +134,7 @@ async fn grant_leases(mut client: Client) {
 
 #[test]
 fn sound_members_are_equal_under_writes_and_compactions() {
+    needs::require!(Slow);
     on_redb(async {
         let own_args = [
             ["--engine=redb", "--election-timeout=4000"],
@@ -165,7 +169,7 @@ fn sound_members_are_equal_under_writes_and_compactions() {
 
 #[test]
 fn keys_are_compared_with_members_of_etcd() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     on_redb(async {
         let own_programs = vec![Program::Quorate, Program::Etcd, Program::Etcd];
         let own_args = vec![vec![OFTEN.to_owned()], vec![], vec![]];
@@ -187,6 +191,7 @@ fn keys_are_compared_with_members_of_etcd() {
 
 #[test]
 fn bad_questions_do_no_harm() {
+    needs::require!(Slow);
     on_redb(async {
         let cluster = filled(1, &[]).await;
         let header = cluster.client(0).status().await.unwrap().header.unwrap();

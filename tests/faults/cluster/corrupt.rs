@@ -174,6 +174,7 @@ pub async fn logs_again(cluster: &Cluster, node: Node, text: &str, times: usize)
 
 #[test]
 fn a_changed_value_is_found_by_comparing_all_data() {
+    needs::require!(Slow);
     on_redb(async {
         let mut cluster = filled(3, &[PERIODIC]).await;
         let leader = cluster.leader().await;
@@ -220,6 +221,7 @@ fn a_changed_value_is_found_by_comparing_all_data() {
 
 #[test]
 fn a_changed_value_is_found_by_comparing_compactions() {
+    needs::require!(Slow);
     on_redb(async {
         let mut cluster = filled(3, &COMPACTIONS).await;
         let leader = cluster.leader().await;
@@ -245,6 +247,7 @@ fn a_changed_value_is_found_by_comparing_compactions() {
 
 #[test]
 fn the_cluster_is_alarmed_if_nobody_has_a_majority() {
+    needs::require!(Slow);
     on_redb(async {
         let mut cluster = filled(2, &COMPACTIONS).await;
         let leader = cluster.leader().await;
@@ -258,6 +261,7 @@ fn the_cluster_is_alarmed_if_nobody_has_a_majority() {
 
 #[test]
 fn a_member_that_compares_first_does_not_start_with_other_data() {
+    needs::require!(Slow);
     on_redb(async {
         let mut cluster = filled(3, &[]).await;
         for member in &mut cluster.members {
@@ -291,6 +295,7 @@ fn a_member_that_compares_first_does_not_start_with_other_data() {
 
 #[test]
 fn a_damaged_leader_blames_itself_and_its_alarm_ends_after_its_removal() {
+    needs::require!(Slow);
     for (flags, compacts) in [(&[PERIODIC][..], false), (&COMPACTIONS[..], true)] {
         on_redb(async {
             let mut cluster = filled(3, flags).await;
@@ -322,6 +327,7 @@ fn a_damaged_leader_blames_itself_and_its_alarm_ends_after_its_removal() {
 
 #[test]
 fn a_sound_member_starts_while_a_damaged_one_runs() {
+    needs::require!(Slow);
     on_redb(async {
         let mut cluster = filled(3, &[]).await;
         restart_with(&mut cluster, 1, WRONG).await;
@@ -335,6 +341,7 @@ fn a_sound_member_starts_while_a_damaged_one_runs() {
 
 #[test]
 fn a_failed_checksum_is_repaired_without_an_alarm_and_the_copy_is_checked() {
+    needs::require!(Slow);
     on_redb(async {
         let mut cluster = filled(3, &[PERIODIC, "--feature-gates=InitialCorruptCheck=true"]).await;
         let (leader, damaged) = (cluster.leader().await, cluster.follower().await);
@@ -384,6 +391,7 @@ pub async fn busy(client: Client, writer: usize) {
 
 #[test]
 fn members_over_different_engines_are_found_equal() {
+    needs::require!(Slow);
     on_redb(async {
         let engines = ["redb", "memory", "redb"];
         let own_args = engines.iter().map(|engine| vec![format!("--engine={engine}")]).collect();

@@ -5,6 +5,7 @@ use crate::kit::scenario::{cannot_serve, others, under_load};
 
 #[test]
 fn a_majority_is_killed() {
+    needs::require!(Slow);
     under_load(Options::brisk(), async |cluster, recorder| {
         let survivor = cluster.leader().await;
         let dead = others(survivor);
@@ -23,6 +24,7 @@ fn a_majority_is_killed() {
 
 #[test]
 fn all_are_restarted_at_once() {
+    needs::require!(Slow);
     under_load(Options::brisk(), async |cluster, recorder| {
         for node in 0..3 {
             cluster.kill(node);
@@ -41,6 +43,7 @@ fn all_are_restarted_at_once() {
 
 #[test]
 fn one_after_the_other_is_restarted_in_order() {
+    needs::require!(Slow);
     under_load(Options::brisk(), async |cluster, recorder| {
         for node in 0..3 {
             cluster.terminate(node).await;

@@ -13,6 +13,7 @@ use crate::kit::tmpfs::Tmpfs;
 
 #[test]
 fn a_full_disk_takes_one_member_out_and_nothing_with_it() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = Cluster::prepare(Program::from_env(), 3, Options::default());
         // One segment of the WAL has 64 MB.

@@ -41,6 +41,7 @@ fn with_engines(engines: [&str; 3]) -> Options {
 
 #[test]
 fn to_etcd_3_6_and_each_member_in_its_own_way() {
+    needs::require!(Slow);
     let Some(old) = release("3.6.14") else { return };
     if Program::from_env() == Program::Etcd {
         needs::missing("the members change their program");
@@ -92,6 +93,7 @@ fn to_etcd_3_6_and_each_member_in_its_own_way() {
 
 #[test]
 fn beside_etcd_3_7_and_cancelled_midway() {
+    needs::require!(Slow);
     let (Some(old), Some(same)) = (release("3.6.14"), release("3.7.5")) else { return };
     if Program::from_env() == Program::Etcd {
         needs::missing("the members change their program");

@@ -14,6 +14,7 @@ use crate::kit::scenario::{fill, metric, others, under_load_of};
 
 #[test]
 fn members_over_different_engines_are_equal() {
+    needs::require!(Slow);
     if Program::from_env() == Program::Etcd {
         needs::missing("etcd has one engine");
         return;
@@ -51,6 +52,7 @@ fn short_log() -> Options {
 
 #[test]
 fn members_are_replaced_by_members_over_other_engines() {
+    needs::require!(Slow);
     if Program::from_env() == Program::Etcd {
         needs::missing("etcd has one engine");
         return;
@@ -107,6 +109,7 @@ pub async fn convert(cluster: &mut Cluster, node: Node, engine: &'static BuiltIn
 
 #[test]
 fn members_are_converted_one_by_one() {
+    needs::require!(Slow);
     if Program::from_env() == Program::Etcd {
         needs::missing("etcd has one engine");
         return;

@@ -692,7 +692,7 @@ fn known(ours: &Said, theirs: &Said) -> Option<usize> {
 
 #[test]
 fn etcdctl_prints_of_three_members_what_it_prints_of_etcd() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     run(async {
         let (ours, theirs) = tokio::join!(script(Program::Quorate), script(Program::Etcd));
         assert_eq!(ours.len(), theirs.len());

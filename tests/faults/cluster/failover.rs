@@ -17,6 +17,7 @@ use crate::kit::scenario::{metric, others, with_own_cluster};
 
 #[test]
 fn writes_that_die_with_the_leader_take_effect_once() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = Cluster::start(Program::Quorate, 3, Options::default()).await;
         let leader = cluster.leader().await;
@@ -62,6 +63,7 @@ async fn health(cluster: &Cluster, node: usize) -> ServingStatus {
 
 #[test]
 fn a_member_that_is_cut_off_refuses_only_marked_calls_unless_that_is_switched_off() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let own_args = vec![vec![], vec!["--fast-failover=false".to_owned()], vec![]];
         let options = Options { own_args, ..Options::brisk() };
@@ -105,6 +107,7 @@ fn a_member_that_is_cut_off_refuses_only_marked_calls_unless_that_is_switched_of
 
 #[test]
 fn ctl_renews_a_lease_beside_a_member_that_is_cut_off() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let cluster = Cluster::start(Program::Quorate, 3, Options::default()).await;
         let request = pb::LeaseGrantRequest { ttl: 600, id: 0 };
@@ -123,6 +126,7 @@ fn ctl_renews_a_lease_beside_a_member_that_is_cut_off() {
 
 #[test]
 fn a_tie_breaker_hands_the_leadership_over() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let own_args = vec![vec![], vec![], vec!["--leader-priority=-1".to_owned()]];
         let cluster =

@@ -10,6 +10,7 @@ use crate::kit::scenario::with_own_cluster;
 /// The applier stalls right after it has published the revoke.
 #[test]
 fn a_lease_whose_keys_are_gone_is_not_listed() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let cluster = Cluster::start(Program::Quorate, 1, Options::default()).await;
         let client = cluster.client(0);

@@ -11,6 +11,7 @@ use crate::kit::scenario::{cannot_serve, others, under_load};
 
 #[test]
 fn nobody_hears_the_leader() {
+    needs::require!(Slow);
     under_load(Options::brisk(), async |cluster, recorder| {
         let leader = cluster.leader().await;
         let rest = others(leader);
@@ -21,6 +22,7 @@ fn nobody_hears_the_leader() {
 
 #[test]
 fn the_leader_hears_nobody() {
+    needs::require!(Slow);
     under_load(Options::brisk(), async |cluster, recorder| {
         let leader = cluster.leader().await;
         let rest = others(leader);
@@ -48,6 +50,7 @@ pub async fn useless_until_healed(cluster: &mut Cluster, recorder: &mut Recorder
 
 #[test]
 fn each_hears_only_one_other() {
+    needs::require!(Slow);
     under_load(Options::brisk(), async |cluster, recorder| {
         // A ring: 0 to 1 to 2 to 0. No member gets answers from the members that it asks, so none can lead.
         for node in 0..3 {
@@ -64,6 +67,7 @@ fn each_hears_only_one_other() {
 
 #[test]
 fn links_that_lose_a_third() {
+    needs::require!(Slow);
     under_load(Options::stock(), async |cluster, recorder| {
         cluster.net.set_all(3, Rule { loss_percent: 30, ..Rule::default() });
         recorder.progress(80).await;

@@ -83,6 +83,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// The contenders come through all members, and get the lock in the order in which they came.
 #[test]
 fn twenty_contenders_are_served_in_order() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let cluster = Cluster::start(Program::from_env(), 3, Options::default()).await;
         let client = cluster.client(0);
@@ -358,6 +359,7 @@ async fn progress(record: &Record, count: usize) {
 
 #[test]
 fn no_two_hold_a_lock_when_the_leader_is_killed() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = Cluster::start(Program::from_env(), 3, Options::stock()).await;
         under_contention(&mut cluster, Trouble::None, async |cluster, record| {
@@ -375,6 +377,7 @@ fn no_two_hold_a_lock_when_the_leader_is_killed() {
 
 #[test]
 fn no_two_hold_a_lock_when_callers_leave_and_leases_end() {
+    needs::require!(Slow);
     if Program::from_env() == Program::Etcd {
         return needs::missing("etcd before 3.5 gives locks to those whose leases have ended");
     }
@@ -394,6 +397,7 @@ fn no_two_hold_a_lock_when_callers_leave_and_leases_end() {
 /// A caller waits at a member while the leader is lost, and gets its turn under the next leader.
 #[test]
 fn who_waits_outlives_the_leader() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = Cluster::start(Program::from_env(), 3, Options::default()).await;
         let leader = cluster.leader().await;
@@ -440,6 +444,7 @@ fn who_waits_outlives_the_leader() {
 /// A member that is cut off gives no locks: a waiting caller does not get its turn before the member is back.
 #[test]
 fn a_member_that_is_cut_off_gives_no_locks() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let cluster = Cluster::start(Program::from_env(), 3, Options::default()).await;
         let leader = cluster.leader().await;
@@ -470,6 +475,7 @@ fn a_member_that_is_cut_off_gives_no_locks() {
 
 #[test]
 fn a_learner_gives_no_locks() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = Cluster::start(Program::from_env(), 1, Options::default()).await;
         let joining = cluster.place_joining(&[0]);

@@ -27,6 +27,7 @@ async fn run_until(cluster: &mut Cluster, text: &str) -> String {
 
 #[test]
 fn a_start_tells_whether_the_directory_belongs_to_the_cluster() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = Cluster::start(Program::from_env(), 3, Options::brisk()).await;
         let id = cluster.id(2).await;

@@ -125,6 +125,7 @@ fn restore_by(program: &[&str], cluster: &Cluster, node: Node, backup: &Path) {
 
 #[test]
 fn a_hole_in_the_wal_loses_no_write() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = only_two_have_the_puts().await;
         let path = cluster.members[B].data.join("member/wal/0000000000000000-0000000000000000.wal");
@@ -141,6 +142,7 @@ fn a_hole_in_the_wal_loses_no_write() {
 
 #[test]
 fn a_wiped_member_does_not_vote_under_its_old_id() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = only_two_have_the_puts().await;
         wipe(&cluster, B);
@@ -159,6 +161,7 @@ fn a_wiped_member_does_not_vote_under_its_old_id() {
 
 #[test]
 fn a_member_is_restored_only_together_with_the_others() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = three(Options::default()).await;
         put_all(&cluster).await;
@@ -191,6 +194,7 @@ fn a_member_is_restored_only_together_with_the_others() {
 
 #[test]
 fn an_empty_member_does_not_found_a_cluster_with_a_restored_one() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = three(Options::default()).await;
         put_all(&cluster).await;
@@ -216,7 +220,7 @@ fn an_empty_member_does_not_found_a_cluster_with_a_restored_one() {
 /// This release leaves the old client URLs in the database.
 #[test]
 fn a_cluster_that_etcdctl_3_4_has_restored_with_its_old_ids_starts() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     with_own_cluster(async {
         let mut cluster = three(Options::default()).await;
         put_all(&cluster).await;
@@ -235,6 +239,7 @@ fn a_cluster_that_etcdctl_3_4_has_restored_with_its_old_ids_starts() {
 
 #[test]
 fn the_wiped_first_member_of_a_grown_cluster_does_not_found_it_again() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = Cluster::start(Program::Quorate, 1, without_repair()).await;
         let second = cluster.place_joining(&[A]);

@@ -13,6 +13,7 @@ use crate::kit::scenario::{measured, others, outage_max};
 
 #[test]
 fn the_leader_is_killed() {
+    needs::require!(Slow);
     measured(Options::stock(), async |cluster, recorder| {
         let leader = cluster.leader().await;
         cluster.kill(leader);
@@ -28,6 +29,7 @@ fn the_leader_is_killed() {
 
 #[test]
 fn a_follower_is_killed_again_and_again() {
+    needs::require!(Slow);
     measured(Options::brisk(), async |cluster, recorder| {
         for _ in 0..3 {
             let follower = cluster.follower().await;
@@ -45,6 +47,7 @@ fn a_follower_is_killed_again_and_again() {
 
 #[test]
 fn the_leader_stands_still_and_wakes_up() {
+    needs::require!(Slow);
     measured(Options::brisk(), async |cluster, recorder| {
         let leader = cluster.leader().await;
         cluster.pause(leader);
@@ -67,6 +70,7 @@ fn the_leader_stands_still_and_wakes_up() {
 
 #[test]
 fn the_leader_is_cut_off() {
+    needs::require!(Slow);
     measured(Options::stock(), async |cluster, recorder| {
         let leader = cluster.leader().await;
         let rest = others(leader);
@@ -82,6 +86,7 @@ fn the_leader_is_cut_off() {
 
 #[test]
 fn a_follower_is_cut_off() {
+    needs::require!(Slow);
     measured(Options::brisk(), async |cluster, recorder| {
         let follower = cluster.follower().await;
         cluster.net.part(&[follower], &others(follower));
@@ -94,6 +99,7 @@ fn a_follower_is_cut_off() {
 
 #[test]
 fn slow_links() {
+    needs::require!(Slow);
     measured(Options::stock(), async |cluster, recorder| {
         let delay = Duration::from_millis(200);
         cluster.net.set_all(3, Rule { delay, ..Rule::default() });

@@ -92,6 +92,7 @@ pub async fn remove(cluster: &Cluster, node: Node) {
 
 #[test]
 fn a_learner_is_added_and_promoted_and_a_member_removed() {
+    needs::require!(Slow);
     under_load_of(Load::default(), Options::brisk(), async |cluster, recorder| {
         let learner = add(cluster, recorder, &[0, 1, 2], true).await;
         // The learner has the data, and refuses the calls that only voters answer.
@@ -117,6 +118,7 @@ fn a_learner_is_added_and_promoted_and_a_member_removed() {
 
 #[test]
 fn a_dead_member_is_replaced() {
+    needs::require!(Slow);
     under_load_of(Load::default(), Options::brisk(), async |cluster, recorder| {
         let dead = cluster.follower().await;
         cluster.kill(dead);
@@ -136,6 +138,7 @@ fn a_dead_member_is_replaced() {
 
 #[test]
 fn a_removed_member_that_comes_back_is_not_let_in() {
+    needs::require!(Slow);
     under_load_of(Load::default(), Options::brisk(), async |cluster, recorder| {
         let leaving = cluster.follower().await;
         cluster.kill(leaving);

@@ -182,6 +182,7 @@ fn garbage(to: SocketAddr, path: &str, cluster_id: u64) {
 
 #[test]
 fn all_metrics_move() {
+    needs::require!(Slow);
     if !failpoints::there_are(Program::from_env()) {
         return;
     }

@@ -39,13 +39,13 @@ fn all_lead(programs: [Program; 3]) {
 
 #[test]
 fn one_member_among_two_of_etcd() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     all_lead([Program::Etcd, Program::Quorate, Program::Etcd]);
 }
 
 #[test]
 fn two_members_and_one_of_etcd() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     all_lead([Program::Quorate, Program::Etcd, Program::Quorate]);
 }
 
@@ -53,7 +53,7 @@ fn two_members_and_one_of_etcd() {
 /// files hold only shorter keys.
 #[test]
 fn a_long_name_that_an_etcd_took_ends_nobody() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     let programs = [Program::Etcd, Program::Quorate, Program::Quorate];
     let own_args = ["", "--engine=lmdb", "--engine=redb"].map(|arg| match arg {
         "" => Vec::new(),
@@ -100,7 +100,7 @@ fn a_long_name_that_an_etcd_took_ends_nobody() {
 
 #[test]
 fn a_transaction_that_etcd_mishandles_is_refused_until_the_last_etcd_is_gone() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     let own_programs = vec![Program::Quorate, Program::Etcd];
     run(async {
         let options = Options { own_programs, ..Options::default() };

@@ -152,6 +152,7 @@ async fn restored(mut old: Cluster, backup: &str) -> Cluster {
 
 #[test]
 fn a_lost_member_is_replaced() {
+    needs::require!(Slow);
     with_own_cluster(async {
         const SECTION: &str = "Replacing a member";
         let mut cluster = three().await;
@@ -170,6 +171,7 @@ fn a_lost_member_is_replaced() {
 
 #[test]
 fn a_member_moves_with_its_data() {
+    needs::require!(Slow);
     with_own_cluster(async {
         const SECTION: &str = "Moving a member";
         let mut cluster = three().await;
@@ -191,6 +193,7 @@ fn a_member_moves_with_its_data() {
 
 #[test]
 fn a_member_alone_founds_the_cluster_anew() {
+    needs::require!(Slow);
     with_own_cluster(async {
         const SECTION: &str = "Lost quorum";
         let mut cluster = three().await;
@@ -215,6 +218,7 @@ fn a_member_alone_founds_the_cluster_anew() {
 
 #[test]
 fn a_backup_becomes_a_new_cluster() {
+    needs::require!(Slow);
     with_own_cluster(async {
         const SECTION: &str = "Saving a snapshot";
         let cluster = three().await;
@@ -232,6 +236,7 @@ fn a_backup_becomes_a_new_cluster() {
 
 #[test]
 fn all_members_are_lost_and_restored() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let old = three().await;
         let before = old.client(0).revision().await.unwrap();
@@ -245,6 +250,7 @@ fn all_members_are_lost_and_restored() {
 
 #[test]
 fn etcd_is_taken_over_where_it_is() {
+    needs::require!(Slow);
     with_own_cluster(async {
         const SECTION: &str = "Taking over from etcd";
         let Some(mut cluster) = three_of_etcd().await else { return };
@@ -261,6 +267,7 @@ fn etcd_is_taken_over_where_it_is() {
 
 #[test]
 fn etcd_is_taken_over_while_it_serves_and_taken_back() {
+    needs::require!(Slow);
     with_own_cluster(async {
         const SECTION: &str = "Taking over from etcd";
         let Some(mut cluster) = three_of_etcd().await else { return };
@@ -274,6 +281,7 @@ fn etcd_is_taken_over_while_it_serves_and_taken_back() {
 
 #[test]
 fn etcd_is_taken_over_through_a_snapshot() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let Some(old) = three_of_etcd().await else { return };
         run(&old, &command("Taking over from etcd", "snapshot save move.db", &[])).unwrap();
@@ -283,6 +291,7 @@ fn etcd_is_taken_over_through_a_snapshot() {
 
 #[test]
 fn a_cluster_goes_back_to_etcd_3_6() {
+    needs::require!(Slow);
     let Some(old) = peers::release("3.6.14") else { return };
     with_own_cluster(async {
         const SECTION: &str = "Going back to etcd 3.6";

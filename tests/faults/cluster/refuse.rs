@@ -23,6 +23,7 @@ async fn mismatch_is_logged(cluster: &Cluster, nodes: &[Node]) {
 
 #[test]
 fn a_member_with_the_token_of_another_cluster() {
+    needs::require!(Slow);
     under_load_of(Load::default(), Options::default(), async |cluster, recorder| {
         // The member loses its directory and is started anew with another token, so it belongs to another cluster.
         let stray = cluster.follower().await;
@@ -52,6 +53,7 @@ fn a_member_with_the_token_of_another_cluster() {
 
 #[test]
 fn a_member_with_the_directory_of_another_cluster() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let program = Program::from_env();
         let foreign = {
@@ -94,6 +96,7 @@ fn a_member_with_the_directory_of_another_cluster() {
 
 #[test]
 fn a_member_that_nobody_has_added() {
+    needs::require!(Slow);
     under_load_of(Load::default(), Options::default(), async |cluster, recorder| {
         // The new process asks the members for their list, and is not in it.
         let stray = cluster.place_joining(&[0, 1, 2]);
@@ -107,6 +110,7 @@ fn a_member_that_nobody_has_added() {
 
 #[test]
 fn a_member_that_joins_with_nobody_there() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = Cluster::prepare(Program::from_env(), 2, Options::default());
         let stray = cluster.place_joining(&[0, 1]);

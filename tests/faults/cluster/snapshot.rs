@@ -65,6 +65,7 @@ async fn snapshots_after(cluster: &mut Cluster, entries: usize) -> f64 {
 /// follower that lacks more gets a snapshot.
 #[test]
 fn only_to_who_lacks_more_than_is_kept() {
+    needs::require!(Slow);
     if Program::from_env() == Program::Etcd {
         needs::missing("etcd 3.4 keeps 5000 entries, whatever it is told");
         return;
@@ -86,6 +87,7 @@ fn only_to_who_lacks_more_than_is_kept() {
 /// A single-node cluster keeps little of its raft log.
 #[test]
 fn to_the_second_member_of_a_cluster() {
+    needs::require!(Slow);
     for is_learner in [false, true] {
         with_own_cluster(async {
             let mut cluster = Cluster::start(Program::Quorate, 1, Options::default()).await;
@@ -111,6 +113,7 @@ fn to_the_second_member_of_a_cluster() {
 
 #[test]
 fn after_a_partition() {
+    needs::require!(Slow);
     under_load(options(), async |cluster, recorder| {
         let follower = cluster.follower().await;
         cluster.net.part(&[follower], &others(follower));
@@ -126,6 +129,7 @@ fn after_a_partition() {
 
 #[test]
 fn after_its_death_and_in_the_middle_of_it() {
+    needs::require!(Slow);
     under_load(options(), async |cluster, recorder| {
         let follower = cluster.follower().await;
         cluster.kill(follower);
@@ -144,6 +148,7 @@ fn after_its_death_and_in_the_middle_of_it() {
 
 #[test]
 fn of_many_megabytes_while_writes_go_on() {
+    needs::require!(Slow);
     let load = Load { pause_max: std::time::Duration::from_millis(100), ..Load::default() };
     under_load_of(load, options(), async |cluster, recorder| {
         let follower = cluster.follower().await;

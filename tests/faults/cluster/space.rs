@@ -49,6 +49,7 @@ async fn no_alarms_at(cluster: &Cluster, nodes: &[usize]) {
 
 #[test]
 fn each_member_lifts_its_own_alarm() {
+    needs::require!(Slow);
     if Program::from_env() == Program::Etcd {
         needs::missing("etcd lifts no alarm");
         return;
@@ -83,6 +84,7 @@ fn lifted(cluster: &Cluster, node: usize) -> usize {
 
 #[test]
 fn the_leader_lifts_the_alarm_of_a_removed_member() {
+    needs::require!(Slow);
     if Program::from_env() == Program::Etcd {
         needs::missing("etcd lifts no alarm");
         return;

@@ -122,24 +122,28 @@ async fn taken_over(release: &Path, args: &[&str]) {
 
 #[test]
 fn of_etcd_3_5_whose_log_has_the_promotions() {
+    needs::require!(Slow);
     let Some(release) = release("3.5.18") else { return };
     with_own_cluster(taken_over(&release, &[]));
 }
 
 #[test]
 fn of_etcd_3_5_whose_snapshots_have_them() {
+    needs::require!(Slow);
     let Some(release) = release("3.5.18") else { return };
     with_own_cluster(taken_over(&release, &["--snapshot-count=20"]));
 }
 
 #[test]
 fn of_etcd_3_6() {
+    needs::require!(Slow);
     let Some(release) = release("3.6.14") else { return };
     with_own_cluster(taken_over(&release, &["--snapshot-count=20"]));
 }
 
 #[test]
 fn of_etcd_3_7_which_takes_them_back() {
+    needs::require!(Slow);
     let Some(release) = release("3.7.5") else { return };
     with_own_cluster(async {
         let (mut cluster, recorder, members) = grown(&release, &["--snapshot-count=20"]).await;
@@ -168,6 +172,7 @@ fn run(program: &Path, args: &[String]) {
 
 #[test]
 fn that_etcdutl_has_restored() {
+    needs::require!(Slow);
     for release in ["3.5.18", "3.6.14", "3.7.5"].into_iter().filter_map(release) {
         with_own_cluster(async {
             let mut old = Cluster::start(Program::Quorate, 1, Options::brisk()).await;

@@ -38,6 +38,7 @@ async fn continues_from(cluster: &Cluster, source: Node) {
 
 #[test]
 fn the_refusal_names_the_command_which_waits_for_all_to_stop() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = put_back().await;
         cluster.heal();
@@ -73,6 +74,7 @@ fn the_refusal_names_the_command_which_waits_for_all_to_stop() {
 
 #[test]
 fn newer_copies_wait_for_the_named_one_that_starts_last() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = put_back().await;
         for node in [C, A, B] {
@@ -90,6 +92,7 @@ fn newer_copies_wait_for_the_named_one_that_starts_last() {
 
 #[test]
 fn the_operator_can_name_another_copy_until_a_member_starts() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = put_back().await;
         let shown = utl(&cluster.members[A], &["accept-rollback"]);
@@ -106,6 +109,7 @@ fn the_operator_can_name_another_copy_until_a_member_starts() {
 
 #[test]
 fn no_checksum_finding_is_cleared() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = put_back().await;
         let mark = cluster.members[A].data.join("member/damaged.wal");

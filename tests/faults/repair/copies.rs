@@ -22,6 +22,7 @@ fn local(port: u16) -> SocketAddr {
 
 #[test]
 fn a_copy_goes_only_to_a_listed_member_that_asks_for_it_at_its_registered_url() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = filled(3, direct("redb")).await;
         let header = cluster.client(B).status().await.unwrap().header.unwrap();
@@ -49,6 +50,7 @@ fn a_copy_goes_only_to_a_listed_member_that_asks_for_it_at_its_registered_url() 
 
 #[test]
 fn authentication_stays_on_through_repairs_over_mutual_tls() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let deck = Deck::new();
         let mut cluster = filled(3, deck.options()).await;
@@ -91,6 +93,7 @@ fn authentication_stays_on_through_repairs_over_mutual_tls() {
 
 #[test]
 fn keys_of_the_v2_api_survive() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = filled(3, direct("redb").with(&["--enable-v2"])).await;
         let ports = cluster.client_ports();
@@ -114,6 +117,7 @@ fn keys_of_the_v2_api_survive() {
 
 #[test]
 fn either_of_two_disks_may_be_lost() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster =
             filled(3, direct("bbolt").with(&["--wal-dir=ssd", "--snapshot-count=10"])).await;
@@ -135,6 +139,7 @@ fn either_of_two_disks_may_be_lost() {
 
 #[test]
 fn the_engine_memory_starts_from_its_copy_again_and_again() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = filled(3, direct("memory")).await;
         restart_with(&mut cluster, B, flip_entry).await;
@@ -150,6 +155,7 @@ fn the_engine_memory_starts_from_its_copy_again_and_again() {
 
 #[test]
 fn a_repair_survives_kills() {
+    needs::require!(Slow);
     const FETCHING: &str = "fetching a copy from a peer";
     with_own_cluster(async {
         let mut cluster = filled(3, direct("redb")).await;

@@ -400,7 +400,7 @@ impl Row for Case {
 
 #[test]
 fn no_fault_gives_a_wrong_answer_or_needs_an_operator() {
-    needs::require!(Program("rustc"));
+    needs::require!(Slow, Program("rustc"));
     let cases = |(number, fault)| MOMENTS.map(|moment| Case { number, fault, moment });
     table::run(&all_faults().into_iter().enumerate().flat_map(cases).collect::<Vec<_>>());
 }

@@ -24,6 +24,7 @@ fn mount(member: &Member, volume: &Path) {
 
 #[test]
 fn late_mounts_on_one_member_after_the_other_lose_no_write() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let (volume, bare) = (Path::new("volume"), Path::new("bare"));
         let mut cluster = Cluster::prepare(Program::Quorate, 3, direct("redb"));
@@ -53,6 +54,7 @@ fn late_mounts_on_one_member_after_the_other_lose_no_write() {
 
 #[test]
 fn a_member_waits_for_its_volume_unless_a_flag_overrides_that() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let volume = tempfile::tempdir_in(needs::disk()).unwrap();
         let bare = Path::new("bare");
@@ -85,6 +87,7 @@ fn a_member_waits_for_its_volume_unless_a_flag_overrides_that() {
 
 #[test]
 fn without_the_repair_of_empty_directories_damage_is_still_repaired() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = filled(3, direct("redb")).await;
         cluster.members[B].env.push(("QUORATE_AUTO_REPAIR_EMPTY", "false".into()));

@@ -75,11 +75,13 @@ async fn leader_restarts_in_place(fault: fn(&Member)) -> String {
 
 #[test]
 fn a_damaged_leader_hands_over_and_stays_the_same_live_process() {
+    needs::require!(Slow);
     run(leader_restarts_in_place(faults::flip_value));
 }
 
 #[test]
 fn so_does_a_leader_whose_engine_crashes() {
+    needs::require!(Slow);
     let log = run(leader_restarts_in_place(|member| {
         let files = faults::named(&member.data.join("member/engine-lmdb"), "mdb");
         faults::cut(&files[0], 2 * faults::BLOCK);
@@ -123,6 +125,7 @@ async fn read_by(call: &str, client: &Client, revision: i64) -> Result<(), Statu
 
 #[test]
 fn the_call_that_meets_damage_is_unavailable_and_a_member_without_repair_ends() {
+    needs::require!(Slow);
     for call in ["range", "put", "watch", "compact", "hash", "hashkv", "backup", "defragment"] {
         run(async {
             let mut cluster = filled(1, options("lmdb").with(&["--auto-repair=false"])).await;
@@ -146,6 +149,7 @@ fn the_call_that_meets_damage_is_unavailable_and_a_member_without_repair_ends() 
 
 #[test]
 fn a_member_that_waits_for_help_answers_its_ports_and_systemd() {
+    needs::require!(Slow);
     run(async {
         let mut cluster = filled(3, options("redb")).await;
         [A, B, C].into_iter().for_each(|node| cluster.kill(node));
@@ -196,6 +200,7 @@ fn a_member_that_waits_for_help_answers_its_ports_and_systemd() {
 
 #[test]
 fn a_finding_outlasts_a_disk_that_refuses_its_mark() {
+    needs::require!(Slow);
     run(async {
         let mut cluster = filled(1, options("lmdb")).await;
         let (client, member) = (cluster.client(A), &cluster.members[A]);

@@ -65,6 +65,7 @@ async fn serves_the_backup(cluster: &Cluster, node: Node) {
 
 #[test]
 fn a_member_that_is_restored_alone_outlasts_its_former_cluster() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = changeable(1).await;
         grow(&mut cluster, false).await;
@@ -98,6 +99,7 @@ fn a_member_that_is_restored_alone_outlasts_its_former_cluster() {
 
 #[test]
 fn a_restored_majority_serves_beside_a_former_member_and_beside_another_restore() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = filled(3, direct("redb")).await;
         let backup = disaster(&mut cluster).await;
@@ -128,6 +130,7 @@ fn a_restored_majority_serves_beside_a_former_member_and_beside_another_restore(
 
 #[test]
 fn a_restored_member_is_refused_on_its_old_directory() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = filled(3, direct("redb")).await;
         let backup = disaster(&mut cluster).await;
@@ -159,6 +162,7 @@ fn a_restored_member_is_refused_on_its_old_directory() {
 /// etcd names no identity, whether it is a former member or a restored one.
 #[test]
 fn etcd_is_refused_as_a_former_member_and_admitted_as_a_restored_one() {
+    needs::require!(Slow);
     let Some(etcd) = crate::kit::peers::followed() else { return };
     with_own_cluster(async {
         let mut cluster =

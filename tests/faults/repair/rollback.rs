@@ -85,6 +85,7 @@ pub fn none_is_damaged(cluster: &Cluster) {
 
 #[test]
 fn the_copy_of_a_stopped_member_elects_no_leader() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = three("redb").await;
         let copy = copy_stopped(&mut cluster, B).await;
@@ -95,6 +96,7 @@ fn the_copy_of_a_stopped_member_elects_no_leader() {
 
 #[test]
 fn the_copy_of_a_running_member_elects_no_leader() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = three("redb").await;
         cluster.pause(B);
@@ -109,6 +111,7 @@ fn the_copy_of_a_running_member_elects_no_leader() {
 /// A copy of C's engine would bring B's log as far as C has witnessed.
 #[test]
 fn the_repair_of_an_engine_does_not_hide_a_rollback() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = three("redb").await;
         let copy = copy_stopped(&mut cluster, B).await;
@@ -121,6 +124,7 @@ fn the_repair_of_an_engine_does_not_hide_a_rollback() {
 
 #[test]
 fn a_witness_file_ahead_of_the_wal_is_a_finding_and_stays() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = filled(3, options("redb")).await;
         let copy = copy_stopped(&mut cluster, C).await;
@@ -138,6 +142,7 @@ fn a_witness_file_ahead_of_the_wal_is_a_finding_and_stays() {
 
 #[test]
 fn a_new_cluster_can_be_forced_from_an_old_copy_while_witnesses_run() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = three("redb").await;
         let copy = copy_stopped(&mut cluster, B).await;
@@ -155,6 +160,7 @@ fn a_new_cluster_can_be_forced_from_an_old_copy_while_witnesses_run() {
 
 #[test]
 fn neither_a_crash_nor_a_new_cluster_with_the_same_ids_is_a_rollback() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = filled(3, options("memory")).await;
         for refounded in [false, true] {
@@ -174,6 +180,7 @@ fn neither_a_crash_nor_a_new_cluster_with_the_same_ids_is_a_rollback() {
 
 #[test]
 fn a_member_without_fsync_reports_nothing() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let own_args = vec![vec![], vec!["--unsafe-no-fsync".to_owned()], vec![]];
         let options = Options { own_args, ..options("redb") };
@@ -186,7 +193,7 @@ fn a_member_without_fsync_reports_nothing() {
 
 #[test]
 fn a_heartbeat_of_etcd_shows_a_rollback_without_a_witness() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     with_own_cluster(async {
         let own_programs = vec![Program::Etcd, Program::Quorate, Program::Quorate];
         let no_reports = vec!["--unsafe-no-fsync".to_owned()];
@@ -206,6 +213,7 @@ fn a_heartbeat_of_etcd_shows_a_rollback_without_a_witness() {
 /// Without a stream, messages are posted. The test takes such a POST in B's place, and passes its head on.
 #[test]
 fn a_post_of_a_witness_shows_a_rollback_only_to_its_receiver() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = three("redb").await;
         let copy = copy_stopped(&mut cluster, B).await;

@@ -89,6 +89,7 @@ fn survive_each_fault(setup: &Setup) -> usize {
 
 #[test]
 fn a_single_member_repairs_its_wal_and_its_snapshot() {
+    needs::require!(Slow);
     let mut setup = Setup::new(&[OFTEN]);
     survive_each_fault(&setup);
     setup.args.clear();
@@ -97,6 +98,7 @@ fn a_single_member_repairs_its_wal_and_its_snapshot() {
 
 #[test]
 fn etcd_starts_on_a_locally_repaired_directory() {
+    needs::require!(Slow);
     let Some(release) = crate::kit::peers::release(crate::kit::peers::FOLLOWED) else { return };
     let setup = Setup::new(&[OFTEN, "--engine=bbolt"]);
     let keys = survive_each_fault(&setup);
@@ -111,6 +113,7 @@ fn etcd_starts_on_a_locally_repaired_directory() {
 
 #[test]
 fn a_single_member_that_cannot_repair_its_wal_goes_on_and_says_so() {
+    needs::require!(Slow);
     for flag in ["--engine=memory", "--auto-repair=false"] {
         let setup = Setup::new(&[OFTEN, flag]);
         let mut daemon = setup.start();
@@ -127,6 +130,7 @@ fn a_single_member_that_cannot_repair_its_wal_goes_on_and_says_so() {
 
 #[test]
 fn a_follower_repairs_its_wal_locally_or_with_the_engine_memory_from_a_peer() {
+    needs::require!(Slow);
     with_own_cluster(async {
         for (engine, line, copies) in
             [("redb", "repaired damaged files locally", 0), ("memory", REPAIRED, 1)]
@@ -150,6 +154,7 @@ fn a_follower_repairs_its_wal_locally_or_with_the_engine_memory_from_a_peer() {
 
 #[test]
 fn snapshots_purges_and_replaced_engines_are_no_damage() {
+    needs::require!(Slow);
     let flags = [
         "--scrub-interval=5ms",
         "--snapshot-count=5",

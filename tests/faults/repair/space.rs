@@ -19,6 +19,7 @@ fn used_mib(dir: &Path) -> u64 {
 
 #[test]
 fn members_without_room_for_a_copy_serve_a_follower_a_repair_and_a_client() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let place = tempfile::tempdir().unwrap();
         let Some(disk) = Tmpfs::mount(place.path(), 120) else { return };
@@ -64,6 +65,7 @@ fn members_without_room_for_a_copy_serve_a_follower_a_repair_and_a_client() {
 
 #[test]
 fn a_second_repair_takes_the_room_of_the_files_that_the_first_set_aside() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let place = tempfile::tempdir().unwrap();
         let Some(disk) = Tmpfs::mount(place.path(), 120) else { return };

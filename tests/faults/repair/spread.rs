@@ -163,6 +163,7 @@ impl Row for Case {
 
 #[test]
 fn damage_does_not_spread() {
+    needs::require!(Slow);
     table::run(&[
         SnapshotWithSmallValue,
         SnapshotWithLongValue,

@@ -152,6 +152,7 @@ fn check_page(page: &str) {
 
 #[test]
 fn every_engine_gets_through_and_the_reports_hold_together() {
+    needs::require!(Slow);
     let (dir, out) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (json, html) = (out.path().join("a.json"), out.path().join("a.html"));
     let args = format!(
@@ -230,6 +231,7 @@ fn every_engine_gets_through_and_the_reports_hold_together() {
 
 #[test]
 fn a_report_alone_goes_to_standard_output() {
+    needs::require!(Slow);
     let dir = tempfile::tempdir().unwrap();
     let ran = run("engines --engine memory --quick --keys 100 --value-size 8 --json -", dir.path());
     assert!(ran.status.success(), "{ran:?}");
@@ -291,6 +293,7 @@ fn signal(id: i32, signal: nix::sys::signal::Signal) {
 
 #[test]
 fn an_engine_that_crashes_does_not_end_the_others() {
+    needs::require!(Slow);
     let (dir, out) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let json = out.path().join("a.json");
     let args =
@@ -313,6 +316,7 @@ fn an_engine_that_crashes_does_not_end_the_others() {
 
 #[test]
 fn an_interruption_ends_cleanly_and_leaves_no_file() {
+    needs::require!(Slow);
     for (args, at) in [
         ("engines --engine redb --keys 1000000", nix::sys::signal::Signal::SIGINT),
         ("server --engine redb --duration 20s --rounds 20", nix::sys::signal::Signal::SIGTERM),
@@ -332,6 +336,7 @@ fn an_interruption_ends_cleanly_and_leaves_no_file() {
 
 #[test]
 fn what_cannot_be_measured_is_refused_before_anything_is_written() {
+    needs::require!(Slow);
     let dir = tempfile::tempdir().unwrap();
     for (args, code, error) in [
         ("engines --engine nothing", 2, "--engine nothing: unknown engine; built in are redb"),
@@ -359,6 +364,7 @@ fn what_cannot_be_measured_is_refused_before_anything_is_written() {
 
 #[test]
 fn servers_with_each_engine_and_an_etcd_share_one_report() {
+    needs::require!(Slow);
     let data = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(data.path(), &[]);
     let (dir, out) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());

@@ -85,6 +85,7 @@ fn check_kind(kind: &Value, name: &str, count: u64) {
 
 #[test]
 fn put_writes_each_sequential_key_once() {
+    needs::require!(Slow);
     let etcd = Etcd::start();
     let outcome = etcd.bench("put --total 1000 --sequential-keys --clients 10 --val-size 256");
     assert_eq!(outcome["requests"], 1000);
@@ -98,6 +99,7 @@ fn put_writes_each_sequential_key_once() {
 
 #[test]
 fn load_is_spread_over_threads_and_connections_without_loss() {
+    needs::require!(Slow);
     let etcd = Etcd::start();
     let outcome = etcd
         .bench("put --total 500 --sequential-keys --key-size 40 --threads 2 --conns 3 --clients 7");
@@ -107,6 +109,7 @@ fn load_is_spread_over_threads_and_connections_without_loss() {
 
 #[test]
 fn range_reads_what_was_populated_and_reports_what_is_missing() {
+    needs::require!(Slow);
     let etcd = Etcd::start();
     let outcome = etcd.bench("range --total 300 --key-space-size 50 --populate --clients 4");
     check_kind(&outcome["kinds"][0], "range", 300);
@@ -139,6 +142,7 @@ fn range_reads_what_was_populated_and_reports_what_is_missing() {
 
 #[test]
 fn a_transaction_puts_as_many_keys_as_asked() {
+    needs::require!(Slow);
     let etcd = Etcd::start();
     let outcome = etcd.bench("txn-put --total 100 --txn-ops 5 --sequential-keys --clients 3");
     check_kind(&outcome["kinds"][0], "txn", 100);
@@ -154,6 +158,7 @@ fn a_transaction_puts_as_many_keys_as_asked() {
 
 #[test]
 fn mixed_reads_and_writes_in_proportion() {
+    needs::require!(Slow);
     let etcd = Etcd::start();
     let outcome =
         etcd.bench("mixed --total 1000 --rw-ratio 4 --key-space-size 20 --populate --clients 5");
@@ -168,6 +173,7 @@ fn mixed_reads_and_writes_in_proportion() {
 
 #[test]
 fn watchers_get_exactly_the_events_of_their_keys() {
+    needs::require!(Slow);
     let etcd = Etcd::start();
     let outcome = etcd.bench(
         "watch --total 200 --watchers 20 --streams 4 --watched-key-total 3 --sequential-keys \
@@ -182,6 +188,7 @@ fn watchers_get_exactly_the_events_of_their_keys() {
 
 #[test]
 fn watch_latency_keeps_its_rate() {
+    needs::require!(Slow);
     let etcd = Etcd::start();
     let outcome = etcd.bench("watch-latency --total 50 --rate 200 --watchers 10 --prev-kv");
     check_kind(&outcome["kinds"][0], "put", 50);
@@ -192,6 +199,7 @@ fn watch_latency_keeps_its_rate() {
 
 #[test]
 fn every_lease_call_is_answered_and_leases_are_given_back() {
+    needs::require!(Slow);
     let etcd = Etcd::start();
     for (args, kind) in [
         ("lease-keepalive", "keep-alive"),
@@ -207,6 +215,7 @@ fn every_lease_call_is_answered_and_leases_are_given_back() {
 
 #[test]
 fn each_client_locks_and_unlocks_in_turn() {
+    needs::require!(Slow);
     let etcd = Etcd::start();
     let outcome = etcd.bench("lock --total 100 --clients 1");
     check_kind(&outcome["kinds"][0], "lock", 50);
@@ -223,6 +232,7 @@ fn each_client_locks_and_unlocks_in_turn() {
 
 #[test]
 fn an_open_loop_accounts_for_each_request_that_was_due() {
+    needs::require!(Slow);
     let etcd = Etcd::start();
     let outcome = etcd.bench("put --duration 500ms --rate 400 --clients 4 --sequential-keys");
     let (sent, unsent) =
@@ -233,6 +243,7 @@ fn an_open_loop_accounts_for_each_request_that_was_due() {
 
 #[test]
 fn compaction_runs_beside_the_load() {
+    needs::require!(Slow);
     let etcd = Etcd::start();
     let put = "put --duration 1s --warmup 200ms --compact-interval 100ms --compact-index-delta 5";
     let outcome = etcd.bench(put);
@@ -244,6 +255,7 @@ fn compaction_runs_beside_the_load() {
 
 #[test]
 fn disturbed_puts_are_told_from_others() {
+    needs::require!(Slow);
     let etcd = Etcd::start();
     let put = "put --total 401 --rate 400 --val-size 100 --during compaction,defragment";
     let outcome = etcd.bench(&format!("{put} --compact-index-delta 5"));
@@ -268,6 +280,7 @@ fn disturbed_puts_are_told_from_others() {
 
 #[test]
 fn puts_of_a_user_while_others_log_in() {
+    needs::require!(Slow);
     let etcd = Etcd::start();
     // Authentication is off, so the user does not matter.
     etcd.bench("put --total 10 --user root:not:asked:for");
@@ -308,6 +321,7 @@ fn puts_of_a_user_while_others_log_in() {
 
 #[test]
 fn two_servers_get_the_same_load_and_their_ratio_is_told() {
+    needs::require!(Slow);
     let (a, b) = (Etcd::start(), Etcd::start());
     let args = format!(
         "put --total 403 --sequential-keys --clients 4 --rounds 4 --endpoints {} --versus {} \
@@ -360,6 +374,7 @@ fn two_servers_get_the_same_load_and_their_ratio_is_told() {
 
 #[test]
 fn watchers_follow_both_servers_through_all_rounds() {
+    needs::require!(Slow);
     let (a, b) = (Etcd::start(), Etcd::start());
     let run = run(&format!(
         "watch --total 40 --watchers 5 --streams 2 --rounds 4 --json --endpoints {} --versus {}",
@@ -375,6 +390,7 @@ fn watchers_follow_both_servers_through_all_rounds() {
 
 #[test]
 fn a_server_that_comes_back_is_used_again() {
+    needs::require!(Slow);
     let mut etcd = Etcd::start();
     let args = "put --sequential-keys --total 8000 --rate 2000 --clients 4 --conns 2 --json \
                 --dial-timeout 60s --endpoints";
@@ -396,6 +412,7 @@ fn a_server_that_comes_back_is_used_again() {
 
 #[test]
 fn a_server_that_stays_away_ends_the_run() {
+    needs::require!(Slow);
     let mut etcd = Etcd::start();
     let endpoint = etcd.endpoint();
     let args = format!("put --duration 1h --clients 4 --dial-timeout 100ms --endpoints {endpoint}");
@@ -413,6 +430,7 @@ fn a_server_that_stays_away_ends_the_run() {
 
 #[test]
 fn no_server_is_a_clear_error() {
+    needs::require!(Slow);
     // No program listens on port 1.
     let refused = run("put --endpoints 127.0.0.1:1");
     assert_eq!(refused.code, 1);
@@ -449,6 +467,7 @@ fn no_server_is_a_clear_error() {
 
 #[test]
 fn a_load_runs_over_tls_if_the_server_is_trusted() {
+    needs::require!(Slow);
     let (mut setup, authority) = (Setup::new(&[]), Authority::new("root"));
     let files = authority.issue(&Leaf::default()).write(setup.temp.path(), "member");
     let roots = setup.temp.path().join("roots.pem");
@@ -468,6 +487,7 @@ fn a_load_runs_over_tls_if_the_server_is_trusted() {
 
 #[test]
 fn a_wrong_command_line_is_refused_before_anything_is_done() {
+    needs::require!(Slow);
     for args in [
         "",
         "put --conns 0",

@@ -112,6 +112,7 @@ fn hasten(rules: &str) -> String {
 
 #[test]
 fn only_durations_are_hastened() {
+    needs::require!(Slow);
     assert_eq!(
         hasten("for: 10m\nexpr: 'rate(x1m_count[5m] offset 1h) > 4*60*60 or y[120s:1m] == 100'"),
         "for: 10000ms\nexpr: 'rate(x1m_count[5000ms] offset 60000ms) > 4*60*60 or \
@@ -349,7 +350,7 @@ fn fail_steadily(cluster: &Cluster, node: Node) {
 
 #[test]
 fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
-    needs::require!(Program("prometheus"), Curl);
+    needs::require!(Slow, Program("prometheus"), Curl);
     with_own_clusters_alone(async {
         let dir = tempfile::tempdir().unwrap();
         let few_files = dir.path().join("few-files");

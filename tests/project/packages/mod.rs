@@ -79,7 +79,7 @@ impl Packages {
 
 #[test]
 fn a_release_is_complete_and_its_bytes_repeat() {
-    needs::require!(Program("python3"), Program("git"));
+    needs::require!(Slow, Program("python3"), Program("git"));
     let packages = Packages::make();
     let made = files(&packages.out);
     let mut expected = vec!["SHA256SUMS".to_owned()];
@@ -127,7 +127,7 @@ fn assert_links_work(root: &Path) {
 
 #[test]
 fn packages_have_the_files_that_units_alerts_and_pages_link_to() {
-    needs::require!(Program("python3"), Program("git"), Program("dpkg-deb"));
+    needs::require!(Slow, Program("python3"), Program("git"), Program("dpkg-deb"));
     let packages = Packages::make();
     let package = packages.out.join(format!("quorate_{VERSION}_amd64.deb"));
     let root = packages.temp.path().join("installed");
@@ -170,7 +170,7 @@ fn json(bytes: &[u8]) -> Value {
 
 #[test]
 fn an_image_has_all_programs_and_a_command_that_can_be_replaced() {
-    needs::require!(Program("python3"), Program("git"));
+    needs::require!(Slow, Program("python3"), Program("git"));
     let packages = Packages::make();
     let image = packages.unpacked(&format!("quorate-{VERSION}-linux-arm64-image.tar"));
     let read = |name: &str| json(&fs::read(image.join(name)).unwrap());
@@ -208,7 +208,7 @@ fn an_image_has_all_programs_and_a_command_that_can_be_replaced() {
 
 #[test]
 fn the_manual_and_the_completions_know_every_flag() {
-    needs::require!(Program("python3"), Program("git"));
+    needs::require!(Slow, Program("python3"), Program("git"));
     let packages = Packages::make();
     let name = format!("quorate-{VERSION}-linux-amd64");
     let share = packages.unpacked(&format!("{name}.tar.gz")).join(name).join("share");
@@ -251,7 +251,7 @@ fn the_manual_and_the_completions_know_every_flag() {
 
 #[test]
 fn the_debian_package_keeps_data_and_configuration() {
-    needs::require!(Full, Namespaces("--mount --net"));
+    needs::require!(Slow, Full, Namespaces("--mount --net"));
     needs::require!(Program("python3"), Program("git"), Program("dpkg"));
     let packages = Packages::make();
     let package = packages.out.join(format!("quorate_{VERSION}_amd64.deb"));
@@ -266,7 +266,7 @@ fn the_debian_package_keeps_data_and_configuration() {
 
 #[test]
 fn the_service_runs_under_systemd_and_keeps_its_data() {
-    needs::require!(Full, Namespaces("--mount --net"));
+    needs::require!(Slow, Full, Namespaces("--mount --net"));
     needs::require!(Program("python3"), Program("git"), Program("dpkg"), Program("systemd-nspawn"));
     let packages = Packages::make();
     let package = packages.out.join(format!("quorate_{VERSION}_amd64.deb"));
@@ -283,7 +283,7 @@ fn the_service_runs_under_systemd_and_keeps_its_data() {
 
 #[test]
 fn the_bill_of_materials_lists_what_is_linked() {
-    needs::require!(Program("python3"));
+    needs::require!(Slow, Program("python3"));
     let papers = tempfile::tempdir().unwrap();
     run(Command::new("python3")
         .env("CARGO", env!("CARGO"))
@@ -311,6 +311,7 @@ fn the_bill_of_materials_lists_what_is_linked() {
 
 #[test]
 fn scheduled_backups_keep_the_newest_ten() {
+    needs::require!(Slow);
     let setup = Setup::new(&[]);
     let _member = setup.start();
     let folder = setup.temp.path().join("backups");
