@@ -76,7 +76,15 @@ pub fn heed_signals(command: &mut Command) {
 
 impl Setup {
     pub fn new(args: &[&str]) -> Self {
-        let temp = tempfile::tempdir().unwrap();
+        Setup::in_dir(tempfile::tempdir().unwrap(), args)
+    }
+
+    /// Like [`Setup::new`], but with the files on a real disk.
+    pub fn on_disk(args: &[&str]) -> Self {
+        Setup::in_dir(tempfile::tempdir_in(needs::disk()).unwrap(), args)
+    }
+
+    fn in_dir(temp: tempfile::TempDir, args: &[&str]) -> Self {
         Setup {
             data: temp.path().join("data"),
             temp,

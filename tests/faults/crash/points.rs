@@ -78,7 +78,7 @@ const POINTS: [(&str, By); 44] = [
 
 /// Snapshots and batches of few writes, so that members come past every point often.
 fn options() -> Options {
-    Options::brisk().with(&[
+    Options { is_on_disk: true, ..Options::brisk() }.with(&[
         "--snapshot-count=100",
         "--snapshot-catchup-entries=20",
         "--backend-batch-limit=20",

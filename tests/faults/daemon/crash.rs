@@ -259,7 +259,7 @@ fn crash_again_and_again(crashes: &Crashes) {
     let Crashes { seed, rounds, value_bytes, args, replay } = *crashes;
     println!("CRASH_SEED={seed} CRASH_ROUNDS={rounds}");
     let mut random = Random::new(seed);
-    let setup = Setup::new(args);
+    let setup = Setup::on_disk(args);
     let runtime = runtime();
     let mut writers: Vec<Writer> =
         (0..CLIENTS).map(|number| Writer { number, ..Writer::default() }).collect();

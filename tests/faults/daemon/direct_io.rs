@@ -24,9 +24,8 @@ fn direct_segments(daemon: &Daemon) -> Vec<bool> {
 #[test]
 fn each_restart_may_switch_direct_io() {
     // This engine stores nothing, so every value comes back from the WAL.
-    let disk = tempfile::tempdir_in(needs::disk()).unwrap();
-    let mut setup = Setup::on(disk.path().join("data"), &["--engine=memory"]);
-    let probe = disk.path().join("probe");
+    let mut setup = Setup::on_disk(&["--engine=memory"]);
+    let probe = setup.temp.path().join("probe");
     if File::options()
         .write(true)
         .create_new(true)

@@ -153,7 +153,10 @@ fn check_page(page: &str) {
 #[test]
 fn every_engine_gets_through_and_the_reports_hold_together() {
     needs::require!(Slow);
-    let (dir, out) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (dir, out) = (
+        tempfile::tempdir_in(needs::disk()).unwrap(),
+        tempfile::tempdir_in(needs::disk()).unwrap(),
+    );
     let (json, html) = (out.path().join("a.json"), out.path().join("a.html"));
     let args = format!(
         "engines --quick --keys 300,500 --value-size 32 --duration 50ms --seed 3 --json {} --html {}",
@@ -232,7 +235,7 @@ fn every_engine_gets_through_and_the_reports_hold_together() {
 #[test]
 fn a_report_alone_goes_to_standard_output() {
     needs::require!(Slow);
-    let dir = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir_in(needs::disk()).unwrap();
     let ran = run("engines --engine memory --quick --keys 100 --value-size 8 --json -", dir.path());
     assert!(ran.status.success(), "{ran:?}");
     let report: Value = serde_json::from_slice(&ran.stdout).expect("nothing but the report");
@@ -294,7 +297,10 @@ fn signal(id: i32, signal: nix::sys::signal::Signal) {
 #[test]
 fn an_engine_that_crashes_does_not_end_the_others() {
     needs::require!(Slow);
-    let (dir, out) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (dir, out) = (
+        tempfile::tempdir_in(needs::disk()).unwrap(),
+        tempfile::tempdir_in(needs::disk()).unwrap(),
+    );
     let json = out.path().join("a.json");
     let args =
         format!("engines --quick --engine redb,memory --keys 5000 --json {}", json.display());
@@ -321,7 +327,7 @@ fn an_interruption_ends_cleanly_and_leaves_no_file() {
         ("engines --engine redb --keys 1000000", nix::sys::signal::Signal::SIGINT),
         ("server --engine redb --duration 20s --rounds 20", nix::sys::signal::Signal::SIGTERM),
     ] {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir_in(needs::disk()).unwrap();
         let mut running = Running::start(args, dir.path());
         let child = running.child_at_work(dir.path());
         signal(running.0.id().cast_signed(), at);
@@ -337,7 +343,7 @@ fn an_interruption_ends_cleanly_and_leaves_no_file() {
 #[test]
 fn what_cannot_be_measured_is_refused_before_anything_is_written() {
     needs::require!(Slow);
-    let dir = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir_in(needs::disk()).unwrap();
     for (args, code, error) in [
         ("engines --engine nothing", 2, "--engine nothing: unknown engine; built in are redb"),
         ("engines --keys 500,500", 2, "--keys: 500 is given twice"),
@@ -365,9 +371,12 @@ fn what_cannot_be_measured_is_refused_before_anything_is_written() {
 #[test]
 fn servers_with_each_engine_and_an_etcd_share_one_report() {
     needs::require!(Slow);
-    let data = tempfile::tempdir().unwrap();
+    let data = tempfile::tempdir_in(needs::disk()).unwrap();
     let etcd = Etcd::start(data.path(), &[]);
-    let (dir, out) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (dir, out) = (
+        tempfile::tempdir_in(needs::disk()).unwrap(),
+        tempfile::tempdir_in(needs::disk()).unwrap(),
+    );
     let (json, html) = (out.path().join("a.json"), out.path().join("a.html"));
     let args = format!(
         "server --quick --keys 50 --value-size 16 --clients 20 --versus etcd={} --versus-pid {} \

@@ -37,6 +37,8 @@ pub struct Options {
     pub secure: Option<Secure>,
     /// Whether members dial each other without proxies. No link can be cut then, but a dial costs the test no CPU.
     pub is_direct: bool,
+    /// Whether the members' files have to be on a real disk.
+    pub is_on_disk: bool,
 }
 
 /// The election timeout is so long that a busy machine deposes no leader. So a test may expect each
@@ -53,6 +55,7 @@ impl Default for Options {
             seed: seeded::seed("NET_SEED"),
             secure: None,
             is_direct: false,
+            is_on_disk: false,
         }
     }
 }
@@ -164,7 +167,8 @@ impl Cluster {
 
     /// The members of a new cluster. No member runs yet.
     pub fn prepare(program: Program, n: usize, options: Options) -> Cluster {
-        let dir = tempfile::tempdir().unwrap();
+        let parent = if options.is_on_disk { needs::disk() } else { std::env::temp_dir() };
+        let dir = tempfile::tempdir_in(parent).unwrap();
         let net = Net::new(options.seed);
         let mut cluster = Cluster { program, options, members: Vec::new(), net, dir };
         for _ in 0..n {
