@@ -12,6 +12,7 @@ mod messages;
 mod protocol;
 mod server;
 mod settings;
+mod unstable;
 
 #[test]
 fn cargo_features_stay() {
