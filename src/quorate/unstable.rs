@@ -46,6 +46,7 @@ pub mod actors {
 
 #[doc(hidden)]
 pub mod core {
+    pub use quorate_core::apply::membership_recovery;
     pub use quorate_core::cluster::*;
     pub use quorate_core::policy::*;
     pub use quorate_core::*;

@@ -13,6 +13,7 @@
 //! all. [`StateMachine::now`] is the time from which replies of the v2 API count remaining seconds.
 
 mod execute;
+pub mod membership_recovery;
 mod outcome;
 mod stored;
 

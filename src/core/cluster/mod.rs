@@ -3,6 +3,5 @@
 pub mod cluster_version;
 pub mod downgrade;
 pub mod membership;
-pub mod membership_recovery;
 pub mod reconfig;
 pub mod storage_version;

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use engine_api::EngineError;
+use quorate_core::apply::membership_recovery::FromLogError;
 use quorate_core::bbolt::{BboltError, DigestError};
-use quorate_core::cluster::membership_recovery::FromLogError;
 use quorate_core::mvcc::ReadError;
 
 use super::compare::Difference;

@@ -17,11 +17,11 @@ use std::sync::Arc;
 
 use engine_api::{Durability, Engine, EngineError, Table, View};
 use quorate_config::{Config, Url};
+use quorate_core::apply::membership_recovery::{self, FromLogError, Votes};
 use quorate_core::apply::{RestoredMachine, StateMachine, StoredState};
 use quorate_core::cluster::membership::{
     ETCD_VERSION, Membership, REPLACE_MEMBER, Version, server_version,
 };
-use quorate_core::cluster::membership_recovery::{self, FromLogError, Votes};
 use quorate_core::cluster::storage_version::STORAGE_VERSION;
 use quorate_core::lease::min_ttl;
 use quorate_core::mvcc::saved_index::SavePoint;

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use engine_api::{Batch, Table, View};
 use quorate_core::apply::StoredState;
+use quorate_core::apply::membership_recovery::{self, Votes};
 use quorate_core::cluster::membership::Membership;
-use quorate_core::cluster::membership_recovery::{self, Votes};
 use quorate_core::cluster::storage_version::STORAGE_VERSION;
 use quorate_core::snap::db_name;
 use quorate_core::types::{ClusterId, MemberId};
