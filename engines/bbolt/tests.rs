@@ -270,6 +270,7 @@ fn only_the_owner_may_use_the_files() {
 
 #[test]
 fn random_operations_match_a_mirrored_model() {
+    needs::require!(Slow);
     engine_conformance::cases::random_operations_match_the_model(|dir: &Path| {
         Mirror::new(open_small(dir, false), Model::default())
     });
@@ -277,6 +278,7 @@ fn random_operations_match_a_mirrored_model() {
 
 #[test]
 fn small_caches_change_nothing() {
+    needs::require!(Slow);
     engine_conformance::cases::commits_and_reads_go_on_during_reclaim(|dir: &Path| {
         synced(dir, &small(false))
     });
@@ -398,11 +400,13 @@ fn power_loss_keeps_what_was_durable(sync_freelist: bool) {
 
 #[test]
 fn power_loss_at_any_operation_keeps_what_was_durable() {
+    needs::require!(Slow);
     power_loss_keeps_what_was_durable(false);
 }
 
 #[test]
 fn power_loss_at_any_operation_with_a_freelist_keeps_what_was_durable() {
+    needs::require!(Slow);
     power_loss_keeps_what_was_durable(true);
 }
 
@@ -440,6 +444,7 @@ fn cached(record: &[DiskOp], dir: &Path) -> Option<usize> {
 /// system's cache, until the power fails.
 #[test]
 fn power_loss_after_a_kill_keeps_what_was_durable() {
+    needs::require!(Slow);
     let seed = seed();
     let mut rng = Rng::new(seed);
     let (dir, crashed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -838,11 +843,13 @@ fn damage_is_reported(sync_freelist: bool) {
 
 #[test]
 fn damage_is_reported_or_harmless() {
+    needs::require!(Slow);
     damage_is_reported(false);
 }
 
 #[test]
 fn damage_with_a_freelist_is_reported_or_harmless() {
+    needs::require!(Slow);
     damage_is_reported(true);
 }
 
@@ -1007,6 +1014,7 @@ fn no_branch_is_left_with_a_single_child() {
 /// Many random trees of keys of which few fit into a branch.
 #[test]
 fn deep_trees_stay_in_order_under_deletes_of_runs() {
+    needs::require!(Slow);
     let seed = seed();
     let mut rng = Rng::new(seed);
     let dir = tempfile::tempdir().unwrap();
@@ -1041,6 +1049,7 @@ fn deep_trees_stay_in_order_under_deletes_of_runs() {
 
 #[test]
 fn trees_stay_in_order_under_random_changes() {
+    needs::require!(Slow);
     for sync_freelist in [false, true] {
         let seed = seed();
         let mut rng = Rng::new(seed);

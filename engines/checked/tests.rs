@@ -165,6 +165,7 @@ fn inject(rig: &Rig, rng: &mut Rng, table: Table, fault: Fault) -> Bytes {
 
 #[test]
 fn no_fault_in_any_table_passes_a_read_and_no_commit_hides_it() {
+    needs::require!(Slow);
     use Fault::*;
     let faults = [ValueBit, KeyBit, Missing, Extra, Stale, StaleWithNodes];
     for seed in 0..600 {
@@ -232,6 +233,7 @@ fn a_lost_commit_or_table_is_not_taken_for_an_older_engine() {
 
 #[test]
 fn a_migration_goes_on_beside_commits_and_after_a_restart_at_each_step() {
+    needs::require!(Slow);
     for seed in 0..10 {
         let rng = &mut Rng::new(seed);
         let mut rig = Rig::new(&random_batch(rng, &Table::ALL, 1000));

@@ -53,6 +53,14 @@ pub use model::Model;
 pub use numbered::{check_numbered, numbered, numbered_value};
 pub use spawn::undisturbed;
 
+/// Whether this is a quick run of Quorate's own tests, whose runner sets `TEST_SKIPS`. Other
+/// projects always run every case.
+#[doc(hidden)]
+#[track_caller]
+pub fn skips_slow_cases() -> bool {
+    std::env::var_os("TEST_SKIPS").is_some() && !needs::Need::Slow.is_met()
+}
+
 /// Returns an engine's options with these values, and the defaults for all others.
 ///
 /// # Panics
@@ -88,7 +96,7 @@ macro_rules! suite {
     (@files $open:expr, $(#[$skip:meta])?) => {
         $crate::suite!(@case $open, durable_survives_reopening $(#[$skip])?);
         $crate::suite!(@case $open, buffered_before_durable_survives_reopening $(#[$skip])?);
-        $crate::suite!(@case $open, random_operations_with_reopening $(#[$skip])?);
+        $crate::suite!(@slow $open, random_operations_with_reopening $(#[$skip])?);
         $crate::suite!(@case $open, reclaimed_state_survives_reopening $(#[$skip])?);
 
         $crate::suite!(@crash $open, $(#[$skip])?);
@@ -97,6 +105,9 @@ macro_rules! suite {
         #[test]
         $(#[$skip])?
         fn kill_keeps_what_was_acknowledged() {
+            if $crate::skips_slow_cases() {
+                return;
+            }
             $crate::crash::kill_keeps_what_was_acknowledged(
                 module_path!(),
                 $crate::undisturbed($open),
@@ -106,6 +117,9 @@ macro_rules! suite {
         #[test]
         $(#[$skip])?
         fn power_loss_keeps_what_was_durable() {
+            if $crate::skips_slow_cases() {
+                return;
+            }
             $crate::power_loss::power_loss_keeps_what_was_durable(
                 module_path!(),
                 $crate::undisturbed($open),
@@ -141,13 +155,22 @@ macro_rules! suite {
         $crate::suite!(@case $open, large_batches_apply_whole);
         $crate::suite!(@case $open, appends_mix_with_other_writes);
         $crate::suite!(@case $open, empty_batches_commit);
-        $crate::suite!(@case $open, random_operations_match_the_model);
+        $crate::suite!(@slow $open, random_operations_match_the_model);
         $crate::suite!(@case $open, sizes_follow_the_content);
         $crate::suite!(@case $open, reclaim_gives_space_back);
         $crate::suite!(@case $open, reclaim_of_an_empty_engine);
         $crate::suite!(@case $open, view_outlives_reclaim);
-        $crate::suite!(@case $open, commits_and_reads_go_on_during_reclaim);
+        $crate::suite!(@slow $open, commits_and_reads_go_on_during_reclaim);
         $crate::suite!(@case $open, cancelled_reclaim_changes_nothing);
+    };
+    (@slow $open:expr, $name:ident $(#[$skip:meta])?) => {
+        #[test]
+        $(#[$skip])?
+        fn $name() {
+            if !$crate::skips_slow_cases() {
+                $crate::cases::$name($crate::undisturbed($open));
+            }
+        }
     };
     (@case $open:expr, $name:ident $(#[$skip:meta])?) => {
         #[test]

@@ -88,6 +88,7 @@ fn only_the_owner_may_use_the_files() {
 
 #[test]
 fn random_operations_match_a_mirrored_model() {
+    needs::require!(Slow);
     engine_conformance::cases::random_operations_match_the_model(|dir: &Path| {
         Mirror::new(open_small(dir), Model::default())
     });
@@ -97,6 +98,7 @@ fn random_operations_match_a_mirrored_model() {
 /// show such a batch.
 #[test]
 fn views_show_whole_batches_while_tables_are_written() {
+    needs::require!(Slow);
     const KEYS: u64 = 100;
     let dir = tempfile::tempdir().unwrap();
     let engine = open_small(dir.path());
@@ -203,6 +205,7 @@ fn short_lives_do_not_pile_up_journals() {
 /// of the journal. Recovery restores the state after a whole batch, never before the last durable batch.
 #[test]
 fn torn_ends_of_the_journal_are_cut_between_batches() {
+    needs::require!(Slow);
     const SECTOR: usize = 512;
     let seed = std::env::var("ENGINE_SEED").map_or(1, |seed| seed.parse().unwrap());
     eprintln!("seed {seed}; repeat with ENGINE_SEED={seed}");
@@ -470,6 +473,7 @@ fn the_beginning_of_a_journal_is_given_back() {
 /// Opening reads all journals, so they must not pile up, also when some tables are hardly written to.
 #[test]
 fn journals_go_once_the_tables_hold_all_of_them() {
+    needs::require!(Slow);
     let dir = tempfile::tempdir().unwrap();
     let engine = open_small(dir.path());
     engine.commit(&numbered(1), Durability::Buffered).unwrap();
@@ -530,6 +534,7 @@ fn compressed_tables_take_less() {
 
 #[test]
 fn space_really_returns() {
+    needs::require!(Slow);
     let dir = tempfile::tempdir().unwrap();
     let engine = open_small(dir.path());
     let key = |n: u64| n.to_be_bytes().to_vec();

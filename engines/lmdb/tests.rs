@@ -50,6 +50,7 @@ fn only_the_owner_may_use_the_files() {
 
 #[test]
 fn random_operations_match_a_mirrored_model() {
+    needs::require!(Slow);
     engine_conformance::cases::random_operations_match_the_model(|dir: &Path| {
         Mirror::new(open(dir), Model::default())
     });
@@ -57,6 +58,7 @@ fn random_operations_match_a_mirrored_model() {
 
 #[test]
 fn small_buffers_change_nothing() {
+    needs::require!(Slow);
     let small = options(&ABOUT, &[(BUFFER_BYTES, "65536"), (READ_AHEAD, "false")]);
     let open = |dir: &Path| Lmdb::open(dir, &small).unwrap();
     engine_conformance::cases::random_operations_with_reopening(open);
@@ -102,6 +104,7 @@ fn kill_leaves_the_last_durable_commit() {
 /// commits left it.
 #[test]
 fn power_loss_keeps_what_was_durable() {
+    needs::require!(Slow);
     const SECTOR: usize = 512;
     let seed = std::env::var("ENGINE_SEED").map_or(1, |seed| seed.parse().unwrap());
     let mut rng = Rng::new(seed);
@@ -232,6 +235,7 @@ fn keys_as_long_as_a_page_allows_are_kept() {
 
 #[test]
 fn huge_values_are_kept() {
+    needs::require!(Slow);
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());
     let value = Bytes::from(Rng::new(1).bytes(120 << 20));

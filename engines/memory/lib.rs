@@ -182,6 +182,7 @@ mod tests {
 
     #[test]
     fn random_operations_match_a_mirrored_model() {
+        needs::require!(Slow);
         engine_conformance::cases::random_operations_match_the_model(|_: &Path| {
             Mirror::new(Memory::new(), Model::default())
         });

@@ -205,6 +205,7 @@ mod tests {
 
     #[test]
     fn only_committed_entries_are_returned_while_the_segments_grow_byte_by_byte() {
+        needs::require!(Slow);
         let (dir, mut encoder) = (tempfile::tempdir().unwrap(), Encoder::new(0));
         let (mut first, mut second) = (Vec::new(), Vec::new());
         append(&mut encoder, &[(1, 1), (2, 1), (3, 1), (4, 1)], 2, &mut first);

@@ -134,7 +134,7 @@ fn etcd_directory() -> (TempDir, PathBuf, String) {
 
 #[test]
 fn the_files_of_etcd_are_read() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     let (_temp, data_dir, lease) = etcd_directory();
     let lease = i64::from_str_radix(&lease, 16).unwrap();
 
@@ -180,7 +180,7 @@ fn the_files_of_etcd_are_read() {
 
 #[test]
 fn a_log_of_etcd_is_continued_and_etcd_takes_it_back() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     let (_temp, data_dir, _) = etcd_directory();
     let wal = wal_dir(&data_dir);
     let (mut log, recovered) = open_wal(&wal).unwrap();
@@ -212,7 +212,7 @@ fn a_log_of_etcd_is_continued_and_etcd_takes_it_back() {
 
 #[test]
 fn etcd_restores_and_serves_a_snapshot_that_we_wrote() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     let (temp, data_dir, _) = etcd_directory();
     let original = db_file(&data_dir);
     let content = read_db(&original);
@@ -274,7 +274,7 @@ fn etcd_restores_and_serves_a_snapshot_that_we_wrote() {
 
 #[test]
 fn etcd_starts_from_a_directory_that_we_wrote() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     const MEMBER: u64 = 0xfedc_ba98_7654_3210;
     const CLUSTER: u64 = 0x1122_3344_5566_7788;
     const SNAPSHOT: u64 = 10;
@@ -417,7 +417,7 @@ fn etcd_starts_from_a_directory_that_we_wrote() {
 
 #[test]
 fn etcd_reads_our_repaired_log_and_refuses_what_we_refuse() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     let (temp, data_dir, _) = etcd_directory();
     let wal = wal_dir(&data_dir);
     let segment = wal.join("0000000000000000-0000000000000000.wal");

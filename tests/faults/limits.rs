@@ -35,6 +35,7 @@ fn pings_without_a_stream_end_the_connection() {
 
 #[test]
 fn pings_with_a_stream_may_come_as_often_as_configured() {
+    needs::require!(Slow);
     for program in &programs() {
         let server = Server::start(program, &["--grpc-keepalive-min-time=100ms"]);
         let mut raw = Raw::connect(server.addr);
@@ -138,7 +139,7 @@ fn concurrent_streams_are_as_many_as_configured() {
 
 #[test]
 fn idle_connections_and_streams_cost_little() {
-    needs::require!(OpenFiles(2048));
+    needs::require!(Slow, OpenFiles(2048));
     let server = Server::start(QUORATE, &[]);
     server.assert_serves();
     let before = server.resident_bytes();
@@ -185,6 +186,7 @@ fn a_header_flood_ends_its_connection() {
 
 #[test]
 fn streams_opened_and_reset_at_once_do_no_harm() {
+    needs::require!(Slow);
     let server = Server::start(QUORATE, &[]);
     server.assert_serves();
     let before = server.resident_bytes();
@@ -208,6 +210,7 @@ fn streams_opened_and_reset_at_once_do_no_harm() {
 
 #[test]
 fn a_burst_of_cancelled_calls_is_no_attack() {
+    needs::require!(Slow);
     let server = Server::start(QUORATE, &[]);
     let mut raw = Raw::connect(server.addr);
     let mut burst = Vec::new();
@@ -308,6 +311,7 @@ fn text_that_is_none_is_refused() {
 
 #[test]
 fn a_message_that_unpacks_to_too_much_is_refused() {
+    needs::require!(Slow);
     let server = Server::start(QUORATE, &[]);
     server.assert_serves();
     let before = server.resident_bytes();
@@ -380,6 +384,7 @@ fn unacknowledged(raw: &Raw) -> Option<u32> {
 /// The responses of a turn leave together. A socket that takes no more must not keep those of others back.
 #[test]
 fn a_full_socket_holds_up_no_other_connection_of_its_thread() {
+    needs::require!(Slow);
     const VALUES: usize = 20;
     let server = Server::start(QUORATE, &["--transport-threads=1"]);
     put_great_values(&server, VALUES);
@@ -428,6 +433,7 @@ fn a_watch_stream_counts_before_its_first_request() {
 
 #[test]
 fn clients_that_do_not_read_hold_up_nobody() {
+    needs::require!(Slow);
     const VALUES: usize = 60;
     let mut server = Server::start(QUORATE, &[]);
     put_great_values(&server, VALUES);

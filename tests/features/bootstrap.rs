@@ -447,6 +447,7 @@ fn versions_and_learners_are_checked_before_joining() {
 /// A cluster that has no leader still tells who its members are.
 #[test]
 fn who_waits_for_the_log_of_its_cluster_says_so() {
+    needs::require!(Slow);
     let setup = Setup::new();
     let (_fake, initial) = full_fake(&setup, "3.7.0", None, false);
     let process = setup.quorate(&[&initial, "--initial-cluster-state=existing"]);
@@ -616,6 +617,7 @@ fn stop_local(process: Process) {
 
 #[test]
 fn a_local_cluster_serves_and_goes_on_with_its_data() {
+    needs::require!(Slow);
     let local = Local { temp: tempfile::tempdir().unwrap(), ports: free() };
     let process = local.start(&["--engines=redb,memory,redb", "--", "--log-level=info"]);
     local.all_ready(&process);
@@ -668,6 +670,7 @@ fn a_local_cluster_serves_and_goes_on_with_its_data() {
 
 #[test]
 fn a_member_that_joins_a_running_cluster_serves_its_data() {
+    needs::require!(Slow);
     let first = Setup::new();
     let alone = format!("--initial-cluster=m={}", first.peer_url());
     let leader = first.quorate(&[&alone]);

@@ -82,7 +82,7 @@ fn wait_named(server: SocketAddr, expected: &[&str]) {
 
 #[test]
 fn members_of_both_kinds_meet_in_a_directory_of_an_old_etcd() {
-    needs::require!(Etcd34, Curl);
+    needs::require!(Slow, Etcd34, Curl);
     let dir = Setup::new(&[]);
     let own = format!("--initial-cluster=service=http://{}", dir.peer);
     let _service = etcd(
@@ -133,6 +133,7 @@ fn members_of_both_kinds_meet_in_a_directory_of_an_old_etcd() {
 
 #[test]
 fn three_members_meet_through_a_service_and_the_fourth_machine_becomes_a_proxy() {
+    needs::require!(Slow);
     let mut service = Setup::new(&["--enable-v2"]);
     service.args.push(format!("--discovery-service=http://{}", service.client));
     let _service = service.start();
@@ -152,7 +153,7 @@ fn three_members_meet_through_a_service_and_the_fourth_machine_becomes_a_proxy()
 
 #[test]
 fn an_etcd_that_waits_at_a_service_hears_of_nothing_but_members() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     let mut service = Setup::new(&["--enable-v2"]);
     service.args.push(format!("--discovery-service=http://{}", service.client));
     let _service = service.start();
@@ -173,6 +174,7 @@ fn an_etcd_that_waits_at_a_service_hears_of_nothing_but_members() {
 
 #[test]
 fn members_of_both_kinds_meet_below_a_key_of_another_cluster() {
+    needs::require!(Slow);
     let service = Setup::new(&[]);
     let running = service.start();
     let discovery = vec![
@@ -219,6 +221,7 @@ fn members_of_both_kinds_meet_below_a_key_of_another_cluster() {
 
 #[test]
 fn a_member_may_restart_during_the_discovery_but_not_return_without_its_data() {
+    needs::require!(Slow);
     let mut service = Setup::new(&["--enable-v2"]);
     service.args.push(format!("--discovery-service=http://{}", service.client));
     let _service = service.start();

@@ -154,6 +154,7 @@ fn a_used_stream_id_ends_the_connection() {
 
 #[test]
 fn twelve_thousand_watch_streams_open_at_once() {
+    needs::require!(Slow);
     let (_server, mut raw) = connect();
     open_window(&mut raw, 0);
     let streams = || (1..).step_by(2).take(12_000);
@@ -170,6 +171,7 @@ fn twelve_thousand_watch_streams_open_at_once() {
 
 #[test]
 fn short_requests_may_pile_up_behind_unread_responses() {
+    needs::require!(Slow);
     const REQUESTS: usize = 30_000;
     let renewal = message(1, &pb::LeaseKeepAliveRequest { id: 7 }, false);
     for (path, request) in [(KEEP_ALIVE, renewal), (WATCH, message(1, &watch_all(0), false))] {
@@ -184,6 +186,7 @@ fn short_requests_may_pile_up_behind_unread_responses() {
 
 #[test]
 fn data_that_crosses_refusals_is_ignored() {
+    needs::require!(Slow);
     // A unary call ends its stream with its message. A watch leaves it open, and resets it once it has the refusal.
     for is_unary in [true, false] {
         let (_server, mut raw) = connect();

@@ -149,6 +149,7 @@ fn a_single_member_is_not_talked_into_losing_its_quorum() {
 
 #[test]
 fn members_join_as_learners_are_promoted_and_removed() {
+    needs::require!(Slow);
     run(async {
         let mut cluster = Cluster::start(Program::Quorate, 3, Options::default()).await;
         let leader = cluster.leader().await;
@@ -258,6 +259,7 @@ fn leadership_is_moved_and_handed_over() {
 
 #[test]
 fn leases_are_kept_alive_through_any_member() {
+    needs::require!(Slow);
     run(async {
         let mut cluster = Cluster::start(Program::Quorate, 3, Options::stock()).await;
         let leader = cluster.leader().await;

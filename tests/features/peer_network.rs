@@ -629,6 +629,7 @@ fn what_cannot_be_delivered_is_reported() {
 
 #[test]
 fn a_stream_that_nobody_reads_fills_up_and_is_replaced() {
+    needs::require!(Slow);
     run(async {
         let (listener, url) = listening();
         let away = nobody();
@@ -1174,7 +1175,7 @@ fn a_real_etcd_sends_its_log_and_takes_proposals() {
 
 #[test]
 fn a_real_etcd_sends_a_snapshot_to_who_is_too_far_behind() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     run(async {
         let etcd = Etcd::start();
         // etcd keeps 5000 entries behind a snapshot.

@@ -175,6 +175,7 @@ async fn traced(kind: Kind, port: u16, rate: &str) -> Member {
 
 #[tokio::test]
 async fn a_put_is_followed_through_the_member() {
+    needs::require!(Slow);
     let mut collector = Collector::start();
     let member = traced(Kind::Redb, collector.port, "0").await;
     let mut api = member.api();
@@ -229,6 +230,7 @@ async fn a_put_is_followed_through_the_member() {
 
 #[tokio::test]
 async fn the_address_of_the_collector_may_be_any_endpoint() {
+    needs::require!(Slow);
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("otlp");
     let unix = tokio::net::UnixListener::bind(&socket).unwrap();
@@ -280,6 +282,7 @@ async fn calls_begin_traces_of_their_own_and_the_last_are_sent_at_the_end() {
 
 #[tokio::test]
 async fn spans_are_sent_again_to_a_collector_that_was_unavailable() {
+    needs::require!(Slow);
     let mut collector = Collector::refusing(2);
     let member = traced(Kind::Memory, collector.port, "0").await;
     let mut put = within(SAMPLED, put_of("k"));
@@ -290,6 +293,7 @@ async fn spans_are_sent_again_to_a_collector_that_was_unavailable() {
 
 #[tokio::test]
 async fn a_share_of_the_calls_without_a_valid_parent_is_sampled() {
+    needs::require!(Slow);
     let mut collector = Collector::start();
     let member = traced(Kind::Memory, collector.port, "250000").await;
     let mut api = member.api();
@@ -313,6 +317,7 @@ async fn a_share_of_the_calls_without_a_valid_parent_is_sampled() {
 
 #[tokio::test]
 async fn a_missing_collector_costs_only_the_spans() {
+    needs::require!(Slow);
     let member = traced(Kind::Memory, free_port(), "1000000").await;
     member.api().put("a", "1").await;
     let log = member.scratch().join("log");
@@ -327,6 +332,7 @@ async fn a_missing_collector_costs_only_the_spans() {
 /// A leader proposes the end of nodes with a TTL until its process ends.
 #[test]
 fn a_log_stays_open_while_a_member_that_stops_waits_for_its_collector() {
+    needs::require!(Slow);
     // Connections come about, and nobody answers.
     let collector = free_listener();
     let setup = Setup::new(&[

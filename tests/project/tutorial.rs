@@ -193,7 +193,7 @@ impl Drop for Shell {
 
 #[test]
 fn the_commands_print_what_the_page_shows() {
-    needs::require!(Program("bash"));
+    needs::require!(Slow, Program("bash"));
     let addresses: [SocketAddr; 6] = std::array::from_fn(|_| free_address());
     let steps = steps(&page_for(&addresses));
     assert!(steps.iter().any(|step| matches!(step, Step::Open(_))), "no link to the console");

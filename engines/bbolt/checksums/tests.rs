@@ -64,6 +64,7 @@ fn assert_corrupt<T>(result: Result<T, EngineError>) {
 
 #[test]
 fn no_random_fault_is_silent() {
+    needs::require!(Slow);
     let seed = seed();
     let mut rng = Rng::new(seed);
     for sync_freelist in [false, true] {
@@ -216,6 +217,7 @@ fn deleted_checksums_are_rebuilt_between_commits() {
 
 #[test]
 fn a_scrub_reads_all_pages_in_use_and_lets_commits_and_reclaims_go_on() {
+    needs::require!(Slow);
     let mut rng = Rng::new(seed());
     for sync_freelist in [false, true] {
         let dir = tempdir().unwrap();

@@ -245,18 +245,20 @@ fn status_of_copy(data_dir: &Path, temp: &Path) -> (u32, u64) {
 
 #[test]
 fn etcd_and_the_engine_go_on_with_each_others_file() {
+    needs::require!(Slow);
     turn_about(false);
 }
 
 #[test]
 fn etcd_and_the_engine_go_on_with_each_others_file_and_freelist() {
+    needs::require!(Slow);
     turn_about(true);
 }
 
 /// bbolt accepts a file that the engine has created, filled and emptied.
 #[test]
 fn what_the_engine_makes_is_accepted() {
-    needs::require!(Etcd34, Program("kill"));
+    needs::require!(Slow, Etcd34, Program("kill"));
     let _alone = ALONE.lock();
     for sync_freelist in [false, true] {
         let temp = tempfile::tempdir().unwrap();

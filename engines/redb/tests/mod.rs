@@ -49,6 +49,7 @@ fn only_the_owner_may_use_the_files() {
 
 #[test]
 fn random_operations_match_a_mirrored_model() {
+    needs::require!(Slow);
     engine_conformance::cases::random_operations_match_the_model(|dir: &Path| {
         Mirror::new(open(dir), Model::default())
     });
@@ -56,6 +57,7 @@ fn random_operations_match_a_mirrored_model() {
 
 #[test]
 fn small_caches_change_nothing() {
+    needs::require!(Slow);
     engine_conformance::cases::commits_and_reads_go_on_during_reclaim(|dir: &Path| {
         Redb::open(dir, &small()).unwrap()
     });
@@ -88,6 +90,7 @@ fn opening_after_a_kill_walks_nothing_and_finds_the_last_durable_commit() {
 /// sectors.
 #[test]
 fn power_loss_keeps_what_was_durable() {
+    needs::require!(Slow);
     const SECTOR: usize = 512;
     let seed = std::env::var("ENGINE_SEED").map_or(1, |seed| seed.parse().unwrap());
     let mut rng = Rng::new(seed);
@@ -358,6 +361,7 @@ fn truncated_and_overwritten_files_are_corrupt() {
 /// before it.
 #[test]
 fn buffered_commits_leave_little_for_the_next_sync() {
+    needs::require!(Slow);
     let dir = tempfile::tempdir().unwrap();
     let engine = Redb::open(dir.path(), &small()).unwrap();
     for n in 0..60_u8 {

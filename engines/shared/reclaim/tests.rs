@@ -94,6 +94,7 @@ fn copier(turn: &ReclaimLock) -> Copier<'_> {
 
 #[test]
 fn a_copy_is_equal_whatever_is_committed_meanwhile() {
+    needs::require!(Slow);
     let slices = Cell::new(0);
     for seed in 1..=30 {
         let context = format!("seed {seed}");

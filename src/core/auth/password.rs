@@ -107,6 +107,7 @@ mod tests {
 
     #[test]
     fn a_password_in_the_clear_is_hashed_alike_by_all_members() {
+        needs::require!(Slow);
         let stored = chosen("pw", "", &SALT).unwrap();
         assert_eq!(chosen("pw", "", &SALT), Ok(stored.clone()));
         let text = std::str::from_utf8(&stored).unwrap();

@@ -81,6 +81,7 @@ fn sample(random: &mut Random, buckets: usize, pairs: usize, value_max: usize) -
 
 #[test]
 fn what_is_written_is_read() {
+    needs::require!(Slow);
     let mut random = Random::new(7);
     for round in 0..60 {
         let (buckets, pairs, value_max) =
@@ -299,6 +300,7 @@ fn pages_that_lie_over_each_other_are_not_all_read() {
 
 #[test]
 fn no_mutation_makes_the_reader_panic_or_loop() {
+    needs::require!(Slow);
     let mut random = Random::new(11);
     // A tree of two levels, a small bucket, and a bucket with a value over several pages.
     let content = Content::from([

@@ -346,6 +346,7 @@ mod tests {
     /// chunks.
     #[test]
     fn long_histories_and_long_keys_make_no_long_pieces() {
+        needs::require!(Slow);
         let (mut store, mut leases) = (Store::default(), LeaseTable::new(1));
         leases.grant(LeaseId(5), 60).unwrap();
         for n in 0..100 {

@@ -15,6 +15,7 @@ const BYTES_MAX: u64 = 100;
 
 #[test]
 fn a_key_takes_at_most_100_bytes_in_any_order() {
+    needs::require!(Slow);
     let scattered = |n: u64| n.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let shapes: [&dyn Fn(u64) -> String; 3] = [
         &|n| format!("key-{n:012}"),

@@ -22,6 +22,7 @@ fn check(what: &str, before: usize, payload: usize, max: usize) {
 
 #[test]
 fn a_key_takes_little_beside_its_path_and_its_value() {
+    needs::require!(Slow);
     let before = held();
     let mut store = Store::new();
     let mut payload = 0;

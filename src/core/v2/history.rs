@@ -156,6 +156,7 @@ mod tests {
 
     #[test]
     fn large_values_shorten_the_past() {
+        needs::require!(Slow);
         let (mut store, now) = (Store::new(), Timestamp(0));
         let value = Value::from(&vec![b'x'; 1 << 20][..]);
         for _ in 0..100 {

@@ -611,6 +611,7 @@ mod tests {
 
     #[test]
     fn a_long_text_is_read_in_parts() {
+        needs::require!(Slow);
         let mut store = Store::new();
         for n in 0..3000 {
             let times = if n % 1000 == 0 { PIECE_BYTES / 8 } else { 20 };

@@ -353,6 +353,7 @@ mod tests {
 
     #[test]
     fn finds_what_a_walk_over_all_watchers_finds() {
+        needs::require!(Slow);
         for seed in 0..10 {
             let mut random = Rng::with_seed(seed);
             let mut index = Index::new(&mut random);

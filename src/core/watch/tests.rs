@@ -1305,6 +1305,7 @@ impl Model {
 
 #[test]
 fn every_watcher_is_sent_what_the_whole_history_holds_for_it() {
+    needs::require!(Slow);
     let seeds = match std::env::var("WATCH_SEED") {
         Ok(seed) => vec![seed.parse().expect("WATCH_SEED is a number")],
         Err(_) => (0..50).collect(),

@@ -288,6 +288,7 @@ impl Greedy {
 
 #[tokio::test(start_paused = true)]
 async fn a_client_that_uses_all_its_windows_at_once_stays_connected() {
+    needs::require!(Slow);
     for (calls, length, frame_bytes) in [(150, 1_000_000, PAYLOAD_MAX), (3, 300_000, 3)] {
         let (io, far) = tokio::io::duplex(1 << 16);
         let budget = budget();

@@ -127,6 +127,7 @@ fn a_torn_line_starts_again_in_a_file_that_was_emptied() {
 
 #[test]
 fn a_strict_log_bounds_the_lines_that_it_cannot_refuse() {
+    needs::require!(Slow);
     let (rig, key) = (Rig::new(0, true), [b'k'; 1000]);
     (0..500).for_each(|_| rig.record(Class::Always, &[&key[..]; 40]).finish(Outcome::Ok));
     assert!(rig.text().len().abs_diff(BACKLOG_MAX) < LINE_MAX);
@@ -134,6 +135,7 @@ fn a_strict_log_bounds_the_lines_that_it_cannot_refuse() {
 
 #[test]
 fn lines_beyond_the_backlog_are_counted_in_a_gap() {
+    needs::require!(Slow);
     let (rig, key) = (Rig::new(0, false), [b'k'; 1000]);
     for _ in 0..500 {
         let mut record = rig.record(Class::Always, &[&key[..]; 40]);
@@ -148,6 +150,7 @@ fn lines_beyond_the_backlog_are_counted_in_a_gap() {
 
 #[test]
 fn a_strict_log_refuses_new_requests_and_keeps_the_lines_of_all_others() {
+    needs::require!(Slow);
     let (rig, key) = (Rig::new(0, true), [b'k'; 1000]);
     let mut under_way: Vec<_> =
         (0..500).map(|_| rig.record(Class::Always, &[&key[..]; 40])).collect();
@@ -216,6 +219,7 @@ fn the_longest_line_is_within_the_bound_and_shows_changes_first() {
 
 #[test]
 fn the_keys_of_a_huge_lease_are_listed_up_to_a_bound_and_all_counted() {
+    needs::require!(Slow);
     let rig = Rig::new(usize::MAX, false);
     let mut record = rig.record(Class::Always, &[]);
     record.subject.ended_lease(&vec![vec![b'k'; 1000].into(); 20_000]);

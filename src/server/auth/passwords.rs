@@ -269,6 +269,7 @@ mod tests {
 
     #[test]
     fn who_does_not_exist_takes_as_long_to_refuse() {
+        needs::require!(Slow);
         // At this cost, the hashes take far longer than everything else in the test.
         let passwords = Passwords::with_threads(1, 8);
         let hash = stored(CLEAR, 8);

@@ -506,6 +506,7 @@ async fn revoked_certificates_are_refused_wherever_they_stand() {
 
 #[tokio::test]
 async fn the_revocation_list_is_read_again_and_nobody_passes_without_it() {
+    needs::require!(Slow);
     let mut rig = Rig::demanding();
     let [alice, bob] = ["alice", "bob"].map(|name| rig.ca.issue(&Leaf::client(name)));
     rig.revoke(&rig.ca.revoke(&[]));
@@ -587,6 +588,7 @@ async fn sessions_are_resumed_but_not_past_what_changed() {
 
 #[tokio::test]
 async fn certificate_and_key_are_replaced_while_connections_stand() {
+    needs::require!(Slow);
     let rig = Rig::new();
     let server = rig.server();
     let client = Arc::new(client(&rig.ca, None));
@@ -650,6 +652,7 @@ async fn a_file_is_unusable_until_the_old_one_is_back() {
 
 #[tokio::test]
 async fn cas_are_replaced_while_connections_stand() {
+    needs::require!(Slow);
     let rig = Rig::demanding();
     let server = rig.server();
     let new = Authority::new("the next root");

@@ -133,6 +133,7 @@ mod tests {
     /// Appends of every length and at every place in a block, among the other uses of a file.
     #[test]
     fn a_file_holds_what_was_appended() {
+        needs::require!(Slow);
         let dir = tempfile::tempdir().unwrap();
         for seed in 0..4 {
             let (path, mut random) = (dir.path().join("log"), fastrand::Rng::with_seed(seed));

@@ -149,6 +149,7 @@ fn a_snapshot_replaces_the_target_of_a_symlinked_db() {
 
 #[test]
 fn a_crash_at_any_step_leaves_the_old_engine_or_the_new_one() {
+    needs::require!(Slow);
     let mut seen = Vec::new();
     for halt in 0.. {
         let dir = tempfile::tempdir().unwrap();
@@ -195,6 +196,7 @@ fn a_crash_at_any_step_leaves_the_old_engine_or_the_new_one() {
 
 #[test]
 fn a_crash_at_any_step_leaves_the_file_of_an_engine_that_shares_its_directory() {
+    needs::require!(Slow);
     let mut seen = Vec::new();
     for halt in 0.. {
         let dir = tempfile::tempdir().unwrap();

@@ -140,6 +140,7 @@ mod tests {
 
     #[test]
     fn every_kind_of_difference_is_found_wherever_it_is() {
+        needs::require!(Slow);
         for rows in [1, 2, CHUNK_ROWS - 1, CHUNK_ROWS, CHUNK_ROWS + 1, 3 * CHUNK_ROWS] {
             let whole = filled(rows);
             assert_eq!(difference(&whole, &filled(rows)), None, "{rows}");

@@ -6,6 +6,7 @@ use super::{FORMATS, SIMPLE, compare, compare_shapes, grant, sides, told};
 
 #[tokio::test]
 async fn keys() {
+    needs::require!(Slow);
     let sides = sides().await;
     compare(
         &sides,
@@ -83,6 +84,7 @@ async fn keys() {
 
 #[tokio::test]
 async fn leases() {
+    needs::require!(Slow);
     let sides = sides().await;
     grant(&sides, 0x1f, 100_000).await;
     grant(&sides, 0x2f, 100_000).await;
@@ -137,6 +139,7 @@ async fn leases() {
 /// Commands that change something print it in every format too.
 #[tokio::test]
 async fn changes() {
+    needs::require!(Slow);
     let sides = sides().await;
     compare(
         &sides,
@@ -185,6 +188,7 @@ async fn changes() {
 
 #[tokio::test]
 async fn downgrades() {
+    needs::require!(Slow);
     let sides = sides().await;
     compare(
         &sides,
@@ -201,6 +205,7 @@ async fn downgrades() {
 
 #[tokio::test]
 async fn alarms() {
+    needs::require!(Slow);
     let sides = sides().await;
     for side in &sides {
         // Of another member, since a member lifts its own alarm.
@@ -217,6 +222,7 @@ async fn alarms() {
 
 #[tokio::test]
 async fn the_cluster() {
+    needs::require!(Slow);
     let sides = sides().await;
     compare(
         &sides,
@@ -308,6 +314,7 @@ async fn the_cluster() {
 
 #[tokio::test]
 async fn users() {
+    needs::require!(Slow);
     let sides = sides().await;
     compare(
         &sides,
@@ -377,6 +384,7 @@ async fn users() {
 
 #[tokio::test]
 async fn settings_from_the_environment() {
+    needs::require!(Slow);
     let sides = sides().await;
     let run = |args: &[&str], variables: &[(&str, &str)]| {
         let [ours, theirs] = sides.each_ref().map(|side| {
@@ -407,6 +415,7 @@ async fn settings_from_the_environment() {
 
 #[tokio::test]
 async fn a_status_names_the_term_once() {
+    needs::require!(Slow);
     for side in sides().await {
         let (text, _) = told(&side, &side.run(&["endpoint", "status", "-w", "fields"], ""));
         assert_eq!(text.matches("RaftTerm").count(), 1, "{text}");
@@ -416,6 +425,7 @@ async fn a_status_names_the_term_once() {
 /// As a script passes it with `etcdctl "$FLAGS" ...`.
 #[tokio::test]
 async fn an_empty_word_before_a_command_is_its_first_argument() {
+    needs::require!(Slow);
     for side in sides().await {
         for (args, code, shown) in [
             (&["put", "a", "value"][..], 0, "OK"),

@@ -26,6 +26,7 @@ async fn until(side: &Side, prefix: &str, is_right: impl Fn(&[&str]) -> bool) {
 
 #[tokio::test]
 async fn watches() {
+    needs::require!(Slow);
     let sides = sides().await;
     let [ours, theirs] = sides.each_ref().map(|side| {
         put(side, "a", "1");
@@ -49,6 +50,7 @@ async fn watches() {
 
 #[tokio::test]
 async fn a_watch_that_ends_says_why() {
+    needs::require!(Slow);
     let sides = sides().await;
     for side in &sides {
         for value in ["1", "2", "3"] {
@@ -110,6 +112,7 @@ async fn locks_are_handed_on() {
 /// Whoever waits with a lease that has ended does not get the lock.
 #[tokio::test]
 async fn a_lock_needs_its_lease() {
+    needs::require!(Slow);
     let sides = sides().await;
     let mut ends = Vec::new();
     for side in &sides {

@@ -52,6 +52,7 @@ fn a_socket_is_named_in_four_ways() {
 
 #[test]
 fn the_name_of_a_socket_is_that_of_the_certificate() {
+    needs::require!(Slow);
     let deck = Deck::new();
     let mut setup = Setup::new(&[]);
     setup.args.extend(deck.client_args());

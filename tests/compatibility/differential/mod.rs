@@ -142,6 +142,7 @@ fn the_same_requests_have_the_same_answers() {
 /// The shortest steps are a lease, a put with this lease, and a range.
 #[test]
 fn a_changed_answer_is_found_and_minimised() {
+    needs::require!(Slow);
     fn change(_: &Call, answer: &mut Answer) {
         if let Ok(Reply::Range(reply)) = answer
             && reply.kvs.iter().any(|pair| server::kv(pair).lease != 0)

@@ -66,6 +66,7 @@ async fn tokens_open_in_etcd_what_is_asked_of_us() {
 
 #[tokio::test]
 async fn tokens_open_what_their_user_may_and_may_come_with_their_kind() {
+    needs::require!(Slow);
     tokens_open_what_their_user_may(Kind::Redb).await;
     for kind in subjects() {
         let member = Member::start(kind).await;

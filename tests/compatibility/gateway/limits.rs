@@ -77,6 +77,7 @@ fn nested(depth: usize) -> pb::TxnRequest {
 
 #[tokio::test]
 async fn nesting_is_refused_before_it_is_too_deep_for_anyone() {
+    needs::require!(Slow);
     let mut member = Member::start(Kind::Redb).await;
     let nested_json = |depth: usize| {
         let open = r#"{"success":[{"request_txn":"#.repeat(depth);

@@ -340,6 +340,7 @@ fn locks_and_elections() -> Vec<Step> {
 
 #[tokio::test]
 async fn every_path_answers_as_etcd_does() {
+    needs::require!(Slow);
     let mut paths = BTreeSet::new();
     for steps in
         [keys_and_values(), leases(), cluster(), maintenance(), users(), locks_and_elections()]

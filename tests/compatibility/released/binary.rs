@@ -28,6 +28,7 @@ fn output(line: &str, env: &[(&str, &str)]) -> String {
 
 #[test]
 fn commands_and_their_flags_stay() {
+    needs::require!(Slow);
     for row in rows(include_str!("commands.txt")) {
         let (command, names) = row.split_once(": ").unwrap();
         let flag = if command.ends_with(" options") { "" } else { " --help" };
@@ -93,6 +94,7 @@ fn status_of(address: SocketAddr, method: &str, path: &str) -> io::Result<String
 
 #[test]
 fn routes_and_the_metrics_of_proxies_stay() {
+    needs::require!(Slow);
     let [metrics, grpc_proxy, proxy] = [(); 3].map(|()| free_address());
     let listen_metrics = format!("--listen-metrics-urls=http://{metrics}");
     let mut setup = Setup::new(&["--enable-v2", "--enable-pprof", &listen_metrics]);
@@ -183,6 +185,7 @@ fn variables_for_the_flags_of_tools_stay() {
 
 #[test]
 fn json_output_and_audit_lines_keep_their_fields() {
+    needs::require!(Slow);
     let mut setup = Setup::new(&["--audit-log=audit.log"]);
     let (dir, endpoint) = (setup.temp.path().to_owned(), setup.client.to_string());
     let backup = format!("file://{}/backup", dir.display());

@@ -27,6 +27,7 @@ fn change(path: &Path, at: usize, bytes: &[u8]) {
 
 #[test]
 fn whole_directories_are_in_order_and_damage_is_found() {
+    needs::require!(Slow);
     for engine in persistent() {
         let (setup, _) = saved(engine.name());
         let before = files(&setup.data);
@@ -65,6 +66,7 @@ fn whole_directories_are_in_order_and_damage_is_found() {
 
 #[test]
 fn a_damaged_page_of_the_database_is_named_with_its_offset() {
+    needs::require!(Slow);
     let (setup, _) = saved("bbolt");
     let db = setup.data.join("member/snap/db");
     let place =
@@ -92,6 +94,7 @@ fn a_mark_is_damage_and_missing_checksums_are_named() {
 /// kind.
 #[test]
 fn random_faults_in_an_engine_are_reported_or_change_nothing() {
+    needs::require!(Slow);
     const BLOCK: usize = 4096;
     let mut failures = Vec::new();
     for engine in persistent() {
@@ -141,6 +144,7 @@ fn random_faults_in_an_engine_are_reported_or_change_nothing() {
 
 #[test]
 fn an_engine_that_crashes_its_reader_ends_each_command_with_advice() {
+    needs::require!(Slow);
     let (setup, _) = saved("redb");
     let data = str(&setup.data);
     done(&["defrag", "--data-dir", data]);

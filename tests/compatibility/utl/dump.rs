@@ -56,6 +56,7 @@ fn the_log_is_shown_as_lines_and_as_json() {
 
 #[test]
 fn tables_are_shown_whatever_the_engine() {
+    needs::require!(Slow);
     for engine in super::persistent() {
         let setup = with_engine(engine.name());
         let daemon = setup.start();

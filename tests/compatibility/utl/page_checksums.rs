@@ -25,6 +25,7 @@ fn convert<'a>(from: &'a Path, to: &'a Path) -> Vec<&'a str> {
 
 #[test]
 fn new_databases_have_checksums_and_no_command_takes_a_flipped_bit() {
+    needs::require!(Slow);
     let (setup, backup) = saved("bbolt");
     let [restored, data, copy] = ["a", "b", "c"].map(|name| setup.temp.path().join(name));
     done(&restore(&backup, &restored));

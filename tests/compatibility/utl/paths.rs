@@ -54,6 +54,7 @@ fn restore_and_serve(backup: &Path, member: &mut Setup, wal: &Path) {
 
 #[test]
 fn root_leaves_all_files_to_the_member() {
+    needs::require!(Slow);
     for engine in persistent() {
         let (setup, _) = saved(engine.name());
         if !give_away(&setup.data) {
@@ -94,6 +95,7 @@ fn root_leaves_all_files_to_the_member() {
 
 #[test]
 fn root_restores_for_the_owner_of_the_directory() {
+    needs::require!(Slow);
     let (_setup, backup) = saved(DEFAULT.name());
     for engine in persistent() {
         let member = Setup::new(&[]);
@@ -110,6 +112,7 @@ fn root_restores_for_the_owner_of_the_directory() {
 
 #[test]
 fn a_restore_fills_mount_points() {
+    needs::require!(Slow);
     let (_setup, backup) = saved(DEFAULT.name());
     let mut member = Setup::new(&[]);
     let wal = member.data.join("wal");
@@ -125,6 +128,7 @@ fn a_restore_fills_mount_points() {
 
 #[test]
 fn a_restore_follows_symlinks_and_keeps_other_files() {
+    needs::require!(Slow);
     let (setup, backup) = saved(DEFAULT.name());
     let at = |name| setup.temp.path().join(name);
     fs::create_dir(at("ssd")).unwrap();
@@ -138,6 +142,7 @@ fn a_restore_follows_symlinks_and_keeps_other_files() {
 
 #[test]
 fn a_restore_takes_the_default_place_as_wal_dir() {
+    needs::require!(Slow);
     let (_setup, backup) = saved(DEFAULT.name());
     let member = Setup::new(&[]);
     restore(&backup, &member, &["--wal-dir", str(&member.wal_dir())]);
@@ -146,6 +151,7 @@ fn a_restore_takes_the_default_place_as_wal_dir() {
 
 #[test]
 fn a_defragmentation_replaces_the_target_of_a_symlinked_db() {
+    needs::require!(Slow);
     let (setup, _) = saved("bbolt");
     let (link, target) = (setup.member_dir().join("snap/db"), setup.temp.path().join("etcd.db"));
     fs::rename(&link, &target).unwrap();

@@ -23,6 +23,7 @@ pub fn restore(backup: &Path, setup: &Setup, flags: &[&str]) {
 
 #[test]
 fn every_engine_serves_what_was_restored() {
+    needs::require!(Slow);
     let (setup, backup) = saved("redb");
     let hash = done(&["hashkv", str(&backup)]);
     let mut sources = vec![backup];
@@ -49,6 +50,7 @@ fn every_engine_serves_what_was_restored() {
 
 #[test]
 fn three_members_go_on_with_a_higher_revision() {
+    needs::require!(Slow);
     let (_setup, backup) = saved(DEFAULT.name());
     let revision = {
         let status = done(&["-w=json", "snapshot", "status", str(&backup)]);
@@ -88,6 +90,7 @@ fn three_members_go_on_with_a_higher_revision() {
 
 #[test]
 fn a_log_elsewhere_is_made_too() {
+    needs::require!(Slow);
     let (_setup, backup) = saved(DEFAULT.name());
     let mut member = Setup::new(&[]);
     let wal = member.temp.path().join("fast/wal");
@@ -115,6 +118,7 @@ fn refused(args: &[&str], root: &Path, parts: &[&str]) {
 
 #[test]
 fn damaged_and_foreign_files_leave_nothing() {
+    needs::require!(Slow);
     let (setup, backup) = saved(DEFAULT.name());
     let root = setup.temp.path();
     let new = root.join("new");
@@ -166,6 +170,7 @@ fn damaged_and_foreign_files_leave_nothing() {
 
 #[test]
 fn a_full_disk_is_told_before_the_whole_backup_is_checked() {
+    needs::require!(Slow);
     let (setup, backup) = saved(DEFAULT.name());
     // The SHA-256 of this hole takes seconds, and would be wrong.
     let file = fs::File::options().write(true).open(&backup).unwrap();
@@ -187,6 +192,7 @@ fn a_full_disk_is_told_before_the_whole_backup_is_checked() {
 /// The free pages of a backup take no space in another engine.
 #[test]
 fn another_engine_needs_space_for_the_live_rows_alone() {
+    needs::require!(Slow);
     let setup = with_engine("bbolt");
     let daemon = setup.start();
     runtime().block_on(async {
@@ -211,6 +217,7 @@ fn another_engine_needs_space_for_the_live_rows_alone() {
 
 #[test]
 fn an_unfinished_restore_is_told_and_done_again() {
+    needs::require!(Slow);
     let (setup, backup) = saved(DEFAULT.name());
     let member = Setup::on(setup.temp.path().join("new"), &[]);
     fs::create_dir_all(member.data.join(RESTORING).join("snap")).unwrap();
@@ -223,6 +230,7 @@ fn an_unfinished_restore_is_told_and_done_again() {
 
 #[test]
 fn a_log_elsewhere_that_a_killed_restore_has_left_is_made_again() {
+    needs::require!(Slow);
     let (_setup, backup) = saved(DEFAULT.name());
     let mut member = Setup::new(&[]);
     let wal = member.temp.path().join("wal");
@@ -243,6 +251,7 @@ fn a_log_elsewhere_that_a_killed_restore_has_left_is_made_again() {
 
 #[test]
 fn links_are_the_tools_of_etcd() {
+    needs::require!(Slow);
     let (setup, backup) = saved("bbolt");
     let data = str(&setup.data);
     for (name, args, wanted) in [
@@ -262,6 +271,7 @@ fn links_are_the_tools_of_etcd() {
 
 #[test]
 fn a_restore_warns_of_old_ids_and_old_revisions() {
+    needs::require!(Slow);
     let (setup, backup) = saved(DEFAULT.name());
     let at = |name: &str| setup.temp.path().join(name);
     let said = |from: &Path, to: &str, flags: &[&str]| {

@@ -94,7 +94,7 @@ fn life(program: Program) -> Vec<String> {
 
 #[test]
 fn statistics_members_and_a_lost_quorum_are_told_as_by_etcd() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     let [etcd, quorate] = std::thread::scope(|scope| {
         let lives = [Program::etcd(), Program::Quorate].map(|of| scope.spawn(|| life(of)));
         lives.map(|life| life.join().unwrap())

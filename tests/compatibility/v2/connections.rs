@@ -29,6 +29,7 @@ fn reply(from: &mut BufReader<TcpStream>) -> Reply {
 
 #[test]
 fn each_request_sees_the_writes_before_it_on_its_connection() {
+    needs::require!(Slow);
     let dir = tempfile::tempdir().unwrap();
     let member = Member::start(Program::Quorate, dir.path(), &["--transport-threads=2"]);
     // After the first write, the member knows that the cluster may use the API.
@@ -104,6 +105,7 @@ fn a_get_sees_what_another_connection_has_written() {
 
 #[test]
 fn a_request_that_has_begun_is_answered_when_its_connection_is_old() {
+    needs::require!(Slow);
     let dir = tempfile::tempdir().unwrap();
     let member = Member::start(Program::Quorate, dir.path(), &["--max-connection-age=2s"]);
     member.set("/first", "x");

@@ -102,6 +102,7 @@ fn a_directory_of_etcd_3_5_is_taken_over() {
 
 #[test]
 fn keys_outlive_crashes_and_snapshots_on_every_kind_of_engine() {
+    needs::require!(Slow);
     for engine in ["redb", "lmdb", "fjall", "bbolt", "memory"] {
         let dir = tempfile::tempdir().unwrap();
         let engine = format!("--engine={engine}");
@@ -141,6 +142,7 @@ fn a_converted_directory_has_the_keys_as_well() {
 
 #[test]
 fn keys_are_kept_while_the_api_is_switched_off() {
+    needs::require!(Slow);
     let dir = tempfile::tempdir().unwrap();
     let mut member = Member::start(Program::Quorate, dir.path(), &["--snapshot-count=20"]);
     fill(&member);
@@ -181,6 +183,7 @@ fn snapshots(member: &Member) -> Vec<PathBuf> {
 
 #[test]
 fn keys_outlive_the_loss_of_snapshot_files() {
+    needs::require!(Slow);
     let dir = tempfile::tempdir().unwrap();
     let mut member = Member::start(Program::Quorate, dir.path(), &["--snapshot-count=20"]);
     fill_beyond_snapshots(&member);
@@ -204,6 +207,7 @@ fn keys_outlive_the_loss_of_snapshot_files() {
 /// A start reads the newest file before it knows whether this file counts.
 #[test]
 fn a_snapshot_file_counts_only_with_its_checksum_and_its_record() {
+    needs::require!(Slow);
     let dir = tempfile::tempdir().unwrap();
     let mut member = Member::start(Program::Quorate, dir.path(), &["--snapshot-count=20"]);
     fill_beyond_snapshots(&member);

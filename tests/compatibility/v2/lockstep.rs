@@ -229,6 +229,7 @@ fn counted(member: &Member) -> BTreeSet<String> {
 /// `V2_SEED` and `V2_CALLS` choose others.
 #[test]
 fn random_calls_have_the_replies_of_etcd() {
+    needs::require!(Slow);
     let seed = env_number("V2_SEED", 1);
     let mut generator = Generator(Random::new(seed));
     let pair = Pair::start();
@@ -269,6 +270,7 @@ fn a_form_beyond_the_limit_is_refused_as_by_etcd() {
 
 #[test]
 fn users_and_roles_have_the_replies_of_etcd() {
+    needs::require!(Slow);
     const NOBODY: Option<&str> = None;
     const ROOT: Option<&str> = Some("Basic cm9vdDpwdw==");
     const ANN: Option<&str> = Some("Basic YW5uOmE=");

@@ -53,7 +53,7 @@ fn agree(members: &[Member]) {
 /// Each member changes from etcd to Quorate on its own directory, while clients write.
 #[test]
 fn a_cluster_is_changed_member_by_member_and_loses_nothing() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     let dir = tempfile::tempdir().unwrap();
     let mut members = cluster([(); 3].map(|()| Program::etcd()), dir.path());
     let addresses = [0, 1, 2].map(|at| members[at].client);
@@ -121,6 +121,7 @@ fn keep_equal_trees(etcd: Program) {
 
 #[test]
 fn members_of_both_kinds_keep_equal_trees() {
+    needs::require!(Slow);
     keep_equal_trees(Program::etcd());
 }
 
@@ -166,12 +167,13 @@ fn a_snapshot_travels(from: Program, to: Program) {
 
 #[test]
 fn a_snapshot_of_etcd_brings_the_keys() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     a_snapshot_travels(Program::etcd(), Program::Quorate);
 }
 
 #[test]
 fn a_snapshot_brings_the_keys_to_etcd() {
+    needs::require!(Slow);
     a_snapshot_travels(Program::Quorate, Program::etcd());
 }
 
@@ -276,6 +278,7 @@ fn members_that_do_not_apply_the_api_are_named_and_live_on() {
 /// A lock whose owner has gone has to be free again, also while a member is down.
 #[test]
 fn nodes_expire_while_a_member_is_down() {
+    needs::require!(Slow);
     let dir = tempfile::tempdir().unwrap();
     let mut members = cluster([(); 3].map(|()| Program::Quorate), dir.path());
     members[0].set("/kept", "1");

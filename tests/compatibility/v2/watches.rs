@@ -87,6 +87,7 @@ fn told(member: &Member) -> Vec<String> {
 
 #[test]
 fn watchers_are_told_what_etcd_tells_them() {
+    needs::require!(Slow);
     let [etcd, quorate] = [Program::etcd(), Program::Quorate].map(|program| {
         let dir = tempfile::tempdir().unwrap();
         let member = Member::start(program, dir.path(), &[]);

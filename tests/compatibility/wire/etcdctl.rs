@@ -32,7 +32,7 @@ async fn pair(kind: Kind) -> [Member; 2] {
 
 #[tokio::test]
 async fn keys() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     let pair = pair(Kind::Redb).await;
     let commands: &[(&[&str], &str)] = &[
         (&["put", "a", "1"], ""),
@@ -103,7 +103,7 @@ async fn transactions() {
 
 #[tokio::test]
 async fn history() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     let pair = pair(Kind::Redb).await;
     let commands: &[(&[&str], &str)] = &[
         (&["put", "a", "1"], ""),
@@ -228,7 +228,7 @@ fn plain(value: &mut Value) {
 
 #[tokio::test]
 async fn json() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     let pair = pair(Kind::Redb).await;
     let commands: &[(&[&str], &str)] = &[
         (&["put", "a", "1"], ""),

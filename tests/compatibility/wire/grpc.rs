@@ -590,6 +590,7 @@ async fn range_streams() {
 /// Every client sees the writes that any client got an answer for.
 #[tokio::test]
 async fn writes_are_seen_at_once() {
+    needs::require!(Slow);
     for kind in [Kind::Redb, Kind::Memory] {
         let member = Member::start(kind).await;
         let (mut writer, mut reader) = (member.api(), member.api());

@@ -36,6 +36,7 @@ async fn hashes(api: &mut Api, revisions: impl Iterator<Item = i64>) -> Vec<(i64
 
 #[tokio::test]
 async fn equal_to_etcds_at_every_revision() {
+    needs::require!(Slow);
     let (mut redb, mut memory, etcd) = tokio::join!(
         Member::start(Kind::Redb),
         Member::start(Kind::Memory),

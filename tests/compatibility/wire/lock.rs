@@ -292,6 +292,7 @@ async fn a_gap_in_the_queue_lets_nobody_past() {
 
 #[tokio::test]
 async fn a_lease_that_ends_frees_the_lock_and_the_place_in_the_queue() {
+    needs::require!(Slow);
     join_all(subjects().into_iter().map(|kind| async move {
         let member = Member::start(kind).await;
         let mut clients = Clients::of(&member);

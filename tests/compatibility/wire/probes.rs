@@ -682,6 +682,7 @@ async fn authentication_is_off() {
 /// Requests that etcdctl does not send, or checks itself.
 #[tokio::test]
 async fn users_and_roles_while_authentication_is_off() {
+    needs::require!(Slow);
     let mgmt = "etcdserver: invalid auth management";
     for kind in and_etcd(&[Kind::Redb]) {
         let member = Member::start(kind).await;

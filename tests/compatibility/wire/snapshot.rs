@@ -82,7 +82,7 @@ async fn fill(api: &mut Api) {
 
 #[tokio::test]
 async fn etcd_serves_what_a_snapshot_holds() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     for kind in [Kind::Redb, Kind::Memory] {
         let member = Member::start(kind).await;
         let mut api = member.api();
@@ -115,7 +115,7 @@ async fn etcd_serves_what_a_snapshot_holds() {
 /// More data than a chunk, a page or a level of pages can hold, and values larger than a page.
 #[tokio::test]
 async fn large() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     let member = Member::start(Kind::Redb).await;
     let mut api = member.api();
     for i in 0..60 {
@@ -186,6 +186,7 @@ fn users(member: &Member) -> Vec<String> {
 
 #[tokio::test]
 async fn users_and_roles_outlive_a_restart_and_go_with_a_snapshot() {
+    needs::require!(Slow);
     let mut member = Member::start(Kind::Redb).await;
     let endpoint = member.endpoint();
     let commands: [&[&str]; 12] = [

@@ -97,6 +97,7 @@ async fn interrupt_compactions(engine: &str) {
 
 #[test]
 fn interrupted_compactions_end_as_in_etcd_on_every_engine() {
+    needs::require!(Slow);
     for engine in ["redb", "lmdb", "fjall", "bbolt", "memory"] {
         rig::run(interrupt_compactions(engine));
     }

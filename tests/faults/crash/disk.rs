@@ -72,6 +72,7 @@ fn read_on(client: Client) -> (Rc<Cell<Duration>>, JoinHandle<()>) {
 
 #[test]
 fn a_leader_whose_disk_hangs_is_replaced_and_comes_back() {
+    needs::require!(Slow);
     measured(Options::stock(), async |cluster, recorder| {
         let old = cluster.leader().await;
         let rest = others(old);

@@ -168,6 +168,7 @@ async fn die(cluster: &mut Cluster, recorder: &Recorder, node: Node, (point, by)
 
 #[test]
 fn a_member_alone_dies_everywhere() {
+    needs::require!(Slow);
     rig::run(async {
         let mut cluster = Cluster::start(Program::Quorate, 1, options()).await;
         assert_eq!(cluster.failpoints(0).await, POINTS.map(|(name, _)| name));
@@ -194,6 +195,7 @@ fn a_member_alone_dies_everywhere() {
 
 #[test]
 fn members_of_a_cluster_die_anywhere() {
+    needs::require!(Slow);
     let seed = seeded::seed("CRASH_SEED");
     let rounds = env_number("CRASH_ROUNDS", 3);
     println!("CRASH_ROUNDS={rounds}");

@@ -4,6 +4,7 @@ use crate::kit::process::{Setup, runtime};
 
 #[test]
 fn a_second_process_on_the_same_directory_is_told_the_first() {
+    needs::require!(Slow);
     let setup = Setup::new(&[]);
     let daemon = setup.start();
     let second = Setup::on(setup.data.clone(), &[]);

@@ -369,6 +369,7 @@ async fn check_all(
 
 #[test]
 fn nothing_acknowledged_is_lost_by_a_kill() {
+    needs::require!(Slow);
     crash_again_and_again(&Crashes {
         seed: env_number("CRASH_SEED", 1),
         rounds: env_number("CRASH_ROUNDS", 8),
@@ -380,6 +381,7 @@ fn nothing_acknowledged_is_lost_by_a_kill() {
 
 #[test]
 fn nothing_acknowledged_is_lost_by_a_kill_when_snapshots_are_frequent() {
+    needs::require!(Slow);
     crash_again_and_again(&Crashes {
         seed: env_number("CRASH_SEED", 2),
         rounds: env_number("CRASH_ROUNDS", 8),
@@ -393,6 +395,7 @@ fn nothing_acknowledged_is_lost_by_a_kill_when_snapshots_are_frequent() {
 
 #[test]
 fn a_restart_works_from_a_snapshot_when_the_log_before_it_is_gone() {
+    needs::require!(Slow);
     let setup = Setup::new(&["--snapshot-count=50", "--max-wals=1", "--max-snapshots=2"]);
     let runtime = runtime();
     let mut daemon = setup.start();

@@ -79,6 +79,7 @@ fn used(segment: &[u8]) -> usize {
 
 #[test]
 fn a_flipped_bit_is_found_and_told() {
+    needs::require!(Slow);
     let setup = filled(&[]);
     let path = setup.wal_dir().join(SEGMENT);
     let sound = std::fs::read(&path).unwrap();
@@ -106,6 +107,7 @@ fn a_flipped_bit_is_found_and_told() {
 
 #[test]
 fn a_torn_tail_is_repaired_and_a_copy_kept() {
+    needs::require!(Slow);
     let setup = filled(&[]);
     let path = setup.wal_dir().join(SEGMENT);
     let sound = std::fs::read(&path).unwrap();
@@ -142,6 +144,7 @@ fn a_torn_tail_is_repaired_and_a_copy_kept() {
 
 #[test]
 fn a_log_that_ends_before_what_the_engine_has_applied_is_refused() {
+    needs::require!(Slow);
     let setup = filled(&[]);
     let path = setup.wal_dir().join(SEGMENT);
     let sound = std::fs::read(&path).unwrap();
@@ -167,6 +170,7 @@ fn a_log_that_ends_before_what_the_engine_has_applied_is_refused() {
 
 #[test]
 fn missing_segments_are_noticed() {
+    needs::require!(Slow);
     let setup = filled(&[]);
     let first = setup.wal_dir().join(SEGMENT);
     let later = setup.wal_dir().join("0000000000000002-0000000000000100.wal");
@@ -192,6 +196,7 @@ fn an_engine_whose_log_is_gone_is_not_started() {
 
 #[test]
 fn a_log_without_its_engine_is_replayed_if_it_is_whole_and_refused_if_not() {
+    needs::require!(Slow);
     let setup = filled(&[]);
     std::fs::remove_dir_all(setup.engine_dir()).unwrap();
     serves_all(&setup);
@@ -211,6 +216,7 @@ fn a_log_without_its_engine_is_replayed_if_it_is_whole_and_refused_if_not() {
 
 #[test]
 fn the_data_of_another_engine_is_refused_and_a_log_without_snapshot_serves_any() {
+    needs::require!(Slow);
     let setup = filled(&[]);
     let other = Setup::on(setup.data.clone(), &["--engine=memory"]);
     refuses(&other, &["engine redb", "engine memory", &setup.data.display().to_string()]);
@@ -242,6 +248,7 @@ fn a_directory_of_a_newer_release_is_refused() {
 
 #[test]
 fn a_database_that_authentication_protects_is_served_to_its_users_alone() {
+    needs::require!(Slow);
     let setup = filled(&[]);
     let enabled = |enabled: u8| {
         let engine = engine_built_in::DEFAULT

@@ -49,6 +49,7 @@ fn finished(daemon: &Daemon) -> f64 {
 
 #[test]
 fn all_calls_are_answered_meanwhile() {
+    needs::require!(Slow);
     let setup = Setup::new(&[SLOW]);
     let daemon = setup.start();
     runtime().block_on(async {
@@ -108,6 +109,7 @@ fn all_calls_are_answered_meanwhile() {
 /// etcdctl waits for five seconds.
 #[test]
 fn it_goes_on_when_its_client_gives_up() {
+    needs::require!(Slow);
     let setup = Setup::new(&[SLOW]);
     let mut daemon = setup.start();
     runtime().block_on(async {

@@ -39,7 +39,7 @@ fn assert_serves(address: SocketAddr, path: &str) {
 
 #[test]
 fn silent_connections_neither_use_up_the_files_nor_keep_peers_out() {
-    needs::require!(OpenFiles(2048));
+    needs::require!(Slow, OpenFiles(2048));
     let (server, peer, _) = start();
     let _silent: Vec<_> = (0..FILES).map(|_| send(peer, "")).collect();
     let asking = std::thread::spawn(move || assert_serves(peer, "/version"));
@@ -53,6 +53,7 @@ fn silent_connections_neither_use_up_the_files_nor_keep_peers_out() {
 
 #[test]
 fn silent_connections_are_closed_even_below_the_limit() {
+    needs::require!(Slow);
     let (_server, peer, metrics) = start();
     let idle = send(peer, "GET /version HTTP/1.1\r\nHost: m\r\n\r\n");
     for silent in [send(peer, ""), send(peer, "GET /version HTTP/1.1\r\nHo"), send(metrics, "")] {

@@ -84,6 +84,7 @@ fn a_log_that_cannot_grow_stops_the_member_and_loses_nothing() {
 
 #[test]
 fn a_limit_on_the_size_of_files_stops_the_member_and_loses_nothing() {
+    needs::require!(Slow);
     let mut setup = Setup::new(&[]);
     // The limit is larger than a segment, so only the engine's file reaches it.
     setup.file_bytes_max = Some(65 << 20);

@@ -23,6 +23,7 @@ async fn put_keys(client: &Client, numbers: std::ops::Range<u64>) {
 
 #[test]
 fn a_start_reads_the_changes_after_the_saved_index_and_then_the_engine_ahead() {
+    needs::require!(Slow);
     const LATER: u64 = 4 * PUTS_A_TXN;
     let setup = Setup::new(&["--log-level=debug"]);
     let daemon = setup.start();

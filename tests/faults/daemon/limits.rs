@@ -192,6 +192,7 @@ fn a_request_or_a_message_that_is_too_large_is_refused() {
 
 #[test]
 fn a_lease_expires_in_time_and_keepalives_prevent_it() {
+    needs::require!(Slow);
     let setup = Setup::new(&[]);
     let daemon = setup.start();
     runtime().block_on(async {

@@ -186,6 +186,7 @@ fn alarms_fail_the_same_probes_as_in_etcd() {
 
 #[test]
 fn profiles_are_served_if_asked_for_and_gos_tool_reads_them() {
+    needs::require!(Slow);
     let setup = Setup::new(&[]);
     let daemon = setup.start();
     assert_eq!(daemon.http("/debug/pprof/").status, 404);
@@ -297,6 +298,7 @@ fn is_of_others(name: &str) -> bool {
 
 #[test]
 fn after_some_traffic_every_metric_is_there_and_a_prometheus_reads_it() {
+    needs::require!(Slow);
     let setup = Setup::new(&["--quota-backend-bytes=1000000000"]);
     let daemon = setup.start();
     runtime().block_on(async {

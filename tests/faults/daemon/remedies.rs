@@ -100,6 +100,7 @@ fn the_copy_of_a_wal_with_a_hole_is_no_live_copy() {
 
 #[test]
 fn an_old_wal_dir_does_not_undo_a_restore() {
+    needs::require!(Slow);
     let mut setup = Setup::new(&[]);
     let (wal, backup) = (setup.temp.path().join("ssd"), setup.temp.path().join("backup"));
     fill(&setup).stop();
@@ -144,6 +145,7 @@ fn a_member_stops_when_its_wal_dir_is_replaced() {
 
 #[test]
 fn a_damaged_engine_is_refused_with_the_way_out() {
+    needs::require!(Slow);
     for engine in engine_built_in::ALL {
         let setup = Setup::new(&[&format!("--engine={}", engine.name())]);
         let Some(dir) = engine.dir(&setup.data) else { continue };
@@ -158,6 +160,7 @@ fn a_damaged_engine_is_refused_with_the_way_out() {
 
 #[test]
 fn check_and_start_agree_about_a_lost_snapshot_file() {
+    needs::require!(Slow);
     let mut setup = Setup::new(&["--snapshot-count=10"]);
     let mut daemon = fill(&setup);
     daemon.wait_logged("saved snapshot to disk");

@@ -101,6 +101,7 @@ fn exactly_the_writes_that_succeed_are_stored() {
 
 #[test]
 fn deleting_and_compacting_is_enough_to_write_again() {
+    needs::require!(Slow);
     let quota = format!("--quota-backend-bytes={QUOTA}");
     let setup = Setup::new(&[&quota]);
     let mut daemon = setup.start();
@@ -145,6 +146,7 @@ fn deleting_and_compacting_is_enough_to_write_again() {
 /// Kubernetes' API server puts a key before each of its compactions, and all of its clients go on meanwhile.
 #[test]
 fn who_lifts_the_alarm_can_write_before_anything_is_compacted() {
+    needs::require!(Slow);
     let quota = format!("--quota-backend-bytes={QUOTA}");
     let setup = Setup::new(&[&quota]);
     let mut daemon = setup.start();

@@ -33,6 +33,7 @@ fn seeded(seconds: u64) -> (u64, u64) {
 
 #[test]
 fn proxies_that_own_keys_show_one_store() {
+    needs::require!(Slow);
     let (seed, seconds) = seeded(10);
     rig::run(async {
         let options = Options { seed, ..Options::brisk() };

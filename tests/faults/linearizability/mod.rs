@@ -22,6 +22,7 @@ use nemesis::Nemesis;
 
 #[test]
 fn under_faults_clients_see_one_store() {
+    needs::require!(Slow);
     let seed = seeded::seed("LIN_SEED");
     let seconds = env_number("LIN_SECONDS", 15);
     println!("LIN_SECONDS={seconds}");
@@ -44,6 +45,7 @@ fn under_faults_clients_see_one_store() {
 /// The judges find the old answers of a member that is cut off, if these are taken for current ones.
 #[test]
 fn old_reads_of_a_real_cluster_are_found() {
+    needs::require!(Slow);
     rig::run(async {
         let cluster = Cluster::start(Program::from_env(), 3, Options::brisk()).await;
         let deadline = Duration::from_millis(300);

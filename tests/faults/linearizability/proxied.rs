@@ -14,6 +14,7 @@ use crate::kit::{peers, rig};
 
 #[test]
 fn through_proxies_clients_see_one_store() {
+    needs::require!(Slow);
     judge(Program::from_env(), Options::brisk(), env_number("LIN_SECONDS", 10));
 }
 

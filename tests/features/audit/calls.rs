@@ -25,6 +25,7 @@ const USERS: [User; 1] = [("alice", &[(Type::Readwrite, "a/", "a0")])];
 /// Calls each method of the table with an empty request, so a method that is added later is tested too.
 #[tokio::test]
 async fn every_method_leaves_a_line() {
+    needs::require!(Slow);
     let log = Log::new();
     let setup = log.setup(&["--audit-log-reads"]);
     let _daemon = setup.start();
@@ -56,6 +57,7 @@ fn everything() -> pb::DeleteRangeRequest {
 
 #[tokio::test]
 async fn reads_get_a_line_only_by_the_setting() {
+    needs::require!(Slow);
     for (flags, lines) in [(&[][..], 0), (&["--audit-log-reads"], 1)] {
         let log = Log::new();
         let setup = log.setup(flags);
@@ -265,6 +267,7 @@ async fn locks_and_elections_show_their_user_and_their_writes() {
 
 #[test]
 fn a_write_that_is_applied_after_its_caller_has_left_has_a_line() {
+    needs::require!(Slow);
     run(async {
         let log = Log::new();
         let options = Options::default().with(&[&log.flag()]);

@@ -146,6 +146,7 @@ async fn old_files_go_with_a_log_line_unless_rotation_is_off() {
 
 #[tokio::test]
 async fn a_disk_that_hangs_costs_lines_and_no_request() {
+    needs::require!(Slow);
     let log = Log::new();
     make_fifo(&log.path);
     let setup = log.setup(&[]);
@@ -163,6 +164,7 @@ async fn a_disk_that_hangs_costs_lines_and_no_request() {
 
 #[tokio::test]
 async fn a_strict_member_refuses_writes_while_its_disk_hangs_and_keeps_leases() {
+    needs::require!(Slow);
     let log = Log::new();
     make_fifo(&log.path);
     let setup = log.setup(&["--audit-log-strict", "--enable-v2"]);

@@ -21,7 +21,7 @@ const PATIENT: [&str; 2] = ["--command-timeout=60s", "--dial-timeout=60s"];
 
 #[test]
 fn the_log_says_who_deleted_a_prefix_and_which_revision_brings_it_back() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     run(async {
         let (deck, logs) = (Deck::new(), [(); 3].map(|()| Log::new()));
         let mut cluster = Cluster::prepare(Program::Quorate, 3, deck.options().with(&CHEAP));

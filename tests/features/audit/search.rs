@@ -209,6 +209,7 @@ fn a_crash_a_run_without_the_log_and_dropped_lines_show_as_holes() {
 
 #[tokio::test]
 async fn keys_that_go_with_a_lease_or_in_a_long_transaction_are_found() {
+    needs::require!(Slow);
     let log = Log::new();
     let setup = log.setup(&[]);
     let _daemon = setup.start();

@@ -603,11 +603,13 @@ async fn check(kind: Kind, rows: Vec<Row>) {
 
 #[tokio::test]
 async fn of_keys() {
+    needs::require!(Slow);
     join_all(subjects().into_iter().map(|kind| check(kind, keys()))).await;
 }
 
 #[tokio::test]
 async fn of_leases() {
+    needs::require!(Slow);
     join_all(subjects().into_iter().map(|kind| check(kind, leases()))).await;
 }
 

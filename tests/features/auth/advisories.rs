@@ -86,6 +86,7 @@ async fn calls_without_a_check() {
 /// The operations of a transaction within a transaction were not checked.
 #[tokio::test]
 async fn transactions_within_transactions() {
+    needs::require!(Slow);
     for kind in subjects_and_the_unsafe() {
         let (member, root) = with_secret(kind).await;
         root.call(&Call::Put(put("target"))).await.unwrap();
@@ -186,6 +187,7 @@ async fn a_lease_of_others_in_a_transaction() {
 /// A user who may read a single key could watch from this key to the end of all keys, and saw every later key.
 #[tokio::test]
 async fn a_watch_of_one_key_tells_of_no_other() {
+    needs::require!(Slow);
     for kind in subjects_and_the_unsafe() {
         let (member, root) = with_secret(kind).await;
         let reader = Session::of(member.api(), "reader").await;

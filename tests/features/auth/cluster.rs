@@ -124,6 +124,7 @@ async fn tokens_are_good_everywhere(cluster: &Cluster, rounds: usize) {
 
 #[test]
 fn a_token_of_one_member_is_good_on_the_others() {
+    needs::require!(Slow);
     run(async {
         let cluster = secured(Options::default(), &[USER]).await;
         tokens_are_good_everywhere(&cluster, 10).await;
@@ -212,6 +213,7 @@ async fn changes_are_seen(cluster: &Cluster, hashes: Node, made: Node) {
 
 #[test]
 fn changes_on_each_member_are_seen_on_all() {
+    needs::require!(Slow);
     run(async {
         let cluster = secured(Options::default(), &[USER]).await;
         for made in ALL {
@@ -275,6 +277,7 @@ fn members_that_die_come_back_with_their_users() {
 /// snapshot.
 #[test]
 fn a_snapshot_brings_users_and_roles() {
+    needs::require!(Slow);
     run(async {
         let options = Options::default().with(&["--snapshot-count=100"]);
         let (options, entries) = match Program::from_env() {
@@ -455,11 +458,13 @@ async fn hand_over(cluster: &Cluster, root: &Session, node: Node) {
 
 #[test]
 fn one_member_among_two_of_etcd() {
+    needs::require!(Slow);
     together([Program::Etcd, Program::from_env(), Program::Etcd]);
 }
 
 #[test]
 fn two_members_and_one_of_etcd() {
+    needs::require!(Slow);
     together([Program::from_env(), Program::Etcd, Program::from_env()]);
 }
 

@@ -135,7 +135,7 @@ const METHODS: [&str; 13] = [
 /// Each member accepts the tokens that any other member has signed, even if it runs another program.
 #[tokio::test]
 async fn every_method() {
-    needs::require!(Openssl);
+    needs::require!(Slow, Openssl);
     let kinds = &subjects();
     let tested = METHODS.into_iter().map(|method| async move {
         let keys = Keys::new(method);
@@ -177,7 +177,7 @@ async fn every_method() {
 /// Tokens that another program signs.
 #[tokio::test]
 async fn what_others_sign() {
-    needs::require!(Openssl);
+    needs::require!(Slow, Openssl);
     for method in ["RS256", "ES256", "HS256"] {
         let keys = Keys::new(method);
         let option = keys.option(method, true, "10m");
@@ -304,6 +304,7 @@ async fn the_revision_is_frozen() {
 /// etcd still lets such a token make the calls that need role root.
 #[tokio::test]
 async fn a_signed_token_ends_with_its_password_or_user() {
+    needs::require!(Slow);
     let key = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/tokens/hmac");
     let mut member = member(Kind::Redb, &format!("jwt,sign-method=HS256,priv-key={key}")).await;
     let root = Session::of(member.api(), "root").await;
@@ -341,7 +342,7 @@ async fn a_signed_token_ends_with_its_password_or_user() {
 
 #[tokio::test]
 async fn a_member_without_the_private_key_verifies_only() {
-    needs::require!(Openssl);
+    needs::require!(Slow, Openssl);
     for method in ["RS256", "ES256"] {
         let keys = &Keys::new(method);
         join_all(subjects().into_iter().map(|kind| async move {
@@ -363,7 +364,7 @@ async fn a_member_without_the_private_key_verifies_only() {
 
 #[tokio::test]
 async fn a_signed_token_expires() {
-    needs::require!(Openssl);
+    needs::require!(Slow, Openssl);
     let keys = Keys::new("HS256");
     let option = &keys.option("HS256", true, "6s");
     join_all(subjects().into_iter().map(|kind| async move {

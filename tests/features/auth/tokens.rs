@@ -180,6 +180,7 @@ async fn tokens_that_are_none() {
 /// Each use of a token restarts its life.
 #[tokio::test]
 async fn a_token_that_is_not_used_expires() {
+    needs::require!(Slow);
     const TTL: Duration = Duration::from_secs(2);
     join_all(subjects().into_iter().map(|kind| async move {
         let (member, _) = secured_with(kind, &["--auth-token-ttl", "2"], &[USER]).await;

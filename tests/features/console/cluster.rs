@@ -59,6 +59,7 @@ async fn figures_and_alarms_come_from_quorate_and_from_etcd() {
 
 #[test]
 fn the_overview_outlasts_the_quorum() {
+    needs::require!(Slow);
     run(async {
         let mut cluster = Cluster::start(Program::Quorate, 3, Options::default()).await;
         let port = cluster.members[0].client_port;
@@ -116,6 +117,7 @@ fn a_member_does_not_lend_its_certificate_to_reach_the_others() {
 
 #[test]
 fn a_login_without_a_quorum_names_the_cause() {
+    needs::require!(Slow);
     run(async {
         let mut cluster =
             Cluster::start(Program::Quorate, 2, Options::default().with(&CHEAP)).await;
@@ -144,6 +146,7 @@ fn a_login_without_a_quorum_names_the_cause() {
 
 #[tokio::test]
 async fn an_audit_log_on_a_full_disk_is_critical() {
+    needs::require!(Slow);
     let flags = ["--audit-log=/dev/full", "--audit-log-strict"];
     let member = Member::with_flags(Kind::Memory, &flags).await;
     let page = Browser::on_member(member.client_port);

@@ -107,6 +107,7 @@ async fn the_page_cannot_be_framed_and_loads_nothing_from_elsewhere() {
 
 #[tokio::test]
 async fn a_foreign_name_that_points_here_gets_nothing() {
+    needs::require!(Slow);
     let answers = async |page: &Browser, name| {
         let page = page.under(name);
         let api = page.call("session", json!({})).await.0;

@@ -22,6 +22,7 @@ pub async fn fill(member: &Member, prefix: &str, count: usize) {
 
 #[tokio::test]
 async fn ten_thousand_deleted_keys_come_back() {
+    needs::require!(Slow);
     for (member, page) in all_ways(&[]).await {
         fill(&member, "/app/", 10_000).await;
         let (key, range_end) = ("/app/".into(), "/app0".into());

@@ -140,6 +140,7 @@ async fn folders_end_in_the_separator_that_the_visitor_chose() {
 
 #[tokio::test]
 async fn watches_share_a_socket_and_end_with_it() {
+    needs::require!(Slow);
     for (member, page) in all_ways(&[]).await {
         let mut socket = page.socket().await.unwrap();
         for (id, prefix) in [(1, "a/"), (2, "b/")] {

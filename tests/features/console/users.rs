@@ -96,6 +96,7 @@ async fn is_alice(page: &Browser) {
 
 #[tokio::test]
 async fn a_login_gives_the_roles_of_its_user_and_no_more() {
+    needs::require!(Slow);
     for (member, page) in all_ways(&[]).await {
         let open = page.ok("session", json!({})).await;
         assert_eq!(
@@ -195,6 +196,7 @@ async fn with_certificates(kind: Kind, deck: &mut Deck) -> Member {
 
 #[tokio::test]
 async fn a_member_goes_by_the_visitors_certificate_and_never_by_its_own() {
+    needs::require!(Slow);
     let mut deck = Deck::new();
     let member = with_certificates(Kind::Memory, &mut deck).await;
     let showing = |leaf: Leaf| {

@@ -91,6 +91,7 @@ async fn check_texts(user: &User) {
 
 #[test]
 fn quorate_and_etcd_give_the_same_harmless_text() {
+    needs::require!(Slow);
     with_own_cluster(async {
         for cluster in both(Options::default()).await {
             let user = User::of(&cluster);

@@ -10,6 +10,7 @@ use crate::kit::scenario::with_own_cluster;
 
 #[test]
 fn a_hundred_thousand_binary_keys_come_back_with_equal_bytes() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut random = fastrand::Rng::with_seed(1);
         let mut noise = |most| Vec::from_iter((0..random.usize(..most)).map(|_| random.u8(..)));

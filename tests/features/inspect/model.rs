@@ -220,6 +220,7 @@ async fn check_random_store(user: &User) {
 
 #[test]
 fn results_equal_those_of_plain_ranges() {
+    needs::require!(Slow);
     with_own_cluster(async {
         for cluster in both(Options::default()).await {
             check_random_store(&User::of(&cluster)).await;
@@ -229,6 +230,7 @@ fn results_equal_those_of_plain_ranges() {
 
 #[test]
 fn a_namespace_of_the_proxy_hides_all_other_keys() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let cluster = start(Program::Quorate, Options::default()).await;
         let endpoints = format!("--endpoints=127.0.0.1:{}", cluster.members[0].client_port);
@@ -251,6 +253,7 @@ fn a_namespace_of_the_proxy_hides_all_other_keys() {
 /// More keys than a slice has, more directories than a page has, and more revisions than the first watch has.
 #[test]
 fn scans_go_on_over_slices_and_pages() {
+    needs::require!(Slow);
     with_own_cluster(async {
         for cluster in
             both(Options::default().with(&["--max-txn-ops=2000", "--unsafe-no-fsync"])).await

@@ -45,6 +45,7 @@ impl Asking {
 
 #[test]
 fn ten_thousand_deleted_keys_are_back_by_one_command_with_tls_and_users() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let deck = Deck::new();
         for cluster in both(deck.options().with(&["--bcrypt-cost=4"])).await {
@@ -177,6 +178,7 @@ fn pages_and_batches_shrink_to_the_limits_of_the_command() {
 
 #[test]
 fn a_revert_that_ends_early_tells_exactly_what_is_written() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = start(Program::Quorate, Options::default()).await;
         let (user, pairs) = (User::of(&cluster), numbered("k", 500, 1));

@@ -79,6 +79,7 @@ fn a_call_is_bounded_and_needs_a_user() {
 
 #[test]
 fn times_survive_a_restart_but_neither_damage_nor_a_rollback() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let setup = Setup::new(&[]);
         let user = || User::at(setup.client.port());

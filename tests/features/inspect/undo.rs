@@ -10,6 +10,7 @@ use crate::kit::scenario::with_own_cluster;
 
 #[test]
 fn a_plan_has_the_keys_of_its_revisions_and_tells_which_have_changed_since() {
+    needs::require!(Slow);
     with_own_cluster(async {
         for cluster in both(Options::default()).await {
             let (user, mut random) = (User::of(&cluster), fastrand::Rng::with_seed(1));
@@ -84,6 +85,7 @@ fn later_writes_stay_unless_they_are_chosen() {
 
 #[test]
 fn a_key_gets_its_lease_back_only_on_request_and_while_it_lives() {
+    needs::require!(Slow);
     with_own_cluster(async {
         for cluster in both(Options::default()).await {
             let user = User::of(&cluster);
@@ -145,6 +147,7 @@ fn the_question_shows_an_overwrite_first_and_around_its_difference() {
 
 #[test]
 fn kubernetes_objects_get_warnings_and_secrets_are_masked() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let cluster = start(Program::Quorate, Options::default()).await;
         let user = User::of(&cluster);

@@ -28,6 +28,7 @@ async fn check_calls_refuse(user: &User, code: u32) {
 
 #[test]
 fn a_user_gets_the_part_that_their_roles_allow() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let deck = Deck::new();
         for cluster in both(deck.options().with(&["--bcrypt-cost=4"])).await {

@@ -34,7 +34,7 @@ fn metrics_in(text: &str) -> BTreeSet<&str> {
 
 #[test]
 fn every_alert_fires_on_its_fault_and_on_no_healthy_day() {
-    needs::require!(Program("promtool"));
+    needs::require!(Slow, Program("promtool"));
     let tests = deploy().join("prometheus/quorate.test.yml");
     let output = Command::new("promtool").args(["test", "rules"]).arg(tests).output();
     let output = output.expect("this test needs promtool in PATH");

@@ -284,7 +284,7 @@ fn serve(metrics: &'static Metrics) -> SocketAddr {
 
 #[test]
 fn a_real_prometheus_scrapes_it() {
-    needs::require!(Program("prometheus"));
+    needs::require!(Slow, Program("prometheus"));
     let metrics = leaked();
     touch_all(metrics);
     metrics.time_grpc_calls();

@@ -23,6 +23,7 @@ fn wait_for_problem(ports: &[u16], flags: &str, text: &str) -> Value {
 
 #[test]
 fn a_sound_cluster_has_no_problem_and_one_without_a_quorum_has_a_survivor() {
+    needs::require!(Slow);
     let etcds = ["3.4", "3.5.18", "3.6.14", "3.7.5"].into_iter().filter_map(etcd).map(Some);
     for program in etcds.chain([None]) {
         with_own_cluster(async {
@@ -58,6 +59,7 @@ fn a_sound_cluster_has_no_problem_and_one_without_a_quorum_has_a_survivor() {
 
 #[test]
 fn it_reports_although_a_login_needs_the_lost_quorum() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = start(None, 2, &[]).await;
         let ports = cluster.client_ports();

@@ -93,6 +93,7 @@ fn three_members_go_back_to_etcd_3_5_although_their_leader_lacked_the_flag() {
 
 #[test]
 fn one_member_goes_back_to_etcd_3_4() {
+    needs::require!(Slow);
     with_own_cluster(there_and_back("3.4", 1));
 }
 
@@ -145,6 +146,7 @@ fn dropping_the_flag_ends_the_hold_and_so_does_a_restore() {
 
 #[test]
 fn a_hold_at_the_newest_version_guards_all_members() {
+    needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = start(None, 2, &[]).await;
         swap(&mut cluster, 0, &[HOLD]).await;
@@ -159,6 +161,7 @@ fn a_hold_at_the_newest_version_guards_all_members() {
 
 #[test]
 fn etcd_3_4_gets_passwords_and_survives_an_auth_status() {
+    needs::require!(Slow);
     let Some(etcd) = etcd("3.4") else { return };
     with_own_cluster(async {
         let mut cluster = start(Some(&etcd), 2, &[]).await;

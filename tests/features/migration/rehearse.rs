@@ -146,6 +146,7 @@ async fn beside(release: &str) {
 
 #[test]
 fn beside_etcd_3_4() {
+    needs::require!(Slow);
     with_own_cluster(beside("3.4"));
 }
 

@@ -145,6 +145,7 @@ async fn a_read_only_proxy_changes_nothing() {
 
 #[tokio::test]
 async fn a_proxy_follows_its_cluster_through_the_replacement_of_all_members() {
+    needs::require!(Slow);
     // With this check, the old member stays until the new one has been there for five seconds.
     let unchecked = "--strict-reconfig-check=false";
     let old = Setup::new(&[unchecked]);

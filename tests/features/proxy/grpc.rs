@@ -162,6 +162,7 @@ async fn a_watch_is_told_of_a_compaction_and_of_a_bad_request() {
 
 #[tokio::test]
 async fn a_client_that_does_not_read_loses_nothing_and_delays_nobody() {
+    needs::require!(Slow);
     let member = Member::start(Kind::Memory).await;
     let front = front(&member, &[]).await;
     let (mut api, other) = (front.api(), front.api());

@@ -67,6 +67,7 @@ fn wait_for_each(raw: &mut Raw, kind: u8, streams: &[u32]) {
 
 #[tokio::test]
 async fn twelve_thousand_watch_streams_open_at_once() {
+    needs::require!(Slow);
     let (_member, fronts) = proxies().await;
     for front in fronts {
         let streams: Vec<u32> = (1..).step_by(2).take(12_000).collect();
@@ -83,6 +84,7 @@ async fn twelve_thousand_watch_streams_open_at_once() {
 
 #[tokio::test]
 async fn data_that_crosses_a_refusal_is_ignored() {
+    needs::require!(Slow);
     let (_member, fronts) = proxies().await;
     for front in &fronts {
         let mut raw = Raw::connect(front.address);

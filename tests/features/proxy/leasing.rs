@@ -68,6 +68,7 @@ async fn an_owned_key_is_read_without_a_member() {
 
 #[tokio::test]
 async fn proxies_take_keys_from_each_other() {
+    needs::require!(Slow);
     for kind in behind() {
         let member = Member::start(kind).await;
         let fronts = [front(&member, &[PREFIX]).await, front(&member, &[PREFIX]).await];

@@ -159,6 +159,7 @@ async fn term(cluster: &Cluster) -> u64 {
 
 #[test]
 fn proxies_follow_their_cluster_through_the_replacement_of_every_member() {
+    needs::require!(Slow);
     rig::run(async {
         // With this check, a cluster waits for five seconds before it takes the next member.
         let options = Options::default().with(&["--strict-reconfig-check=false"]);

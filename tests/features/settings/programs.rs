@@ -53,6 +53,7 @@ fn ctl_takes_the_endpoints_that_etcdctl_takes() {
 
 #[test]
 fn a_restore_takes_the_flags_of_the_backup_and_empty_paths() {
+    needs::require!(Slow);
     let setup = Setup::new(&[]);
     let _member = setup.start();
     let run = |line: &str| must(&mut quorate(&setup, line));
@@ -92,6 +93,7 @@ fn a_member_warns_once_of_weak_cipher_suites() {
 
 #[test]
 fn exec_watch_takes_the_key_first_or_last() {
+    needs::require!(Slow);
     let setup = Setup::new(&["--enable-v2"]);
     let _member = setup.start();
     let ctl = |line: &str| {

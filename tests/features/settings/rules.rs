@@ -89,6 +89,7 @@ fn walk(root: &Command, names: &[&str], command: &Command) -> usize {
 
 #[test]
 fn all_flags_of_tools_and_proxies_follow_the_rules() {
+    needs::require!(Slow);
     for root in [
         quorate_ctl::command(),
         quorate_utl::command(),

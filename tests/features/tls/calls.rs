@@ -24,6 +24,7 @@ pub async fn run_learner(cluster: &mut Cluster, to: &[Node]) -> (Node, u64) {
 
 #[test]
 fn followers_pass_leases_and_promotions_on_to_the_leader() {
+    needs::require!(Slow);
     let deck = Deck::new();
     run(async {
         let mut cluster = Cluster::start(Program::Quorate, 2, deck.options()).await;
@@ -55,6 +56,7 @@ fn followers_pass_leases_and_promotions_on_to_the_leader() {
 
 #[test]
 fn a_member_that_is_far_behind_is_sent_a_snapshot() {
+    needs::require!(Slow);
     let deck = Deck::new();
     let options: Options = deck.options().with(&[
         "--snapshot-count=50",

@@ -32,6 +32,7 @@ async fn enable(anyone: &Client) {
 
 #[test]
 fn a_member_with_tls_and_users_serves_the_client() {
+    needs::require!(Slow);
     let deck = Deck::new();
     let shown = deck.write(&deck.user, "user");
     let (cacert, cert, key) = (deck.ca.clone(), shown.cert, shown.key);

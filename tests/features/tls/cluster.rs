@@ -44,13 +44,14 @@ fn survives(options: Options) {
 
 #[test]
 fn three_members_replicate_over_tls() {
+    needs::require!(Slow);
     let deck = Deck::new();
     survives(deck.options());
 }
 
 #[test]
 fn a_member_among_two_of_etcd_replicates_over_tls() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     let own_programs = vec![Program::Etcd, Program::Quorate, Program::Etcd];
     let deck = Deck::new();
     survives(Options { own_programs, ..deck.options() });
@@ -58,7 +59,7 @@ fn a_member_among_two_of_etcd_replicates_over_tls() {
 
 #[test]
 fn two_members_and_one_of_etcd_replicate_over_tls() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     let own_programs = vec![Program::Quorate, Program::Etcd, Program::Quorate];
     let deck = Deck::new();
     survives(Options { own_programs, ..deck.options() });
@@ -72,12 +73,13 @@ fn auto_tls() -> Options {
 
 #[test]
 fn members_that_made_their_certificates_trust_each_other() {
+    needs::require!(Slow);
     survives(auto_tls());
 }
 
 #[test]
 fn members_and_etcd_that_made_their_certificates_trust_each_other() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     let own_programs = vec![Program::Etcd, Program::Quorate, Program::Etcd];
     survives(Options { own_programs, ..auto_tls() });
 }
@@ -195,6 +197,7 @@ fn a_member_that_speaks_no_tls_is_kept_out() {
 /// and from etcd.
 #[test]
 fn a_member_that_dials_from_elsewhere_is_kept_out() {
+    needs::require!(Slow);
     for (ips, dns, text) in [
         (&["10.1.2.3"][..], &[][..], "x509: certificate is valid for 10.1.2.3, not 127.0.0.1"),
         (
@@ -218,6 +221,7 @@ fn a_member_that_dials_from_elsewhere_is_kept_out() {
 
 #[test]
 fn where_a_member_dials_from_need_not_matter() {
+    needs::require!(Slow);
     let deck = Deck::new();
     let elsewhere = deck.signer.issue(&Leaf::named("member").with_names(&["x.invalid"], &[]));
     let mut options = deck.options().with(&["--peer-skip-client-san-verification"]);
@@ -231,6 +235,7 @@ fn where_a_member_dials_from_need_not_matter() {
 
 #[test]
 fn a_member_without_an_allowed_name_is_kept_out() {
+    needs::require!(Slow);
     for program in Program::available() {
         let deck = Deck::new();
         let guest = deck.write(&deck.signer.issue(&Leaf::named("guest")), "guest");
@@ -245,6 +250,7 @@ fn a_member_without_an_allowed_name_is_kept_out() {
 
 #[test]
 fn a_member_whose_certificate_was_taken_back_is_kept_out() {
+    needs::require!(Slow);
     for program in Program::available() {
         let deck = Deck::new();
         let revoked = deck.signer.issue(&Leaf::named("member"));

@@ -31,7 +31,7 @@ fn curl(deck: &Deck, port: u16, path: &str, args: &[&str]) -> (i32, String, Stri
 
 #[test]
 fn pages_are_served_over_either_version_of_http() {
-    needs::require!(Curl);
+    needs::require!(Slow, Curl);
     let deck = Deck::new();
     let user = deck.write(&deck.user, "user");
     let (cert, key) = (user.cert.to_str().unwrap(), user.key.to_str().unwrap());
@@ -150,7 +150,7 @@ fn a_certificate_that_a_member_has_made_is_kept() {
 
 #[test]
 fn a_slow_reader_gets_long_replies_of_the_v2_api_whole() {
-    needs::require!(Curl);
+    needs::require!(Slow, Curl);
     let deck = Deck::new();
     let user = deck.write(&deck.user, "user");
     let (cert, key) = (user.cert.to_str().unwrap(), user.key.to_str().unwrap());
@@ -184,7 +184,7 @@ fn a_slow_reader_gets_long_replies_of_the_v2_api_whole() {
 
 #[test]
 fn a_certificate_names_a_user_of_the_v2_api() {
-    needs::require!(Curl);
+    needs::require!(Slow, Curl);
     let deck = Deck::new();
     let [user, stranger] =
         ["user", "stranger"].map(|name| deck.write(&deck.signer.issue(&Leaf::client(name)), name));

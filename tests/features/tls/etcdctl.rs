@@ -116,6 +116,7 @@ fn rejections(log: &str) -> Vec<String> {
 
 #[test]
 fn client_certificates_are_demanded_and_judged_as_by_etcd() {
+    needs::require!(Slow);
     let deck = Deck::new();
     let stranger = Authority::new("another");
     let write =
@@ -160,6 +161,7 @@ fn client_certificates_are_demanded_and_judged_as_by_etcd() {
 
 #[test]
 fn without_client_certificates_whoever_trusts_the_member_is_served() {
+    needs::require!(Slow);
     let deck = Deck::new();
     let args = [flag("cert-file", &deck.member.cert), flag("key-file", &deck.member.key)];
     let config = client_config(&deck.root.pem, None);
@@ -178,6 +180,7 @@ fn without_client_certificates_whoever_trusts_the_member_is_served() {
 
 #[test]
 fn what_was_taken_back_is_refused_as_by_etcd() {
+    needs::require!(Slow);
     let deck = Deck::new();
     let revoked: Issued = deck.signer.issue(&Leaf::client("revoked"));
     let list = deck.path().join("list.crl");
@@ -200,6 +203,7 @@ fn what_was_taken_back_is_refused_as_by_etcd() {
 
 #[test]
 fn only_allowed_hosts_are_served_as_by_etcd() {
+    needs::require!(Slow);
     let deck = Deck::new();
     let mut args = deck.client_args();
     args.push("--client-cert-allowed-hostname=good.example".to_string());

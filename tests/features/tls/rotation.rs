@@ -221,6 +221,7 @@ fn replace(deck: &Deck, words: &str, changes: &[(&str, &str)]) -> String {
 
 #[test]
 fn ca_and_certificates_are_replaced_under_load_and_no_request_fails() {
+    needs::require!(Slow);
     let deck = Deck::new();
     let new_root = Authority::new("new root of the test");
     let new_signer = new_root.intermediate("new signer of the test");

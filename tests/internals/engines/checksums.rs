@@ -132,6 +132,7 @@ fn a_lost_empty_or_zeroed_file_is_harmless_or_corrupt() {
 
 #[test]
 fn a_migration_takes_nothing_of_the_quota_and_locks_older_releases_out() {
+    needs::require!(Slow);
     for name in ENGINES {
         let dir = tempfile::tempdir().unwrap();
         open_unchecked(name, dir.path()).commit(&puts(0..60_000), Durability::Durable).unwrap();
@@ -150,6 +151,7 @@ fn a_migration_takes_nothing_of_the_quota_and_locks_older_releases_out() {
 
 #[test]
 fn an_idle_member_adds_checksums_durably() {
+    needs::require!(Slow);
     for name in ENGINES {
         let (setup, runtime) = (Setup::new(&[&format!("--engine={name}")]), runtime());
         let daemon = setup.start();

@@ -121,6 +121,7 @@ fn serves(setup: &Setup, result: &Value, round: usize) {
 
 #[test]
 fn data_go_from_engine_to_engine() {
+    needs::require!(Slow);
     let engines = persistent();
     let first = with_engine(engines[0]);
     fill(&first);
@@ -148,6 +149,7 @@ fn data_go_from_engine_to_engine() {
 
 #[test]
 fn a_member_that_was_killed_is_converted_with_all_it_acknowledged() {
+    needs::require!(Slow);
     for engine in persistent() {
         let setup = with_engine(engine);
         let daemon = setup.start();
@@ -197,6 +199,7 @@ fn add_bucket(db: &Path, name: &str) {
 
 #[test]
 fn buckets_that_are_not_etcds_are_left_out_and_named() {
+    needs::require!(Slow);
     let engine = etcds().expect("it is built in");
     let setup = with_engine(engine);
     fill(&setup);
@@ -227,6 +230,7 @@ fn a_log_that_is_elsewhere_is_found() {
 
 #[test]
 fn what_cannot_be_converted_is_refused_with_the_reason() {
+    needs::require!(Slow);
     let setup = with_engine(DEFAULT);
     fill(&setup);
     let (from, to) = (setup.data.clone(), setup.temp.path().join("to"));
@@ -268,6 +272,7 @@ fn what_cannot_be_converted_is_refused_with_the_reason() {
 
 #[test]
 fn a_directory_of_another_engine_is_refused_with_the_way_out() {
+    needs::require!(Slow);
     for engine in persistent() {
         let setup = with_engine(engine);
         fill(&setup);
@@ -318,6 +323,7 @@ fn changed(to: &Path) -> Option<SystemTime> {
 
 #[test]
 fn an_interrupted_conversion_leaves_the_source_alone_and_is_run_again() {
+    needs::require!(Slow);
     let engines = persistent();
     let setup = large(engines[0]);
     let (from, to) = (&setup.data, setup.temp.path().join("to"));
@@ -401,6 +407,7 @@ fn an_interrupted_conversion_leaves_the_source_alone_and_is_run_again() {
 /// The free pages of the old engine take no space in the new one.
 #[test]
 fn a_conversion_needs_space_for_the_live_rows_alone() {
+    needs::require!(Slow);
     use std::os::unix::fs::MetadataExt;
 
     let setup = with_engine(etcds().unwrap());
@@ -495,6 +502,7 @@ fn a_limit_on_the_size_of_files_is_told() {
 
 #[test]
 fn the_owner_of_the_source_owns_the_copy() {
+    needs::require!(Slow);
     use std::os::unix::fs::{MetadataExt, chown};
     let setup = with_engine(DEFAULT);
     fill(&setup);

@@ -75,7 +75,7 @@ fn with_engine(data: std::path::PathBuf, engine: &BuiltIn) -> Setup {
 
 #[test]
 fn a_directory_of_etcd_is_opened_in_place() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     let Some(engine) = engine() else { return };
     let temp = tempfile::tempdir().unwrap();
     let data = temp.path().join("data");
@@ -108,7 +108,7 @@ fn a_directory_of_etcd_is_opened_in_place() {
 
 #[test]
 fn a_directory_of_etcd_is_converted_to_each_engine() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     if engine().is_none() {
         return;
     }

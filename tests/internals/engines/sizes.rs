@@ -63,17 +63,20 @@ fn no_values() {
 
 #[test]
 fn small_values() {
+    needs::require!(Slow);
     check(30_000, |_| 40);
 }
 
 #[test]
 fn values_just_above_a_page_size() {
+    needs::require!(Slow);
     check(2000, |_| 2100);
     check(700, |_| 8300);
 }
 
 #[test]
 fn mixed_values() {
+    needs::require!(Slow);
     check(1400, |rng| {
         let least = 375 << rng.below(6);
         (least + rng.below(least)) as usize
@@ -82,12 +85,14 @@ fn mixed_values() {
 
 #[test]
 fn long_values() {
+    needs::require!(Slow);
     check(400, |_| 16_500);
     check(10, |_| 1 << 20);
 }
 
 #[test]
 fn status_and_metrics_count_padding_and_the_quota_does_not() {
+    needs::require!(Slow);
     const QUOTA: i64 = 4 << 20;
     let setup = Setup::new(&["--engine=redb", &format!("--quota-backend-bytes={QUOTA}")]);
     let (runtime, mut daemon) = (runtime(), setup.start());

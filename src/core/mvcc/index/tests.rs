@@ -141,6 +141,7 @@ fn compare(index: &Index, model: &Model, rng: &mut fastrand::Rng, keys: usize, n
 
 #[test]
 fn an_index_answers_as_a_map_of_histories_does() {
+    needs::require!(Slow);
     for (seed, keys) in [(1, 5), (2, 100), (3, 3000), (4, 3000)] {
         let mut rng = fastrand::Rng::with_seed(seed);
         let (mut index, mut model) = (Index::default(), Model::default());
@@ -193,6 +194,7 @@ fn an_index_answers_as_a_map_of_histories_does() {
 /// any it has held.
 #[test]
 fn keys_are_found_that_are_lower_than_all_that_are_left() {
+    needs::require!(Slow);
     let key = |family: &str, n: i64| format!("{family}/{n:05}").into_bytes();
     for gone in (1600..3200).step_by(200) {
         let mut index = Index::default();
@@ -499,6 +501,7 @@ impl Twins {
 /// `INDEX_SEEDS` to try more seeds.
 #[test]
 fn runs_of_keys_come_and_go_anywhere() {
+    needs::require!(Slow);
     let seeds = std::env::var("INDEX_SEEDS");
     let seeds = seeds.map_or(2, |seeds| seeds.parse().expect("INDEX_SEEDS is a number"));
     for seed in 0..seeds {
@@ -540,6 +543,7 @@ fn a_key_that_was_often_deleted_changes_as_fast_as_any_other() {
 
 #[test]
 fn counts_and_pages_examine_few_of_many_keys_with_history() {
+    needs::require!(Slow);
     const KEYS: usize = 100_000;
     /// The cost of the range's two ends: two leaves, and the siblings along their paths.
     const EDGES: usize = 200;

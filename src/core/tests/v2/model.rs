@@ -329,6 +329,7 @@ fn run(seed: u64) {
 
 #[test]
 fn random_calls_do_what_the_twin_does() {
+    needs::require!(Slow);
     let seeds = match std::env::var("V2_SEED") {
         Ok(seed) => vec![seed.parse().expect("V2_SEED is a number")],
         Err(_) => (0..40).collect(),

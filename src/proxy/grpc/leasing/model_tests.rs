@@ -353,6 +353,7 @@ impl World {
 
 #[test]
 fn what_a_proxy_knows_is_the_value_of_the_store() {
+    needs::require!(Slow);
     let (mut hits, mut revoked) = (0, 0);
     for seed in 0..200 {
         println!("seed {seed}");

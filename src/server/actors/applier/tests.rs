@@ -306,6 +306,7 @@ fn a_new_leader_lets_leases_run_as_the_entries_before_have_left_them() {
 
 #[test]
 fn a_snapshot_does_not_wait_for_space_that_is_given_back() {
+    needs::require!(Slow);
     actix::System::new().block_on(async {
         let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
         let mut rigs = dirs.each_ref().map(|dir| Rig::start(dir.path(), true));

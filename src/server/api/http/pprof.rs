@@ -268,6 +268,7 @@ mod tests {
 
     #[tokio::test]
     async fn who_runs_is_seen_with_its_callers_and_who_waits_is_not() {
+        needs::require!(Slow);
         let _threads = (Thread::start("busy", spins), Thread::start("lazy", waits));
         loop {
             let answer = get("/debug/pprof/profile?seconds=1").await;
@@ -290,6 +291,7 @@ mod tests {
 
     #[tokio::test]
     async fn all_threads_are_told_with_where_they_are() {
+        needs::require!(Slow);
         let _thread = Thread::start("lazy", waits);
         loop {
             let answer = get("/debug/pprof/goroutine").await;
@@ -325,6 +327,7 @@ mod tests {
 
     #[tokio::test]
     async fn functions_are_named_by_address() {
+        needs::require!(Slow);
         let address = spins as fn(&AtomicBool) as usize;
         let answer = get(&format!("/debug/pprof/symbol?{address:#x}+0x1")).await;
         let lines: Vec<_> = answer.text().lines().collect();

@@ -216,6 +216,7 @@ fn a_log_that_went_on_without_a_received_snapshot_opens() {
 
 #[test]
 fn a_log_opens_alike_near_any_index() {
+    needs::require!(Slow);
     let mut spared = 0;
     for seed in 0..40 {
         let mut random = fastrand::Rng::with_seed(seed);
@@ -523,6 +524,7 @@ fn a_small_sync_counts_as_a_few_written_blocks() {
 
 #[test]
 fn old_bytes_are_found_behind_space_that_was_never_written() {
+    needs::require!(Slow);
     let (scratch, segment_bytes) = (tempfile::tempdir().unwrap(), 16 << 20);
     let dir = scratch.path().join("wal");
     let options = WalOptions { segment_bytes, prepare_ahead: false, ..WalOptions::default() };
@@ -634,6 +636,7 @@ fn check(disk: &MemDisk, run: &Run, what: &str) {
 
 #[test]
 fn a_crash_at_any_change_of_the_disk_loses_nothing_acknowledged() {
+    needs::require!(Slow);
     for seed in 1..=3 {
         let (mem, disk) = mem();
         let whole = run(disk, seed, 60);

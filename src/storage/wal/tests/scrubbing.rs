@@ -57,6 +57,7 @@ fn a_missing_zeroed_cut_or_replaced_segment_is_named() {
 
 #[test]
 fn each_flipped_bit_is_found_or_changes_nothing() {
+    needs::require!(Slow);
     let (mem, mut log) = filled();
     let extent = log.extent().unwrap();
     let content = || read(&mem, dir(), newest).map(|log| (log.entries, log.hard_state)).ok();

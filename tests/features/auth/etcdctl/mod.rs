@@ -31,13 +31,13 @@ enum Way {
 macro_rules! every_way {
     ($($list:path as $name:ident),* $(,)?) => {
         mod clear {
-            $(#[tokio::test] async fn $name() { needs::require!(Etcd34); $list(super::Way::Clear).await; })*
+            $(#[tokio::test] async fn $name() { needs::require!(Slow, Etcd34); $list(super::Way::Clear).await; })*
         }
         mod tls_passwords {
-            $(#[tokio::test] async fn $name() { needs::require!(Etcd34); $list(super::Way::Password).await; })*
+            $(#[tokio::test] async fn $name() { needs::require!(Slow, Etcd34); $list(super::Way::Password).await; })*
         }
         mod tls_certificates {
-            $(#[tokio::test] async fn $name() { needs::require!(Etcd34); $list(super::Way::Certificate).await; })*
+            $(#[tokio::test] async fn $name() { needs::require!(Slow, Etcd34); $list(super::Way::Certificate).await; })*
         }
     };
 }

@@ -126,7 +126,7 @@ pub async fn users_and_roles(way: Way) {
 /// While authentication is off, all of it can be prepared.
 #[tokio::test]
 async fn nobody_prepares_users_and_roles() {
-    needs::require!(Etcd34);
+    needs::require!(Slow, Etcd34);
     let pair = Pair::start(Way::Clear).await;
     for (_, args, input) in COMMANDS {
         compare(&pair, Who::Nobody, args, input);

@@ -77,6 +77,7 @@ fn user_empty() -> Said {
 
 #[test]
 fn followers_pass_leases_of_certificates_users_on_to_the_leader() {
+    needs::require!(Slow);
     let deck = Deck::new();
     run(async {
         let cluster = secured(3, options(&deck)).await;
@@ -120,6 +121,7 @@ async fn promote(session: &Session, id: u64) -> Result<(), Status> {
 
 #[test]
 fn a_follower_passes_a_promotion_on_with_roots_token() {
+    needs::require!(Slow);
     let deck = Deck::new();
     run(async {
         let mut cluster = secured(2, options(&deck)).await;
@@ -193,6 +195,7 @@ async fn puts_are_seen(
 
 #[test]
 fn watches_of_a_user_stand_while_certificates_are_replaced() {
+    needs::require!(Slow);
     let deck = Deck::new();
     let new_root = Authority::new("new root of the test");
     let new_signer = new_root.intermediate("new signer of the test");

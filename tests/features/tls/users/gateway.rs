@@ -128,7 +128,7 @@ fn b64(text: &str) -> String {
 
 #[test]
 fn a_certificate_with_a_name_is_turned_away_from_the_gateway() {
-    needs::require!(Curl);
+    needs::require!(Slow, Curl);
     let deck = Deck::new();
     let alice = deck.write(&deck.signer.issue(&Leaf::client("alice")), "alice");
     let unnamed = deck.write(&deck.signer.issue(&Leaf::nameless()), "nameless");
@@ -281,7 +281,7 @@ fn refusals(nobody: &Asker<'_>, token: &str) {
 
 #[test]
 fn a_token_opens_the_gateway_behind_a_certificate_without_a_name() {
-    needs::require!(Curl);
+    needs::require!(Slow, Curl);
     let deck = Deck::new();
     let shown = deck.write(&deck.signer.issue(&Leaf::nameless()), "nameless");
     flows(&deck, &deck.client_args(), Some(shown));
@@ -289,7 +289,7 @@ fn a_token_opens_the_gateway_behind_a_certificate_without_a_name() {
 
 #[test]
 fn a_token_opens_the_gateway_without_a_certificate() {
-    needs::require!(Curl);
+    needs::require!(Slow, Curl);
     let deck = Deck::new();
     let args = [flag("cert-file", &deck.member.cert), flag("key-file", &deck.member.key)];
     flows(&deck, &args, None);
@@ -298,7 +298,7 @@ fn a_token_opens_the_gateway_without_a_certificate() {
 /// The certificate is verified, but it names no user, so the gateway does not refuse the client for it.
 #[test]
 fn a_token_opens_the_gateway_behind_a_certificate_that_names_no_user() {
-    needs::require!(Curl);
+    needs::require!(Slow, Curl);
     let deck = Deck::new();
     let mut args = deck.client_args();
     args.retain(|arg| arg != "--client-cert-auth");

@@ -127,6 +127,7 @@ const LOGIN_FAILED: &str = "Error: etcdserver: authentication failed, invalid us
 
 #[test]
 fn a_certificate_names_its_user_as_with_etcd() {
+    needs::require!(Slow);
     let deck = Deck::new();
     let shows = |leaf: &Leaf, name: &str, user: Option<&str>| {
         credentials(&deck, &deck.write(&deck.signer.issue(leaf), name), user)
@@ -212,6 +213,7 @@ fn a_certificate_names_its_user_as_with_etcd() {
 
 #[test]
 fn a_certificate_watches_what_its_user_may_as_with_etcd() {
+    needs::require!(Slow);
     let deck = Deck::new();
     let issued = deck.signer.issue(&Leaf::client("alice"));
     let alice = credentials(&deck, &deck.write(&issued, "alice"), None);
@@ -259,6 +261,7 @@ fn a_certificate_watches_what_its_user_may_as_with_etcd() {
 
 #[test]
 fn a_token_counts_and_not_the_certificate_as_with_etcd() {
+    needs::require!(Slow);
     let deck = Deck::new();
     let root = deck.signer.issue(&Leaf::client("root"));
     let files = |leaf: &Leaf, name: &str| deck.write(&deck.signer.issue(leaf), name);
@@ -339,6 +342,7 @@ fn without_client_cert_auth_no_certificate_names_a_user_as_with_etcd() {
 /// A client that resumes a session shows no certificate, and keeps the user from its first handshake.
 #[test]
 fn a_session_that_is_resumed_has_its_user() {
+    needs::require!(Slow);
     let deck = Deck::new();
     let mut args = deck.client_args();
     args.extend(CHEAP.map(str::to_string));

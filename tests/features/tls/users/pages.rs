@@ -45,7 +45,7 @@ fn status(port: u16, credentials: &[String]) -> Value {
 
 #[test]
 fn pages_need_no_user_and_a_status_needs_any_credential() {
-    needs::require!(Curl);
+    needs::require!(Slow, Curl);
     let deck = Deck::new();
     let metrics_port = free_port();
     let files = |leaf: &Leaf, name: &str| deck.write(&deck.signer.issue(leaf), name);
@@ -118,7 +118,7 @@ fn since_1970_s(at: SystemTime) -> f64 {
 
 #[test]
 fn metrics_tell_when_certificates_end_and_when_they_are_replaced() {
-    needs::require!(Curl);
+    needs::require!(Slow, Curl);
     let deck = Deck::new();
     let shown = deck.write(&deck.signer.issue(&Leaf::nameless()), "nameless");
     let ends = |hours: u64| SystemTime::now() + Duration::from_secs(hours * 3600);

@@ -438,6 +438,7 @@ impl Member {
 
 #[test]
 fn watchers_get_what_a_member_promises() {
+    needs::require!(Slow);
     let seed = std::env::var("WATCH_SEED").ok().and_then(|seed| seed.parse().ok());
     let seeds = seed.map_or(0..300, |seed| seed..seed + 1);
     let (mut compacted, mut progress, mut shared) = (0, 0, 0);

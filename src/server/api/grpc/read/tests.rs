@@ -124,6 +124,7 @@ async fn assert_encodings_agree<R: QueryResponse>(access: &Arc<Access>, query: Q
 
 #[test]
 fn pieces_add_up_to_the_whole_reply_in_every_encoding() {
+    needs::require!(Slow);
     actix::System::new().block_on(async {
         let access = member();
         let ranges = [
