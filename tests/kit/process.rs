@@ -8,7 +8,6 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
-use std::time::Duration;
 
 use nix::sys::signal::{SigHandler, Signal, signal};
 use quorate_proto::etcdserverpb as pb;
@@ -271,7 +270,7 @@ impl Client {
     /// Connects when it is used first. Must be called inside of a runtime.
     pub fn new(url: &str) -> Self {
         let endpoint = Endpoint::from_shared(url.to_string()).unwrap();
-        let channel = endpoint.connect_timeout(Duration::from_secs(5)).connect_lazy();
+        let channel = endpoint.connect_timeout(PATIENCE).connect_lazy();
         let max = usize::MAX;
         Client {
             kv: KvClient::new(channel.clone()).max_decoding_message_size(max),

@@ -44,7 +44,7 @@ impl Client {
     pub fn new(port: u16, deadline: Duration, connector: Option<Connector>) -> Client {
         // The connector decides about TLS, not the URL.
         let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{port}")).unwrap();
-        let endpoint = endpoint.connect_timeout(Duration::from_secs(2));
+        let endpoint = endpoint.connect_timeout(deadline);
         let channel = match connector {
             Some(connector) => endpoint.connect_with_connector_lazy(connector),
             None => endpoint.connect_lazy(),

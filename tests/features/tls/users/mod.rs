@@ -5,8 +5,6 @@ mod cluster;
 mod gateway;
 mod pages;
 
-use std::time::Duration;
-
 use pki::{Files, Issued, Leaf};
 use quorate_proto::authpb::UserAddOptions;
 use quorate_proto::authpb::permission::Type;
@@ -40,7 +38,7 @@ fn connector(deck: &Deck, shown: Option<&Issued>) -> Connector {
 /// The clients of all services of a member, which connect by `connector`.
 fn api(port: u16, connector: Connector) -> Api {
     let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{port}")).unwrap();
-    let endpoint = endpoint.connect_timeout(Duration::from_secs(5)).timeout(PATIENCE);
+    let endpoint = endpoint.connect_timeout(PATIENCE).timeout(PATIENCE);
     Api::new(endpoint.connect_with_connector_lazy(connector))
 }
 
