@@ -62,7 +62,10 @@ fn a_member_waits_for_its_volume_unless_a_flag_overrides_that() {
             return needs::forbidden("TMPDIR is not on the root file system");
         }
         let Some(_mounted) = Tmpfs::mount(volume.path(), 300) else { return };
-        let mut cluster = Cluster::prepare(Program::Quorate, 3, direct("redb"));
+        // Without its volume, the member's directory has to be on the root file system.
+        let mut options = direct("redb");
+        options.is_on_disk = true;
+        let mut cluster = Cluster::prepare(Program::Quorate, 3, options);
         mount(&cluster.members[B], volume.path());
         cluster.heal();
         fill(&cluster).await;
