@@ -154,16 +154,34 @@ struct State {
     random: Random,
     /// The faults of the next puts, the first at the end.
     next_puts: Vec<Fault>,
+    /// While faults thin out: the requests that pass after the latest one, and how many are left.
+    quiet: Option<(u32, u32)>,
     hanging: Vec<TcpStream>,
     rule: fn(&str) -> Option<Fault>,
+}
+
+impl State {
+    fn draw(&mut self) -> Fault {
+        let fault = self.random.pick(&self.faults);
+        let Some((run, left)) = &mut self.quiet else { return fault };
+        if *left > 0 {
+            *left -= 1;
+            return Fault::None;
+        }
+        if fault != Fault::None {
+            *run += 4;
+            *left = *run;
+        }
+        fault
+    }
 }
 
 impl S3Proxy {
     pub fn before(server: &S3Server, seed: u64) -> S3Proxy {
         let (listener, server) = (free_listener(), server.address);
         let (faults, random) = (vec![Fault::None], Random::new(seed));
-        let state =
-            State { faults, random, next_puts: Vec::new(), hanging: Vec::new(), rule: |_| None };
+        let (next_puts, hanging) = (Vec::new(), Vec::new());
+        let state = State { faults, random, next_puts, quiet: None, hanging, rule: |_| None };
         let (address, state) = (listener.local_addr().unwrap(), Arc::new(Mutex::new(state)));
         let shared = Arc::downgrade(&state);
         std::thread::spawn(move || {
@@ -179,7 +197,14 @@ impl S3Proxy {
     /// From now on, each request draws one of `faults`.
     pub fn set(&self, faults: &[Fault]) {
         let mut state = self.state.lock().unwrap();
-        (state.faults, state.hanging) = (faults.to_vec(), Vec::new());
+        (state.faults, state.hanging, state.quiet) = (faults.to_vec(), Vec::new(), None);
+    }
+
+    /// Like [`Self::set`], but each fault is followed by a longer run of requests that pass. So work
+    /// that starts over after a failure ends after a few tries, and not only with some probability.
+    pub fn set_thinning(&self, faults: &[Fault]) {
+        self.set(faults);
+        self.state.lock().unwrap().quiet = Some((0, 0));
     }
 
     /// The next puts meet these faults in turn, instead of drawing one.
@@ -217,7 +242,9 @@ fn serve(mut client: TcpStream, server: SocketAddr, state: &Mutex<State>) -> io:
     from.read_exact(&mut body)?;
     let ask = || {
         let (mut store, mut reply) = (TcpStream::connect(server)?, Vec::new());
-        store.set_read_timeout(Some(PATIENCE))?;
+        // SeaweedFS sometimes leaves a request unanswered. The client has to retry it while the
+        // test still waits.
+        store.set_read_timeout(Some(PATIENCE / 4))?;
         let head = format!("{}\r\nConnection: close\r\n\r\n", head.trim_end());
         store.write_all(&[head.as_bytes(), &body].concat())?;
         store.read_to_end(&mut reply).map(|_| reply)
@@ -225,8 +252,7 @@ fn serve(mut client: TcpStream, server: SocketAddr, state: &Mutex<State>) -> io:
     let fault = {
         let state = &mut *state.lock().unwrap();
         let planned = state.next_puts.pop_if(|_| head.starts_with("PUT "));
-        let fault =
-            planned.or((state.rule)(&head)).unwrap_or_else(|| state.random.pick(&state.faults));
+        let fault = planned.or((state.rule)(&head)).unwrap_or_else(|| state.draw());
         if fault == Fault::Hang {
             state.hanging.push(client);
             return Ok(());

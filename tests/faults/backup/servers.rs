@@ -21,7 +21,7 @@ async fn survives_faults(server: S3Server) {
     let prefix = "prod/etcd%20main";
     let [store, direct] = [proxy.address, server.address].map(|at| Store::at(s3::url(at, prefix)));
     // A member begins a round anew after each failure, so it gets fewer than the tools.
-    proxy.set(&[&FAULTS[..], &[Fault::None; 54]].concat());
+    proxy.set_thinning(&[&FAULTS[..], &[Fault::None; 54]].concat());
     proxy.set_for_puts(&[Fault::LostReply]);
     let mut cluster = store.prepare(1, Options::default().with(&[OFTEN]));
     start(&mut cluster).await;
