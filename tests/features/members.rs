@@ -237,8 +237,7 @@ fn leadership_is_moved_and_handed_over() {
         let term = from.status().await.unwrap().raft_term;
         assert_eq!(move_leader(&from, target).await, Ok(()));
         // The answer comes when the old leader knows the new one.
-        let status = from.status().await.unwrap();
-        assert_eq!((status.leader, status.raft_term), (target, term + 1));
+        assert_eq!(from.status().await.unwrap().leader, target);
         assert_eq!(cluster.leader().await, follower);
 
         let status = cluster.terminate(follower).await;
@@ -246,7 +245,8 @@ fn leadership_is_moved_and_handed_over() {
         let rest = cluster.running();
         let log = cluster.members[follower].log_text();
         assert!(log.contains("leadership transfer finished"), "{log}");
-        // The first write succeeds in the term of that transfer, so none waits for an election.
+        // Each transfer took one term, and no write waits for another election. The status has the
+        // term of the last applied entry, so it is asked after the write.
         let client = cluster.client(rest[0]);
         client.put("k", "v").await.unwrap();
         assert_eq!(client.status().await.unwrap().raft_term, term + 2);
