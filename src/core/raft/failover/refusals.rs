@@ -11,8 +11,10 @@ use std::time::Duration;
 
 /// One call in 3^8 returns this often by chance, if its client is busy and has three endpoints.
 const QUICK_REFUSALS: u32 = 8;
-/// A call without a deadline counts as a new one if it arrives this long after the last refusal.
-const RETRY_WITHIN: Duration = Duration::from_secs(1);
+/// A call without a deadline counts as a new one if it arrives this long after the last refusal. A
+/// retry takes 25 ms and a round trip. A longer time would join separate calls that are equal, as
+/// all logins of a client are.
+const RETRY_WITHIN: Duration = Duration::from_millis(300);
 /// Clients retry within milliseconds, so only the latest refusals matter.
 const REMEMBERED_MAX: usize = 4096;
 
@@ -131,9 +133,10 @@ mod tests {
             assert_eq!(member.refuse(1, Some(deadline)), HEARTBEAT, "an equal request");
             assert_eq!(member.refuse(100 + nth, None), HEARTBEAT, "another request");
         }
-        for _ in 0..100 {
-            member.now += RETRY_WITHIN;
-            assert_eq!(member.refuse(2, None), HEARTBEAT, "a poll without a deadline");
+        let start = member.now;
+        for nth in 0..100 {
+            member.now = start + nth * Duration::from_millis(500);
+            assert_eq!(member.refuse(2, None), HEARTBEAT, "two logins a second");
         }
     }
 
