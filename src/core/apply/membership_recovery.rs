@@ -4,8 +4,9 @@
 //! changes behind it. Raft uses the second place, and so do the other members. So the tables are compared with it at
 //! each start.
 //!
-//! An older etcd leaves wrong tables. In 3.5.1 to 3.5.19, they still call a promoted member a learner. A database that
-//! etcdctl 3.4 has restored lists the members of the cluster that it was saved from.
+//! An older etcd leaves wrong tables. In 3.5.1 to 3.5.19, they still call a promoted member a learner, and 3.5
+//! keeps client URLs only in its v2 store. A database that etcdctl 3.4 has restored lists the members of the cluster
+//! that it was saved from.
 //!
 //! A vote that is lost this way can lose acknowledged writes.
 
@@ -17,6 +18,7 @@ use quorate_proto::raftpb;
 
 use crate::apply::StoredState;
 use crate::cluster::membership::{MemberRecord, Membership};
+use crate::command::{Command, LoggedCommand};
 use crate::meta::TERM;
 use crate::raft::confchange::{self, ConfChangeError};
 use crate::snap::V2Membership;
@@ -101,6 +103,8 @@ pub fn repair(
     let Some(mut members) = members_after(&stored.members, snapshot, done)? else {
         return Ok(membership_repair);
     };
+    let is_whole = done.last().map_or(begin.index, |entry| entry.index) == applied.0;
+    settle_attributes(&mut members, &stored.members, done, is_whole && !keeps_members);
     // Client URLs would tell the other founders that they have run in this cluster before.
     let is_stale = |member: &&MemberRecord| restored && !member.client_urls.is_empty();
     let stale: Vec<MemberRecord> = members.members().filter(is_stale).cloned().collect();
@@ -108,6 +112,10 @@ pub fn repair(
         members.set_attributes(MemberId(member.id), &member.name, &[]);
     }
     if stale.is_empty() && agree(&stored.members, &members) {
+        let urls = stored.members.members().map(|member| &member.client_urls);
+        if !urls.eq(members.members().map(|member| &member.client_urls)) {
+            replace(&stored.members, &members, &mut membership_repair.batch);
+        }
         return Ok(membership_repair);
     }
     let ids = |members: &Membership| members.members().map(|member| member.id).collect::<Vec<_>>();
@@ -198,10 +206,6 @@ fn members_after(
         return Err(FromLogError::Unknown { index: Index(begin.index), id });
     }
 
-    // The names and URLs that members publish are requests. The engine has all of them.
-    for member in stored.members().filter(|member| !member.name.is_empty()) {
-        members.set_attributes(MemberId(member.id), &member.name, &member.client_urls);
-    }
     // A removal that is older than the snapshot, and was not in its file.
     let older = stored.removed().filter(|id| members.get(*id).is_none());
     let gone: BTreeSet<MemberId> = members.removed().chain(older).collect();
@@ -209,6 +213,36 @@ fn members_after(
     members.restore(all, gone);
     members.learners_max = stored.learners_max;
     Ok(Some(members))
+}
+
+/// Gives `members`, which have the names and client URLs of the snapshot, those that were published last. The
+/// engine's count unless it has none, or `prefers_log`.
+fn settle_attributes(
+    members: &mut Membership,
+    stored: &Membership,
+    done: &[raftpb::Entry],
+    prefers_log: bool,
+) {
+    if prefers_log || stored.members().any(|member| member.client_urls.is_empty()) {
+        let requests = done.iter().filter(|it| it.r#type == raftpb::EntryType::EntryNormal as i32);
+        for logged in requests.filter_map(|entry| LoggedCommand::decode(entry.data.clone()).ok()) {
+            if let Command::ClusterMemberAttrSet(set) = logged.command {
+                let published = set.member_attributes.unwrap_or_default();
+                members.set_attributes(
+                    MemberId(set.member_id),
+                    &published.name,
+                    &published.client_urls,
+                );
+            }
+        }
+    }
+    for member in stored.members().filter(|member| !member.name.is_empty()) {
+        let id = MemberId(member.id);
+        let is_logged = members.get(id).is_some_and(|it| !it.client_urls.is_empty());
+        if !(is_logged && (prefers_log || member.client_urls.is_empty())) {
+            members.set_attributes(id, &member.name, &member.client_urls);
+        }
+    }
 }
 
 /// Replaces the records of `stored` with those of `members`.
@@ -230,6 +264,7 @@ fn replace(stored: &Membership, members: &Membership, batch: &mut Batch) {
 
 #[cfg(test)]
 mod tests {
+    use quorate_proto::membershippb;
     use raftpb::ConfChangeType as Type;
 
     use super::*;
@@ -310,6 +345,37 @@ mod tests {
         let membership_repair =
             repair(&old, false, &raftpb::Snapshot::default(), &entries()).unwrap();
         assert_eq!((membership_repair.batch.len(), membership_repair.members), (1, None));
+    }
+
+    #[test]
+    fn client_urls_come_from_snapshot_and_log_where_etcd_3_5_has_left_them() {
+        let at = |id, urls: &[&str]| MemberRecord {
+            client_urls: urls.iter().map(ToString::to_string).collect(),
+            ..member(id, false, "m")
+        };
+        let attributes =
+            membershippb::Attributes { name: "m".into(), client_urls: vec!["log".into()] };
+        let set = membershippb::ClusterMemberAttrSetRequest {
+            member_id: 2,
+            member_attributes: Some(attributes),
+        };
+        let data = LoggedCommand::new(1, Command::ClusterMemberAttrSet(set)).encode_v2().unwrap();
+        let entries = [raftpb::Entry { r#type: 0, term: 2, index: 5, data }];
+        let snapshot = snapshot(&[1, 2], &[], &[at(1, &["snapshot"]), at(2, &["older"])]);
+        let written = |urls, keeps_members| {
+            let stored = stored(5, 2, &[at(1, urls), at(2, urls)], &[9]);
+            let found = repair(&stored, keeps_members, &snapshot, &entries).unwrap();
+            assert_eq!(found.members, None, "the votes are the same");
+            let records = found.batch.ops.iter().filter_map(|op| match op {
+                engine_api::Op::Put { value, .. } => serde_json::from_slice(value).ok(),
+                _ => None,
+            });
+            Vec::from_iter(records.flat_map(|member: MemberRecord| member.client_urls))
+        };
+        assert_eq!(written(&[], false), ["snapshot", "log"]);
+        assert_eq!(written(&[], true), ["snapshot", "log"]);
+        assert_eq!(written(&["stale"], false), ["snapshot", "log"]);
+        assert!(written(&["current"], true).is_empty());
     }
 
     #[test]
