@@ -11,6 +11,7 @@ use serde_json::{Map, Value};
 
 use super::error::ConfigError;
 use super::flags::{FILE_ONLY, FLAGS, Flag, Group};
+use super::hold::Misspelling;
 use super::load::{Sources, negative_duration};
 use super::notice::Notice;
 use super::renamed::{self, Form};
@@ -52,6 +53,15 @@ pub(super) fn parse(
     let mut seen = BTreeSet::new();
     for Entry { key, value } in entries {
         let Some(setting) = find(&key) else {
+            let text = match value {
+                Value::Null => String::new(),
+                Value::String(text) => text.clone(),
+                value => value.to_string(),
+            };
+            if let Some(setting) = Misspelling::of(Form::Key, &key, &text) {
+                sources.misspelled_holds.push(setting);
+                continue;
+            }
             if let Some(own) = own_key(&key) {
                 return Err(ConfigError::UnknownOwnKey {
                     path: path.to_owned(),

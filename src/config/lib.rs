@@ -22,6 +22,7 @@ pub mod file;
 pub mod flags;
 pub mod gates;
 pub mod help;
+mod hold;
 pub mod load;
 pub mod notice;
 pub mod number;

@@ -6,6 +6,7 @@ use std::path::Path;
 use super::duration::GoDuration;
 use super::error::ConfigError;
 use super::flags::{self, DROP_V2, DROPS_V2, FLAGS, Flag};
+use super::hold::{self, Misspelling};
 use super::notice::Notice;
 use super::renamed::{self, Form, Old, Renamed};
 use super::slot::{OUT_OF_RANGE, Refusal, Slot};
@@ -34,6 +35,7 @@ pub(super) struct Sources {
     pub set: BTreeSet<&'static str>,
     pub renamed: Renamed,
     pub notices: Vec<Notice>,
+    pub misspelled_holds: Vec<Misspelling>,
 }
 
 /// Reads the arguments behind the program's name, the environment and, if it is named, the configuration file. Checks
@@ -80,11 +82,16 @@ fn load_with(
             |name| surroundings.env.get(name).is_some_and(|value| !value.is_empty()),
             &path,
         );
-        *sources = Sources::default();
+        let misspelled_holds = std::mem::take(&mut sources.misspelled_holds);
+        *sources = Sources { misspelled_holds, ..Sources::default() };
         file::read(Path::new(&path), &mut config, sources)?;
         // etcd drops all flags beside a file. Dropping this one would raise the version for good.
         config.extra_mut().hold_cluster_version |= holds;
         sources.notices.push(Notice::FileUsed { path: path.into() });
+    }
+    for setting in sources.misspelled_holds.drain(..).chain(Misspelling::all_in(&surroundings.env))
+    {
+        setting.apply(&mut config);
     }
     config.extra_mut().console_beyond_loopback =
         sources.set.contains("enable-console") && !config.is_on_loopback();
@@ -98,12 +105,16 @@ fn load_with(
     }
     validate::validate(&mut config, sources)?;
     validate::resolve(&mut config, sources, surroundings.default_host)?;
+    if config.extra().hold_cluster_version {
+        // It recommends a flag that the former etcd may lack.
+        sources.notices.retain(|notice| *notice != Notice::OnePort);
+    }
     Ok(Asked::Serve(Box::new(config)))
 }
 
 /// Reads the variable of `--hold-cluster-version`, and no other.
 fn env_holds_version(env: &BTreeMap<String, String>) -> Result<bool, ConfigError> {
-    let variable = flags::find("hold-cluster-version").expect("the flag exists").env();
+    let variable = hold::variable();
     let only = env.get(&variable).map(|value| (variable.clone(), value.clone()));
     let mut config = Config::default();
     parse_env(&only.into_iter().collect(), &mut config, &mut Sources::default())?;
@@ -146,6 +157,10 @@ fn parse_args(
         };
         let old = renamed::find(name);
         let Some(flag) = old.map(Old::flag).or_else(|| flags::find(name)) else {
+            if let Some(setting) = Misspelling::of(Form::Flag, name, value.unwrap_or("true")) {
+                sources.misspelled_holds.push(setting);
+                continue;
+            }
             match name {
                 "h" | "help" => return Ok(Parsed::Help),
                 _ if flags::IGNORED.contains(&name) => continue,
@@ -277,7 +292,8 @@ fn parse_env(
         if shadowed.contains(name) {
             return Err(ConfigError::Shadowed(name.clone()));
         }
-        if name.starts_with(flags::ETCD_PREFIX) || name.starts_with(flags::OWN_PREFIX) {
+        let is_ours = name.starts_with(flags::ETCD_PREFIX) || name.starts_with(flags::OWN_PREFIX);
+        if is_ours && !hold::resembles(name) {
             sources.notices.push(Notice::VariableUnknown { name: name.clone() });
         }
     }

@@ -190,7 +190,12 @@ impl Renamed {
                 Now::Gate(gate) => gate.name(),
                 _ => old.flag().name,
             };
-            let instead = |switch| format!("use {}", old.replacement(form, switch));
+            // The former etcd would refuse the new name.
+            let until = match config.extra().hold_cluster_version {
+                true => "keep it until the move from etcd is complete, and then ",
+                false => "",
+            };
+            let instead = |switch| format!("{until}use {}", old.replacement(form, switch));
             let advice = if is_empty(value) || matches!(old.now, Now::PackageLevels) {
                 format!(" and has no effect; {}", instead(false))
             } else if self.new.contains(new) {

@@ -11,7 +11,7 @@ use quorate_core::backup::Point;
 use quorate_core::backup::choice::Moment;
 use quorate_core::backup::layout::HistoryId;
 use quorate_core::bbolt::{DigestWriter, ExportTarget, write_tables};
-use quorate_core::cluster::cluster_version::CLUSTER_VERSION;
+use quorate_core::cluster::cluster_version::{CLUSTER_VERSION, outlives_restore};
 use quorate_core::cluster::downgrade::DOWNGRADE;
 use quorate_core::cluster::membership::Membership;
 use quorate_core::lease::LeaseTable;
@@ -183,7 +183,9 @@ impl Replica {
         for alarm in machine.alarms.list(None) {
             batch.delete(Table::Alarm, Alarms::record(MemberId(alarm.member_id), alarm.alarm));
         }
-        batch.delete(Table::Cluster, CLUSTER_VERSION);
+        if !outlives_restore(machine.members.cluster_version, machine.members.downgrade) {
+            batch.delete(Table::Cluster, CLUSTER_VERSION);
+        }
         batch.delete(Table::Cluster, DOWNGRADE);
         let revision = self.point.revision;
         let bump = match bump {

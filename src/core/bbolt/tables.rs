@@ -11,14 +11,17 @@ use super::{
     BboltError, BucketSource, LONG_KEYS, PAGE_BYTES, PairVisitor, ReadAt, Reader, WriteError,
     write_compact,
 };
+use crate::cluster::cluster_version::{CLUSTER_VERSION, outlives_restore};
+use crate::cluster::downgrade::{self, DOWNGRADE};
+use crate::cluster::membership::Version;
 use crate::mvcc::saved_index::MARKS;
 
 /// The receiver of a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ExportTarget {
-    /// A client, who may restore the file with another release. So the file lacks the cluster's version and its
-    /// downgrade: a server of an older release would not start with this version, and no tool removes it. The storage version stays: it tells
-    /// backups apart, 3.5 ignores it, and `etcdutl migrate` changes it for 3.6.
+    /// A client, who may restore the file with another release. So the file lacks a downgrade, and has the cluster
+    /// version only if that [`outlives_restore`]. The storage version stays: 3.5 ignores it, and `etcdutl migrate`
+    /// changes it for 3.6.
     Client,
     /// A member of this cluster, which runs at these versions.
     Member,
@@ -60,26 +63,41 @@ struct Bucket<'v> {
     whom: ExportTarget,
 }
 
+impl Bucket<'_> {
+    /// Whether a client gets the row `key` of the table `cluster`, which has `value`.
+    fn is_for_clients(key: &[u8], value: &[u8], downgrade: Option<&[u8]>) -> bool {
+        let version = std::str::from_utf8(value).ok().and_then(Version::parse);
+        let target = downgrade.and_then(|row| downgrade::from_record(row).ok().flatten());
+        key == CLUSTER_VERSION && outlives_restore(version, target)
+    }
+}
+
 impl BucketSource for Bucket<'_> {
     fn name(&self) -> &[u8] {
         self.table.name().as_bytes()
     }
 
     fn pairs(&self, visit: &mut PairVisitor<'_>) -> Result<(), WriteError> {
+        let unreadable = |error| WriteError::Source {
+            bucket: self.table.name().into(),
+            source: Box::new(error),
+        };
+        let is_filtered = self.table == Table::Cluster && self.whom == ExportTarget::Client;
+        let downgrade = match is_filtered {
+            true => self.view.get(Table::Cluster, DOWNGRADE).map_err(unreadable)?,
+            false => None,
+        };
         let mut result = Ok(());
         LONG_KEYS
             .scan_folded(self.view, self.table, &mut |key, value| {
                 let own = (self.table, key) == (Table::Meta, MARKS);
-                if own || self.table == Table::Cluster && self.whom == ExportTarget::Client {
+                if own || is_filtered && !Self::is_for_clients(key, value, downgrade.as_deref()) {
                     return ControlFlow::Continue(());
                 }
                 result = visit(key, value);
                 if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             })
-            .map_err(|error| WriteError::Source {
-                bucket: self.table.name().into(),
-                source: Box::new(error),
-            })?;
+            .map_err(unreadable)?;
         result
     }
 }

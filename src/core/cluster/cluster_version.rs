@@ -1,7 +1,7 @@
 //! Decides the version of the cluster, and the form in which its raft log can store this version.
 
 use crate::cluster::downgrade;
-use crate::cluster::membership::Version;
+use crate::cluster::membership::{Version, server_version};
 
 /// Key of the table `cluster`.
 pub const CLUSTER_VERSION: &[u8] = b"clusterVersion";
@@ -51,6 +51,13 @@ pub fn is_older(decided: Option<Version>, own: Version) -> bool {
     decided.is_some_and(|version| LOWEST < version && version < Version { patch: 0, ..own })
 }
 
+/// Whether a snapshot or a restore keeps the cluster version, so that `--hold-cluster-version` finds
+/// it. The newest version is dropped, because it would only keep an older etcd from starting. So is
+/// that of a cluster with a downgrade `target`, which is on its way to an older etcd.
+pub fn outlives_restore(decided: Option<Version>, target: Option<Version>) -> bool {
+    target.is_none() && is_older(decided, server_version())
+}
+
 /// Whether any versions of the members could change the cluster's version. If not, no member need be asked.
 pub fn may_change(decided: Option<Version>, target: Option<Version>, own: Version) -> bool {
     match target {
@@ -83,6 +90,15 @@ mod tests {
     fn versions(texts: &[&str]) -> Vec<Option<Version>> {
         // A text that is not a version stands for a member that did not answer.
         texts.iter().map(|text| Version::parse(text)).collect()
+    }
+
+    #[test]
+    fn only_an_older_version_without_a_downgrade_outlives_a_restore() {
+        let outlives =
+            |decided, target| outlives_restore(Version::parse(decided), Version::parse(target));
+        assert!(outlives("3.4.0", "") && outlives("3.6.0", ""));
+        assert!(!outlives("3.7.0", "") && !outlives("3.0.0", "") && !outlives("", ""));
+        assert!(!outlives("3.6.0", "3.6.0"));
     }
 
     #[test]
