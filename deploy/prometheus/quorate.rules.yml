@@ -221,6 +221,40 @@ groups:
       summary: "A certificate of {{ $labels.instance }} expires soon."
       description: "The {{ $labels.use }} certificate of {{ $labels.instance }} for the {{ $labels.side }} side is valid for {{ $value | humanizeDuration }} more."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratecertificateexpires
+  - alert: QuorateCaExpires
+    # A new CA takes three steps on every member and client, so the warning comes earlier.
+    expr: (quorate_tls_ca_expiry_timestamp_seconds > 0) - time() < 30 * 86400
+    for: 1h
+    labels: {severity: warning}
+    annotations:
+      summary: "A CA of {{ $labels.instance }} expires soon."
+      description: "A CA or an intermediate above the {{ $labels.use }} certificate of {{ $labels.instance }} for the {{ $labels.side }} side is valid for {{ $value | humanizeDuration }} more."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratecaexpires
+  - alert: QuorateClientCertificateExpires
+    expr: (quorate_tls_remote_certificate_expiry_timestamp_seconds{side="client"} > 0) - time() < 7 * 86400
+    for: 1h
+    labels: {severity: warning}
+    annotations:
+      summary: "The certificate of a client of {{ $labels.instance }} expires soon."
+      description: "A recent client of {{ $labels.instance }} has a certificate that is valid for {{ $value | humanizeDuration }} more."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quorateclientcertificateexpires
+  - alert: QuorateCertificateInvalid
+    expr: quorate_tls_certificate_invalid > 0
+    # The files of a rotation are not written at the same moment.
+    for: 5m
+    labels: {severity: critical}
+    annotations:
+      summary: "New connections would refuse a certificate of {{ $labels.instance }}."
+      description: "The {{ $labels.use }} certificate of {{ $labels.instance }} for the {{ $labels.side }} side does not verify: {{ $labels.reason }}."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratecertificateinvalid
+  - alert: QuoratePeerCannotReconnect
+    expr: quorate_peer_reconnectable == 0
+    for: 5m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.instance }} could not connect to a peer again."
+      description: "New TLS handshakes of {{ $labels.instance }} with member {{ $labels.To }} fail, so the next restart can cost the quorum."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratepeercannotreconnect
   - alert: QuorateTlsFilesNotRead
     expr: quorate_tls_files_unusable > 0
     # A new certificate does not match the key until the key is written, too.

@@ -50,6 +50,10 @@ tests:
   - {series: 'quorate_backup_last_check_timestamp_seconds{instance="follower"}', values: '-20000x60'}
   - {series: 'quorate_backup_shipping{instance="follower"}', values: '0x60'}
   - {series: 'quorate_tls_certificate_expiry_timestamp_seconds{instance="old certificate", side="peer", use="server"}', values: '500000x70'}
+  - {series: 'quorate_tls_ca_expiry_timestamp_seconds{instance="old CA", side="peer", use="server"}', values: '2000000x70'}
+  - {series: 'quorate_tls_remote_certificate_expiry_timestamp_seconds{instance="old client", side="client"}', values: '500000x70'}
+  - {series: 'quorate_tls_certificate_invalid{instance="forgotten", side="peer", use="server", reason="issuer"}', values: '0x49 1x10'}
+  - {series: 'quorate_peer_reconnectable{instance="refusing", To="1"}', values: '1x49 0x10'}
   - {series: 'quorate_tls_files_unusable{instance="bad file", side="client", file="certificate"}', values: '_x50 1x10'}
   - {series: 'quorate_repair_in_progress{instance="waits"}', values: '0x40 1x30'}
   - {series: 'quorate_scrub_unrepaired{instance="unrepaired"}', values: '0x40 1x30'}
@@ -90,6 +94,10 @@ tests:
     - {labels: '{alertname="QuorateBackupFlawed", instance="lost part"}', value: 1}
     - {labels: '{alertname="QuorateBackupUnchecked", instance="unchecked"}', value: 1}
     - {labels: '{alertname="QuorateCertificateExpires", instance="old certificate"}', value: 1}
+    - {labels: '{alertname="QuorateCaExpires", instance="old CA"}', value: 1}
+    - {labels: '{alertname="QuorateClientCertificateExpires", instance="old client"}', value: 1}
+    - {labels: '{alertname="QuorateCertificateInvalid", instance="forgotten"}', value: 1}
+    - {labels: '{alertname="QuoratePeerCannotReconnect", instance="refusing"}', value: 1}
     - {labels: '{alertname="QuorateTlsFilesNotRead", instance="bad file"}', value: 1}
 
 # A day of a member that is well: it is restarted for an upgrade, its disk stalls once, a burst of writes fills batches,
@@ -137,6 +145,11 @@ tests:
   - {series: 'quorate_audit_pending_since_timestamp_seconds{instance="well"}', values: '0x99 5999 0x1339'}
   - {series: 'quorate_audit_lines_dropped_total{instance="well"}', values: '0x1440'}
   - {series: 'quorate_tls_certificate_expiry_timestamp_seconds{instance="well", side="peer", use="server"}', values: '5000000x1440'}
+  - {series: 'quorate_tls_ca_expiry_timestamp_seconds{instance="well", side="peer", use="server"}', values: '5000000x1440'}
+  - {series: 'quorate_tls_ca_expiry_timestamp_seconds{instance="well", side="client", use="remote"}', values: '0x1440'}
+  - {series: 'quorate_tls_remote_certificate_expiry_timestamp_seconds{instance="well", side="client"}', values: '0x700 5000000x739'}
+  - {series: 'quorate_tls_certificate_invalid{instance="well", side="peer", use="server", reason="issuer"}', values: '0x250 1x2 0x1186'}
+  - {series: 'quorate_peer_reconnectable{instance="well", To="1"}', values: '1x250 0x2 1x1186'}
   - {series: 'quorate_tls_files_unusable{instance="well", side="client", file="certificate"}', values: '_x250 1x2 0x1186'}
   promql_expr_test:
   - expr: count_over_time(ALERTS{alertstate="firing"}[1d])
@@ -151,6 +164,8 @@ tests:
     - {labels: '{alertname="QuorateLogDiskHangs"}', value: 1}
     - {labels: '{alertname="QuorateWatchBacklog"}', value: 1}
     - {labels: '{alertname="QuorateRequestsWait"}', value: 1}
+    - {labels: '{alertname="QuorateCertificateInvalid"}', value: 1}
+    - {labels: '{alertname="QuoratePeerCannotReconnect"}', value: 1}
     - {labels: '{alertname="QuorateTlsFilesNotRead"}', value: 1}
     - {labels: '{alertname="QuorateBackupBehind"}', value: 1}
     - {labels: '{alertname="QuorateBackupFails"}', value: 1}

@@ -12,6 +12,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use quorate_telemetry::logging;
+use quorate_telemetry::metrics::CertificateInUse;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
@@ -93,6 +94,8 @@ pub enum Socket {
 pub struct PeekedSocket {
     first: Option<u8>,
     socket: Socket,
+    /// Keeps the client's certificate in the metrics for as long as the connection lasts.
+    certificate: Option<CertificateInUse>,
 }
 
 /// A connection in clear or over TLS.
@@ -281,7 +284,7 @@ impl ListenerTls {
         io: PeekedSocket,
         remote: RemoteAddr,
     ) -> Result<AcceptedConnection, AcceptError> {
-        let accepted = self.server.accept(io).await.map_err(AcceptError::Handshake)?;
+        let mut accepted = self.server.accept(io).await.map_err(AcceptError::Handshake)?;
         if self.checks_address
             && let (Some(leaf), Some(ip)) = (&accepted.leaf, remote.ip())
             && let Err(error) = san::check(leaf, ip).await
@@ -293,6 +296,8 @@ impl ListenerTls {
                 error,
             });
         }
+        let in_use = accepted.expiries.take().map(|dates| self.server.record(dates, remote.ip()));
+        accepted.stream.get_mut().0.certificate = in_use;
         let common_name = accepted.leaf.as_ref().and_then(tls::common_name);
         let names_user = accepted.leaf.is_some() && self.server.names_users();
         let client = names_user.then(|| ClientCert { common_name: common_name.clone() });
@@ -340,7 +345,7 @@ impl Security {
         remote: RemoteAddr,
         silence: Duration,
     ) -> Option<AcceptedConnection> {
-        let mut io = PeekedSocket { first: None, socket };
+        let mut io = PeekedSocket { first: None, socket, certificate: None };
         match self {
             Security::Clear => Some(AcceptedConnection {
                 stream: Stream::Clear(io),

@@ -65,6 +65,24 @@ pub(super) struct Certificate {
     pub(super) not_understood: Option<String>,
 }
 
+/// When a certificate expires, and whose it is.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Expiry {
+    pub subject: String,
+    /// Seconds of Unix time.
+    pub not_after_s: i64,
+}
+
+impl Expiry {
+    pub(super) fn of(certificate: &Certificate) -> Self {
+        Expiry { subject: certificate.shown_subject(), not_after_s: *certificate.valid_s.end() }
+    }
+
+    pub(super) fn first_of<'a>(all: impl Iterator<Item = &'a Certificate>) -> Option<Self> {
+        all.min_by_key(|certificate| *certificate.valid_s.end()).map(Expiry::of)
+    }
+}
+
 /// A public key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Key {
@@ -253,14 +271,18 @@ impl Certificate {
                 && *algorithm.public_key_alg_id() == *key.algorithm
         });
         let Some(algorithm) = algorithm else {
+            self.check_algorithm()?;
             let oid = Der(&self.algorithm).take(OID).unwrap_or_default();
-            return Err(match BROKEN.contains(&oid) {
-                true => BadSignature::Insecure(number(oid)),
-                false => BadSignature::Algorithm(number(oid)),
-            });
+            return Err(BadSignature::Algorithm(number(oid)));
         };
         let signed = algorithm.verify_signature(&key.bits, &self.signed, &self.signature);
         signed.map_err(|_| BadSignature::Wrong)
+    }
+
+    /// Refuses a signature with SHA-1 or MD5, whoever has made it.
+    pub(super) fn check_algorithm(&self) -> Result<(), BadSignature> {
+        let oid = Der(&self.algorithm).take(OID).unwrap_or_default();
+        if BROKEN.contains(&oid) { Err(BadSignature::Insecure(number(oid))) } else { Ok(()) }
     }
 
     /// The whole certificate, in the type of rustls.

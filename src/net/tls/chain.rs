@@ -11,7 +11,7 @@
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use x509_parser::time::ASN1Time;
 
-use super::certificate::{BadSignature, BasicConstraints, Certificate, Malformed, WeakKey};
+use super::certificate::{BadSignature, BasicConstraints, Certificate, Expiry, Malformed, WeakKey};
 
 /// The most CAs that are looked at for a certificate. A useful chain is shorter, and a stranger cannot cause
 /// much work.
@@ -171,23 +171,24 @@ pub(super) struct VerifyOptions<'a> {
 
 impl VerifyOptions<'_> {
     /// Whether `leaf` is trusted: it is one of `pinned`, or a chain leads over `between` to one of `ca_certs`. The
-    /// other side has sent `between` along with `leaf`.
+    /// other side has sent `between` along with `leaf`. Returns the CA of that chain that expires first.
     pub(super) fn ask(
         self,
         leaf: &Certificate,
         between: &[Certificate],
         pinned: &[Certificate],
         ca_certs: &[Certificate],
-    ) -> Result<(), VerifyError> {
+    ) -> Result<Option<Expiry>, VerifyError> {
         leaf.check_now(self.now_s)?;
         leaf.key.check_strength()?;
         if pinned.iter().any(|pinned| pinned.der == leaf.der) {
-            return self.check_usage(&[leaf]);
+            return self.check_usage(&[leaf]).map(|()| None);
         }
         let mut search =
             ChainBuilder { question: self, between, ca_certs, looks: 0, hint: None, refusal: None };
-        if search.climb(&mut vec![leaf]) {
-            return Ok(());
+        let mut chain = vec![leaf];
+        if search.climb(&mut chain) {
+            return Ok(Expiry::first_of(chain[1..].iter().copied()));
         }
         let (hint, alert) = search.hint.unwrap_or_default();
         let issuer = leaf.shown_issuer();
@@ -195,7 +196,7 @@ impl VerifyOptions<'_> {
     }
 
     /// Whether all certificates of a chain may be used in this role.
-    fn check_usage(self, chain: &[&Certificate]) -> Result<(), VerifyError> {
+    pub(super) fn check_usage(self, chain: &[&Certificate]) -> Result<(), VerifyError> {
         let whom = match self.role {
             Purpose::Client => "clients",
             Purpose::Server => "servers",
@@ -235,7 +236,7 @@ struct ChainBuilder<'a> {
 }
 
 impl<'a> ChainBuilder<'a> {
-    /// Extends `chain` from its end. Returns whether this leads to a trusted CA.
+    /// Extends `chain` from its end. Returns whether this leads to a trusted CA, and else leaves it as it was.
     fn climb(&mut self, chain: &mut Vec<&'a Certificate>) -> bool {
         let Some(child) = chain.last().copied() else { return false };
         let trusted = self.ca_certs.iter().map(|parent| (parent, true));
@@ -271,10 +272,10 @@ impl<'a> ChainBuilder<'a> {
             } else {
                 self.climb(chain)
             };
-            chain.pop();
             if found {
                 return true;
             }
+            chain.pop();
         }
         false
     }

@@ -1,5 +1,6 @@
 //! The dialling end.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 
@@ -11,9 +12,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
 use super::TlsError;
+use super::chain::Purpose;
 use super::cipher_suites::Policy;
 use super::files::{CaCerts, Identity, Pair, Roots, Source, WatchedFiles};
 use super::handshake_error::readable_error;
+use super::own::OwnCertificate;
 use super::reload::{self, Observer, ReloadReport, Reloader};
 use super::verify::{AllowedNames, ServerVerifier};
 
@@ -57,6 +60,7 @@ struct Files {
     identity: Option<WatchedFiles<Identity>>,
     /// `None`: the CAs of the system, or no CA is needed.
     ca_certs: Option<CaCerts>,
+    has_fault: Cell<bool>,
 }
 
 impl Files {
@@ -67,7 +71,17 @@ impl Files {
             Trust::CaCerts(source) if source.is_given() => Some(source.ca_certs()?),
             Trust::CaCerts(_) | Trust::Everybody => None,
         };
-        Ok(Files { settings, identity, ca_certs })
+        Ok(Files { settings, identity, ca_certs, has_fault: Cell::new(false) })
+    }
+
+    fn examine(&self) {
+        let Some(identity) = &self.identity else { return };
+        self.has_fault.set(self.settings.observer.examine(&OwnCertificate {
+            identity: identity.value(),
+            roots: self.ca_certs.as_ref().and_then(CaCerts::of_file),
+            role: Purpose::Client,
+            algorithms: &self.settings.policy.provider.signature_verification_algorithms,
+        }));
     }
 }
 
@@ -81,6 +95,9 @@ impl reload::Files for Files {
         }
         if let Some(ca_certs) = &mut self.ca_certs {
             report.add("authorities", ca_certs.look());
+        }
+        if self.has_fault.get() {
+            self.examine();
         }
         report.changed
     }
@@ -108,6 +125,7 @@ impl reload::Files for Files {
         let mut config = match &self.identity {
             Some(identity) => {
                 settings.observer.shows("client", identity.value().not_after_s);
+                self.examine();
                 let certified = identity.value().certified.clone();
                 builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)))
             }

@@ -111,6 +111,14 @@ impl CaCerts {
         }
     }
 
+    /// `None` for the CAs of the system.
+    pub(super) fn of_file(&self) -> Option<&Roots> {
+        match self {
+            CaCerts::Fixed(_) => None,
+            CaCerts::Of(watched) => Some(watched.value()),
+        }
+    }
+
     pub(super) fn look(&mut self) -> FileChange {
         match self {
             CaCerts::Fixed(_) => FileChange::Same,
@@ -183,6 +191,8 @@ impl Roots {
                 read.map_err(|error| format!("certificate {} of the file: {error}", nth + 1))?,
             );
         }
+        // Of a CA that was renewed, chains then use the certificate that lasts longer.
+        all.sort_by_key(|certificate| std::cmp::Reverse(*certificate.valid_s.end()));
         let roots = Roots { all };
         roots.tell_who_vouches_for_nobody();
         Ok(roots)

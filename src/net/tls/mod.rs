@@ -20,6 +20,7 @@ mod files;
 mod handshake_error;
 mod handshake_limit;
 mod names;
+mod own;
 mod reload;
 mod self_signed;
 mod server;
@@ -30,6 +31,7 @@ mod tests;
 
 use std::path::PathBuf;
 
+pub use certificate::Expiry;
 pub use cipher_suites::Policy;
 pub use client::{Client, ClientSettings, Trust};
 pub use files::{Pair, Source};
@@ -37,11 +39,12 @@ pub use handshake_error::{readable_error, reason};
 pub use handshake_limit::{
     AbortReason, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, HandshakePermit, Handshakes,
 };
+pub use own::{Fault, OwnCertificate};
 pub use reload::Observer;
 pub use rustls::pki_types::ServerName;
 pub use self_signed::{AutoError, GeneratedFiles, certificate as own_certificate};
 pub use server::{AcceptedTls, HandshakeFailure, Server, ServerSettings};
-pub use verify::{AllowedNames, common_name};
+pub use verify::{AllowedNames, Expiries, common_name};
 
 /// Why TLS cannot be set up.
 #[derive(thiserror::Error, Debug)]
@@ -119,6 +122,7 @@ pub mod fuzzing {
             &rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms;
         VerifyOptions { role: Purpose::Client, now_s, algorithms }
             .ask(&parse(leaf)?, &parse_all(sent)?, &trusted, &trusted)
+            .map(drop)
             .map_err(|error| error.to_string())
     }
 }

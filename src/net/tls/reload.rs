@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::files::FileChange;
+use super::own::OwnCertificate;
 
 /// The interval between two checks of the files.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -45,6 +46,12 @@ pub trait Observer: Send + Sync + 'static {
     /// A certificate is shown to other programs from now on, in the role of a `server` or a `client`. `not_after_s` is
     /// its end in seconds of Unix time. An expired certificate is shown, too: the other side decides about it.
     fn shows(&self, role: &'static str, not_after_s: i64);
+
+    /// May verify a certificate that was loaded, or whose CAs were. Returns whether it has a fault. It is then offered
+    /// again at each check of the files, because time alone can mend its dates.
+    fn examine(&self, _own: &OwnCertificate<'_>) -> bool {
+        false
+    }
 }
 
 /// Reloads are not reported.

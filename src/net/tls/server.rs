@@ -1,5 +1,6 @@
 //! The accepting end.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 
@@ -11,12 +12,14 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::LazyConfigAcceptor;
 
 use super::TlsError;
+use super::chain::Purpose;
 use super::cipher_suites::Policy;
 use super::crl::RevocationLists;
 use super::files::{CaCerts, Identity, Pair, Source, WatchedFiles};
 use super::handshake_error::{Refusal, readable_error, reason, refusal};
+use super::own::OwnCertificate;
 use super::reload::{self, Observer, ReloadReport, Reloader};
-use super::verify::{AllowedNames, ClientVerifier};
+use super::verify::{AllowedNames, ClientVerifier, Expiries, with_expiries};
 
 /// Settings of the accepting end.
 pub struct ServerSettings {
@@ -50,6 +53,7 @@ struct Files {
     identity: WatchedFiles<Identity>,
     ca_certs: Option<CaCerts>,
     revoked: Option<WatchedFiles<RevocationLists>>,
+    has_fault: Cell<bool>,
 }
 
 impl Files {
@@ -62,7 +66,16 @@ impl Files {
             return Err(TlsError::NobodyTrusted { flag: source.flag, whom: "clients" });
         }
         let revoked = settings.revoked.as_ref().map(Source::revoked).transpose()?;
-        Ok(Files { settings, identity, ca_certs, revoked })
+        Ok(Files { settings, identity, ca_certs, revoked, has_fault: Cell::new(false) })
+    }
+
+    fn examine(&self) {
+        self.has_fault.set(self.settings.observer.examine(&OwnCertificate {
+            identity: self.identity.value(),
+            roots: self.ca_certs.as_ref().and_then(CaCerts::of_file),
+            role: Purpose::Server,
+            algorithms: &self.settings.policy.provider.signature_verification_algorithms,
+        }));
     }
 }
 
@@ -80,6 +93,9 @@ impl reload::Files for Files {
             let before = revoked.value().clone();
             report.add("revocation list", revoked.look());
             report.changed |= !Arc::ptr_eq(&before, revoked.value());
+        }
+        if self.has_fault.get() {
+            self.examine();
         }
         report.changed
     }
@@ -116,6 +132,7 @@ impl reload::Files for Files {
             }
         }
         settings.observer.shows("server", self.identity.value().not_after_s);
+        self.examine();
         Ok(State { config: Arc::new(config), clients })
     }
 }
@@ -126,6 +143,8 @@ pub struct AcceptedTls<IO> {
     /// The certificate of the other side, verified and allowed. `None` if the other side was asked for no
     /// certificate.
     pub leaf: Option<CertificateDer<'static>>,
+    /// The dates of `leaf` and its chain.
+    pub expiries: Option<Expiries>,
 }
 
 /// A handshake that failed.
@@ -188,17 +207,20 @@ impl Server {
             name.clone_into(server_name);
         }
         let state = self.0.now().await?;
-        let stream = readable_error(start.into_stream(state.config.clone())).await?;
+        let handshake = readable_error(start.into_stream(state.config.clone()));
+        let (stream, mut expiries) = with_expiries(handshake).await;
+        let stream = stream?;
         let (_, connection) = stream.get_ref();
         let Some(clients) = &state.clients else {
-            return Ok(AcceptedTls { stream: Box::new(stream), leaf: None });
+            return Ok(AcceptedTls { stream: Box::new(stream), leaf: None, expiries });
         };
         let chain = connection.peer_certificates().unwrap_or_default();
         if connection.handshake_kind() == Some(HandshakeKind::Resumed) {
             let judged = clients.judge(chain, UnixTime::now());
-            judged.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+            let refused = |error| io::Error::new(io::ErrorKind::InvalidData, error);
+            expiries = Some(judged.map_err(refused)?);
         }
         let leaf = chain.first().cloned();
-        Ok(AcceptedTls { stream: Box::new(stream), leaf })
+        Ok(AcceptedTls { stream: Box::new(stream), leaf, expiries })
     }
 }

@@ -98,7 +98,7 @@ fn a_resumed_session_is_judged_as_a_new_one() {
     let nobody = ca.revoke(&[]);
     let clients = with(AllowedNames::Any, nobody.clone());
     let judge = |clients: &ClientVerifier, chain: &[_]| {
-        clients.judge(chain, UnixTime::now()).map_err(|refusal| refusal.to_string())
+        clients.judge(chain, UnixTime::now()).map(drop).map_err(|refusal| refusal.to_string())
     };
     assert_eq!(judge(&clients, &chain(&alice)), Ok(()));
     assert!(judge(&clients, &chain(&expired)).is_err());

@@ -3,6 +3,7 @@
 //! rustls checks signatures and handshakes, but does not judge certificates. Its verifier accepts
 //! any certificate as a CA, and refuses certificates that ordinary tools make.
 
+use std::cell::Cell;
 use std::fmt;
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
 use super::TlsError;
-use super::certificate::Certificate;
+use super::certificate::{Certificate, Expiry};
 use super::chain::{Purpose, VerifyError, VerifyOptions};
 use super::crl::RevocationLists;
 use super::files::Roots;
@@ -84,7 +85,7 @@ fn read(
     Ok((read(leaf)?, between.iter().map(read).collect::<Result<_, _>>()?))
 }
 
-fn seconds(now: UnixTime) -> i64 {
+pub(super) fn seconds(now: UnixTime) -> i64 {
     i64::try_from(now.as_secs()).unwrap_or(i64::MAX)
 }
 
@@ -130,6 +131,24 @@ fn check_tls13(
     verify_tls13_signature_with_raw_key(message, &key, signed, algorithms)
 }
 
+/// When a verified certificate stops being accepted.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Expiries {
+    pub leaf: Expiry,
+    /// The CA of its chain that expires first. `None` if the certificate is trusted itself.
+    pub ca: Option<Expiry>,
+}
+
+tokio::task_local! {
+    /// rustls takes no result from a verifier, so it is left here for the handshake at hand.
+    static VERIFIED: Cell<Option<Expiries>>;
+}
+
+/// Runs a handshake, and adds what a [`ClientVerifier`] has found in it.
+pub(super) async fn with_expiries<T>(handshake: impl Future<Output = T>) -> (T, Option<Expiries>) {
+    VERIFIED.scope(Cell::new(None), async { (handshake.await, VERIFIED.with(Cell::take)) }).await
+}
+
 /// Judges the certificates of clients.
 pub(super) struct ClientVerifier {
     /// Accepted as they are.
@@ -168,7 +187,11 @@ impl ClientVerifier {
     }
 
     /// Judges the chain of a resumed session, as the handshake judges the chain of a new session.
-    pub(super) fn judge(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Refusal> {
+    pub(super) fn judge(
+        &self,
+        chain: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<Expiries, Refusal> {
         let Some((leaf, between)) = chain.split_first() else {
             return Err(VerifyError::NoCertificate.into());
         };
@@ -178,14 +201,13 @@ impl ClientVerifier {
             now_s: seconds(now),
             algorithms: &self.algorithms,
         };
-        question.ask(&read_leaf, &read_between, &self.pinned.all, &self.ca_certs.all)?;
+        let ca = question.ask(&read_leaf, &read_between, &self.pinned.all, &self.ca_certs.all)?;
         self.allowed.check(&read_leaf)?;
-        match &self.revoked {
-            Some(list) => list
-                .check(chain)
-                .map_err(|why| Refusal::Revoked { why, leaf: leaf.clone().into_owned() }),
-            None => Ok(()),
+        if let Some(list) = &self.revoked {
+            let revoked = |why| Refusal::Revoked { why, leaf: leaf.clone().into_owned() };
+            list.check(chain).map_err(revoked)?;
         }
+        Ok(Expiries { leaf: Expiry::of(&read_leaf), ca })
     }
 }
 
@@ -208,7 +230,10 @@ impl ClientCertVerifier for ClientVerifier {
     ) -> Result<ClientCertVerified, rustls::Error> {
         let chain: Vec<_> = std::iter::once(end_entity).chain(intermediates).cloned().collect();
         match self.judge(&chain, now) {
-            Ok(()) => Ok(ClientCertVerified::assertion()),
+            Ok(expiries) => {
+                VERIFIED.try_with(|verified| verified.set(Some(expiries))).ok();
+                Ok(ClientCertVerified::assertion())
+            }
             Err(refusal) => Err(refusal.leave(Purpose::Client)),
         }
     }

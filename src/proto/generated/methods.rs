@@ -13,6 +13,7 @@ services! {
     Admin = "quoratepb.Admin",
     Inspect = "quoratepb.Inspect",
     Times = "quoratepb.Times",
+    Monitor = "quoratepb.Monitor",
 }
 
 methods! {
@@ -74,6 +75,7 @@ methods! {
     Sizes "/quoratepb.Inspect/Sizes" [] Info { service: Service::Inspect, name: "Sizes", call_type: CallType::Unary, read_only: true, idempotent: false, sensitive: false, waits: false };
     Versions "/quoratepb.Inspect/Versions" [] Info { service: Service::Inspect, name: "Versions", call_type: CallType::Unary, read_only: true, idempotent: false, sensitive: false, waits: false };
     RevisionTimes "/quoratepb.Times/RevisionTimes" [] Info { service: Service::Times, name: "RevisionTimes", call_type: CallType::Unary, read_only: true, idempotent: false, sensitive: false, waits: false };
+    Metrics "/quoratepb.Monitor/Metrics" [] Info { service: Service::Monitor, name: "Metrics", call_type: CallType::Unary, read_only: true, idempotent: false, sensitive: false, waits: false };
 }
 
 #[doc(hidden)]
@@ -139,6 +141,7 @@ macro_rules! with_methods {
             Sizes Unary inspect $crate::quoratepb::inspect_server::Inspect::sizes, SIZES($crate::quoratepb::SizesRequest, $crate::quoratepb::SizesResponse);
             Versions Unary inspect $crate::quoratepb::inspect_server::Inspect::versions, VERSIONS($crate::quoratepb::VersionsRequest, $crate::quoratepb::VersionsResponse);
             RevisionTimes Unary times $crate::quoratepb::times_server::Times::revision_times, REVISION_TIMES($crate::quoratepb::RevisionTimesRequest, $crate::quoratepb::RevisionTimesResponse);
+            Metrics Unary monitor $crate::quoratepb::monitor_server::Monitor::metrics, METRICS($crate::quoratepb::MetricsRequest, $crate::quoratepb::MetricsResponse);
         }
     };
 }

@@ -85,6 +85,7 @@ fn is_namespaced(service: Service) -> bool {
         | Service::Lease
         | Service::Lock
         | Service::Maintenance
+        | Service::Monitor
         | Service::Times => false,
     }
 }

@@ -124,6 +124,10 @@ pub(super) fn identity(shared: &Shared, config: &Config) {
         metrics.cluster_version.with(&[&text]).set(1.0);
     }
     metrics.cluster_version_held.set(f64::from(u8::from(shared.holds_version)));
+    let founds_alone = config.cluster.initial.len() == 1
+        && config.cluster.state == quorate_config::ClusterState::New
+        && config.extra().allow_new_cluster;
+    metrics.founds_alone.set(f64::from(u8::from(founds_alone)));
     if shared.holds_version {
         match now.members.cluster_version {
             Some(version) => {
@@ -131,7 +135,7 @@ pub(super) fn identity(shared: &Shared, config: &Config) {
             }
             None => tracing::warn!(
                 "--hold-cluster-version finds no cluster version yet: a member that joins holds \
-                 that of its cluster, but a new or restored cluster gets that of its members"
+                 that of its cluster, but a new cluster gets that of its members"
             ),
         }
     }

@@ -229,7 +229,7 @@ fn audit_log(config: &Config) -> Result<Option<Arc<AuditLog>>, StartError> {
     Ok(Some(log))
 }
 
-fn dialer(config: &Config, plan: Plan) -> Result<Dialer, StartError> {
+pub(super) fn dialer(config: &Config, plan: Plan) -> Result<Dialer, StartError> {
     let patience = PEER_DIAL_TIMEOUT + Duration::from_millis(config.raft.election_ms);
     let mut dialer = Dialer::new(patience, tls::client_for_peers(config, Metrics::global())?);
     if config.gates.enabled(Gate::SetMemberLocalAddr) {

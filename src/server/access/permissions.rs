@@ -102,6 +102,7 @@ permissions! {
     quoratepb::SizesRequest => |_| AuthorizeAt::Read;
     quoratepb::VersionsRequest => |_| AuthorizeAt::Read;
     // Like a status, it shows revisions and no keys.
+    quoratepb::MetricsRequest => |_| AuthorizeAt::Ingress(AccessRequest::Status);
     quoratepb::RevisionTimesRequest => |_| AuthorizeAt::Ingress(AccessRequest::Status);
     pb::AuthEnableRequest => |_| AuthorizeAt::Apply;
     pb::AuthDisableRequest => |_| AuthorizeAt::Apply;

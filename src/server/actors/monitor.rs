@@ -152,6 +152,7 @@ impl Monitor {
         self.look_at_alarm(&now, sizes, ctx);
         let learner = now.members.is_learner();
         self.metrics.is_learner.set(f64::from(u8::from(learner)));
+        self.metrics.v2_used.set(f64::from(u8::from(now.v2.is_used())));
         let changed = self.look_at_downgrade(now.members.downgrade);
         // A new leader checks the versions as soon as it has applied an entry of its term.
         let is_new =

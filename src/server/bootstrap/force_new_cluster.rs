@@ -323,7 +323,8 @@ mod tests {
         let learner = membership(&[(1, true), (7, false)], &[]);
         assert_eq!(
             forced(&mut log(0, 0, &[]), &learner, 0).unwrap_err(),
-            "member 1 is a learner and holds no vote: --force-new-cluster needs a member that votes"
+            "member 1 is a learner and holds no vote: --force-new-cluster needs a member that votes. If none is left, \
+             found a new cluster from this directory: quorate utl snapshot restore DIR --data-dir NEW"
         );
         let promotion = Some((Type::AddNode, 1, true));
         for commit in [0, 1] {

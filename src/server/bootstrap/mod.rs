@@ -96,7 +96,8 @@ pub enum BootstrapError {
     #[error("member {0} was removed from the cluster: --force-new-cluster cannot bring it back")]
     RemovedForGood(MemberId),
     #[error(
-        "member {0} is a learner and holds no vote: --force-new-cluster needs a member that votes"
+        "member {0} is a learner and holds no vote: --force-new-cluster needs a member that votes. If none is left, found a \
+         new cluster from this directory: quorate utl snapshot restore DIR --data-dir NEW"
     )]
     Learner(MemberId),
     #[error("log entry {index}: {source}")]

@@ -206,6 +206,27 @@ pub enum CallError {
     TimedOut { url: String, within: Duration },
 }
 
+impl CallError {
+    /// Whether the other side was reached, and one of the two has refused the other.
+    pub fn is_refusal(&self) -> bool {
+        match self {
+            CallError::Connect { source, .. } => source.kind() == io::ErrorKind::InvalidData,
+            // A server refuses a client's certificate only after the handshake.
+            CallError::Http { .. } => true,
+            CallError::Body { .. } | CallError::TimedOut { .. } => false,
+        }
+    }
+}
+
+/// Asks for the version at `url`, only to see whether a new connection is served.
+///
+/// # Errors
+/// [`CallError`].
+pub async fn probe(dialer: &Dialer, url: &Url) -> Result<(), CallError> {
+    let request = Request::get("/version").body(Full::default()).expect("a constant request");
+    call(dialer, url, request, 2 * dialer.timeout).await.map(drop)
+}
+
 /// The most that an answer may hold.
 const ANSWER_MAX: usize = 16 * 1024 * 1024;
 

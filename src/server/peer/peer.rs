@@ -456,6 +456,8 @@ impl Handler<StreamUp> for Peer {
             "established TCP streaming connection with remote peer"
         );
         self.is_reported_down = false;
+        // The last probe may be from before the peer's start.
+        self.metrics.reconnectable.set(1.0);
         self.reached();
     }
 }

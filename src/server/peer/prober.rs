@@ -1,5 +1,8 @@
 //! Asks a peer every few seconds whether it is there, and compares the clocks. The results are only logged and
 //! measured: a slow link shows before raft suffers from it.
+//!
+//! Open streams outlive a wrong certificate. So one of the two probers makes a new TLS handshake each time, which proves
+//! that the members could connect again.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,6 +27,8 @@ use super::urls::SharedUrls;
 /// The names of etcd's probes in its log: a name for each way to a peer.
 pub const NAMES: [&str; 2] = ["ROUND_TRIPPER_RAFT_MESSAGE", "ROUND_TRIPPER_SNAPSHOT"];
 const EVERY: Duration = Duration::from_secs(4);
+/// After a failure. A peer that is back must not count as unreachable for long.
+const RETRY: Duration = Duration::from_millis(500);
 /// The interval at which the state is reported, and the interval while the state is bad.
 const REPORT: Duration = Duration::from_secs(30);
 const REPORT_UNHEALTHY: Duration = Duration::from_secs(5);
@@ -89,18 +94,25 @@ impl Prober {
             tokio::select! {
                 _ = pace.tick() => {
                     let url = self.urls.pick();
+                    let redials = self.tests_handshakes() && url.scheme().is_tls();
                     let connection =
                         kept.take().filter(|(to, _)| *to == url).map(|(_, connection)| connection);
                     let probing = self.probe(&url, connection);
                     let probed = tokio::time::timeout(EVERY, probing).await;
                     health.record(match probed {
                         Ok(Ok((connection, round_trip, drift))) => {
-                            kept = Some((url, connection));
+                            kept = (!redials).then_some((url, connection));
                             Ok((round_trip, drift))
                         }
                         Ok(Err(error)) => Err(error),
                         Err(_) => Err(format!("no answer within {EVERY:?}")),
                     });
+                    if self.tests_handshakes() {
+                        self.metrics.reconnectable.set(f64::from(u8::from(health.error.is_none())));
+                        if health.error.is_some() {
+                            pace.reset_after(RETRY);
+                        }
+                    }
                 }
                 () = tokio::time::sleep_until(next_report) => {
                     self.report(&health);
@@ -109,6 +121,10 @@ impl Prober {
                 }
             }
         }
+    }
+
+    fn tests_handshakes(&self) -> bool {
+        self.name == NAMES[1]
     }
 
     fn report(&self, health: &Health) {

@@ -1,13 +1,11 @@
 //! TLS as the configuration wants it, counted and logged. `quorate_net::tls` does the work.
 
-use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
-use parking_lot::Mutex;
 use quorate_net::tls::{
-    AllowedNames, ClientSettings, Observer, Pair, Policy, ServerSettings, Source, Trust,
+    AllowedNames, ClientSettings, Expiries, Pair, Policy, ServerSettings, Source, Trust,
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -17,7 +15,9 @@ pub use quorate_net::tls::{
 };
 
 use quorate_config::{Config, Url};
-use quorate_telemetry::metrics::Metrics;
+use quorate_telemetry::metrics::{CertificateInUse, ClientCertificate, Metrics};
+
+use self::observer::{Expected, FileObserver};
 
 /// Sessions that a server remembers so that they can be resumed. Go's clients do not resume, so few
 /// use it; each is a few KiB.
@@ -69,47 +69,6 @@ fn given(path: &Path) -> bool {
     !path.as_os_str().is_empty()
 }
 
-/// Logs and counts the reloads of the files of one end.
-struct ReloadObserver {
-    side: TlsRole,
-    metrics: &'static Metrics,
-    /// The kinds of files that cannot be used now. The ends of a side may differ: each looks when it gets a connection.
-    unusable: Mutex<BTreeSet<&'static str>>,
-}
-
-impl Observer for ReloadObserver {
-    fn reloaded(&self, file: &'static str, result: Result<(), String>) {
-        let side = self.side.name();
-        let count = |result| self.metrics.tls_reloads.with(&[side, file, result]).increment(1);
-        let unusable = self.metrics.tls_files_unusable.with(&[side, file]);
-        match result {
-            Ok(()) => {
-                count("done");
-                if self.unusable.lock().remove(file) {
-                    unusable.decrement(1.0);
-                }
-                tracing::info!(side, file, "reloaded a TLS file");
-            }
-            Err(error) => {
-                count("failed");
-                if self.unusable.lock().insert(file) {
-                    unusable.increment(1.0);
-                }
-                tracing::warn!(side, file, error, "cannot reload a TLS file");
-            }
-        }
-    }
-
-    fn shows(&self, role: &'static str, not_after_s: i64) {
-        let side = self.side.name();
-        self.metrics.tls_certificate_expiry.with(&[side, role]).set(not_after_s as f64);
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        if now.is_ok_and(|now| now.as_secs() as i64 > not_after_s) {
-            tracing::warn!(side, r#use = role, "a certificate of this member has expired");
-        }
-    }
-}
-
 /// A side's configuration, checked.
 struct Settings {
     side: TlsRole,
@@ -119,6 +78,8 @@ struct Settings {
     /// Certificate and key were made by the member, now or at an earlier start.
     self_signed: bool,
     metrics: &'static Metrics,
+    /// Settings are made for one end.
+    observer: Arc<FileObserver>,
 }
 
 impl Settings {
@@ -158,15 +119,23 @@ impl Settings {
         }
         let common = &config.tls;
         let policy = Policy::new(&common.min_version, &common.max_version, &common.cipher_suites)?;
-        Ok(Settings { side, tls, allowed, policy, self_signed, metrics })
-    }
-
-    fn observer(&self) -> Arc<dyn Observer> {
-        Arc::new(ReloadObserver {
-            side: self.side,
-            metrics: self.metrics,
-            unusable: Mutex::default(),
-        })
+        let advertised = match side {
+            TlsRole::Client => &config.cluster.advertise_client_urls,
+            TlsRole::Peer => &config.cluster.advertise_peer_urls,
+        };
+        let is_tls = |url: &&Url| url.scheme().is_tls() && !url.scheme().is_unix();
+        // Nobody verifies what a member has signed itself.
+        let is_verified = !self_signed && urls.iter().copied().flatten().any(|url| is_tls(&url));
+        // Containers often advertise 0.0.0.0, and their clients know another name.
+        let is_dialled = |host: &&str| !host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
+        let hosts = advertised.iter().filter(is_tls).map(Url::host_name).filter(is_dialled);
+        let expected = Expected {
+            hosts: hosts.map(str::to_owned).collect(),
+            is_verified_as_server: is_verified,
+            is_verified_as_client: is_verified && demands_certificates(&tls),
+        };
+        let observer = Arc::new(FileObserver::new(side, metrics, expected));
+        Ok(Settings { side, tls, allowed, policy, self_signed, metrics, observer })
     }
 
     /// The certificate that this member shows where it accepts.
@@ -190,11 +159,11 @@ impl Settings {
     fn ca_certs(&self) -> Source {
         Source { flag: self.side.flags().ca_certs, path: self.tls.trusted_ca_file.clone() }
     }
+}
 
-    /// Whether a client must show a certificate. A file of CAs is enough to ask for it.
-    fn demands_certificates(&self) -> bool {
-        self.tls.client_cert_auth || given(&self.tls.trusted_ca_file)
-    }
+/// Whether a client must show a certificate. A file of CAs is enough to ask for it.
+fn demands_certificates(tls: &quorate_config::Tls) -> bool {
+    tls.client_cert_auth || given(&tls.trusted_ca_file)
 }
 
 /// The accepting side of TLS; a handle that is cheap to clone.
@@ -204,6 +173,9 @@ pub struct Server {
     demands_certificates: bool,
     client_cert_auth: bool,
     handshakes: Arc<HandshakeCounters>,
+    side: TlsRole,
+    metrics: &'static Metrics,
+    observer: Arc<FileObserver>,
 }
 
 /// How handshakes ended.
@@ -258,7 +230,7 @@ impl Server {
             failed: counted("failed"),
             cut_off: counted("cut_off"),
         };
-        let demands_certificates = settings.demands_certificates();
+        let demands_certificates = demands_certificates(&settings.tls);
         let (protocols, sessions_max): (&[&str], _) = match side {
             TlsRole::Client => (&["h2", "http/1.1"], SESSIONS_MAX),
             // Members keep their connections and do not ask for their sessions.
@@ -272,13 +244,16 @@ impl Server {
             policy: settings.policy.clone(),
             protocols,
             sessions_max,
-            observer: settings.observer(),
+            observer: settings.observer.clone(),
         })?;
         Ok(Some(Server {
             tls,
             demands_certificates,
             client_cert_auth: settings.tls.client_cert_auth,
             handshakes: Arc::new(handshakes),
+            side,
+            metrics: settings.metrics,
+            observer: settings.observer.clone(),
         }))
     }
 
@@ -306,6 +281,21 @@ impl Server {
         done
     }
 
+    /// Records when the certificate of a new connection expires. The connection has to hold the result.
+    pub fn record(
+        &self,
+        Expiries { leaf, ca }: Expiries,
+        address: Option<IpAddr>,
+    ) -> CertificateInUse {
+        self.metrics.saw_client_certificate(ClientCertificate {
+            side: self.side.name(),
+            subject: leaf.subject,
+            address,
+            not_after_s: leaf.not_after_s,
+            ca: ca.map(|ca| (ca.subject, ca.not_after_s)),
+        })
+    }
+
     /// Counts a handshake that the caller gave no more time.
     pub fn count_cut_off(&self) {
         self.handshakes.cut_off.increment(1);
@@ -319,7 +309,34 @@ impl Server {
 /// The first fault in the configuration or its files.
 pub fn client_for_peers(config: &Config, metrics: &'static Metrics) -> Result<Client, TlsError> {
     let urls: [&[Url]; 1] = [&config.listen.peer_urls];
-    let settings = Settings::of(config, TlsRole::Peer, &urls, metrics)?;
+    client_with(&Settings::of(config, TlsRole::Peer, &urls, metrics)?)
+}
+
+/// Says of each certificate in `config` why a client or a peer would refuse it.
+///
+/// # Errors
+/// The first fault in the configuration or its files.
+pub fn faults(config: &Config, metrics: &'static Metrics) -> Result<Vec<String>, TlsError> {
+    let has_tls = |urls: &[Url]| urls.iter().any(|url| url.scheme().is_tls());
+    let (listen, mut observers) = (&config.listen, Vec::new());
+    if has_tls(&listen.client_urls) || has_tls(&listen.client_http_urls) {
+        let server = Server::for_clients(config, metrics)?;
+        observers.extend(server.map(|it| ("clients would refuse --cert-file", it.observer)));
+    }
+    if has_tls(&listen.peer_urls) {
+        let server = Server::for_peers(config, metrics)?;
+        observers.extend(server.map(|it| ("peers would refuse --peer-cert-file", it.observer)));
+        let settings = Settings::of(config, TlsRole::Peer, &[&listen.peer_urls], metrics)?;
+        client_with(&settings)?;
+        observers.push(("peers would refuse this member's dials", settings.observer));
+    }
+    let told = |(what, observer): (&str, Arc<FileObserver>)| {
+        Some(format!("{what}: {}", observer.fault()?.reason))
+    };
+    Ok(observers.into_iter().filter_map(told).collect())
+}
+
+fn client_with(settings: &Settings) -> Result<Client, TlsError> {
     Client::new(ClientSettings {
         identity: settings.client_certificate().or_else(|| settings.certificate()),
         // Members that have made their certificates themselves know no CA.
@@ -331,10 +348,11 @@ pub fn client_for_peers(config: &Config, metrics: &'static Metrics) -> Result<Cl
         policy: settings.policy.clone(),
         // Never h2: etcd's peer server would agree to it and not speak it.
         protocols: &["http/1.1"],
-        observer: settings.observer(),
+        observer: settings.observer.clone(),
     })
 }
 
+mod observer;
 pub mod san;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -11,6 +11,7 @@
 //! There are no goroutines, no Go heap and no Go release. Only the two `go_*` metrics about threads and CPUs are
 //! kept. `etcd_debugging_store_{reads,writes}_failed_total` are not on etcd's page either.
 
+mod client_certificates;
 mod grpc;
 mod process;
 mod registry;
@@ -24,6 +25,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::response_op::Response as OpResponse;
 use rustc_hash::FxHashMap;
 
+pub use client_certificates::{CertificateInUse, ClientCertificate};
 pub use grpc::{CODES, CallType, GrpcCall, Method, ReceivedCounter};
 pub use process::{OpenFiles, anonymous_bytes, resident_bytes};
 pub use registry::{CounterVec, FloatCounter, GaugeVec, HistogramVec};
@@ -80,6 +82,7 @@ macro_rules! catalogue {
             ranges: [OnceLock<Histogram>; 2],
             clients: ClientTable,
             grpc: grpc::Table,
+            client_certificates: client_certificates::Table,
         }
 
         impl Metrics {
@@ -94,6 +97,7 @@ macro_rules! catalogue {
                     ranges: Default::default(),
                     clients: ClientTable::default(),
                     grpc: grpc::Table::default(),
+                    client_certificates: Default::default(),
                 }
             }
         }
@@ -440,6 +444,10 @@ catalogue! {
         "1 for the release of Quorate that runs.";
     cluster_version_held: Gauge = "quorate_cluster_version_held", [], NONE,
         "1 if this member runs with --hold-cluster-version.";
+    founds_alone: Gauge = "quorate_would_found_alone", [], NONE,
+        "1 if this member's settings would found a cluster of one in an empty data directory.";
+    v2_used: Gauge = "quorate_v2_has_keys", [], NONE,
+        "1 if the store has keys, users or roles of the v2 API, which etcd 3.6 and later refuse.";
     engine_info: GaugeVec = "quorate_engine_info", ["engine"], NONE,
         "1 for the storage engine in use.";
     engine_has_checksums: Gauge = "quorate_engine_has_checksums", [], NONE,
@@ -520,6 +528,17 @@ catalogue! {
         ["side", "use"], NONE,
         "Unix time at which a certificate of this member expires; side is client or peer, use is server \
          for the certificate of incoming connections, client for that of outgoing connections.";
+    tls_ca_expiry: GaugeVec = "quorate_tls_ca_expiry_timestamp_seconds", ["side", "use"], NONE,
+        "Unix time at which the first CA or intermediate of a chain expires, or 0; use is server or client \
+         for this member's own certificates, and remote for those of recent connections.";
+    tls_remote_expiry: GaugeVec = "quorate_tls_remote_certificate_expiry_timestamp_seconds", ["side"], NONE,
+        "Unix time at which the first certificate expires of the clients or peers that are connected, or \
+         were in the last hour; 0 without any.";
+    tls_certificate_invalid: GaugeVec = "quorate_tls_certificate_invalid", ["side", "use", "reason"], NONE,
+        "1 if others would refuse a certificate of this member; reason is dates, name, usage, signature, \
+         issuer or other.";
+    peer_reconnectable: GaugeVec = "quorate_peer_reconnectable", ["To"], NONE,
+        "1 if a peer has answered the last probe, which over TLS makes a new handshake every 4 s.";
     tls_reloads: CounterVec = "quorate_tls_reloads_total", ["side", "file", "result"], NONE,
         "TLS files that changed and were reloaded; result is done or failed.";
     tls_files_unusable: GaugeVec = "quorate_tls_files_unusable", ["side", "file"], NONE,
@@ -559,6 +578,7 @@ impl Metrics {
     /// files of /proc first; takes well under a millisecond.
     pub fn render(&self) -> String {
         self.refresh_process();
+        self.refresh_client_certificates();
         self.registry.render()
     }
 
@@ -650,6 +670,7 @@ impl Metrics {
             sent_bytes: self.peer_sent_bytes.with(&[remote]),
             received_bytes: self.peer_received_bytes.with(&[remote]),
             sent_failures: self.peer_sent_failures.with(&[remote]),
+            reconnectable: self.peer_reconnectable.with(&[remote]),
             round_trip_seconds: self.peer_round_trip.with(&[remote]),
         }
     }
@@ -663,6 +684,7 @@ pub struct PeerMetrics {
     pub sent_bytes: Counter,
     pub received_bytes: Counter,
     pub sent_failures: Counter,
+    pub reconnectable: Gauge,
     pub round_trip_seconds: Histogram,
 }
 

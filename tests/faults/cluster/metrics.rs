@@ -31,6 +31,8 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("etcd_http_successful_duration_seconds", "tests/compatibility/v2"),
     ("quorate_compaction_pending_since_timestamp_seconds", "tests/features/metrics/alerts.rs"),
     ("quorate_cluster_version_held", "tests/features/migration/hold.rs"),
+    ("quorate_would_found_alone", "tests/features/migration/doctor.rs"),
+    ("quorate_v2_has_keys", "tests/features/migration/hold.rs"),
     ("quorate_repair_in_progress", "tests/features/metrics/alerts.rs"),
     ("quorate_repair_last_timestamp_seconds", "tests/features/metrics/alerts.rs"),
     ("quorate_repairs_total", "tests/faults/repair/refusals.rs"),

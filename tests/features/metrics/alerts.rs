@@ -16,6 +16,7 @@ use tonic::Status;
 
 use super::deploy::{deploy, read};
 use crate::faults::cluster::corrupt;
+use crate::kit::deck::Deck;
 use crate::kit::page::{Prometheus, fetch};
 use crate::kit::peers;
 use crate::kit::ports::free_address;
@@ -56,6 +57,15 @@ const FAULTS: &[(&str, &[&str])] = &[
     ("etcd-no-store", &["QuorateBackupBehind", "QuorateBackupFails", "QuorateBackupUnchecked"]),
     ("etcd-gap", &["QuorateBackupGap", "QuorateBackupFlawed"]),
     ("etcd-tls", &["QuorateCertificateExpires", "QuorateTlsFilesNotRead"]),
+    (
+        "etcd-pki",
+        &[
+            "QuorateCaExpires",
+            "QuorateClientCertificateExpires",
+            "QuorateCertificateInvalid",
+            "QuoratePeerCannotReconnect",
+        ],
+    ),
     (
         "etcd-down",
         &[
@@ -300,6 +310,15 @@ async fn spoil(certificate: &Path, client: SocketAddr, metrics: SocketAddr) {
     .await;
 }
 
+/// Two members whose certificate loses its names, and a port with their metrics. All of `deck` expires in a day.
+async fn without_names(deck: &Deck) -> (Cluster, u16) {
+    let metrics = free_address();
+    let own_args = vec![vec![format!("--listen-metrics-urls=http://{metrics}")]];
+    let cluster = Cluster::start(Program::Quorate, 2, Options { own_args, ..deck.options() }).await;
+    deck.write(&deck.signer.issue(&Leaf::named("member").with_names(&[], &[])), "member");
+    (cluster, metrics.port())
+}
+
 /// A member with other data, then its repair, then a repair without peers.
 async fn damage(cluster: &mut Cluster, prometheus: &Prometheus, job: &str) {
     corrupt::restart_with(cluster, 1, corrupt::WRONG).await;
@@ -385,6 +404,8 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
         ]);
         tls.listen = Some(format!("https://{}", tls.client));
         let _tls = tls.start();
+        let deck = Deck::new();
+        let (_pki, pki_metrics) = without_names(&deck).await;
         let unread = dir.path().join("audit.fifo");
         crate::features::audit::make_fifo(&unread);
         let audit = member(&[&format!("--audit-log={}", unread.display())]).await;
@@ -416,6 +437,7 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
             ("etcd-no-store", no_store.client_ports()),
             ("etcd-gap", gap.client_ports()),
             ("etcd-tls", vec![metrics.port()]),
+            ("etcd-pki", vec![pki_metrics]),
             ("etcd-down", down.client_ports()),
         ]);
         let prometheus = prometheus(&jobs, dir.path());

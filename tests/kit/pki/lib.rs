@@ -109,7 +109,13 @@ pub struct Files {
 impl Authority {
     /// A root, which vouches for itself.
     pub fn new(name: &str) -> Authority {
-        let params = ca_params(name);
+        Authority::lasting(name, VALID)
+    }
+
+    /// A root that is valid for this long.
+    pub fn lasting(name: &str, valid: Duration) -> Authority {
+        let mut params = ca_params(name);
+        params.not_after = (SystemTime::now() + valid).into();
         let key = KeyPair::generate().unwrap();
         let pem = params.self_signed(&key).unwrap().pem();
         Authority {

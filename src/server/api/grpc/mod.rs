@@ -31,6 +31,7 @@ pub mod kv;
 pub mod lease;
 pub mod lock;
 pub mod maintenance;
+pub mod monitor;
 mod range_stream;
 pub mod read;
 mod request_buffer;

@@ -23,7 +23,8 @@ use tower::service_fn;
 use super::response_stream::Responses;
 use super::unary::{RESPONSE_MAX, decoded, put_prefix};
 use super::{
-    admin, auth, cluster, election, health, inspect, kv, lease, lock, maintenance, times, watch,
+    admin, auth, cluster, election, health, inspect, kv, lease, lock, maintenance, monitor, times,
+    watch,
 };
 use crate::access::Access;
 use crate::admission::metered_body::PREFIX;
@@ -44,6 +45,7 @@ pub struct TonicRoutes {
     pub admin: admin::Admin,
     pub inspect: inspect::Inspect,
     pub times: times::Times,
+    pub monitor: monitor::Monitor,
     /// The maximum size of a request in bytes.
     pub receive_max: usize,
 }
@@ -72,6 +74,7 @@ impl TonicRoutes {
             admin: admin::Admin(access.clone()),
             inspect: inspect::Inspect(access.clone()),
             times: times::Times(access.clone()),
+            monitor: monitor::Monitor(access.clone()),
             receive_max,
         }
     }

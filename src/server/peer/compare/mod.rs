@@ -29,6 +29,8 @@ use crate::state::shared::{Divergence, Shared};
 
 /// The time from a start to the first comparison.
 const FIRST_AFTER: Duration = Duration::from_secs(5);
+/// A difference forbids maintenance, so its end has to show soon.
+const AFTER_DIFFERENCE: Duration = Duration::from_secs(300);
 /// The first comparison leaves out the keys of a larger store, so that a rolling restart stays cheap.
 const FIRST_BYTES_MAX: u64 = 64 << 20;
 /// The speed of the scrub after a difference.
@@ -73,8 +75,9 @@ impl Comparison {
         let waits =
             [FIRST_AFTER.min(interval), second].into_iter().chain(std::iter::repeat(interval));
         let (mut diverged, mut is_scrubbed) = (Parts::new(), false);
+        let mut differs = false;
         for (turn, wait) in waits.enumerate() {
-            tokio::time::sleep(wait).await;
+            tokio::time::sleep(if differs { wait.min(AFTER_DIFFERENCE) } else { wait }).await;
             if self.member.is_stopping() {
                 return;
             }
@@ -96,7 +99,7 @@ impl Comparison {
             if self.member.is_stopping() {
                 return;
             }
-            is_scrubbed = is_suspect;
+            (is_scrubbed, differs) = (is_suspect, report.has_difference());
             self.report(&report, &diverged);
         }
     }
