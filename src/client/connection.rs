@@ -368,6 +368,11 @@ impl Connection {
         &self.endpoint
     }
 
+    /// The token of the last login. `None` without credentials, or while authentication is off.
+    pub fn token(&self) -> Option<HeaderValue> {
+        self.live().token.as_ref().map(|token| token.value.clone())
+    }
+
     pub(super) fn dialer(&self) -> &Dialer {
         &self.dialer
     }

@@ -4,11 +4,13 @@ use std::time::{Duration, Instant};
 
 use http::{HeaderValue, Method};
 use parking_lot::Mutex;
-use quorate_client::{Client, Dialer, Endpoint, Options, TlsError, v2};
+use quorate_client::{Client, Connection, Dialer, Endpoint, Options, TlsError, v2};
 
 const CLIENTS_MAX: usize = 64;
 /// A client is replaced at this age, so that a renewed certificate of its server is seen.
 const AGE_MAX: Duration = Duration::from_secs(300);
+/// A learner that has got a raft snapshot knows no simple token from before it.
+const LEARNER_TOKEN_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// A single server.
 #[derive(Clone)]
@@ -44,6 +46,9 @@ pub struct Connections {
     http: v2::Client,
     /// The oldest first.
     kept: Mutex<Vec<Kept>>,
+    /// Further addresses with the metrics of some member.
+    metrics_urls: Vec<Endpoint>,
+    learner_token: Mutex<Option<(Instant, HeaderValue)>>,
 }
 
 struct Kept {
@@ -64,7 +69,38 @@ impl Connections {
         // Only its TLS settings are used: each server gets a copy with its own endpoint.
         let unused = "localhost:0".parse().expect("a valid endpoint");
         let http = v2::Client::new(&http, vec![unused])?;
-        Ok(Connections { dialer: Dialer::new(options)?, http, kept: Mutex::default() })
+        Ok(Connections {
+            dialer: Dialer::new(options)?,
+            http,
+            kept: Mutex::default(),
+            metrics_urls: Vec::new(),
+            learner_token: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn with_metrics_urls(self, metrics_urls: Vec<Endpoint>) -> Self {
+        Connections { metrics_urls, ..self }
+    }
+
+    pub(crate) fn metrics_pages(&self) -> Vec<MetricsPage> {
+        self.metrics_urls.iter().map(|url| self.metrics_page(url)).collect()
+    }
+
+    fn metrics_page(&self, endpoint: &Endpoint) -> MetricsPage {
+        MetricsPage::Http(self.http.with_endpoints(vec![endpoint.clone()]))
+    }
+
+    /// A learner takes no login, so it gets the token of a login at `voter`. `None` without a password.
+    pub(crate) async fn token_for_learners(&self, voter: &Endpoint) -> Option<HeaderValue> {
+        self.dialer.options().credentials.as_ref()?;
+        let kept = self.learner_token.lock().clone();
+        if let Some((_, token)) = kept.filter(|(since, _)| since.elapsed() < LEARNER_TOKEN_AGE_MAX)
+        {
+            return Some(token);
+        }
+        let token = Connection::open(&self.dialer, voter.clone()).await.ok()?.token()?;
+        *self.learner_token.lock() = Some((Instant::now(), token.clone()));
+        Some(token)
     }
 
     pub(crate) fn dialer(&self) -> &Dialer {
@@ -94,7 +130,7 @@ impl Connections {
     pub(crate) fn server(&self, token: Option<&HeaderValue>, endpoint: &Endpoint) -> Server {
         Server {
             client: self.client(token, std::slice::from_ref(endpoint)),
-            metrics: MetricsPage::Http(self.http.with_endpoints(vec![endpoint.clone()])),
+            metrics: self.metrics_page(endpoint),
         }
     }
 }

@@ -36,10 +36,20 @@ pub struct ForeignSite;
 pub struct Error {
     pub code: Code,
     pub message: String,
-    hint: Option<String>,
+    pub hint: Option<String>,
     #[serde(skip)]
     status: StatusCode,
 }
+
+const FROM_LEARNER: &str = "not supported for learner";
+
+/// Parts of the texts that Go gives to failed handshakes, with what to do.
+const TLS_FAILURES: [(&str, &str); 4] = [
+    ("x509: certificate has expired", "Renew the certificate of the server, or its CA."),
+    ("signed by unknown authority", "Give the CA of the server's certificate with --cacert."),
+    ("x509: certificate is valid for", "Use an address that the server's certificate names."),
+    ("remote error: tls", "The server refuses this client's certificate: check --cert and --key."),
+];
 
 /// Parts of the servers' messages. A watch and a login tell no gRPC code, and etcd's codes for these differ by release.
 const KNOWN: [(&str, Code, &str); 14] = [
@@ -55,7 +65,7 @@ const KNOWN: [(&str, Code, &str); 14] = [
     ("database space exceeded", Code::Failed, "Delete keys, compact, and defragment."),
     ("no leader", Code::Unavailable, "Start members until a majority runs."),
     ("no connection available", Code::Unavailable, "Nothing was written. Use another member."),
-    ("not supported for learner", Code::Unavailable, "Connect to a voting member."),
+    (FROM_LEARNER, Code::Unavailable, "Connect to a voting member."),
     ("too many requests", Code::Unavailable, "The member is overloaded. Try again."),
 ];
 
@@ -90,6 +100,10 @@ impl Error {
             Some(&(_, code, hint)) => Error::new(code, message).hint(hint),
             None => Error::new(code, message),
         }
+    }
+
+    pub fn is_from_learner(&self) -> bool {
+        self.message.contains(FROM_LEARNER)
     }
 
     pub fn hint(self, hint: impl Into<String>) -> Self {
@@ -139,8 +153,12 @@ impl From<&CallError> for Error {
                 Error::of_server(Code::Login, answer)
             }
             CallError::Malformed(_) => Error::new(Code::Failed, error),
-            _ => Error::new(Code::Unavailable, error)
-                .hint("Check that the members run, and the console's endpoints and TLS flags."),
+            _ => {
+                let error = Error::new(Code::Unavailable, error);
+                let known = TLS_FAILURES.iter().find(|(part, _)| error.message.contains(part));
+                let general = "Check that the members run, the endpoints, and the TLS flags.";
+                error.hint(known.map_or(general, |(_, hint)| hint))
+            }
         }
     }
 }

@@ -24,7 +24,8 @@ use quorate_net::drain_body::DrainOnDrop;
 use tokio::net::TcpListener;
 
 use crate::api::user_of_jwt;
-use crate::cluster::{doctor, leader};
+use crate::cluster::{Cluster, doctor, leader, settled};
+use crate::error::Code;
 use crate::{Backup, Connections, Console, Host, Mode, Peers, Response, Visitor, guard};
 
 /// The pause after a failed accept, which mostly means that descriptors are short.
@@ -39,12 +40,24 @@ pub struct Target {
     backup: Option<Arc<Backup>>,
 }
 
+/// No endpoint has told the members.
+#[derive(Debug)]
+pub struct NoSurvey {
+    pub message: String,
+    pub hint: Option<String>,
+    /// Whether the credentials were refused, which no waiting cures.
+    pub is_denied: bool,
+}
+
 impl Target {
+    /// `metrics_urls` serve the metrics of members whose client URLs do not.
+    ///
     /// # Errors
     /// If a file for TLS is wrong.
     pub fn new(
         options: Options,
         endpoints: Vec<Endpoint>,
+        metrics_urls: Vec<Endpoint>,
         backup: Option<Backup>,
     ) -> Result<Self, TlsError> {
         let user = match (&options.credentials, options.headers.get("token")) {
@@ -53,13 +66,31 @@ impl Target {
             (None, None) => options.security.common_name(),
         };
         let flags = flags(&options, &endpoints);
-        let connections = Arc::new(Connections::new(options)?);
+        let connections = Arc::new(Connections::new(options)?.with_metrics_urls(metrics_urls));
         Ok(Target { connections, endpoints, user, flags, backup: backup.map(Arc::new) })
     }
 
     /// A client with the credentials of the flags.
     pub fn client(&self) -> quorate_client::Client {
         self.connections.client(None, &self.endpoints)
+    }
+
+    /// A client of other endpoints, with the same credentials.
+    pub fn client_of(&self, endpoints: &[Endpoint]) -> quorate_client::Client {
+        self.connections.client(None, endpoints)
+    }
+
+    /// Asks all members. Each has `patience` for an answer, and all have `grace` to agree.
+    ///
+    /// # Errors
+    /// If no endpoint lists the members.
+    pub async fn survey(&self, patience: Duration, grace: Duration) -> Result<Cluster, NoSurvey> {
+        let found = settled(&Visitor { patience, ..self.visitor(None) }, grace).await;
+        found.map(|(_, cluster)| cluster).map_err(|error| NoSurvey {
+            is_denied: matches!(error.code, Code::Login | Code::Denied),
+            message: error.message,
+            hint: error.hint,
+        })
     }
 
     /// Whether members answer, but have no leader. This needs no login.

@@ -29,6 +29,7 @@ use crate::kv::get::GetArgs;
 use crate::kv::put::PutArgs;
 use crate::kv::txn::TxnArgs;
 use crate::lease::LeaseCommand;
+use crate::maintenance::ok_to_stop::OkToStopArgs;
 use crate::member::MemberCommand;
 use crate::mirror::MirrorArgs;
 use crate::snapshot::SnapshotCommand;
@@ -59,6 +60,7 @@ pub const GROUPS: [(&str, &[&str]); 6] = [
             "endpoint",
             "member",
             "move-leader",
+            "ok-to-stop",
             "snapshot",
             "top",
         ],
@@ -121,7 +123,8 @@ pub enum Command {
     Diff(DiffArgs),
     /// Show which prefixes, keys or Kubernetes kinds take the space
     ///
-    /// Sizes are the bytes of keys and values at one revision. The database also holds older revisions and free pages.
+    /// Sizes are the bytes of keys and values at one revision. The database also holds free pages, and the older
+    /// revisions that --history adds up.
     #[command(override_usage = "du [flags] [prefix]")]
     Du(DuArgs),
     /// Print one revision of a prefix as JSON Lines, which import reads
@@ -166,7 +169,7 @@ pub enum Command {
     /// Say what is wrong with a cluster of etcd or Quorate, and what to do
     ///
     /// It reads the status and the metrics of each member, changes nothing, and prints no value.
-    /// The exit code is 1 if something needs action.
+    /// The exit code is 1 if something needs action, and with --strict also if a part of its health is unknown.
     #[command(override_usage = "doctor [flags]")]
     Doctor(DoctorArgs),
     /// Prepare the cluster for an older release
@@ -181,6 +184,12 @@ pub enum Command {
     /// Make another member the leader
     #[command(override_usage = "move-leader [flags] <member id>")]
     MoveLeader(MoveLeaderArgs),
+    /// Say whether members may be stopped without costing the quorum
+    ///
+    /// It watches a cluster of etcd or Quorate for --stable-for. The exit code is 0 if the sound voters without those
+    /// named are a quorum, and no member differs or lacks a connection. Otherwise it is 1.
+    #[command(override_usage = "ok-to-stop [flags] <member name or id>...")]
+    OkToStop(OkToStopArgs),
     /// Save, inspect and restore backups
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
@@ -231,7 +240,8 @@ pub enum Command {
     #[command(override_usage = "make-mirror [flags] <destination>")]
     MakeMirror(MirrorArgs),
     /// List the flags that all commands have
-    #[command(override_usage = "options")]
+    // etcdctl takes `o` for it, which `ok-to-stop` would make ambiguous.
+    #[command(override_usage = "options", alias = "o")]
     Options,
     /// Print the version
     #[command(override_usage = "version")]

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use clap::Args;
-use quorate_client::Options;
-use quorate_console::doctor::{Checks, Report, Severity};
-use quorate_console::standalone::Target;
+use quorate_console::doctor::{Checks, Problem, Report, Severity};
+use quorate_console::health::Verdict;
 
 use crate::failure::{Exit, Failure};
 use crate::globals::Globals;
 use crate::output::{line, tell};
 use crate::program::{print_lines, wants_json};
+use crate::survey::{self, MetricsUrls};
 use crate::values::binary_size;
 
 /// The least time for a call that reads all data.
@@ -24,18 +24,20 @@ pub struct DoctorArgs {
     /// List the largest prefixes, which reads all data
     #[arg(long)]
     prefixes: bool,
+    /// Also fail if a part of the cluster's health is unknown
+    #[arg(long)]
+    strict: bool,
+    #[command(flatten)]
+    metrics: MetricsUrls,
 }
 
 pub async fn run(
-    DoctorArgs { hash, prefixes }: DoctorArgs,
+    DoctorArgs { hash, prefixes, strict, metrics }: DoctorArgs,
     globals: &Globals,
 ) -> Result<(), Failure> {
     let is_json = wants_json(globals)?;
     let timeout = globals.command_timeout.max(COSTLY_TIMEOUT);
-    let endpoints = globals.endpoints()?.into_iter().map(|server| server.endpoint).collect();
-    let options = Options { call_timeout: Some(timeout), ..globals.access()?.options };
-    let target = Target::new(options, endpoints, None)
-        .map_err(|error| Failure::arguments(error.to_string()))?;
+    let target = survey::target(globals, metrics, timeout, None)?;
     if hash {
         tell("warning: --hash pauses the writes of each etcd member in turn");
     }
@@ -43,18 +45,25 @@ pub async fn run(
     if is_json {
         line(serde_json::json!(report))?;
     } else {
-        print_lines(&lines(&report))?;
+        print_lines(&lines(&report, globals))?;
     }
-    if report.problems.is_empty() { Ok(()) } else { Err(Failure::silent(Exit::Error as u8)) }
+    if !report.problems.is_empty() || strict && report.health.verdict != Verdict::Proved {
+        return Err(Failure::silent(Exit::Error as u8));
+    }
+    if strict { globals.check_endpoints() } else { Ok(()) }
 }
 
-fn lines(report: &Report) -> Vec<String> {
+fn lines(report: &Report, globals: &Globals) -> Vec<String> {
     let mut lines = Vec::new();
-    for problem in &report.problems {
-        let severity = if problem.severity == Severity::Critical { "CRITICAL" } else { "WARNING" };
-        lines.push(format!("{severity}: {}", problem.title));
-        lines.push(format!("  {}", problem.advice));
-        lines.extend(problem.command.iter().map(|it| format!("  $ quorate ctl {}", it.join(" "))));
+    let is_alike = |a: &Problem, b: &Problem| (&a.advice, &a.commands) == (&b.advice, &b.commands);
+    for alike in report.problems.chunk_by(is_alike) {
+        for Problem { severity, title, .. } in alike {
+            let severity = if *severity == Severity::Critical { "CRITICAL" } else { "WARNING" };
+            lines.push(format!("{severity}: {title}"));
+        }
+        lines.push(format!("  {}", alike[0].advice));
+        lines
+            .extend(alike[0].commands.iter().map(|it| format!("  $ {}", globals.command_line(it))));
         lines.push(String::new());
     }
     let mut section = |heading: &str, rows: Vec<String>| {
@@ -64,6 +73,18 @@ fn lines(report: &Report) -> Vec<String> {
             lines.push(String::new());
         }
     };
+    let proofs = report.health.proofs.iter().map(|proof| {
+        let (statement, reasons) = (proof.statement, proof.reasons.join("; "));
+        match proof.verdict {
+            Verdict::Proved => format!("proved   {statement}"),
+            Verdict::Refuted => format!("REFUTED  {statement}"),
+            Verdict::Unknown if reasons.is_empty() => format!("unknown  {statement}"),
+            Verdict::Unknown => format!("unknown  {statement}: {reasons}"),
+        }
+    });
+    section("Health:", proofs.collect());
+    let endpoints = report.endpoints.iter().map(|it| format!("{}: {}", it.address, it.answer));
+    section("Endpoints:", endpoints.collect());
     let members = report.members.iter().map(|it| {
         format!("{}: {}, {}", it.name, it.role, it.program.as_deref().unwrap_or("version unknown"))
     });
@@ -77,10 +98,16 @@ fn lines(report: &Report) -> Vec<String> {
     section("Largest prefixes:", prefixes.collect());
     let unchecked = report.unchecked.iter().map(|it| format!("{}: {}", it.check, it.reason));
     section("Not checked:", unchecked.collect());
-    lines.push(match report.problems.len() {
-        0 => "The checks that were made found no problem.".to_owned(),
+    let (all, unknown) = (report.health.proofs.len(), report.health.doubts().count());
+    let verdict = match report.problems.len() {
+        0 if unknown == 0 => format!("Healthy: all {all} claims are proved."),
+        0 => format!(
+            "UNKNOWN: no problem was found, but only {} of {all} claims are proved.",
+            all - unknown
+        ),
         1 => "1 problem needs action.".to_owned(),
         count => format!("{count} problems need action."),
-    });
+    };
+    lines.push(format!("{verdict} {}", report.health.tolerance()));
     lines
 }

@@ -4,7 +4,8 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, value_parser};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, value_parser};
 use http::{HeaderMap, HeaderValue};
 use quorate_client::{Credentials, Endpoint, KeepAlive, Options, Security};
 use quorate_discovery::srv::{self, Domain};
@@ -129,6 +130,9 @@ pub struct Globals {
     /// Whether --command-timeout was given: a snapshot has no time limit of its own.
     #[arg(skip)]
     pub has_command_timeout: bool,
+    /// The flags on the command line that lead to the cluster, without any secret.
+    #[arg(skip)]
+    pub connection_flags: Vec<String>,
 }
 
 /// A server: as the user wrote it, and as the client needs it.
@@ -150,7 +154,57 @@ impl Server {
     }
 }
 
+/// The flags that a printed command needs to reach the same cluster.
+const CONNECTION_FLAGS: [&str; 10] = [
+    "endpoints",
+    "discovery_srv",
+    "discovery_srv_name",
+    "cacert",
+    "cert",
+    "key",
+    "insecure_transport",
+    "insecure_discovery",
+    "insecure_skip_tls_verify",
+    "user",
+];
+
+/// The word as a POSIX shell has to get it.
+fn shell_word(word: &str) -> String {
+    let is_plain = |it: char| it.is_ascii_alphanumeric() || "/.:,+@=_-".contains(it);
+    match !word.is_empty() && word.chars().all(is_plain) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
+}
+
 impl Globals {
+    /// Notes which flags were typed. A flag beside its variable is an error, so a printed command
+    /// must not repeat what a variable has set.
+    pub fn note_sources(&mut self, matches: &ArgMatches) {
+        self.has_command_timeout =
+            matches.value_source("command_timeout") != Some(ValueSource::DefaultValue);
+        for id in CONNECTION_FLAGS {
+            if matches.value_source(id) == Some(ValueSource::CommandLine) {
+                let values = matches.get_raw(id).into_iter().flatten();
+                let value = match id {
+                    "user" => self.user_name().unwrap_or_default(),
+                    _ => Vec::from_iter(values.map(|it| it.to_string_lossy())).join(","),
+                };
+                self.connection_flags.push(format!("--{}={value}", id.replace('_', "-")));
+            }
+        }
+    }
+
+    /// The line that runs `quorate ctl` with `words` on the same cluster, in the same shell.
+    pub fn command_line(&self, words: &[String]) -> String {
+        let is_set = |word: &&String| {
+            word.starts_with("--command-timeout=")
+                && std::env::var_os(variable("command-timeout")).is_some_and(|it| !it.is_empty())
+        };
+        let words = self.connection_flags.iter().chain(words.iter().filter(|it| !is_set(it)));
+        format!("quorate ctl {}", Vec::from_iter(words.map(|it| shell_word(it))).join(" "))
+    }
+
     /// The flags with the servers that DNS names, if --discovery-srv asks for them.
     ///
     /// # Errors

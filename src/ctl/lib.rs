@@ -22,6 +22,7 @@ mod help;
 mod inspect;
 mod kv;
 mod lease;
+mod maintenance;
 mod member;
 mod mirror;
 mod output;
@@ -31,6 +32,7 @@ pub mod program;
 mod session;
 mod signal;
 mod snapshot;
+mod survey;
 mod top;
 mod v2;
 mod values;
@@ -42,7 +44,6 @@ use std::pin::Pin;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
-use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use quorate_flags::command::{prepare, route};
 
@@ -126,8 +127,7 @@ fn start(program: &str, args: &[OsString], utl: Utl) -> Result<ExitCode, Failure
     let cli = Cli::from_arg_matches(&matches)
         .map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
     let Cli { mut globals, command } = cli;
-    globals.has_command_timeout =
-        matches.value_source("command_timeout") != Some(ValueSource::DefaultValue);
+    globals.note_sources(&matches);
     let Some(command) = command.filter(|_| !globals.help) else { return explain() };
     parser::check_variables(&root, &matches)?;
     warn_of_variables(&root);
@@ -216,6 +216,7 @@ fn online(command: Command, globals: &Globals) -> Result<ExitCode, Failure> {
             Command::Alarm(command) => cluster::alarm(command, globals).await,
             Command::Defrag(args) => cluster::defrag(args, globals).await,
             Command::Doctor(args) => doctor::run(args, globals).await,
+            Command::OkToStop(args) => maintenance::ok_to_stop::run(args, globals).await,
             Command::Downgrade(command) => cluster::downgrade(command, globals).await,
             Command::MoveLeader(args) => cluster::move_leader(args, globals).await,
             Command::Snapshot(command) => snapshot::run(command, globals).await,

@@ -9,6 +9,8 @@ use quorate_proto::etcdserverpb as pb;
 use crate::failure::Failure;
 use crate::globals::Globals;
 use crate::kv::get::is_serializable;
+use crate::maintenance::replace::{self, ReplaceArgs};
+use crate::maintenance::roll::{self, RollArgs};
 use crate::output::{self, Object, Page, Reply, Table, Unsupported, list, quoted};
 use crate::values::unsigned;
 
@@ -26,8 +28,21 @@ pub enum MemberCommand {
     #[command(override_usage = "promote [flags] <member id>")]
     Promote { id: Vec<OsString> },
     /// Remove a member
-    #[command(override_usage = "remove [flags] <member id>")]
+    // etcdctl takes `r` and `re` for it, which the next two commands would make ambiguous.
+    #[command(override_usage = "remove [flags] <member id>", aliases = ["r", "re"])]
     Remove { id: Vec<OsString> },
+    /// Replace a member by a new one, step by step
+    ///
+    /// It adds a learner, prints its settings, waits until it keeps up, and promotes it. Then it removes the old member.
+    /// After an interruption, the same command goes on with the next step.
+    #[command(override_usage = "replace [flags] <old name or id> <new name> --peer-urls <urls>")]
+    Replace(ReplaceArgs),
+    /// Run a command that restarts a member, for each member in turn
+    ///
+    /// It takes the learners, the followers, and then the leader. Before and after each, all members have to be sound.
+    /// The command has QUORATE_MEMBER, QUORATE_MEMBER_ID and QUORATE_MEMBER_HOST in its environment.
+    #[command(override_usage = "roll [flags] -- <command> [arguments]")]
+    Roll(RollArgs),
     /// Change the peer URLs of a member
     #[command(override_usage = "update [flags] <member id>")]
     Update(UpdateArgs),
@@ -66,7 +81,7 @@ fn member_id(args: &[OsString]) -> Result<u64, Failure> {
     })
 }
 
-fn urls(text: &str) -> Result<Vec<String>, Failure> {
+pub fn urls(text: &str) -> Result<Vec<String>, Failure> {
     match text {
         "" => Err(Failure::arguments("member peer urls not provided")
             .hint("--peer-urls has the URLs at which the other members reach it")),
@@ -111,6 +126,8 @@ pub async fn run(command: MemberCommand, globals: &Globals) -> Result<(), Failur
                 session.call(methods::MEMBER_REMOVE, &pb::MemberRemoveRequest { id }).await?;
             printer.show(&MemberChangeReply { id, how: "removed from", message: &reply })
         }
+        MemberCommand::Replace(args) => replace::run(args, globals).await,
+        MemberCommand::Roll(args) => roll::run(args, globals).await,
         MemberCommand::Update(args) => {
             let id = member_id(&args.id)?;
             let peer_ur_ls = urls(&args.peer_urls)?;
@@ -135,18 +152,30 @@ async fn add(args: &AddArgs, globals: &Globals) -> Result<(), Failure> {
         return Ok(());
     }
     let name = std::os::unix::ffi::OsStrExt::as_bytes(name);
+    let members = reply.members.iter().map(|member| {
+        (if member.id == added.id { name } else { member.name.as_bytes() }, &member.peer_ur_ls[..])
+    });
+    output::line(format_args!("\n{}", join_settings(name, &args.peer_urls, members)))
+}
+
+/// The variables that a new member starts with. `members` has the name and the peer URLs of each
+/// member, the new one too.
+pub fn join_settings<'a>(
+    name: &[u8],
+    peer_urls: &str,
+    members: impl Iterator<Item = (&'a [u8], &'a [String])>,
+) -> String {
     let mut cluster = Vec::new();
-    for member in &reply.members {
-        let name = if member.id == added.id { name } else { member.name.as_bytes() };
-        cluster.extend(member.peer_ur_ls.iter().map(|url| [name, b"=", url.as_bytes()].concat()));
+    for (name, urls) in members {
+        cluster.extend(urls.iter().map(|url| [name, b"=", url.as_bytes()].concat()));
     }
-    output::line(format_args!(
-        "\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
+    format!(
+        "ETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
          ETCD_INITIAL_CLUSTER_STATE=\"existing\"",
         quoted(name),
         quoted(&cluster.join(&b',')),
-        quoted(args.peer_urls.as_bytes())
-    ))
+        quoted(peer_urls.as_bytes())
+    )
 }
 
 /// A reply with the members of the cluster.

@@ -11,6 +11,7 @@ pub use crate::globals::Globals;
 use crate::output::{self, Format};
 pub use crate::output::{line, tell};
 pub use crate::snapshot::DigestVerifier;
+pub use crate::survey::MetricsUrls;
 use crate::{help, parser};
 
 /// Returns the flags of `C`. Those with the IDs in `hidden` are accepted, but not shown.
@@ -61,5 +62,52 @@ pub fn wants_json(globals: &Globals) -> Result<bool, Failure> {
 
 /// Prints a report. Its lines quote servers and files, which must not steer the terminal.
 pub fn print_lines(lines: &[String]) -> Result<(), Failure> {
-    lines.iter().try_for_each(|text| line(text.replace(char::is_control, " ")))
+    let terminal = console::Term::stdout();
+    let width = terminal.size_checked().filter(|_| terminal.is_term()).map(|(_, it)| it.into());
+    lines.iter().try_for_each(|text| {
+        let text = text.replace(char::is_control, " ");
+        // A command has to stay whole, so that it can be pasted.
+        match width.filter(|_| !text.trim_start().starts_with("$ ")) {
+            Some(width) => line(wrapped(&text, width)),
+            None => line(text),
+        }
+    })
+}
+
+/// Breaks `text` between words. Further lines begin below its last column of text.
+fn wrapped(text: &str, width: usize) -> String {
+    const INDENT_MAX: usize = 24;
+    let head = &text.as_bytes()[..text.len().min(INDENT_MAX)];
+    let start = head.windows(2).rposition(|pair| pair == b"  ").map_or(0, |at| at + 2);
+    let indent = if start == 0 { 2 } else { text[..start].chars().count() };
+    let (mut result, mut column) = (text[..start].to_owned(), text[..start].chars().count());
+    for (nth, word) in text[start..].split(' ').enumerate() {
+        let length = word.chars().count();
+        if nth > 0 && column + 1 + length > width {
+            result += &format!("\n{:indent$}", "");
+            column = indent;
+        } else if nth > 0 {
+            result.push(' ');
+            column += 1;
+        }
+        result += word;
+        column += length;
+    }
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::wrapped;
+
+    #[test]
+    fn lines_break_between_words_and_keep_their_column() {
+        assert_eq!(
+            wrapped("Data   passed   one two 1234567", 24),
+            "Data   passed   one two\n                1234567"
+        );
+        assert_eq!(wrapped("  größer als alles", 12), "  größer als\n  alles");
+        assert_eq!(wrapped("WARNING: a b", 10), "WARNING: a\n  b");
+        assert_eq!(wrapped("", 10), "");
+    }
 }

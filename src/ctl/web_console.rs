@@ -6,8 +6,8 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use quorate_backup::read::MomentArgs;
-use quorate_client::{CallError, Options, methods};
-use quorate_console::standalone::{Listener, Target};
+use quorate_client::{CallError, methods};
+use quorate_console::standalone::Listener;
 use quorate_console::{Backup, Replay};
 use quorate_proto::etcdserverpb::StatusRequest;
 
@@ -15,6 +15,7 @@ use crate::backup::{self, BackupFlags};
 use crate::failure::{Exit, Failure};
 use crate::globals::Globals;
 use crate::output::{self, tell};
+use crate::survey::{self, MetricsUrls};
 use crate::{program, signal};
 
 const PROGRAM: &str = "quorate console";
@@ -34,6 +35,8 @@ struct Cli {
     /// Loopback address or port to serve on; port 0 takes a free one
     #[arg(long, value_name = "string", value_parser = loopback, default_value = "127.0.0.1:0")]
     listen: SocketAddr,
+    #[command(flatten)]
+    metrics: MetricsUrls,
     #[command(flatten)]
     backup: BackupFlags,
 }
@@ -83,14 +86,10 @@ fn backup_of(given: &BackupFlags) -> Result<Option<Backup>, Failure> {
     Ok(Some(Backup::new(location, flags, replay)))
 }
 
-async fn serve(Cli { globals, listen, backup }: Cli) -> Result<(), Failure> {
+async fn serve(Cli { globals, listen, metrics, backup }: Cli) -> Result<(), Failure> {
     let backup = backup_of(&backup)?;
     let globals = globals.discovered().await?;
-    let endpoints = globals.endpoints()?.into_iter().map(|server| server.endpoint).collect();
-    let options =
-        Options { call_timeout: Some(globals.command_timeout), ..globals.access()?.options };
-    let target = Target::new(options, endpoints, backup)
-        .map_err(|error| Failure::arguments(error.to_string()))?;
+    let target = survey::target(&globals, metrics, globals.command_timeout, backup)?;
     let listener = Listener::bind(listen).await.map_err(|error| {
         Failure::new(Exit::Error, format!("cannot listen on {listen}: {error}"))
             .hint("choose another port with --listen")

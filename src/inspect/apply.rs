@@ -188,7 +188,10 @@ impl Inspector {
                     done.error = Some("a lease has ended since the plan".into());
                 }
                 Err(failed) => {
-                    if !is_refusal(&failed.error) {
+                    done.lacks_space = failed.error.message().contains("database space exceeded");
+                    // etcd may have applied the write that it answers so. A read settles that.
+                    let is_unwritten = done.lacks_space && self.is_unchanged(batch[0]).await;
+                    if !is_refusal(&failed.error) && !is_unwritten {
                         done.uncertain.extend(keys(left.drain(..len)));
                     }
                     done.error = Some(failed.to_string());
@@ -199,5 +202,12 @@ impl Inspector {
         done.conflicts.sort();
         done.remaining.extend(keys(left));
         done
+    }
+
+    /// Whether the key of `change` is known to be as the plan has found it.
+    async fn is_unchanged(&self, change: &Change) -> bool {
+        let planned = change.before.as_ref().map(|value| value.mod_revision);
+        let found = self.get(&change.key, 0).await;
+        found.is_ok_and(|pair| pair.map(|pair| pair.mod_revision) == planned)
     }
 }

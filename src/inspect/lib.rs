@@ -19,6 +19,7 @@ mod json;
 pub mod kubernetes;
 mod list;
 mod lookup;
+mod old_versions;
 pub mod page;
 mod plan;
 mod reader;

@@ -55,6 +55,13 @@ impl Newest {
     }
 }
 
+/// Which version of a changed key is visited.
+#[derive(Clone, Copy, PartialEq)]
+enum Side {
+    Before,
+    After,
+}
+
 /// Takes a change. A deleted key has version 0.
 type Visit<'a> = dyn FnMut(&KeyValue) -> Result<(), Error> + Send + 'a;
 
@@ -68,7 +75,20 @@ impl Replay<'_> {
     ) -> Result<(), Error> {
         let silence = self.silence_at_end().await;
         for span in self.scope.readable.0.iter().filter_map(|span| span.intersect(within)) {
-            self.watch(&span, revisions.clone(), silence, visit).await?;
+            self.watch(&span, revisions.clone(), silence, Side::After, visit).await?;
+        }
+        Ok(())
+    }
+
+    /// Visits the versions of the readable keys that `revisions` have overwritten or deleted.
+    pub async fn each_superseded(
+        &self,
+        revisions: RangeInclusive<i64>,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), Error> {
+        let silence = self.silence_at_end().await;
+        for span in &self.scope.readable.0 {
+            self.watch(span, revisions.clone(), silence, Side::Before, visit).await?;
         }
         Ok(())
     }
@@ -85,7 +105,7 @@ impl Replay<'_> {
                     found.add(pair);
                     Ok(())
                 };
-                self.watch(span, from..=at, silence, &mut add).await?;
+                self.watch(span, from..=at, silence, Side::After, &mut add).await?;
             }
             at = from - 1;
             match found.revisions.first_key_value() {
@@ -123,6 +143,7 @@ impl Replay<'_> {
         span: &Span,
         revisions: RangeInclusive<i64>,
         silence: Duration,
+        side: Side,
         visit: &mut Visit<'_>,
     ) -> Result<(), Error> {
         let broken = |error: CallError| Error::Watch(error.to_string());
@@ -134,6 +155,7 @@ impl Replay<'_> {
                 range_end,
                 start_revision,
                 fragment,
+                prev_kv: side == Side::Before,
                 ..Default::default()
             };
             let mut stream = self.inspector.client.stream(methods::WATCH).await?;
@@ -172,13 +194,18 @@ impl Replay<'_> {
                 continue;
             }
             heard = Instant::now();
-            for pair in reply.events.iter().filter_map(|event| event.kv.as_ref()) {
+            for event in &reply.events {
+                let Some(pair) = &event.kv else { continue };
                 let pair = pair.parse()?;
                 if pair.mod_revision > *revisions.end() {
                     return Ok(());
                 }
                 next = pair.mod_revision + 1;
-                visit(&pair)?;
+                match (side, &event.prev_kv) {
+                    (Side::After, _) => visit(&pair)?,
+                    (Side::Before, Some(before)) => visit(&before.parse()?)?,
+                    (Side::Before, None) => {}
+                }
             }
         }
         let advice = "if the endpoint is a proxy, ask a member";

@@ -149,6 +149,18 @@ pub struct Usage {
     pub restricted: bool,
 }
 
+/// The bytes of the versions that were overwritten or deleted, and are not compacted yet. The `keys` of its directories
+/// count versions.
+#[derive(Serialize, Clone, PartialEq, Eq, Debug)]
+pub struct OldVersions {
+    /// The revision at which the history begins.
+    #[serde(with = "decimal")]
+    pub oldest: i64,
+    pub total: Directory,
+    /// The keys with the most history, the largest first. Among very many keys, their figures are lower bounds.
+    pub largest: Vec<Directory>,
+}
+
 /// All keys with a prefix. What the children leave of it is in keys directly below it, and in omitted directories.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Default, Debug)]
 pub struct Directory {
@@ -451,6 +463,9 @@ pub struct Outcome {
     pub revision: i64,
     /// Why the revert ended early.
     pub error: Option<String>,
+    /// Whether that is the alarm NOSPACE.
+    #[serde(skip)]
+    pub lacks_space: bool,
 }
 
 impl Outcome {

@@ -13,12 +13,12 @@ use crate::reader::Reader;
 use crate::{Directory, Error, Inspector, Keys, Kind, Usage, UsageRequest, rows};
 
 /// The most memory for the directories of a result.
-const TREE_BYTES_MAX: usize = 64 << 20;
+pub(crate) const TREE_BYTES_MAX: usize = 64 << 20;
 /// Values choose the names of kinds, so further names count as one.
 const KINDS_MAX: usize = 10_000;
 
 /// Builds the tree from directories that come in order. It forgets small ones as it goes.
-struct Tree<'a> {
+pub(crate) struct Tree<'a> {
     /// The directories around the last key, the outermost first. None is counted in its parent yet.
     open: Vec<Directory>,
     delimiter: &'a [u8],
@@ -31,12 +31,17 @@ fn memory_of(directory: &Directory) -> usize {
     size_of::<Directory>() + directory.prefix.len() + below
 }
 
-impl Tree<'_> {
+impl<'a> Tree<'a> {
+    pub fn new(prefix: &Bytes, delimiter: &'a [u8], limit: usize) -> Self {
+        let root = Directory { prefix: prefix.clone(), ..Directory::default() };
+        Tree { open: vec![root], delimiter, limit, memory: 0 }
+    }
+
     fn innermost(&mut self) -> &mut Directory {
         self.open.last_mut().expect("the root stays open")
     }
 
-    fn add(&mut self, run: &pb::Group) {
+    pub fn add(&mut self, run: &pb::Group) {
         while self.open.len() > 1 && !run.name.starts_with(&self.innermost().prefix) {
             self.close();
         }
@@ -72,7 +77,7 @@ impl Tree<'_> {
         }
     }
 
-    fn finish(mut self) -> Directory {
+    pub fn finish(mut self) -> Directory {
         while self.open.len() > 1 {
             self.close();
         }
@@ -108,8 +113,7 @@ impl Inspector {
             largest: limit as u32,
             kinds: request.kinds,
         };
-        let root = Directory { prefix: prefix.clone(), ..Directory::default() };
-        let mut tree = Tree { open: vec![root], delimiter: &request.delimiter, limit, memory: 0 };
+        let mut tree = Tree::new(prefix, &request.delimiter, limit);
         let (mut largest, mut kinds) = (Vec::new(), BTreeMap::new());
         // Set once a server has lacked the call. It reads all that is left.
         let mut reader = None;

@@ -1,5 +1,5 @@
-//! The report of `quorate ctl doctor`: the console's problems, two costly checks, and a list of
-//! all that could not be checked.
+//! The report of `quorate ctl doctor`: the verdict on health, the problems, two costly checks, and
+//! a list of all that could not be checked.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,15 +9,19 @@ use quorate_inspect::{Directory, Keys, UsageRequest};
 use quorate_proto::etcdserverpb as pb;
 use serde::Serialize;
 
+use super::health::{Claim, Health, Verdict, no_quorum};
 pub use super::problems::{Problem, Severity};
-use super::problems::{critical, no_quorum, warning};
+use super::problems::{critical, warning};
 use super::roster::{Listed, Roster};
 use super::trends::FSYNCS_MIN;
-use super::{Cluster, Member, leader, survey_all};
+use super::{Cluster, GivenEndpoint, Member, Silence, leader, settled};
+use crate::connections::Server;
 use crate::error::{Code, Error};
 use crate::host::Visitor;
 
 const PREFIXES_SHOWN: usize = 10;
+/// The time that members have to agree: an election, or the dial to a peer that has just started.
+const GRACE: Duration = Duration::from_secs(3);
 
 /// The costly checks that were asked for.
 #[derive(Clone, Copy)]
@@ -31,6 +35,8 @@ pub struct Checks {
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Report {
+    pub health: Health,
+    pub endpoints: Vec<EndpointSummary>,
     pub members: Vec<MemberSummary>,
     /// The worst first.
     pub problems: Vec<Problem>,
@@ -40,6 +46,13 @@ pub struct Report {
     pub way_back: Option<WayBack>,
     pub largest_prefixes: Vec<Prefix>,
     pub unchecked: Vec<Unchecked>,
+}
+
+#[derive(Serialize)]
+pub struct EndpointSummary {
+    pub address: String,
+    /// Who has answered there, or why nobody has.
+    pub answer: String,
 }
 
 #[derive(Serialize)]
@@ -74,13 +87,12 @@ pub struct Unchecked {
 }
 
 pub(crate) async fn examine(mut visitor: Visitor, checks: Checks) -> Report {
-    let roster = match Roster::read(&visitor).await {
-        Ok(roster) => roster,
+    let (roster, mut cluster) = match settled(&visitor, GRACE).await {
+        Ok(found) => found,
         Err(error) => return without_members(&visitor, error).await,
     };
-    let mut cluster = survey_all(&visitor, &roster).await;
-    let mut report =
-        Report { problems: std::mem::take(&mut cluster.problems), ..Report::default() };
+    let mut report = Report::default();
+    report.add_endpoints(&cluster);
     for member in &cluster.members {
         report.add_member(&cluster, member);
     }
@@ -94,32 +106,59 @@ pub(crate) async fn examine(mut visitor: Visitor, checks: Checks) -> Report {
     );
     report.add_backup(&cluster);
     report.add_way_back(&cluster);
+    report.add_risks(&cluster);
     visitor.patience = checks.timeout;
+    let mut unequal_hashes = None;
     if checks.hash {
+        let known = report.problems.len();
         report.compare_hashes(&visitor, &roster, &cluster).await;
+        unequal_hashes = report.problems.get(known).map(|problem| problem.title.clone());
     } else {
         report.skip("equal data on all members", "needs --hash, which pauses the writes of etcd");
     }
     if checks.prefixes {
         visitor.serializable = cluster.leader.is_none();
-        report.add_prefixes(&visitor, &cluster).await;
+        cluster.live_bytes = report.add_prefixes(&visitor, &cluster).await;
+        cluster.judge();
     } else {
         report.skip("the largest prefixes", "needs --prefixes, which reads all data");
     }
+    report.health = cluster.health;
+    if let Some(title) = unequal_hashes {
+        report.health.refute_equal_data(&title);
+    }
+    report.problems.splice(0..0, cluster.problems);
     report.problems.sort_by_key(|problem| problem.severity);
     report
 }
 
 /// A login needs a quorum, but `/metrics` needs no login.
 async fn without_members(visitor: &Visitor, error: Error) -> Report {
-    let problem = if leader::is_leaderless(visitor).await {
-        no_quorum("Most of the voters", leader::commit_indexes(visitor).await.into_iter())
+    let (voters, learners) =
+        tokio::join!(leader::commit_indexes(visitor), leader::learners(visitor));
+    let problem = if voters.is_empty() && !learners.is_empty() {
+        critical(
+            format!("Only a learner answers: {}", learners.join(", ")),
+            "Add a voter to --endpoints. If all voters are lost for good, stop the learner, and \
+             found a new cluster from its directory with `quorate utl snapshot restore DIR \
+             --data-dir NEW`: see docs/operations/recovery.md.",
+        )
+    } else if leader::is_leaderless(visitor).await {
+        no_quorum("Most of the voters", voters.into_iter())
     } else if matches!(error.code, Code::Login | Code::Denied) {
         critical("The cluster refuses these credentials", "Use --user or --cert of a root user.")
     } else {
-        critical("No member answers", "Check --endpoints, the TLS flags, and that the members run.")
+        let hint = error.hint.as_deref().unwrap_or("Check that the members run.");
+        critical("No member answers", format!("{}. {hint}", error.message))
     };
-    let mut report = Report { problems: vec![problem], ..Report::default() };
+    let address = |server: &Server| Some(server.client.endpoints().next()?.to_string());
+    let silent = |address| EndpointSummary { address, answer: "it lists no members".to_owned() };
+    let mut report = Report {
+        health: Health::without_answers(&problem.title),
+        endpoints: visitor.servers.iter().filter_map(address).map(silent).collect(),
+        problems: vec![problem],
+        ..Report::default()
+    };
     report.skip("everything else, and all members outside --endpoints", error.message);
     report
 }
@@ -129,11 +168,43 @@ impl Report {
         self.unchecked.push(Unchecked { check: check.into(), reason: reason.into() });
     }
 
+    fn add_endpoints(&mut self, cluster: &Cluster) {
+        for GivenEndpoint { address, member, answer } in &cluster.endpoints {
+            let name = member.map(|id| cluster.name_of(id)).unwrap_or_default();
+            let answer = match answer {
+                Ok(view) => format!("{name} of cluster {}", view.cluster),
+                Err(Silence::Learner) => "a learner".to_owned(),
+                Err(Silence::Failure(why)) => why.clone(),
+            };
+            self.endpoints.push(EndpointSummary { address: address.clone(), answer });
+        }
+    }
+
+    /// Notes what is sound now, but makes a later stop or loss costly.
+    fn add_risks(&mut self, cluster: &Cluster) {
+        if cluster.voters().count() == 2 {
+            let note = "The cluster has two voters, so it stops with either. Add a third.";
+            self.notes.push(note.to_owned());
+        }
+        let founds =
+            |it: &&Member| it.metrics.as_ref().is_some_and(|it| it.signs.would_found_alone);
+        let founders = Vec::from_iter(cluster.members.iter().filter(founds).map(Member::called));
+        if cluster.members.len() > 1 && !founders.is_empty() {
+            self.notes.push(format!(
+                "In an empty data directory, {} would found a second cluster while the others are \
+                 down. Set --allow-new-cluster=false there.",
+                founders.join(", ")
+            ));
+        }
+    }
+
     fn add_member(&mut self, cluster: &Cluster, member: &Member) {
         let name = member.called();
         let voter = if cluster.leader == Some(member.id) { "leader" } else { "voter" };
         let role = if member.learner { "learner" } else { voter };
-        self.members.push(MemberSummary { name: name.clone(), role, program: member.program() });
+        let api = || Some(format!("etcd or Quorate, API {}", member.api_version()?));
+        let program = member.program().or_else(api);
+        self.members.push(MemberSummary { name: name.clone(), role, program });
         let why = member.note.as_deref().unwrap_or_default();
         let Some(status) = &member.status else {
             return self.skip(format!("everything on {name}"), why);
@@ -175,16 +246,15 @@ impl Report {
             let found = known().filter(|(member, metrics)| wanted(member, metrics));
             Vec::from_iter(found.map(|(member, _)| member.called())).join(", ")
         };
+        if cluster.members.iter().all(|it| it.program().is_some() && !it.runs_quorate()) {
+            return;
+        }
         if known().count() < cluster.members.len() && !known().any(|(_, it)| it.signs.holds_version)
         {
             return self
                 .skip("the way back to etcd", "a member without metrics may hold the version");
         }
-        if known().all(|(_, metrics)| metrics.product == "etcd") {
-            return;
-        }
-        let versions = known().filter_map(|(_, metrics)| metrics.signs.cluster_version.clone());
-        let Some(version) = versions.max().filter(|version| version != "3.0") else {
+        let Some(version) = cluster.version().map(str::to_owned) else {
             return self.skip("the way back to etcd", "the cluster has no version yet");
         };
         let runs_it = |member: &Member| {
@@ -195,7 +265,13 @@ impl Report {
         let is_newest = known().any(|(member, it)| it.product != "etcd" && runs_it(member));
         let is_downgrading =
             known().any(|(member, _)| member.status.as_ref().is_some_and(|it| it.is_downgrading));
-        let mut text = if is_newest {
+        let has_v2_keys = known().any(|(_, metrics)| metrics.signs.has_v2_keys);
+        let mut text = if is_newest && has_v2_keys {
+            format!(
+                "The cluster version is {version}, and the store has keys of the v2 API, which \
+                 etcd {version} refuses. No etcd can take the data back until they are deleted."
+            )
+        } else if is_newest {
             format!(
                 "The cluster version is {version}. etcd {version} can take the data back, but an \
                  older etcd needs a downgrade."
@@ -220,13 +296,19 @@ impl Report {
         if !converted.is_empty() {
             text += &format!(" etcd reads only the engine bbolt, so convert {converted} first.");
         }
-        let open = is_downgrading || !(holders.is_empty() && etcds.is_empty());
+        let is_kept = is_downgrading || !(holders.is_empty() && etcds.is_empty());
+        let open = is_kept && !(is_newest && has_v2_keys);
         self.way_back = Some(WayBack { open, cluster_version: version, text });
     }
 
     /// Asks one member at a time, so that the others go on applying writes.
     async fn compare_hashes(&mut self, visitor: &Visitor, roster: &Roster, cluster: &Cluster) {
-        let statuses = cluster.members.iter().filter_map(|member| member.status.as_ref());
+        let proof = cluster.health.proofs.iter().find(|proof| proof.claim == Claim::Revisions);
+        if proof.is_some_and(|proof| proof.verdict == Verdict::Refuted) {
+            let reason = "the members differ, and may still be equal at their lowest revision";
+            return self.skip("the hashes", reason);
+        }
+        let statuses = cluster.inside().map(|(_, status)| status);
         if statuses.clone().count() < 2 {
             return self.skip("equal data on all members", "it takes two members that answer");
         }
@@ -234,7 +316,8 @@ impl Report {
         // Hashes can be compared only at equal compact revisions.
         let mut groups = BTreeMap::<i64, Vec<(String, u32)>>::new();
         let members = roster.members.iter().zip(&cluster.members);
-        for (listed, member) in members.filter(|(_, member)| member.status.is_some()) {
+        let is_inside = |member: &Member| cluster.inside().any(|(it, _)| it.id == member.id);
+        for (listed, member) in members.filter(|(_, member)| is_inside(member)) {
             match hash_of(visitor, listed, revision).await {
                 Ok(reply) => {
                     let group = groups.entry(reply.compact_revision).or_default();
@@ -263,7 +346,8 @@ impl Report {
         }
     }
 
-    async fn add_prefixes(&mut self, visitor: &Visitor, cluster: &Cluster) {
+    /// Returns the bytes of all current keys and values, if this user may read them all.
+    async fn add_prefixes(&mut self, visitor: &Visitor, cluster: &Cluster) -> Option<u64> {
         let request = UsageRequest {
             keys: Keys::Prefix(Default::default()),
             delimiter: "/".into(),
@@ -274,7 +358,10 @@ impl Report {
         };
         let usage = match visitor.inspector().usage(&request).await {
             Ok(usage) => usage,
-            Err(error) => return self.skip("the largest prefixes", error.to_string()),
+            Err(error) => {
+                self.skip("the largest prefixes", error.to_string());
+                return None;
+            }
         };
         if usage.restricted {
             self.skip("some prefixes", "this user may not read them");
@@ -296,6 +383,7 @@ impl Report {
             );
             self.problems.push(problem.command("du --largest"));
         }
+        (!usage.restricted).then_some(usage.total.bytes)
     }
 }
 

@@ -41,6 +41,16 @@ pub(super) async fn commit_indexes(visitor: &Visitor) -> Vec<(String, u64)> {
     join_all(visitor.servers.iter().map(ask)).await.into_iter().flatten().collect()
 }
 
+/// Returns the addresses of the visitor's servers that are learners.
+pub(super) async fn learners(visitor: &Visitor) -> Vec<String> {
+    let ask = async |server: &Server| {
+        let text = timeout(visitor.patience, server.metrics.read()).await.ok()?.ok()?;
+        let address = server.client.endpoints().next()?.to_string();
+        (Page::parse(&text).sum("etcd_server_is_learner") == Some(1.0)).then_some(address)
+    };
+    join_all(visitor.servers.iter().map(ask)).await.into_iter().flatten().collect()
+}
+
 /// Replaces a timeout by its cause, if that is a lost quorum.
 pub async fn explain(visitor: &Visitor, error: Error) -> Error {
     if error.code != Code::Unavailable || !is_leaderless(visitor).await {

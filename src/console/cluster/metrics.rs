@@ -62,7 +62,16 @@ pub(super) struct Signs {
     pub member: Option<Id>,
     /// The peers that it has a connection to.
     pub connected: Vec<Id>,
+    /// Whether each peer has answered its last new handshake. etcd and 0.4.0 do not tell.
+    pub reconnectable: BTreeMap<Id, bool>,
+    /// The certificates of this member that others would refuse.
+    pub invalid: Vec<InvalidCertificate>,
+    /// The first CA to expire, as the `use` and `side` of its chain.
+    pub ca_expiry: Option<Certificate>,
+    /// The first certificate of a recent client or peer to expire.
+    pub remote_expiry: Option<Certificate>,
     pub quota: Option<f64>,
+    pub is_quota_off: bool,
     /// The share of `--quota-physical-bytes` that is used.
     pub physical_share: f64,
     pub disk_stalled: bool,
@@ -77,6 +86,14 @@ pub(super) struct Signs {
     /// Major and minor version, such as `3.5`.
     pub cluster_version: Option<String>,
     pub holds_version: bool,
+    pub has_v2_keys: bool,
+    pub would_found_alone: bool,
+}
+
+pub(super) struct InvalidCertificate {
+    pub side: String,
+    pub r#use: String,
+    pub reason: String,
 }
 
 #[derive(Serialize)]
@@ -141,11 +158,21 @@ impl Metrics {
         };
         let engine = labels("quorate_engine_info", "engine").next().map(str::to_owned);
         let is_quorate = page.sum("quorate_db_live_bytes").is_some();
-        let certificates = page.named("quorate_tls_certificate_expiry_timestamp_seconds").iter();
-        let certificates = certificates.filter(|sample| sample.value > 0.0).map(|sample| {
+        let expiries = |name| {
+            page.named(name).iter().filter(|sample| sample.value > 0.0).map(|sample| {
+                let label = |name| sample.label(name).unwrap_or_default().to_owned();
+                Certificate { side: label("side"), r#use: label("use"), expires: sample.value }
+            })
+        };
+        let first_expiry = |name| expiries(name).min_by(|a, b| a.expires.total_cmp(&b.expires));
+        let invalid = page.named("quorate_tls_certificate_invalid").iter();
+        let invalid = invalid.filter(|sample| sample.value > 0.0).map(|sample| {
             let label = |name| sample.label(name).unwrap_or_default().to_owned();
-            Certificate { side: label("side"), r#use: label("use"), expires: sample.value }
+            InvalidCertificate { side: label("side"), r#use: label("use"), reason: label("reason") }
         });
+        let reconnectable = page.named("quorate_peer_reconnectable").iter();
+        let reconnectable =
+            reconnectable.filter_map(|it| Some((Id::parse(it.label("To")?)?, it.value > 0.0)));
         let histograms = HISTOGRAMS.iter();
         Metrics {
             product: if is_quorate { "quorate" } else { "etcd" },
@@ -155,7 +182,7 @@ impl Metrics {
             histograms: histograms
                 .filter_map(|&(name, of)| Some((name, histogram(&page, of)?)))
                 .collect(),
-            certificates: certificates.collect(),
+            certificates: expiries("quorate_tls_certificate_expiry_timestamp_seconds").collect(),
             backup: is_quorate.then(|| Backup {
                 enabled: is_set("quorate_backup_enabled"),
                 shipping: is_set("quorate_backup_shipping"),
@@ -179,7 +206,14 @@ impl Metrics {
                 connected: labels("etcd_network_active_peers", "Remote")
                     .filter_map(Id::parse)
                     .collect(),
+                reconnectable: reconnectable.collect(),
+                invalid: invalid.collect(),
+                ca_expiry: first_expiry("quorate_tls_ca_expiry_timestamp_seconds"),
+                remote_expiry: first_expiry(
+                    "quorate_tls_remote_certificate_expiry_timestamp_seconds",
+                ),
                 quota: positive("etcd_server_quota_backend_bytes"),
+                is_quota_off: number("etcd_server_quota_backend_bytes") < 0.0,
                 physical_share: positive("quorate_quota_physical_bytes")
                     .map_or(0.0, |quota| number("quorate_db_physical_bytes") / quota),
                 disk_stalled: is_set("quorate_disk_stalled"),
@@ -194,6 +228,8 @@ impl Metrics {
                     .map(|version| Vec::from_iter(version.split('.').take(2)).join("."))
                     .max(),
                 holds_version: is_set("quorate_cluster_version_held"),
+                has_v2_keys: is_set("quorate_v2_has_keys"),
+                would_found_alone: is_set("quorate_would_found_alone"),
             },
         }
     }

@@ -1,34 +1,30 @@
-//! The overview of a cluster: members, figures and problems.
+//! A survey of a cluster: its members and their figures, the verdict on its health, and its problems.
 //!
-//! The page polls it, so it makes no call that goes through raft. Such a call would fill the raft
-//! log, and fail without a quorum.
+//! `survey.rs` makes all calls. `health/` and `problems.rs` are pure functions of what it has found.
 
 pub mod doctor;
 mod exposition;
+pub mod health;
 pub mod leader;
 mod metrics;
 mod problems;
 mod roster;
+mod survey;
+#[cfg(test)]
+mod test_support;
 mod top;
 mod trends;
 
 use std::collections::BTreeSet;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use futures_util::future::join_all;
-use quorate_client::methods;
-use quorate_proto::etcdserverpb as pb;
+use quorate_client::Endpoint;
 use serde::Serialize;
-use tokio::time::timeout;
 
-use self::metrics::Certificate;
+use self::health::Health;
 pub use self::metrics::Metrics;
 use self::problems::Problem;
-use self::roster::{Listed, Roster};
+pub use self::survey::{overview, settled};
 pub use self::top::top;
-use crate::connections::Server;
-use crate::error::{Code, Error};
-use crate::host::{Mode, Visitor};
 use crate::json::Id;
 
 #[derive(Serialize)]
@@ -37,10 +33,19 @@ pub struct Cluster {
     /// Milliseconds of Unix time.
     time: u64,
     revision: i64,
-    leader: Option<Id>,
-    members: Vec<Member>,
+    /// The leader that most members name.
+    pub leader: Option<Id>,
+    /// By name.
+    pub members: Vec<Member>,
     alarms: BTreeSet<Alarm>,
+    pub health: Health,
+    /// The worst first.
     problems: Vec<Problem>,
+    #[serde(skip)]
+    endpoints: Vec<GivenEndpoint>,
+    /// The bytes of all current keys and values, if they were counted.
+    #[serde(skip)]
+    live_bytes: Option<u64>,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
@@ -49,24 +54,55 @@ struct Alarm {
     alarm: String,
 }
 
+/// An endpoint that the user has named.
+#[derive(Clone)]
+struct GivenEndpoint {
+    address: String,
+    /// The member that has answered there. Without an answer, the one that advertises this address.
+    member: Option<Id>,
+    answer: Result<View, Silence>,
+}
+
+/// Why an endpoint has not told who it is.
+#[derive(Clone)]
+enum Silence {
+    /// A learner takes no login.
+    Learner,
+    Failure(String),
+}
+
+/// The cluster to which a server says that it belongs.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct View {
+    cluster: Id,
+    /// Each member's ID, and whether it is a learner. A learner does not tell them.
+    members: Option<BTreeSet<(Id, bool)>>,
+}
+
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Member {
-    id: Id,
-    name: String,
-    peer_urls: Vec<String>,
-    client_urls: Vec<String>,
-    learner: bool,
-    state: State,
+pub struct Member {
+    pub id: Id,
+    pub name: String,
+    pub peer_urls: Vec<String>,
+    pub client_urls: Vec<String>,
+    pub learner: bool,
+    pub state: State,
     /// Why `status` or `metrics` is missing.
-    note: Option<String>,
+    pub note: Option<String>,
     status: Option<Status>,
     metrics: Option<Metrics>,
+    /// Where it has answered.
+    #[serde(skip)]
+    pub endpoint: Option<Endpoint>,
+    /// Of the server at its address, even if that is another member.
+    #[serde(skip)]
+    view: Option<View>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-enum State {
+pub enum State {
     Up,
     Down,
     /// This console cannot ask it, and nothing says that it is down.
@@ -91,138 +127,118 @@ struct Status {
     leader: Option<Id>,
     #[serde(skip)]
     is_downgrading: bool,
+    /// etcd does not read a status atomically. `revision` is that of an entry between these two indexes.
+    #[serde(skip)]
+    revision_within: (u64, u64),
+    #[serde(skip)]
+    progress: Progress,
 }
 
-pub async fn overview(visitor: &Visitor) -> Result<Cluster, Error> {
-    Ok(survey_all(visitor, &Roster::read(visitor).await?).await)
+/// Whether a member has applied all that was committed when it was asked.
+#[derive(Default)]
+enum Progress {
+    #[default]
+    NotAsked,
+    CaughtUp,
+    Behind(String),
 }
 
-/// Asks every member. The result lists them in the order of `roster`.
-async fn survey_all(visitor: &Visitor, roster: &Roster) -> Cluster {
-    let mut members = join_all(roster.members.iter().map(|listed| survey(visitor, listed))).await;
-    let statuses = || members.iter().filter_map(|member| member.status.as_ref());
-    let committed = statuses().map(|status| status.raft_index).max().unwrap_or(0);
-    let revision = statuses().map(|status| status.revision).max().unwrap_or(0);
-    let led = statuses().filter(|status| status.leader.is_some());
-    let leader = led.max_by_key(|status| status.term).and_then(|status| status.leader);
-    let errors = statuses().flat_map(|status| &status.errors);
-    let alarms = errors.filter_map(|error| Alarm::parse(error)).collect();
-    for status in members.iter_mut().filter_map(|member| member.status.as_mut()) {
-        status.lag = committed.saturating_sub(status.applied_index);
-    }
-    judge_by_peers(&mut members);
-    let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-    let (id, problems) = (Id(roster.cluster), Vec::new());
-    let cluster = Cluster { id, time, revision, leader, members, alarms, problems };
-    Cluster { problems: problems::of(&cluster), ..cluster }
-}
-
-async fn survey(visitor: &Visitor, listed: &Listed) -> Member {
-    let mut member = Member {
-        id: Id(listed.member.id),
-        name: listed.member.name.clone(),
-        peer_urls: listed.member.peer_ur_ls.clone(),
-        client_urls: listed.member.client_ur_ls.clone(),
-        learner: listed.member.is_learner,
-        state: State::Up,
-        note: None,
-        status: None,
-        metrics: None,
-    };
-    let started = Instant::now();
-    let asked = listed.ask(
-        visitor,
-        |server| server.client.call(methods::STATUS, &pb::StatusRequest {}),
-        |status| status.header,
-    );
-    let (reply, server) = match asked.await {
-        Ok(answer) => answer,
-        Err(error) => {
-            let state = if error.code == Code::Unavailable { State::Down } else { State::Unknown };
-            return Member {
-                state,
-                note: Some(with_advice(error.message, visitor.mode)),
-                ..member
-            };
+impl Cluster {
+    /// Derives everything else from the members and the endpoints.
+    fn judge(&mut self) {
+        let own = Vec::from_iter(self.inside().map(|(_, status)| status));
+        let committed = own.iter().map(|status| status.raft_index).max().unwrap_or(0);
+        let votes = |status: &Status| own.iter().filter(|it| it.leader == status.leader).count();
+        let led = own.iter().filter(|status| status.leader.is_some());
+        let leader = led.max_by_key(|it| (votes(it), it.term)).and_then(|status| status.leader);
+        let revision = own.iter().map(|status| status.revision).max().unwrap_or(0);
+        let errors = own.iter().flat_map(|status| &status.errors);
+        self.alarms = errors.filter_map(|error| Alarm::parse(error)).collect();
+        (self.leader, self.revision) = (leader, revision);
+        for status in self.members.iter_mut().filter_map(|member| member.status.as_mut()) {
+            status.lag = committed.saturating_sub(status.applied_index);
         }
-    };
-    let latency_ms = started.elapsed().as_secs_f64() * 1000.0;
-    // Only now: the member has accepted the visitor's credentials.
-    match scrape(visitor, server, member.id).await {
-        Ok(metrics) => member.metrics = Some(metrics),
-        Err(why) => member.note = Some(format!("its metrics cannot be read: {why}")),
+        let (health, mut found) = health::judge(self);
+        found.extend(problems::of(self));
+        found.sort_by_key(|problem| problem.severity);
+        (self.health, self.problems) = (health, found);
     }
-    let quota = member.metrics.as_ref().and_then(|metrics| metrics.signs.quota);
-    member.status = Some(Status {
-        version: reply.version,
-        term: reply.raft_term,
-        raft_index: reply.raft_index,
-        applied_index: reply.raft_applied_index,
-        lag: 0,
-        revision: reply.header.map_or(0, |header| header.revision),
-        db_size: reply.db_size,
-        db_size_in_use: reply.db_size_in_use,
-        // Before 3.6, a status has no quota.
-        quota: Some(reply.db_size_quota).filter(|quota| *quota > 0).or(quota.map(|it| it as i64)),
-        latency_ms,
-        errors: reply.errors,
-        leader: Id::some(reply.leader),
-        is_downgrading: reply.downgrade_info.is_some_and(|info| info.enabled),
-    });
-    member
+
+    /// What each member has to name.
+    fn view(&self) -> View {
+        let members = self.members.iter().map(|member| (member.id, member.learner));
+        View { cluster: self.id, members: Some(members.collect()) }
+    }
+
+    fn agrees_with(&self, view: &View) -> bool {
+        view.cluster == self.id && (view.members.is_none() || *view == self.view())
+    }
+
+    /// The members that answer, and name this cluster with its members.
+    fn inside(&self) -> impl Iterator<Item = (&Member, &Status)> + Clone {
+        let agreeing = |it: &&Member| it.view.as_ref().is_some_and(|view| self.agrees_with(view));
+        self.members.iter().filter(agreeing).filter_map(|it| Some((it, it.status.as_ref()?)))
+    }
+
+    pub fn member(&self, id: Id) -> Option<&Member> {
+        self.members.iter().find(|member| member.id == id)
+    }
+
+    fn name_of(&self, id: Id) -> String {
+        self.member(id).map_or_else(|| format!("member {id}"), Member::called)
+    }
+
+    pub fn voters(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| !member.learner)
+    }
+
+    pub fn quorum(&self) -> usize {
+        self.voters().count() / 2 + 1
+    }
+
+    /// Major and minor version, such as `3.5`.
+    pub fn version(&self) -> Option<&str> {
+        let metrics = self.inside().filter_map(|(member, _)| member.metrics.as_ref());
+        let versions = metrics.filter_map(|metrics| metrics.signs.cluster_version.as_deref());
+        versions.max().filter(|version| *version != "3.0")
+    }
 }
 
-/// A member has no `--cacert` for its calls to the others.
-fn with_advice(failure: String, mode: Mode) -> String {
-    if mode == Mode::Member && failure.contains("signed by unknown authority") {
-        "its certificate is from an unknown CA. Set SSL_CERT_FILE to the CA's file for the member \
-         that serves this page, or run `quorate console --cacert FILE`"
-            .to_owned()
-    } else {
-        failure
+impl Member {
+    pub fn called(&self) -> String {
+        if self.name.is_empty() { format!("Member {}", self.id) } else { self.name.clone() }
     }
-}
 
-async fn scrape(visitor: &Visitor, server: &Server, id: Id) -> Result<Metrics, String> {
-    let text = timeout(visitor.patience, server.metrics.read()).await;
-    let mut metrics = Metrics::read(&text.map_err(|_| "no answer in time")??);
-    if metrics.signs.member != Some(id) {
-        return Err("the page at its address is that of a proxy, or of another server".to_owned());
-    }
-    // etcd has no metric for it.
-    if metrics.certificates.is_empty()
-        && let Some(expires) = server.client.certificate().and_then(|der| expiry(&der))
-    {
-        let (side, r#use) = ("client".to_owned(), "server".to_owned());
-        metrics.certificates.push(Certificate { side, r#use, expires: expires as f64 });
-    }
-    Ok(metrics)
-}
-
-/// The end of a certificate's validity, in seconds of Unix time.
-fn expiry(der: &[u8]) -> Option<i64> {
-    Some(x509_parser::parse_x509_certificate(der).ok()?.1.validity().not_after.timestamp())
-}
-
-/// Whether a member that does not answer the console runs: its peers know better.
-fn judge_by_peers(members: &mut [Member]) {
-    let witnesses: Vec<_> = members.iter().filter_map(|member| member.metrics.as_ref()).collect();
-    if witnesses.is_empty() {
-        return;
-    }
-    let connected: Vec<Id> =
-        witnesses.iter().flat_map(|metrics| metrics.signs.connected.iter().copied()).collect();
-    for member in members.iter_mut().filter(|member| member.state != State::Up) {
-        let note = member.note.take().unwrap_or_default();
-        (member.state, member.note) = match (connected.contains(&member.id), member.state) {
-            (true, _) => {
-                (State::Unknown, Some(format!("it is connected to its peers, but {note}")))
+    /// Returns the program and its release, such as `etcd 3.5.18`.
+    pub fn program(&self) -> Option<String> {
+        let version = &self.status.as_ref()?.version;
+        match &self.metrics {
+            Some(Metrics { product: "quorate", signs, .. }) => {
+                Some(format!("Quorate {}", signs.release.as_deref().unwrap_or("up to 0.3.0")))
             }
-            (false, State::Down) => (State::Down, Some(note)),
-            (false, _) => {
-                (State::Down, Some("no member that answers is connected to it".to_owned()))
-            }
-        };
+            // Every release of Quorate names a later version.
+            None if !["3.4.", "3.5.", "3.6."].iter().any(|old| version.starts_with(old)) => None,
+            _ => Some(format!("etcd {version}")),
+        }
+    }
+
+    /// The version of etcd whose API it serves, such as `3.5.18`.
+    pub fn api_version(&self) -> Option<&str> {
+        Some(&self.status.as_ref()?.version)
+    }
+
+    pub fn runs_quorate(&self) -> bool {
+        self.metrics.as_ref().is_some_and(|metrics| metrics.product == "quorate")
+    }
+
+    /// Whether it runs with `--hold-cluster-version`.
+    pub fn holds_version(&self) -> bool {
+        self.metrics.as_ref().is_some_and(|metrics| metrics.signs.holds_version)
+    }
+
+    /// When its process has started, in seconds of Unix time.
+    pub fn start_time(&self) -> Option<f64> {
+        self.metrics.as_ref()?.gauges.get("startTime").copied()
     }
 }
 

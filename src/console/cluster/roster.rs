@@ -2,13 +2,16 @@
 
 use futures_util::FutureExt;
 use futures_util::future::{join_all, select_ok};
+use http::HeaderValue;
 use quorate_client::{ClientError, Endpoint, methods};
 use quorate_proto::etcdserverpb::{self as pb, ResponseHeader};
 use tokio::time::timeout;
 
+use super::{GivenEndpoint, Silence, View};
 use crate::connections::Server;
 use crate::error::{Code, Error};
 use crate::host::Visitor;
+use crate::json::Id;
 
 /// The client URLs of a member that are tried.
 const URLS_MAX: usize = 4;
@@ -17,16 +20,19 @@ pub struct Roster {
     pub cluster: u64,
     /// By name.
     pub members: Vec<Listed>,
+    pub(super) endpoints: Vec<GivenEndpoint>,
 }
 
 pub struct Listed {
     pub member: pb::Member,
     /// At least one server that should be this member, or why there is none.
-    servers: Result<Vec<Server>, Error>,
+    pub(super) servers: Result<Vec<Server>, Error>,
+    /// Its advertised URLs, if `servers` is an endpoint of the user's, which may be a load balancer.
+    pub(super) fallback: Vec<Server>,
 }
 
 /// Ends a call that takes longer than an overview waits.
-async fn in_time<R>(
+pub(super) async fn in_time<R>(
     visitor: &Visitor,
     call: impl Future<Output = Result<R, ClientError>>,
 ) -> Result<R, Error> {
@@ -39,52 +45,154 @@ async fn in_time<R>(
     }
 }
 
-impl Roster {
-    /// Asks the visitor's own servers. They are preferred to advertised URLs, which a tunnel does not reach.
-    pub async fn read(visitor: &Visitor) -> Result<Self, Error> {
-        // Not linearizable, so it is answered without a quorum.
-        let request = pb::MemberListRequest::default();
-        let calls =
-            visitor.servers.iter().map(|server| server.client.call(methods::MEMBER_LIST, &request));
-        let answers = join_all(calls.map(|call| in_time(visitor, call))).await;
-        let header = |list: &pb::MemberListResponse| list.header.unwrap_or_default();
-        let lists = answers.iter().filter_map(|answer| answer.as_ref().ok());
-        let Some(newest) = lists.max_by_key(|list| header(list).raft_term) else {
-            // A refusal tells more than a member that is down.
-            let errors = answers.into_iter().filter_map(Result::err);
-            let error = errors.min_by_key(|error| error.code == Code::Unavailable);
-            return Err(error.expect("a visitor has a server"));
-        };
-        let asked = || visitor.servers.iter().zip(&answers);
-        let listed = |member: &pb::Member| {
-            let is_it = |list| header(list).member_id == member.id;
-            let servers = match asked().find(|(_, answer)| answer.as_ref().is_ok_and(is_it)) {
-                Some((server, _)) => Ok(vec![server.clone()]),
-                None => advertised(visitor, member).and_then(|servers| {
-                    // A server that is down is not waited for twice.
-                    let failure = |server: &Server| {
-                        let same =
-                            |own: &Server| own.client.endpoints().eq(server.client.endpoints());
-                        let error = asked().find(|(own, _)| same(own))?.1.as_ref().err()?;
-                        (error.code == Code::Unavailable && !member.is_learner)
-                            .then(|| error.clone())
-                    };
-                    match &servers[..] {
-                        [only] => failure(only).map_or(Ok(()), Err),
-                        _ => Ok(()),
-                    }?;
-                    Ok(servers)
-                }),
-            };
-            Listed { member: member.clone(), servers }
-        };
-        let mut members: Vec<_> = newest.members.iter().map(listed).collect();
-        members.sort_by_cached_key(|listed| (listed.member.name.clone(), listed.member.id));
-        Ok(Roster { cluster: header(newest).cluster_id, members })
+pub(super) fn view_of(header: ResponseHeader, members: Option<&[pb::Member]>) -> View {
+    let members = members.map(|all| all.iter().map(|it| (Id(it.id), it.is_learner)).collect());
+    View { cluster: Id(header.cluster_id), members }
+}
+
+/// Who a server is.
+struct Answer {
+    header: ResponseHeader,
+    /// Why a learner has refused to list them.
+    members: Result<Vec<pb::Member>, Error>,
+}
+
+impl Answer {
+    fn view(&self) -> View {
+        view_of(self.header, self.members.as_deref().ok())
     }
 }
 
-fn advertised(visitor: &Visitor, member: &pb::Member) -> Result<Vec<Server>, Error> {
+async fn identify(visitor: &Visitor, server: &Server) -> Result<Answer, Error> {
+    // Not linearizable, so it is answered without a quorum.
+    let request = pb::MemberListRequest::default();
+    match in_time(visitor, server.client.call(methods::MEMBER_LIST, &request)).await {
+        Ok(list) => {
+            Ok(Answer { header: list.header.unwrap_or_default(), members: Ok(list.members) })
+        }
+        Err(error) if error.is_from_learner() => {
+            let call = server.client.call(methods::STATUS, &pb::StatusRequest {});
+            let header = in_time(visitor, call).await?.header.unwrap_or_default();
+            Ok(Answer { header, members: Err(error) })
+        }
+        Err(error) => Err(error),
+    }
+}
+
+fn endpoint_of(server: &Server) -> &Endpoint {
+    server.client.endpoints().next().expect("a server has an endpoint")
+}
+
+/// The visitor's own servers, each with its answer.
+struct Asked<'a> {
+    visitor: &'a Visitor,
+    answers: Vec<(&'a Server, Result<Answer, Error>)>,
+}
+
+impl Asked<'_> {
+    /// The list that most endpoints name. Among equals the longest, because a member that has
+    /// founded a cluster by mistake lists only itself.
+    fn reference(&self) -> Result<(&Server, &Answer, &[pb::Member]), Error> {
+        let answers = || self.answers.iter().filter_map(|(at, it)| Some((*at, it.as_ref().ok()?)));
+        let lists = answers().filter_map(|(at, it)| Some((at, it, it.members.as_deref().ok()?)));
+        let best = lists.max_by_key(|(_, answer, list)| {
+            let votes = answers().filter(|(_, other)| other.view() == answer.view()).count();
+            (votes, list.len(), answer.header.raft_term)
+        });
+        best.ok_or_else(|| {
+            let errors = self.answers.iter().filter_map(|(_, answer)| match answer {
+                Ok(answer) => answer.members.as_ref().err(),
+                Err(error) => Some(error),
+            });
+            // A refusal tells more than a member that is down.
+            let error =
+                errors.min_by_key(|it| (it.code == Code::Unavailable, !it.is_from_learner()));
+            error.expect("a visitor has a server").clone()
+        })
+    }
+
+    fn listed(&self, member: &pb::Member, token: Option<&HeaderValue>) -> Listed {
+        let is_it = |answer: &Answer| answer.header.member_id == member.id;
+        let own = self.answers.iter().find(|(_, answer)| answer.as_ref().is_ok_and(is_it));
+        let advertised = advertised(self.visitor, member, token);
+        let (servers, fallback) = match (own, advertised) {
+            (Some((own, _)), advertised) => {
+                (Ok(vec![(*own).clone()]), advertised.unwrap_or_default())
+            }
+            (None, Ok(servers)) => match self.failure_at(&servers).filter(|_| !member.is_learner) {
+                Some(error) => (Err(error), Vec::new()),
+                None => (Ok(servers), Vec::new()),
+            },
+            (None, Err(error)) => (Err(error), Vec::new()),
+        };
+        Listed { member: member.clone(), servers, fallback }
+    }
+
+    /// A server that is down is not waited for twice.
+    fn failure_at(&self, servers: &[Server]) -> Option<Error> {
+        let [only] = servers else { return None };
+        let same = self.answers.iter().find(|(own, _)| endpoint_of(own) == endpoint_of(only));
+        same?.1.as_ref().err().filter(|error| error.code == Code::Unavailable).cloned()
+    }
+
+    fn endpoints(&self, members: &[pb::Member]) -> Vec<GivenEndpoint> {
+        let given = |(server, answer): &(&Server, Result<Answer, Error>)| {
+            let origin = endpoint_of(server).origin();
+            let is_here = |url: &String| {
+                url.parse::<Endpoint>()
+                    .is_ok_and(|at| at.origin().authority() == origin.authority())
+            };
+            let advertiser = members.iter().find(|member| member.client_ur_ls.iter().any(is_here));
+            let (member, answer) = match answer {
+                Ok(answer) => (Some(answer.header.member_id), Ok(answer.view())),
+                Err(error) if error.is_from_learner() => {
+                    (advertiser.map(|it| it.id), Err(Silence::Learner))
+                }
+                Err(error) => {
+                    (advertiser.map(|it| it.id), Err(Silence::Failure(error.message.clone())))
+                }
+            };
+            GivenEndpoint {
+                address: endpoint_of(server).to_string(),
+                member: member.map(Id),
+                answer,
+            }
+        };
+        self.answers.iter().map(given).collect()
+    }
+}
+
+impl Roster {
+    /// Asks the visitor's own servers. They are preferred to advertised URLs, which a tunnel does not reach.
+    pub async fn read(visitor: &Visitor) -> Result<Self, Error> {
+        let answers = join_all(visitor.servers.iter().map(|it| identify(visitor, it))).await;
+        let asked = Asked { visitor, answers: visitor.servers.iter().zip(answers).collect() };
+        let (voter, reference, list) = asked.reference()?;
+        let mut learner_token = visitor.token.clone();
+        if let (None, Ok(peers)) = (&learner_token, &visitor.peers)
+            && list.iter().any(|member| member.is_learner && !member.name.is_empty())
+        {
+            learner_token = peers.connections.token_for_learners(endpoint_of(voter)).await;
+        }
+        let listed = |member: &pb::Member| {
+            let token = if member.is_learner { &learner_token } else { &visitor.token };
+            asked.listed(member, token.as_ref())
+        };
+        let mut members = Vec::from_iter(list.iter().map(listed));
+        members.sort_by_cached_key(|listed| (listed.member.name.clone(), listed.member.id));
+        Ok(Roster {
+            cluster: reference.header.cluster_id,
+            members,
+            endpoints: asked.endpoints(list),
+        })
+    }
+}
+
+fn advertised(
+    visitor: &Visitor,
+    member: &pb::Member,
+    token: Option<&HeaderValue>,
+) -> Result<Vec<Server>, Error> {
     let unknown = |why: &str| Error::new(Code::Unsupported, why);
     if member.name.is_empty() {
         return Err(Error::new(Code::Unavailable, "it was added, but has never started"));
@@ -96,8 +204,7 @@ fn advertised(visitor: &Visitor, member: &pb::Member) -> Result<Vec<Server>, Err
     };
     let endpoints = member.client_ur_ls.iter().filter(is_fit);
     let endpoints = endpoints.filter_map(|url| url.parse::<Endpoint>().ok()).take(URLS_MAX);
-    let servers: Vec<_> =
-        endpoints.map(|at| peers.connections.server(visitor.token.as_ref(), &at)).collect();
+    let servers: Vec<_> = endpoints.map(|at| peers.connections.server(token, &at)).collect();
     match (servers.is_empty(), peers.needs_tls) {
         (false, _) => Ok(servers),
         (true, true) => {

@@ -2,7 +2,8 @@
 
 use clap::Args;
 use quorate_inspect::page::{DEPTH_MAX, ROWS_MAX};
-use quorate_inspect::{Directory, Keys, Usage, UsageRequest};
+use quorate_inspect::{Directory, Keys, OldVersions, Usage, UsageRequest};
+use serde::Serialize;
 
 use super::text::escaped;
 use super::{TreeArgs, enter_directory, json, open, tell_if_restricted};
@@ -18,6 +19,9 @@ pub struct DuArgs {
     /// Levels of directories, up to 16; 0 for only the total
     #[arg(long, value_name = "int", default_value_t = 1)]
     depth: u32,
+    /// Also add up the old revisions that a compaction would free, which reads them all
+    #[arg(long)]
+    history: bool,
     /// Add up by Kubernetes kind
     #[arg(long)]
     kinds: bool,
@@ -41,10 +45,26 @@ impl Report {
     }
 
     fn heading(&mut self, name: &str) {
+        self.heading_of("SIZE", "KEYS", name);
+    }
+
+    fn heading_of(&mut self, size: &str, count: &str, name: &str) {
         if !self.text.is_empty() {
             self.text.push('\n');
         }
-        self.columns(["SIZE", "SHARE", "KEYS", name]);
+        self.columns([size, "SHARE", count, name]);
+    }
+
+    fn add_history(&mut self, history: &OldVersions, lists_keys: bool) {
+        self.total_bytes = history.total.bytes;
+        self.heading_of("HISTORY", "VERSIONS", "PREFIX");
+        self.directory(&history.total, "");
+        if lists_keys && !history.largest.is_empty() {
+            self.heading_of("HISTORY", "VERSIONS", "KEY");
+            for key in &history.largest {
+                self.row(key.keys, key.bytes, &escaped(&key.prefix, self.hex));
+            }
+        }
     }
 
     fn row(&mut self, keys: u64, bytes: u64, name: &str) {
@@ -78,7 +98,7 @@ impl Report {
         self.rest(directory, directory.children.iter().map(|it| (it.keys, it.bytes)), &rest);
     }
 
-    fn of(usage: &Usage, args: &DuArgs, hex: bool) -> String {
+    fn of(usage: &Usage, history: Option<&OldVersions>, args: &DuArgs, hex: bool) -> String {
         let mut report = Report { text: String::new(), total_bytes: usage.total.bytes, hex };
         report.heading("PREFIX");
         report.directory(&usage.total, "");
@@ -96,6 +116,7 @@ impl Report {
                 report.row(1, key.key.len() as u64 + key.value_bytes, &escaped(&key.key, hex));
             }
         }
+        history.into_iter().for_each(|history| report.add_history(history, args.largest));
         report.text
     }
 }
@@ -127,14 +148,28 @@ pub async fn run(args: DuArgs, globals: &Globals) -> Result<(), Failure> {
         kinds: args.kinds,
     };
     let mut usage = inspector.usage(&request).await?;
+    let request = UsageRequest { revision: usage.revision, ..request };
+    let mut history = match args.history {
+        true => Some(inspector.old_versions(&request).await?),
+        false => None,
+    };
     if opens_root {
-        let others = usage.total.children.iter_mut().filter(|it| it.prefix != request.delimiter);
+        let totals = history.iter_mut().map(|it| &mut it.total).chain([&mut usage.total]);
+        let others =
+            totals.flat_map(|it| &mut it.children).filter(|it| it.prefix != request.delimiter);
         others.for_each(|other| cut(other, args.depth - 1));
     }
     if format == Format::Json {
-        return line(json(&usage));
+        #[derive(Serialize)]
+        struct Both {
+            #[serde(flatten)]
+            usage: Usage,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            history: Option<OldVersions>,
+        }
+        return line(json(&Both { usage, history }));
     }
-    print(Report::of(&usage, &args, globals.hex).as_bytes())?;
+    print(Report::of(&usage, history.as_ref(), &args, globals.hex).as_bytes())?;
     tell_if_restricted(usage.restricted);
     Ok(())
 }

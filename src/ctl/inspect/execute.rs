@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::Args;
 use indicatif::ProgressBar;
-use quorate_inspect::{Change, Inspector, Outcome, Plan, PlanOptions, Risk, Selection};
+use quorate_inspect::{Change, Inspector, Keys, Outcome, Plan, PlanOptions, Risk, Selection};
 use serde_json::json;
 
 use super::plan_text::{PlanText, Verb};
@@ -15,6 +15,7 @@ use super::source::interruption;
 use super::text::{Detail, counted};
 use super::{JsonList, ShowArgs, Spelling, json, tell_if_restricted};
 use crate::failure::{Exit, Failure};
+use crate::globals::Globals;
 use crate::output::{Format, line, print, tell};
 use crate::signal::{Signal, interrupted};
 
@@ -72,6 +73,8 @@ pub struct Execution<'a> {
     pub strict: bool,
     /// The `--at` with which the command aims at the same state again.
     pub again_at: Option<String>,
+    /// The command that saves the wanted state, if a compaction would drop that.
+    pub export: Option<String>,
 }
 
 async fn confirm(verb: Verb, keys: usize) -> Result<(), Failure> {
@@ -164,6 +167,15 @@ impl Execution<'_> {
         let message = format!("the {name} is incomplete: {}", text.shortfall(outcome));
         let failure =
             Failure::new(if self.strict { Exit::Incomplete } else { Exit::Error }, message);
+        if outcome.lacks_space {
+            return Err(failure.hint(match &self.export {
+                Some(export) => format!(
+                    "the compaction that frees space also drops what the {name} needs, so first \
+                     save it, and import the file later:\n  {export} > saved.jsonl"
+                ),
+                None => "free space as `quorate ctl doctor` says, and run the command again".into(),
+            }));
+        }
         if !outcome.is_complete() {
             let at =
                 self.again_at.as_ref().map(|at| format!(" with --at {at}")).unwrap_or_default();
@@ -206,4 +218,16 @@ impl Execution<'_> {
         let complete = plan.is_complete() && outcome.is_none_or(Outcome::is_complete);
         line(format_args!(r#"{rest},"outcome":{},"complete":{complete}}}"#, json(&outcome)))
     }
+}
+
+/// The command that exports `keys` as they were at `revision`.
+pub fn export_command(globals: &Globals, keys: &Keys, revision: i64) -> String {
+    let (Keys::Key(prefix) | Keys::Prefix(prefix)) = keys;
+    let spell = |byte: &u8| match byte {
+        b' '..=b'~' if *byte != b'\\' => char::from(*byte).to_string(),
+        _ => format!("\\x{byte:02x}"),
+    };
+    let (revision, prefix) =
+        (format!("--rev={revision}"), String::from_iter(prefix.iter().map(spell)));
+    globals.command_line(&["export", &revision, "--escaped", "--", &prefix].map(str::to_owned))
 }

@@ -97,6 +97,7 @@ pub async fn run(args: ImportArgs, globals: &Globals) -> Result<(), Failure> {
         hex: globals.hex,
         strict: true,
         again_at: None,
+        export: None,
     };
     execution.run(&inspector, &inspector.select(plan, &selection).await?).await
 }

@@ -3,7 +3,7 @@
 use clap::Args;
 use quorate_inspect::{PlanOptions, RevertRequest};
 
-use super::execute::{Execution, PlanArgs, RestoreArgs};
+use super::execute::{Execution, PlanArgs, RestoreArgs, export_command};
 use super::plan_text::Verb;
 use super::source::SourceArgs;
 use super::{KeyArgs, open};
@@ -54,6 +54,10 @@ pub async fn run(args: RevertArgs, globals: &Globals) -> Result<(), Failure> {
         hex: globals.hex,
         strict,
         again_at: args.source.absolute_time(),
+        export: source
+            .saved
+            .is_none()
+            .then(|| export_command(globals, &request.keys, source.revision)),
     };
     execution.run(&inspector, &plan).await
 }

@@ -5,7 +5,7 @@ use std::ffi::{OsStr, OsString};
 use clap::Args;
 use quorate_inspect::{Keys, Selection, Summary, UndoRequest};
 
-use super::execute::{Execution, PlanArgs, RestoreArgs};
+use super::execute::{Execution, PlanArgs, RestoreArgs, export_command};
 use super::plan_text::Verb;
 use super::{KeyArgs, open};
 use crate::failure::Failure;
@@ -63,6 +63,7 @@ pub async fn run(mut args: UndoArgs, globals: &Globals) -> Result<(), Failure> {
         hex: globals.hex,
         strict: true,
         again_at: None,
+        export: Some(export_command(globals, &request.keys, first - 1)),
     };
     execution.run(&inspector, &plan).await
 }

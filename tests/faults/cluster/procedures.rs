@@ -1,6 +1,5 @@
 //! The procedures of docs/operations/, carried out with the commands that stand there.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -97,20 +96,6 @@ fn statuses(cluster: &Cluster, command: &str) -> Result<Vec<Value>, String> {
     Ok(said.into_iter().map(|mut member| member["Status"].take()).collect())
 }
 
-/// Waits as the page says before each next member.
-async fn wait_equal_indexes(cluster: &Cluster, section: &str) {
-    let status = format!("{} -w json", command(section, "endpoint status --cluster", &[]));
-    wait_for("equal raft indexes", || async {
-        let members = statuses(cluster, &status)?;
-        let indexes: BTreeSet<_> = members.iter().map(|m| m["raftIndex"].to_string()).collect();
-        match indexes.len() {
-            1 if members.len() == cluster.running().len() => Ok(()),
-            _ => Err(format!("{members:?}")),
-        }
-    })
-    .await;
-}
-
 /// Exchanges the program of each member, as the page says for a cluster that serves. `None` is Quorate.
 async fn exchange_all(cluster: &mut Cluster, section: &str, binary: Option<PathBuf>) {
     for node in 0..3 {
@@ -119,11 +104,12 @@ async fn exchange_all(cluster: &mut Cluster, section: &str, binary: Option<PathB
             let moved = command(section, "move-leader", &[("ID", &next)]);
             wait_for("another leader", || async { run(cluster, &moved) }).await;
         }
+        let changes = [("NAME", &*cluster.members[node].name), ("10m", "50s --stable-for 1s")];
+        run(cluster, &command(section, "ok-to-stop", &changes)).unwrap();
         cluster.terminate(node).await;
         cluster.members[node].binary.clone_from(&binary);
         cluster.run(node);
         cluster.wait_serving(node).await;
-        wait_equal_indexes(cluster, section).await;
     }
 }
 

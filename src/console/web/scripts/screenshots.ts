@@ -3,14 +3,16 @@
 //   npm --prefix src/console/web run screenshots
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
+import { Cluster } from "../test/kit/cluster";
 import { Tab } from "../test/kit/page";
-import { launchBrowser, REPOSITORY } from "../test/kit/programs";
+import { launchBrowser, QUORATE, REPOSITORY } from "../test/kit/programs";
 import { CONFIG, DEPLOYMENT, startDemo } from "./demo";
 
 const demo = await startDemo((folder) => [`--backup-to=file://${folder}/backup`]);
+const split = await Cluster.start({ program: QUORATE, size: 3 });
 const browser = await launchBrowser();
 try {
-  const tab = await Tab.open(browser, demo.address, { viewport: { width: 1360, height: 926 } });
+  const tab = await Tab.open(browser, demo.address, { viewport: { width: 1360, height: 1108 } });
   const shoot = async (name: string, shows: string): Promise<void> => {
     await tab.sees(shows);
     await tab.page.locator(".loading, [data-kind=more]").first().waitFor({ state: "detached" });
@@ -37,6 +39,11 @@ try {
   await tab.button("Dark theme").click();
   await tab.go("history", { key: CONFIG });
   await shoot("console-history", "wallet");
+
+  await split.restoreAlone(2);
+  const overview = await Tab.open(browser, await split.console(), { viewport: { width: 1360, height: 860 } });
+  await overview.sees("split into separate clusters");
+  await overview.page.screenshot({ path: join(REPOSITORY, "docs/images/console-split.png"), animations: "disabled" });
 } finally {
-  await Promise.all([browser.close(), demo.stop()]);
+  await Promise.all([browser.close(), demo.stop(), split.stop()]);
 }

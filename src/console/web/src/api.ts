@@ -117,8 +117,20 @@ export interface Cluster {
   leader: Id | null;
   members: Member[];
   alarms: { member: Id; alarm: string }[];
-  /** Worst first. Empty: healthy. */
+  health: Health;
+  /** Worst first. Without any, `health` may still be unknown. */
   problems: Problem[];
+}
+
+export type Verdict = "proved" | "unknown" | "refuted";
+
+export interface Health {
+  /** The worst of `proofs`. */
+  verdict: Verdict;
+  /** How many sound voters may stop at once. */
+  mayStop: number;
+  /** `reasons` has what refutes the statement, or else what is unknown. */
+  proofs: { claim: string; statement: string; verdict: Verdict; reasons: string[] }[];
 }
 
 export interface Problem {
@@ -127,7 +139,9 @@ export interface Problem {
   title: string;
   /** What to do. */
   advice: string;
-  /** Arguments to put behind Session.command, if a command helps. */
+  /** The commands that help, in their order, each as the arguments to put behind Session.command. */
+  commands: string[][];
+  /** The first of `commands`. */
   command: string[] | null;
 }
 

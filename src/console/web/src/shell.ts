@@ -20,7 +20,8 @@ export function commandLine(words: Binary[]): string | null {
  */
 export function ctlLine(connection: Binary[], words: Binary[]): string | null {
   const end = words.includes("--") ? words.indexOf("--") : words.length;
-  const isGlobal = (word: Binary, index: number): boolean => index < end && word.startsWith("--write-out=");
+  const isGlobal = (word: Binary, index: number): boolean =>
+    index < end && /^--(write-out|command-timeout)=/.test(word);
   // An exported domain would win over the endpoints, and may lead to another cluster.
   const settings = new Map([["DISCOVERY_SRV", ""]]);
   for (const flag of [...connection.slice(2), ...words.filter(isGlobal)]) {

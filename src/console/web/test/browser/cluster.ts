@@ -8,6 +8,8 @@ export function cluster(check: Check): void {
   check("the cluster shows its members, live charts and the costliest clients", async ({ tab, etcd }) => {
     await tab.sees("3 of 3");
     await tab.sees("is the leader");
+    await tab.sees("1 member may stop");
+    await tab.sees("Proved", ".proofs li:has-text('connected in both directions')");
     assert.equal(await tab.page.locator("tbody").getByText("Leader").count(), 1);
     await tab.sees(/node-1\d/, ".chart:has-text('Writes') .legend");
     await tab.sees(/expires in 300 days/);
@@ -21,8 +23,10 @@ export function cluster(check: Check): void {
     await cluster.call("maintenance/alarm", { action: "ACTIVATE", alarm: "NOSPACE", memberID: header.member_id });
     await tab.sees("Alarm: NOSPACE");
     await tab.sees(/compact|defrag/i, ".notice");
+    await tab.sees("Refuted", ".proofs li:has-text('No alarm')");
     await cluster.members[2]?.kill();
     await tab.sees("2 of 3");
+    await tab.sees("No member may stop");
     await tab.sees("node-3", ".notice");
     await tab.sees("Down", "tr:has-text('node-3')");
   });
@@ -65,7 +69,21 @@ export async function privateCa(): Promise<void> {
   try {
     const tab = await Tab.open(browser, `${cluster.urls[0]}/console/`);
     await tab.sees("Partly checked");
+    await tab.sees("Unknown", ".proofs li:has-text('answers as itself')");
     await tab.sees("Set SSL_CERT_FILE", "tr:has-text('node-2')");
+  } finally {
+    await Promise.all([browser.close(), cluster.stop()]);
+  }
+}
+
+export async function split(): Promise<void> {
+  const [browser, cluster] = await Promise.all([launchBrowser(), Cluster.start({ program: QUORATE, size: 3 })]);
+  try {
+    await cluster.restoreAlone(2);
+    const tab = await Tab.open(browser, await cluster.console());
+    await tab.sees("split into separate clusters: [node-1, node-2] and [node-3]");
+    await tab.sees("Critical", ".sidebar");
+    await tab.sees("No member may stop");
   } finally {
     await Promise.all([browser.close(), cluster.stop()]);
   }

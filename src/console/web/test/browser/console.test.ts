@@ -5,7 +5,7 @@ import { ETCD } from "../kit/programs";
 import { checksThrough, DOORS } from "../kit/suite";
 import { access } from "./access";
 import { browsing } from "./browsing";
-import { cluster, privateCa } from "./cluster";
+import { cluster, privateCa, split } from "./cluster";
 import { editing } from "./editing";
 import { history } from "./history";
 import { undo } from "./undo";
@@ -22,3 +22,4 @@ for (const [name, door] of Object.entries(DOORS)) {
 }
 
 test("members that cannot be checked do not count as healthy", privateCa);
+test("a split cluster is critical", split);

@@ -1,7 +1,7 @@
 // Real clusters with TLS, on free ports of loopback. Tests read and write them through etcd's JSON API, past the console.
 import { execFileSync } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { mkdtempSync, readFileSync, renameSync, rmSync } from "node:fs";
 import { Agent, request } from "node:https";
 import { type AddressInfo, createServer } from "node:net";
 import { tmpdir } from "node:os";
@@ -61,6 +61,7 @@ export class Cluster {
   readonly #consoles: Process[] = [];
   readonly #agent: Agent;
   #token: string | undefined;
+  #startAlone: ((member: number) => Process) | undefined;
 
   private constructor() {
     makeCertificates(this.folder);
@@ -87,31 +88,38 @@ export class Cluster {
     const peers = ports.slice(size).map((port) => `http://127.0.0.1:${port}`);
     this.urls = ports.slice(0, size).map((port) => `https://127.0.0.1:${port}`);
     const name = (i: number): string => `node-${i + 1}`;
-    this.members = this.urls.map(
-      (url, i) =>
-        new Process(
-          program,
-          [
-            `--name=${name(i)}`,
-            `--data-dir=${this.file(name(i))}`,
-            `--listen-client-urls=${url}`,
-            `--advertise-client-urls=${url}`,
-            `--listen-peer-urls=${peers[i]}`,
-            `--initial-advertise-peer-urls=${peers[i]}`,
-            `--initial-cluster=${peers.map((peer, j) => `${name(j)}=${peer}`)}`,
-            `--cert-file=${this.file("leaf.crt")}`,
-            `--key-file=${this.file("leaf.key")}`,
-            "--bcrypt-cost=4",
-            "--auth-token-ttl=3600",
-            // A busy machine must not cause elections.
-            "--election-timeout=5000",
-            ...(mutual ? ["--client-cert-auth", `--trusted-ca-file=${this.file("ca.crt")}`] : []),
-            ...(flags?.(this.folder) ?? []),
-          ],
-          // A member's console verifies the other members by the system's CAs.
-          unknownCa ? {} : { SSL_CERT_FILE: this.file("ca.crt") },
-        ),
-    );
+    const start = (i: number): Process =>
+      new Process(
+        program,
+        [
+          `--name=${name(i)}`,
+          `--data-dir=${this.file(name(i))}`,
+          `--listen-client-urls=${this.urls[i]}`,
+          `--advertise-client-urls=${this.urls[i]}`,
+          `--listen-peer-urls=${peers[i]}`,
+          `--initial-advertise-peer-urls=${peers[i]}`,
+          `--initial-cluster=${peers.map((peer, j) => `${name(j)}=${peer}`)}`,
+          `--cert-file=${this.file("leaf.crt")}`,
+          `--key-file=${this.file("leaf.key")}`,
+          "--bcrypt-cost=4",
+          "--auth-token-ttl=3600",
+          // A busy machine must not cause elections.
+          "--election-timeout=5000",
+          ...(mutual ? ["--client-cert-auth", `--trusted-ca-file=${this.file("ca.crt")}`] : []),
+          ...(flags?.(this.folder) ?? []),
+        ],
+        // A member's console verifies the other members by the system's CAs.
+        unknownCa ? {} : { SSL_CERT_FILE: this.file("ca.crt") },
+      );
+    this.members = this.urls.map((_, i) => start(i));
+    this.#startAlone = (i) => {
+      const [dir, old] = [this.file(name(i)), this.file("old")];
+      renameSync(dir, old);
+      const alone = [`--name=${name(i)}`, `--initial-cluster=${name(i)}=${peers[i]}`];
+      const rest = [`--data-dir=${dir}`, `--initial-advertise-peer-urls=${peers[i]}`];
+      execFileSync(QUORATE, ["utl", "snapshot", "restore", old, ...alone, ...rest], { stdio: "pipe" });
+      return start(i);
+    };
     for (const member of this.urls.keys()) {
       await until("a member that serves", () => {
         const ended = this.members.find(({ ended }) => ended);
@@ -119,6 +127,13 @@ export class Cluster {
         return this.call("kv/range", { key: "AA==" }, member).catch(() => null);
       });
     }
+  }
+
+  /** Splits the cluster: the member is restored as a cluster of its own. */
+  async restoreAlone(member: number): Promise<void> {
+    await this.members[member]?.kill();
+    if (this.#startAlone) this.members[member] = this.#startAlone(member);
+    await until("a member that serves", () => this.call("kv/range", { key: "AA==" }, member).catch(() => null));
   }
 
   file(name: string): string {

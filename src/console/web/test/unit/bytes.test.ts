@@ -110,6 +110,10 @@ test("a copied command has no flag that an exported variable could clash with", 
     ctlLine(connection, ["get", "--write-out=json", "--", "--write-out=key"]),
     "ETCDCTL_DISCOVERY_SRV= ETCDCTL_USER='a b' ETCDCTL_INSECURE_SKIP_TLS_VERIFY=true ETCDCTL_WRITE_OUT=json quorate ctl get -- --write-out=key",
   );
+  assert.match(
+    ctlLine(connection, ["defrag", "--command-timeout=10m"]) ?? "",
+    / ETCDCTL_COMMAND_TIMEOUT=10m .* defrag$/,
+  );
   assert.equal(ctlLine(connection, ["get", "\0"]), null);
 });
 

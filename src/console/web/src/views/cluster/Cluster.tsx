@@ -10,6 +10,7 @@ import { clock, count, duration, latency, percent, plural, size } from "../../fo
 import { Charts } from "./Charts";
 import { Clients } from "./Clients";
 import { Maintenance } from "./Maintenance";
+import { Proofs } from "./Proofs";
 import { health, nameOf, pollError, samples } from "./samples";
 
 function space(member: Member): { used: number; quota: number | null; share: number; tone: string } {
@@ -135,12 +136,15 @@ export function ClusterView(): JSX.Element {
       {cluster && (
         <>
           <Summary cluster={cluster} />
-          {cluster.problems.map(({ severity, member, title, advice, command }) => (
+          {cluster.problems.map(({ severity, member, title, advice, commands }) => (
             <Notice key={`${member} ${title}`} tone={severity} title={title}>
               {advice}
-              {command && <Command words={command.map(fromText)} />}
+              {commands.map((command) => (
+                <Command key={command.join(" ")} words={command.map(fromText)} />
+              ))}
             </Notice>
           ))}
+          <Proofs health={cluster.health} />
           <Card title="Members">
             <Table headings={["Name", "State", "Client URL", "Server", ">Applied index", ">Lag", "Space"]}>
               {cluster.members.map((member, index) => (

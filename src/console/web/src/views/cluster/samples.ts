@@ -41,8 +41,9 @@ export function health(): { tone: "good" | "warning" | "critical" | "neutral"; l
   if (pollError.value) return { tone: "critical", label: "No answer" };
   if (!cluster) return { tone: "neutral", label: "Connecting" };
   const worst = cluster.problems[0]?.severity;
-  // Most problems show only in a member's metrics.
-  if (!worst && cluster.members.some(({ metrics }) => !metrics)) return { tone: "neutral", label: "Partly checked" };
+  // Some problems that refute no claim show only in a member's metrics.
+  const isProved = cluster.health.verdict === "proved" && cluster.members.every(({ metrics }) => metrics);
+  if (!worst && !isProved) return { tone: "neutral", label: "Partly checked" };
   if (!worst) return { tone: "good", label: "Healthy" };
   return { tone: worst, label: worst === "critical" ? "Critical" : "Needs attention" };
 }

@@ -1,0 +1,79 @@
+//! Whether the members keep up, and hold the same data.
+
+use super::{Evidence, names};
+use crate::cluster::problems::{critical, warning};
+use crate::cluster::{Cluster, Member, Progress, Status};
+
+pub(super) fn progress(cluster: &Cluster, evidence: &mut Evidence) {
+    evidence.needs_all(cluster);
+    for (member, status) in cluster.inside() {
+        let name = member.called();
+        match &status.progress {
+            Progress::CaughtUp => {}
+            Progress::NotAsked => evidence.unknown(format!("{name} has no leader to keep up with")),
+            Progress::Behind(why) => {
+                let title = match status.lag {
+                    0 => format!("{name} answers no linearizable call"),
+                    lag => format!("{name} is {lag} entries behind"),
+                };
+                let advice = format!(
+                    "Its reads and watch events are late ({why}). Unless it has just started, \
+                     check its CPU, disk and network."
+                );
+                evidence.disqualify(member, warning(title, advice));
+            }
+        }
+        let Some(metrics) = &member.metrics else { continue };
+        if metrics.signs.disk_stalled {
+            let advice = "Look for disk errors and other load: journalctl -k, iostat -x 1.";
+            evidence
+                .disqualify(member, critical(format!("The WAL disk of {name} is stalled"), advice));
+        }
+        if metrics.repair.as_ref().is_some_and(|repair| repair.in_progress) {
+            let advice = "It repairs itself from a peer. If this lasts, its log says what the repair waits for.";
+            evidence.disqualify(member, critical(format!("{name} has corrupt files"), advice));
+        }
+    }
+}
+
+/// An entry raises the revision by at most one, and never lowers it. So `ahead` cannot lead by more
+/// revisions than it may have applied more entries. That also holds while both apply writes.
+fn is_too_far_ahead(ahead: &Status, other: &Status) -> bool {
+    let entries = ahead.revision_within.1.saturating_sub(other.revision_within.0);
+    u64::try_from(ahead.revision.saturating_sub(other.revision)).is_ok_and(|lead| lead > entries)
+}
+
+pub(super) fn revisions(cluster: &Cluster, evidence: &mut Evidence) {
+    evidence.needs_all(cluster);
+    let conflicts = |own: &Status| {
+        let differs = |other: &Status| is_too_far_ahead(own, other) || is_too_far_ahead(other, own);
+        cluster.inside().filter(|(_, other)| differs(other)).count()
+    };
+    let most = cluster.inside().map(|(_, status)| conflicts(status)).max().unwrap_or(0);
+    if most > 0 {
+        let odd = cluster.inside().filter(|(_, status)| conflicts(status) == most);
+        let position = |(member, status): (&Member, &Status)| {
+            let (name, revision, index) = (member.called(), status.revision, status.applied_index);
+            format!("{name} has revision {revision} at applied index {index}")
+        };
+        let problem = critical(
+            format!("Members hold different data: {}", names(odd.map(|(member, _)| member))),
+            format!(
+                "{}. Save a snapshot from each side. Then replace the members that differ from the \
+                 majority.",
+                Vec::from_iter(cluster.inside().map(position)).join(", ")
+            ),
+        );
+        evidence.object(problem.command("endpoint status --cluster --write-out=table"));
+    }
+    for (member, _) in cluster.inside() {
+        if member.metrics.as_ref().is_some_and(|metrics| metrics.signs.data_differs) {
+            let problem = critical(
+                format!("{} has found that members hold different data", member.called()),
+                "Save a snapshot from each side, and see QuorateMembersDiffer in \
+                 docs/operations/alerts.md.",
+            );
+            evidence.object(problem.of(member));
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Whether all members answer, and form one cluster.
+
+use std::collections::BTreeMap;
+
+use super::Evidence;
+use crate::cluster::problems::{Problem, critical, warning};
+use crate::cluster::{Cluster, GivenEndpoint, Member, Silence, State, View};
+
+pub(super) fn answers(cluster: &Cluster, evidence: &mut Evidence) {
+    let down = cluster.voters().filter(|voter| voter.state == State::Down).count();
+    if down > 0 && cluster.voters().count() - down == cluster.quorum() {
+        evidence.refute(critical(
+            "One more failure stops the cluster",
+            "Bring the missing members back before you restart or upgrade any other.",
+        ));
+    }
+    for member in &cluster.members {
+        let (name, note) = (member.called(), member.note.as_deref().unwrap_or_default());
+        match member.state {
+            State::Up => {}
+            State::Down if member.name.is_empty() => {
+                let advice = format!("Start it, or run `quorate ctl member remove {}`.", member.id);
+                let title = format!("{name} was added, but has never started");
+                evidence.disqualify(member, warning(title, advice));
+            }
+            State::Down => {
+                let advice = "Read its log, and start it. If its machine is lost, replace it with \
+                              `quorate ctl member replace --gone`.";
+                evidence.disqualify(member, warning(format!("{name} is down"), advice));
+            }
+            State::Unknown => {
+                let reason = format!("{name} cannot be asked: {note}");
+                evidence.unsound.push((member.id, reason.clone()));
+                evidence.unknown(reason);
+            }
+        }
+    }
+    for GivenEndpoint { address, member, answer } in &cluster.endpoints {
+        match (answer, member.and_then(|id| cluster.member(id))) {
+            (Ok(_), Some(_)) | (Err(Silence::Learner), Some(_)) => {}
+            (Ok(_), None) => {
+                evidence.unknown(format!("{address} answers, but as no listed member"))
+            }
+            (Err(Silence::Learner), None) => {
+                evidence.unknown(format!("{address} is a learner, which takes no login"));
+            }
+            // The member's own absence is reported above.
+            (Err(Silence::Failure(_)), Some(member)) if member.state != State::Up => {}
+            (Err(Silence::Failure(why)), _) => evidence.refute(warning(
+                format!("The endpoint {address} does not answer"),
+                format!(
+                    "{why}. If a member should run there, start it, and check that it is still in \
+                     the member list. Otherwise, drop it from --endpoints."
+                ),
+            )),
+        }
+    }
+}
+
+pub(super) fn agreement(cluster: &Cluster, evidence: &mut Evidence) {
+    evidence.needs_all(cluster);
+    if let Some(problem) = split(cluster) {
+        evidence.object(problem);
+    }
+    let (all, quorum) = (cluster.voters().count(), cluster.quorum());
+    let running = cluster.voters().filter(|voter| voter.state != State::Down).count();
+    if running < quorum || cluster.inside().next().is_some() && cluster.leader.is_none() {
+        let voters = cluster.inside().filter(|(member, _)| !member.learner);
+        let indexes = voters.map(|(member, status)| (member.called(), status.raft_index));
+        return evidence.object(no_quorum(&format!("{quorum} of the {all} voters"), indexes));
+    }
+    let Some(leader) = cluster.leader else { return };
+    let following = || cluster.inside().filter(|(_, status)| status.leader == Some(leader));
+    let term = following().map(|(_, status)| status.term).max().unwrap_or_default();
+    for (member, status) in cluster.inside() {
+        let name = member.called();
+        let problem = match status.leader {
+            None => warning(
+                format!("{name} has no leader"),
+                "Check the network between it and the others, and their peer certificates.",
+            ),
+            Some(other) if other != leader => critical(
+                format!(
+                    "{name} names {} as the leader, unlike {}",
+                    cluster.name_of(other),
+                    super::names(following().map(|(member, _)| member))
+                ),
+                "Unless an election is under way, it is cut off or has other data. Check the \
+                 network between it and the others, and its log.",
+            ),
+            Some(_) if status.term != term => warning(
+                format!(
+                    "{name} is still in term {}, and the others are in term {term}",
+                    status.term
+                ),
+                "Unless it has just started, check its CPU, disk and network.",
+            ),
+            Some(_) => continue,
+        };
+        evidence.disqualify(member, problem);
+    }
+}
+
+/// Groups all servers by the cluster and the members that they name.
+fn split(cluster: &Cluster) -> Option<Problem> {
+    let mut sides = BTreeMap::<View, Vec<String>>::new();
+    let mut add = |view: &View, name: String| {
+        let view = if cluster.agrees_with(view) { cluster.view() } else { view.clone() };
+        sides.entry(view).or_default().push(name);
+    };
+    let is_known = |member: &Member, view: &View| member.view.as_ref() == Some(view);
+    for member in &cluster.members {
+        match (&member.view, member.state) {
+            (Some(view), State::Up) => add(view, member.called()),
+            // With its peers connected to it, the address is merely wrong from here.
+            (Some(view), State::Down) => {
+                add(view, format!("the server at the address of {}", member.called()))
+            }
+            _ => {}
+        }
+    }
+    for endpoint in &cluster.endpoints {
+        let member = endpoint.member.and_then(|id| cluster.member(id));
+        if let Ok(view) = &endpoint.answer
+            && member.is_none_or(|member| !is_known(member, view) && !cluster.agrees_with(view))
+        {
+            add(view, endpoint.address.clone());
+        }
+    }
+    if sides.keys().all(|view| cluster.agrees_with(view)) {
+        return None;
+    }
+    let mut sides = Vec::from_iter(sides);
+    sides.sort_by_key(|(view, names)| (!cluster.agrees_with(view), names.clone()));
+    let title = Vec::from_iter(sides.iter().map(|(_, names)| format!("[{}]", names.join(", "))));
+    let describe = |(view, names): &(View, Vec<String>)| {
+        let members = view.members.iter().flatten().map(|(id, _)| cluster.name_of(*id));
+        let mut members = Vec::from_iter(members);
+        members.sort();
+        let listing = if members.is_empty() { "" } else { ", which lists " };
+        format!("{}: cluster {}{listing}{}. ", names.join(", "), view.cluster, members.join(", "))
+    };
+    Some(critical(
+        format!("The servers are split into separate clusters: {}", title.join(" and ")),
+        String::from_iter(sides.iter().map(describe))
+            + "If an endpoint is wrong, correct it. Otherwise, clients see different data: save a \
+               snapshot from each side, stop the side that is wrong, and replace its members.",
+    ))
+}
+
+/// `indexes` has the name and the commit index of each voter that answers.
+pub fn no_quorum(needed: &str, indexes: impl Iterator<Item = (String, u64)>) -> Problem {
+    let survivor = indexes.max_by_key(|(_, index)| *index).map(|(name, index)| {
+        format!(
+            "recover from {name}, which has the highest raft index ({index}) of the voters that \
+             answer: "
+        )
+    });
+    critical(
+        "The cluster has no quorum, or no leader",
+        format!(
+            "Writes and linearizable reads fail. {needed} have to run and reach each other. If \
+             they are lost for good, {}see docs/operations/recovery.md.",
+            survivor.unwrap_or_default()
+        ),
+    )
+}

@@ -1,0 +1,214 @@
+//! The verdict on a cluster's health: a list of claims, each of them proved, refuted or unknown.
+//!
+//! It is a pure function of one survey. `doctor`, the console, the rehearsal and the maintenance
+//! commands all use it.
+//!
+//! **Invariants**:
+//! - A claim is proved only by evidence from every member. One that does not answer leaves it unknown.
+//! - Each refutation is a [`Problem`], so it has advice.
+
+mod data;
+mod links;
+mod members;
+mod space;
+#[cfg(test)]
+mod tests;
+mod window;
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+pub(super) use self::members::no_quorum;
+pub use self::window::{Answer, Goal, Window};
+use super::problems::Problem;
+pub use super::{Cluster, Member, State};
+pub use crate::json::Id;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Claim {
+    Answers,
+    Agreement,
+    Progress,
+    Revisions,
+    Connections,
+    Certificates,
+    Alarms,
+    Space,
+}
+
+type Rule = fn(&Cluster, &mut Evidence);
+
+const CLAIMS: [(Claim, &str, Rule); 8] = [
+    (Claim::Answers, "Every endpoint and every member answers as itself", members::answers),
+    (Claim::Agreement, "All name the same cluster, members, leader and term", members::agreement),
+    (Claim::Progress, "All members keep up", data::progress),
+    (Claim::Revisions, "Revisions fit the applied indexes", data::revisions),
+    (Claim::Connections, "All pairs are connected in both directions", links::connections),
+    (Claim::Certificates, "All pairs could connect again", links::certificates),
+    (Claim::Alarms, "No alarm is raised", space::alarms),
+    (Claim::Space, "There is room in the quota", space::quota),
+];
+
+/// From the best to the worst.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Verdict {
+    Proved,
+    #[default]
+    Unknown,
+    Refuted,
+}
+
+#[derive(Clone, Serialize)]
+pub struct Proof {
+    pub claim: Claim,
+    pub statement: &'static str,
+    pub verdict: Verdict,
+    /// What refutes it, or else what is unknown.
+    pub reasons: Vec<String>,
+}
+
+#[derive(Clone, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Health {
+    /// The worst of `proofs`.
+    pub verdict: Verdict,
+    /// How many sound voters may stop at once, as of this survey.
+    pub may_stop: usize,
+    pub proofs: Vec<Proof>,
+    /// What forbids to stop any member.
+    #[serde(skip)]
+    objections: Vec<String>,
+    /// The members that do not help the quorum, each with the reason.
+    #[serde(skip)]
+    unsound: BTreeMap<Id, String>,
+}
+
+/// What speaks against one claim.
+#[derive(Default)]
+struct Evidence {
+    refutations: Vec<Problem>,
+    unknowns: Vec<String>,
+    objections: Vec<String>,
+    unsound: Vec<(Id, String)>,
+}
+
+impl Evidence {
+    fn refute(&mut self, problem: Problem) {
+        self.refutations.push(problem);
+    }
+
+    /// Refutes the claim so that no member may stop.
+    fn object(&mut self, problem: Problem) {
+        self.objections.push(problem.title.clone());
+        self.refute(problem);
+    }
+
+    /// Refutes the claim so that `member` does not count for the quorum.
+    fn disqualify(&mut self, member: &Member, problem: Problem) {
+        self.unsound.push((member.id, problem.title.clone()));
+        self.refute(problem.of(member));
+    }
+
+    fn unknown(&mut self, reason: impl Into<String>) {
+        self.unknowns.push(reason.into());
+    }
+
+    /// Leaves the claim unknown for `members`, if there are any.
+    fn unknown_for<'a>(&mut self, why: &str, members: impl IntoIterator<Item = &'a Member>) {
+        let names = names(members);
+        if !names.is_empty() {
+            self.unknown(format!("{why} {names}"));
+        }
+    }
+
+    /// For a claim about all members.
+    fn needs_all(&mut self, cluster: &Cluster) {
+        let is_missing = |it: &&Member| cluster.inside().all(|(member, _)| member.id != it.id);
+        self.unknown_for("there is no evidence from", cluster.members.iter().filter(is_missing));
+    }
+}
+
+fn names<'a>(members: impl IntoIterator<Item = &'a Member>) -> String {
+    Vec::from_iter(members.into_iter().map(Member::called)).join(", ")
+}
+
+/// Returns the verdict, and the problems that refute it.
+pub(super) fn judge(cluster: &Cluster) -> (Health, Vec<Problem>) {
+    let (mut health, mut problems) = (Health::default(), Vec::new());
+    for (claim, statement, rule) in CLAIMS {
+        let mut evidence = Evidence::default();
+        rule(cluster, &mut evidence);
+        let titles = Vec::from_iter(evidence.refutations.iter().map(|it| it.title.clone()));
+        let (verdict, reasons) = match (titles.is_empty(), evidence.unknowns.is_empty()) {
+            (false, _) => (Verdict::Refuted, titles),
+            (true, false) => (Verdict::Unknown, evidence.unknowns),
+            (true, true) => (Verdict::Proved, Vec::new()),
+        };
+        health.proofs.push(Proof { claim, statement, verdict, reasons });
+        health.objections.extend(evidence.objections);
+        for (id, reason) in evidence.unsound {
+            health.unsound.entry(id).or_insert(reason);
+        }
+        problems.extend(evidence.refutations);
+    }
+    health.verdict = health.proofs.iter().map(|proof| proof.verdict).max().unwrap_or_default();
+    if health.objections.is_empty() {
+        let sound = cluster.voters().filter(|voter| !health.unsound.contains_key(&voter.id));
+        health.may_stop = sound.count().saturating_sub(cluster.quorum());
+    }
+    (health, problems)
+}
+
+impl Health {
+    /// The verdict on a cluster of which no member has told its members.
+    pub(super) fn without_answers(reason: &str) -> Self {
+        let proof = |(claim, statement, _)| match claim {
+            Claim::Answers => {
+                Proof { claim, statement, verdict: Verdict::Refuted, reasons: vec![reason.into()] }
+            }
+            _ => Proof { claim, statement, verdict: Verdict::Unknown, reasons: Vec::new() },
+        };
+        Health { verdict: Verdict::Refuted, proofs: CLAIMS.map(proof).into(), ..Health::default() }
+    }
+
+    /// Whether something is refuted that an election or a restart also refutes for a moment.
+    pub(super) fn may_be_momentary(&self) -> bool {
+        let lasts = |claim| {
+            matches!(claim, Claim::Answers | Claim::Revisions | Claim::Alarms | Claim::Space)
+        };
+        self.proofs.iter().any(|proof| proof.verdict == Verdict::Refuted && !lasts(proof.claim))
+    }
+
+    /// Refutes that members hold the same data, by evidence that no survey has.
+    pub(super) fn refute_equal_data(&mut self, reason: &str) {
+        for proof in self.proofs.iter_mut().filter(|proof| proof.claim == Claim::Revisions) {
+            (proof.verdict, proof.reasons) = (Verdict::Refuted, vec![reason.to_owned()]);
+        }
+        (self.verdict, self.may_stop) = (Verdict::Refuted, 0);
+    }
+
+    /// Each claim that is not proved, with its reasons.
+    pub fn doubts(&self) -> impl Iterator<Item = (&Proof, String)> {
+        self.proofs.iter().filter(|proof| proof.verdict != Verdict::Proved).map(|proof| {
+            let reasons = proof.reasons.join("; ");
+            match proof.verdict {
+                Verdict::Unknown => {
+                    (proof, format!("\"{}\" is unknown: {reasons}", proof.statement))
+                }
+                _ => (proof, reasons),
+            }
+        })
+    }
+
+    /// A sentence that says how many members may stop.
+    pub fn tolerance(&self) -> String {
+        match self.may_stop {
+            0 => "No member may stop.".to_owned(),
+            1 => "1 member may stop.".to_owned(),
+            count => format!("{count} members may stop."),
+        }
+    }
+}

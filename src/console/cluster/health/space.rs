@@ -1,0 +1,210 @@
+//! Whether an alarm is raised and there is room in the quota, and which remedy fits a full member.
+
+use super::Evidence;
+use crate::cluster::problems::{Problem, critical, warning};
+use crate::cluster::{Alarm, Cluster, Member, Status};
+
+const QUOTA_SHARE: f64 = 0.85;
+/// A defragmentation is the whole remedy if it leaves less than this share of a limit in use.
+const ROOMY_SHARE: f64 = 0.7;
+/// Large stores need longer than the default of `ctl`.
+const PATIENT: &str = "--command-timeout=10m";
+const SHOW_USAGE: &str = "du --history --largest";
+
+/// How full a member is. Shares are of the limit that applies.
+struct Usage {
+    /// What counts against `--quota-backend-bytes`: etcd's file, or Quorate's live bytes.
+    quota_share: f64,
+    physical_share: f64,
+    /// The share of the file that is free pages.
+    free_share: f64,
+    is_quorate: bool,
+}
+
+impl Usage {
+    fn of(member: &Member, status: &Status) -> Self {
+        let metrics = member.metrics.as_ref();
+        let gauge = metrics.and_then(|metrics| metrics.gauges.get("quotaUsedBytes"));
+        let used = gauge.copied().unwrap_or(status.db_size as f64);
+        Usage {
+            quota_share: status.quota.map_or(0.0, |quota| used / quota as f64),
+            physical_share: metrics.map_or(0.0, |metrics| metrics.signs.physical_share),
+            free_share: 1.0 - status.db_size_in_use as f64 / status.db_size.max(1) as f64,
+            is_quorate: member.runs_quorate(),
+        }
+    }
+
+    fn has_room(&self) -> bool {
+        self.quota_share.max(self.physical_share) <= QUOTA_SHARE
+    }
+
+    fn counts_free_pages(&self) -> bool {
+        !self.is_quorate || self.physical_share > QUOTA_SHARE
+    }
+
+    fn is_cured_by_defragmentation(&self) -> bool {
+        let kept = 1.0 - self.free_share;
+        // Without a known quota, only an alarm asks for a remedy, so the member is full.
+        let quota_share =
+            if self.quota_share == 0.0 && !self.is_quorate { 1.0 } else { self.quota_share };
+        let quota_share = quota_share * if self.is_quorate { 1.0 } else { kept };
+        self.free_share > 0.0 && quota_share.max(self.physical_share * kept) < ROOMY_SHARE
+    }
+}
+
+/// What takes the bytes that are in use.
+enum Filler {
+    History,
+    LiveKeys,
+    Either,
+}
+
+/// Unless the live keys were counted, this goes by the number of versions, whatever their sizes.
+fn filler(cluster: &Cluster, member: &Member, status: &Status) -> Filler {
+    if let Some(live) = cluster.live_bytes {
+        // A page is about half full at worst.
+        let is_small = (live as f64) < 0.4 * status.db_size_in_use as f64;
+        return if is_small { Filler::History } else { Filler::LiveKeys };
+    }
+    let gauge = |name| member.metrics.as_ref()?.gauges.get(name).copied();
+    let (Some(compacted), Some(keys)) = (gauge("compactRevision"), gauge("keys")) else {
+        return Filler::Either;
+    };
+    let revisions = status.revision as f64 - compacted.max(1.0);
+    // Without a compaction, each key has had its own revision or shared one.
+    let overwrites = if compacted > 0.0 { revisions } else { revisions - keys };
+    if revisions > 2.0 * keys {
+        Filler::History
+    } else if overwrites <= keys / 20.0 {
+        Filler::LiveKeys
+    } else {
+        Filler::Either
+    }
+}
+
+fn was_compacted(member: &Member) -> bool {
+    let metrics = member.metrics.as_ref();
+    metrics.and_then(|it| it.gauges.get("compactRevision")).is_some_and(|revision| *revision > 0.0)
+}
+
+/// Adds to `problem` what frees the space of `member`. Returns whether its commands are all it takes.
+fn add_remedy(problem: &mut Problem, cluster: &Cluster, member: &Member, status: &Status) -> bool {
+    let usage = Usage::of(member, status);
+    let defragment = format!("defrag --cluster {PATIENT}");
+    if usage.is_cured_by_defragmentation() {
+        let percent = usage.free_share * 100.0;
+        problem.advice += &format!(" {percent:.0} % of its file is free pages: defragment it.");
+        problem.add_command(&defragment);
+        return true;
+    }
+    problem.add_command(SHOW_USAGE);
+    problem.advice += match filler(cluster, member, status) {
+        Filler::LiveKeys => {
+            problem.advice += " Current keys seem to take the space. Delete those that are not \
+                               needed and check again, or raise --quota-backend-bytes.";
+            if !usage.is_quorate && was_compacted(member) {
+                problem.advice += " But first defragment: until its next writes, etcd counts the \
+                                   pages that a compaction has freed as used.";
+                problem.add_command(&defragment);
+            }
+            return false;
+        }
+        Filler::History => {
+            " Old revisions seem to take the space. See whose they are, and compact."
+        }
+        Filler::Either => {
+            " See whether current keys or old revisions take the space. Delete what is not needed, \
+             and compact."
+        }
+    };
+    problem.advice += " After that, undo and history no longer reach these revisions.";
+    problem.add_command(&format!("compaction --physical {} {PATIENT}", cluster.revision));
+    if usage.counts_free_pages() {
+        problem.add_command(&defragment);
+    }
+    true
+}
+
+fn no_space(cluster: &Cluster, alarm: &Alarm) -> Problem {
+    let name = cluster.name_of(alarm.member);
+    let mut problem = critical(
+        format!("The cluster refuses writes: {name} has no space"),
+        "The alarm is NOSPACE.",
+    );
+    // The alarm may be that of a member that is down or removed.
+    let share = |(member, status): &(&Member, &Status)| {
+        let usage = Usage::of(member, status);
+        usage.quota_share.max(usage.physical_share)
+    };
+    let fullest = cluster.inside().max_by(|a, b| share(a).total_cmp(&share(b)));
+    let is_cured = match fullest {
+        Some((member, status))
+            if status.quota.is_none() || !Usage::of(member, status).has_room() =>
+        {
+            add_remedy(&mut problem, cluster, member, status)
+        }
+        _ => {
+            problem.advice += " There is room now, with no need to compact or defragment.";
+            true
+        }
+    };
+    if is_cured {
+        problem.add_command("alarm disarm");
+    }
+    problem
+}
+
+pub(super) fn alarms(cluster: &Cluster, evidence: &mut Evidence) {
+    if cluster.inside().next().is_none() {
+        evidence.needs_all(cluster);
+    }
+    for alarm in &cluster.alarms {
+        let name = cluster.name_of(alarm.member);
+        let of_member = |problem: Problem| match cluster.member(alarm.member) {
+            Some(member) => problem.of(member),
+            None => problem,
+        };
+        match alarm.alarm.as_str() {
+            // A larger quota is rolled out under this alarm, so it must not forbid a stop.
+            "NOSPACE" => evidence.refute(of_member(no_space(cluster, alarm))),
+            "CORRUPT" => {
+                let problem = critical(
+                    format!("The data of {name} differs from that of the others"),
+                    "Save a snapshot from a member with the common hash. Then stop this member, \
+                     disarm the alarm, and replace the member.",
+                );
+                evidence.object(of_member(problem.command("endpoint hashkv --cluster")));
+            }
+            other => {
+                let problem =
+                    critical(format!("{name} has raised the alarm {other}"), "Read its log.");
+                evidence.object(of_member(problem.command("alarm list")));
+            }
+        }
+    }
+}
+
+pub(super) fn quota(cluster: &Cluster, evidence: &mut Evidence) {
+    evidence.needs_all(cluster);
+    let is_unknown = |(member, status): &(&Member, &Status)| {
+        status.quota.is_none() && member.metrics.as_ref().is_none_or(|it| !it.signs.is_quota_off)
+    };
+    let unknown = cluster.inside().filter(is_unknown).map(|(member, _)| member);
+    evidence.unknown_for("no quota is reported by", unknown);
+    for (member, status) in cluster.inside() {
+        let (name, usage) = (member.called(), Usage::of(member, status));
+        let title = if usage.quota_share > QUOTA_SHARE {
+            format!("{name} uses {:.0} % of its space quota", usage.quota_share * 100.0)
+        } else if usage.physical_share > QUOTA_SHARE {
+            format!("The files of {name} are close to --quota-physical-bytes")
+        } else {
+            continue;
+        };
+        let mut problem = warning(title, "At the limit, the cluster refuses writes.");
+        // The alarm's own problem has the remedy.
+        if cluster.alarms.iter().all(|alarm| alarm.alarm != "NOSPACE") {
+            add_remedy(&mut problem, cluster, member, status);
+        }
+        evidence.refute(problem.of(member));
+    }
+}

@@ -1,0 +1,243 @@
+use std::time::Duration;
+
+use super::{Answer, Claim, Goal, Verdict, Window};
+use crate::cluster::test_support::{agree, sound};
+use crate::cluster::{Cluster, GivenEndpoint, Metrics, Progress, Silence, State, Status, View};
+use crate::json::Id;
+
+fn judged(size: u64, change: impl FnOnce(&mut Cluster)) -> Cluster {
+    let mut cluster = sound(size, "");
+    change(&mut cluster);
+    cluster.judge();
+    cluster
+}
+
+fn status(cluster: &mut Cluster, nth: usize) -> &mut Status {
+    cluster.members[nth].status.as_mut().unwrap()
+}
+
+fn metrics(cluster: &mut Cluster, nth: usize) -> &mut Metrics {
+    cluster.members[nth].metrics.as_mut().unwrap()
+}
+
+fn silence(cluster: &mut Cluster, nth: usize, state: State) {
+    let member = &mut cluster.members[nth];
+    (member.state, member.status, member.metrics, member.view) = (state, None, None, None);
+}
+
+fn alone(cluster: u64, member: u64) -> View {
+    View { cluster: Id(cluster), members: Some([(Id(member), false)].into()) }
+}
+
+fn titles(cluster: &Cluster) -> Vec<&str> {
+    cluster.problems.iter().map(|problem| &*problem.title).collect()
+}
+
+fn claims(cluster: &Cluster, verdict: Verdict) -> Vec<Claim> {
+    let proofs = cluster.health.proofs.iter();
+    proofs.filter(|proof| proof.verdict == verdict).map(|proof| proof.claim).collect()
+}
+
+#[test]
+fn a_sound_cluster_is_proved_and_says_how_many_may_stop() {
+    for (size, may_stop) in [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2)] {
+        let cluster = judged(size, |_| ());
+        assert_eq!((cluster.health.verdict, cluster.health.may_stop), (Verdict::Proved, may_stop));
+        assert!(cluster.problems.is_empty());
+    }
+}
+
+/// Each case has the claim that it refutes, the title of its problem, and how many of five may stop.
+#[test]
+fn each_fault_refutes_its_claim() {
+    type Case = (Claim, &'static str, usize, fn(&mut Cluster));
+    let split = "The servers are split into separate clusters: [m1, m2, m4, m5] and [m3]";
+    let cases: [Case; 16] = [
+        (Claim::Answers, "m3 is down", 1, |it| silence(it, 2, State::Down)),
+        (Claim::Answers, "The endpoint x:1 does not answer", 2, |it| {
+            let answer = Err(Silence::Failure("refused".to_owned()));
+            it.endpoints.push(GivenEndpoint { address: "x:1".to_owned(), member: None, answer });
+        }),
+        (Claim::Agreement, split, 0, |it| it.members[2].view = Some(alone(8, 3))),
+        (Claim::Agreement, split, 0, |it| {
+            it.members[2].view = Some(alone(9, 3));
+            (status(it, 2).leader, status(it, 2).term) = (Some(Id(3)), 99);
+        }),
+        (
+            Claim::Agreement,
+            "The servers are split into separate clusters: [m1, m2, m3, m4, m5] and [x:1]",
+            0,
+            |it| {
+                let (member, answer) = (Some(Id(7)), Ok(alone(8, 7)));
+                it.endpoints.push(GivenEndpoint { address: "x:1".to_owned(), member, answer });
+            },
+        ),
+        (Claim::Agreement, "m3 names m3 as the leader, unlike m1, m2, m4, m5", 1, |it| {
+            status(it, 2).leader = Some(Id(3));
+        }),
+        (Claim::Agreement, "m3 has no leader", 1, |it| status(it, 2).leader = None),
+        (Claim::Agreement, "m3 is still in term 1, and the others are in term 2", 1, |it| {
+            status(it, 2).term = 1;
+        }),
+        (Claim::Progress, "m3 is 4 entries behind", 1, |it| {
+            (status(it, 2).applied_index, status(it, 2).progress) =
+                (6, Progress::Behind("".into()));
+        }),
+        (Claim::Revisions, "Members hold different data: m3", 0, |it| status(it, 2).revision = 4),
+        (Claim::Connections, "m3 has no connection to m1", 0, |it| {
+            metrics(it, 2).signs.connected.retain(|peer| *peer != Id(1));
+        }),
+        (Claim::Certificates, "m1 could not connect to m3 again", 0, |it| {
+            metrics(it, 0).signs.reconnectable.insert(Id(3), false);
+        }),
+        (Claim::Certificates, "m1 could not connect to m3 again", 0, |it| {
+            it.members[2].peer_urls = vec!["http://elsewhere:2380".to_owned()];
+            metrics(it, 0).signs.reconnectable.insert(Id(3), false);
+        }),
+        (Claim::Alarms, "The data of member 0 differs from that of the others", 0, |it| {
+            status(it, 0).errors = vec!["etcdserver: no leader".into(), "alarm:CORRUPT".into()];
+        }),
+        (Claim::Alarms, "The cluster refuses writes: m2 has no space", 2, |it| {
+            status(it, 0).errors = vec!["memberID:2 alarm:NOSPACE ".into()];
+        }),
+        (Claim::Space, "m3 uses 90 % of its space quota", 2, |it| {
+            metrics(it, 2).gauges.insert("quotaUsedBytes", 90.0);
+        }),
+    ];
+    for (claim, title, may_stop, change) in cases {
+        let cluster = judged(5, change);
+        assert_eq!(titles(&cluster), [title]);
+        assert_eq!(claims(&cluster, Verdict::Refuted), [claim], "{title}");
+        assert_eq!((cluster.health.may_stop, cluster.leader), (may_stop, Some(Id(1))), "{title}");
+    }
+}
+
+#[test]
+fn what_cannot_be_seen_is_unknown_and_no_problem() {
+    let unseen = judged(3, |it| silence(it, 2, State::Unknown));
+    assert_eq!(claims(&unseen, Verdict::Proved), [Claim::Alarms]);
+    let etcd = judged(3, |it| metrics(it, 1).signs.reconnectable.clear());
+    assert_eq!(claims(&etcd, Verdict::Unknown), [Claim::Certificates]);
+    let blind = judged(3, |it| (it.members[1].metrics, status(it, 1).quota) = (None, None));
+    assert_eq!(
+        claims(&blind, Verdict::Unknown),
+        [Claim::Connections, Claim::Certificates, Claim::Space]
+    );
+    for (cluster, may_stop) in [(unseen, 0), (etcd, 1), (blind, 0)] {
+        assert_eq!((cluster.health.verdict, cluster.health.may_stop), (Verdict::Unknown, may_stop));
+        assert!(cluster.problems.is_empty());
+    }
+}
+
+#[test]
+fn only_voters_that_are_known_to_be_down_count_against_the_quorum() {
+    let learner = judged(3, |it| {
+        it.members[2].learner = true;
+        silence(it, 2, State::Down);
+        agree(it);
+    });
+    assert_eq!(titles(&learner), ["m3 is down"]);
+    let one = judged(3, |it| silence(it, 2, State::Down));
+    assert_eq!(titles(&one), ["One more failure stops the cluster", "m3 is down"]);
+    let two = judged(3, |it| (1..3).for_each(|nth| silence(it, nth, State::Down)));
+    assert_eq!(titles(&two)[0], "The cluster has no quorum, or no leader");
+}
+
+#[test]
+fn the_voter_with_the_highest_index_is_the_one_to_recover_from() {
+    let cluster = judged(3, |it| {
+        it.members[2].learner = true;
+        agree(it);
+        for (nth, index) in [8, 7, 9].into_iter().enumerate() {
+            (status(it, nth).raft_index, status(it, nth).leader) = (index, None);
+        }
+    });
+    assert!(cluster.problems[0].advice.contains("recover from m1, "));
+}
+
+#[test]
+fn revisions_are_compared_while_members_apply_writes() {
+    let with = |revision, within| {
+        let change = |it: &mut Cluster| {
+            (status(it, 2).revision, status(it, 2).revision_within) = (revision, within);
+        };
+        judged(3, change).health.verdict
+    };
+    // The others have revision 5 at index 10.
+    for (revision, within) in
+        [(5, (30, 30)), (25, (30, 30)), (2, (7, 7)), (5, (7, 7)), (7, (9, 12))]
+    {
+        assert_eq!(with(revision, within), Verdict::Proved, "{revision} {within:?}");
+    }
+    for (revision, within) in
+        [(4, (30, 30)), (26, (30, 30)), (1, (7, 7)), (6, (7, 7)), (8, (9, 12))]
+    {
+        assert_eq!(with(revision, within), Verdict::Refuted, "{revision} {within:?}");
+    }
+}
+
+#[test]
+fn the_remedy_fits_what_takes_the_space() {
+    let commands = |file: i64, in_use: i64, keys: f64, is_alarmed: bool| {
+        let cluster = judged(1, |it| {
+            let page = format!(
+                "etcd_mvcc_db_total_size_in_bytes {file}\netcd_debugging_mvcc_keys_total {keys}\n\
+                 etcd_debugging_mvcc_compact_revision 0"
+            );
+            it.members[0].metrics = Some(Metrics::read(&page));
+            let status = status(it, 0);
+            (status.db_size, status.db_size_in_use, status.revision) = (file, in_use, 101);
+            status.errors.extend(is_alarmed.then(|| "memberID:1 alarm:NOSPACE".to_owned()));
+        });
+        Vec::from_iter(cluster.problems[0].commands.iter().map(|words| words[0].clone())).join(" ")
+    };
+    assert_eq!(commands(88, 2, 100.0, false), "defrag");
+    assert_eq!(commands(101, 2, 100.0, true), "defrag alarm");
+    assert_eq!(commands(101, 99, 1.0, true), "du compaction defrag alarm");
+    assert_eq!(commands(101, 99, 100.0, true), "du", "a disarmed alarm would come back");
+    assert_eq!(commands(5, 5, 100.0, true), "alarm");
+}
+
+/// The answers after one survey a second, of which `change` gets the number.
+fn answers(size: u64, goal: &Goal, change: impl Fn(u64, &mut Cluster)) -> String {
+    let mut window = Window::new(Duration::from_secs(3));
+    let answer = |second| {
+        window.add(Duration::from_secs(second), &judged(size, |it| change(second, it)));
+        match window.answer(goal) {
+            Answer::Yes => 'Y',
+            Answer::NotYet { .. } => '.',
+            Answer::No(_) => 'n',
+        }
+    };
+    (0..8).map(answer).collect()
+}
+
+#[test]
+fn a_member_is_sound_only_after_a_whole_window() {
+    let stop_m2 = Goal::QuorumWithout(vec![Id(2)]);
+    let once = |size, goal: &Goal, change: fn(&mut Cluster)| {
+        answers(size, goal, |second, it| {
+            if second == 2 {
+                change(it)
+            }
+        })
+    };
+    assert_eq!(once(3, &stop_m2, |_| ()), "...YYYYY");
+    assert_eq!(once(2, &stop_m2, |_| ()), "nnnnnnnn");
+    assert_eq!(once(3, &stop_m2, |it| silence(it, 2, State::Down)), "..n...YY");
+    assert_eq!(once(3, &stop_m2, |it| silence(it, 1, State::Down)), "...YYYYY");
+    assert_eq!(once(5, &stop_m2, |it| silence(it, 2, State::Down)), "...YYYYY");
+    assert_eq!(once(5, &Goal::AllBut(Vec::new()), |it| silence(it, 2, State::Down)), "..n...YY");
+    assert_eq!(once(3, &stop_m2, |it| it.members[2].metrics = None), "..n...YY");
+    assert_eq!(once(3, &stop_m2, |it| status(it, 2).applied_index = 9), "..n...YY");
+    assert_eq!(once(5, &stop_m2, |it| status(it, 1).revision = 4), "..n...YY");
+
+    let elected = |second, it: &mut Cluster| {
+        (0..3).for_each(|nth| status(it, nth).term = 2 + u64::from(second >= 2));
+    };
+    assert_eq!(answers(3, &stop_m2, elected), ".....YYY");
+    let restarted = |second, it: &mut Cluster| {
+        metrics(it, 2).gauges.insert("startTime", if second >= 2 { 900.0 } else { 100.0 });
+    };
+    assert_eq!(answers(3, &stop_m2, restarted), ".....YYY");
+}

@@ -1,0 +1,123 @@
+//! The predicate of `ok-to-stop`, `member roll` and `member replace`, over a series of surveys.
+//!
+//! A member is *sound* if, in every survey of the window, it names the same leader and term, has
+//! applied what was committed at the survey before, and answers a linearizable call. What cannot be
+//! seen is not sound. Times are those at which surveys have begun, on any one clock.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::{Cluster, Id};
+
+/// The members that have to be sound.
+pub enum Goal {
+    /// A quorum of the voters, without these members.
+    QuorumWithout(Vec<Id>),
+    /// All members, learners too, but for these.
+    AllBut(Vec<Id>),
+}
+
+#[derive(PartialEq, Eq, Debug)]
+pub enum Answer {
+    Yes,
+    /// The goal has held since this time, which is not long enough.
+    NotYet {
+        since: Duration,
+    },
+    No(Vec<String>),
+}
+
+struct Streak {
+    is_voter: bool,
+    /// Since when it is sound, or why it is not.
+    sound: Result<Duration, String>,
+    start_time: Option<f64>,
+}
+
+pub struct Window {
+    length: Duration,
+    now: Duration,
+    members: BTreeMap<Id, Streak>,
+    objections: Vec<String>,
+    /// The leader and the term of the last survey.
+    leadership: Option<(Id, u64)>,
+    committed: u64,
+}
+
+impl Window {
+    pub fn new(length: Duration) -> Self {
+        Window {
+            length,
+            now: Duration::ZERO,
+            members: BTreeMap::new(),
+            objections: vec!["nothing was seen yet".to_owned()],
+            leadership: None,
+            committed: 0,
+        }
+    }
+
+    /// Ends all streaks, because a survey has failed or the caller objects to it.
+    pub fn interrupt(&mut self, reason: String) {
+        *self = Window { objections: vec![reason], ..Window::new(self.length) };
+    }
+
+    pub fn add(&mut self, now: Duration, cluster: &Cluster) {
+        let term = cluster.inside().map(|(_, status)| status.term).max();
+        let leadership = cluster.leader.zip(term);
+        let mut before = std::mem::take(&mut self.members);
+        if leadership != self.leadership || !self.objections.is_empty() {
+            before.clear();
+        }
+        for member in &cluster.members {
+            let (name, start_time) = (member.called(), member.start_time());
+            let status = cluster.inside().find(|(it, _)| it.id == member.id).map(|(_, it)| it);
+            // etcd derives its start time from the wall clock, so it can move by a second.
+            let has_restarted = |old: &Streak| {
+                old.start_time.zip(start_time).is_some_and(|(old, new)| new - old > 1.5)
+            };
+            let earlier = before.remove(&member.id).filter(|old| !has_restarted(old));
+            let sound = match (cluster.health.unsound.get(&member.id), status) {
+                (Some(reason), _) => Err(reason.clone()),
+                (None, None) => Err(format!("{name} is not in this cluster")),
+                (None, Some(status)) if status.applied_index < self.committed => Err(format!(
+                    "{name} has not applied the last {} entries of the survey before",
+                    self.committed - status.applied_index
+                )),
+                (None, Some(_)) => Ok(earlier.and_then(|old| old.sound.ok()).unwrap_or(now)),
+            };
+            self.members.insert(member.id, Streak { is_voter: !member.learner, sound, start_time });
+        }
+        self.committed = cluster.inside().map(|(_, status)| status.raft_index).max().unwrap_or(0);
+        self.objections.clone_from(&cluster.health.objections);
+        (self.now, self.leadership) = (now, leadership);
+    }
+
+    pub fn answer(&self, goal: &Goal) -> Answer {
+        if !self.objections.is_empty() {
+            return Answer::No(self.objections.clone());
+        }
+        let voters = self.members.values().filter(|streak| streak.is_voter).count();
+        let (Goal::QuorumWithout(left_out) | Goal::AllBut(left_out)) = goal;
+        let needs_all = matches!(goal, Goal::AllBut(_));
+        let counted = self.members.iter().filter(|(id, _)| !left_out.contains(id));
+        let counted =
+            Vec::from_iter(counted.map(|(_, it)| it).filter(|it| it.is_voter || needs_all));
+        let needed = if needs_all { counted.len() } else { voters / 2 + 1 };
+        let mut starts = Vec::from_iter(counted.iter().filter_map(|it| it.sound.clone().ok()));
+        starts.sort();
+        match starts.get(needed.saturating_sub(1)) {
+            Some(since) if self.now.saturating_sub(*since) >= self.length => Answer::Yes,
+            Some(since) => Answer::NotYet { since: *since },
+            None => {
+                let sound = starts.len();
+                let shortfall = (!needs_all || counted.is_empty()).then(|| {
+                    format!(
+                        "the quorum is {needed} of {voters} voters, and {sound} sound would be left"
+                    )
+                });
+                let flaws = counted.iter().filter_map(|it| it.sound.clone().err());
+                Answer::No(shortfall.into_iter().chain(flaws).collect())
+            }
+        }
+    }
+}

@@ -1,0 +1,348 @@
+//! Asks every member for its status, its members and its metrics, and lets it prove that it keeps up.
+//!
+//! The console polls this, so no call enters the raft log, and each ends in time without a quorum.
+
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use futures_util::future::{join_all, select_ok};
+use quorate_client::methods;
+use quorate_proto::{etcdserverpb as pb, quoratepb};
+use tokio::time::{sleep, timeout};
+
+use super::metrics::Certificate;
+use super::roster::{Listed, Roster, in_time, view_of};
+use super::{Cluster, Member, Metrics, Progress, State, Status, View};
+use crate::connections::{MetricsPage, Server};
+use crate::error::{Code, Error};
+use crate::host::{Mode, Visitor};
+use crate::json::Id;
+
+/// The pause before a survey is repeated.
+const SETTLE_PAUSE: Duration = Duration::from_millis(500);
+const LEARNER_POLL: Duration = Duration::from_millis(100);
+
+pub async fn overview(visitor: &Visitor) -> Result<Cluster, Error> {
+    Ok(settled(visitor, SETTLE_PAUSE).await?.1)
+}
+
+/// Surveys again while members disagree, for up to `grace`. Members are not asked in the same
+/// instant, so an election or a restart looks like that for a moment.
+pub async fn settled(visitor: &Visitor, grace: Duration) -> Result<(Roster, Cluster), Error> {
+    let mut first_end = None;
+    loop {
+        let roster = Roster::read(visitor).await?;
+        let cluster = survey(visitor, &roster).await;
+        let waited = first_end.map_or(Duration::ZERO, |end: Instant| end.elapsed());
+        if !cluster.health.may_be_momentary() || waited >= grace {
+            return Ok((roster, cluster));
+        }
+        first_end.get_or_insert_with(Instant::now);
+        sleep(SETTLE_PAUSE).await;
+    }
+}
+
+/// The result lists the members in the order of `roster`.
+async fn survey(visitor: &Visitor, roster: &Roster) -> Cluster {
+    let mut found = join_all(roster.members.iter().map(|listed| find(visitor, listed))).await;
+    let statuses = found.iter().filter_map(|it| it.member.status.as_ref());
+    let committed = statuses.map(|status| status.raft_index).max().unwrap_or(0);
+    let learners = found.iter_mut().filter(|it| it.member.learner);
+    join_all(learners.map(|learner| wait_for_learner(visitor, learner, committed))).await;
+    let mut members = Vec::from_iter(found.into_iter().map(|it| it.member));
+    judge_by_peers(&mut members);
+    let mut cluster = Cluster {
+        id: Id(roster.cluster),
+        time: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64,
+        revision: 0,
+        leader: None,
+        members,
+        alarms: Default::default(),
+        health: Default::default(),
+        problems: Vec::new(),
+        endpoints: roster.endpoints.clone(),
+        live_bytes: None,
+    };
+    cluster.judge();
+    cluster
+}
+
+struct Found<'a> {
+    member: Member,
+    server: Option<&'a Server>,
+    /// Whether some answer has come from another member, as behind a load balancer.
+    is_misdirected: bool,
+}
+
+async fn find<'a>(visitor: &Visitor, listed: &'a Listed) -> Found<'a> {
+    let found = examine(visitor, listed, listed.servers.as_deref()).await;
+    if !found.is_misdirected || listed.fallback.is_empty() {
+        return found;
+    }
+    let direct = examine(visitor, listed, Ok(&listed.fallback)).await;
+    if direct.member.status.is_some() { direct } else { found }
+}
+
+/// Why a server has not answered as the member that it should be.
+enum Miss {
+    Failed(Error),
+    Other(pb::ResponseHeader),
+}
+
+impl From<Error> for Miss {
+    fn from(error: Error) -> Self {
+        Miss::Failed(error)
+    }
+}
+
+fn check_sender(id: Id, header: Option<pb::ResponseHeader>) -> Result<(), Miss> {
+    let header = header.unwrap_or_default();
+    if header.member_id == id.0 { Ok(()) } else { Err(Miss::Other(header)) }
+}
+
+async fn status(visitor: &Visitor, server: &Server, id: Id) -> Result<pb::StatusResponse, Miss> {
+    let reply =
+        in_time(visitor, server.client.call(methods::STATUS, &pb::StatusRequest {})).await?;
+    check_sender(id, reply.header)?;
+    Ok(reply)
+}
+
+async fn examine<'a>(
+    visitor: &Visitor,
+    listed: &Listed,
+    servers: Result<&'a [Server], &Error>,
+) -> Found<'a> {
+    let mut member = Member {
+        id: Id(listed.member.id),
+        name: listed.member.name.clone(),
+        peer_urls: listed.member.peer_ur_ls.clone(),
+        client_urls: listed.member.client_ur_ls.clone(),
+        learner: listed.member.is_learner,
+        state: State::Up,
+        note: None,
+        status: None,
+        metrics: None,
+        endpoint: None,
+        view: None,
+    };
+    let asked = match servers {
+        Ok(servers) => ask(visitor, servers, &mut member).await,
+        Err(error) => Err(Miss::Failed(error.clone())),
+    };
+    let is_misdirected = match asked {
+        Ok((server, is_misdirected)) => {
+            return Found { member, server: Some(server), is_misdirected };
+        }
+        Err(Miss::Other(header)) => {
+            member.view = Some(View { cluster: Id(header.cluster_id), members: None });
+            member.state = State::Unknown;
+            member.note = Some("another server answers at its address".to_owned());
+            true
+        }
+        Err(Miss::Failed(error)) => {
+            let is_down = error.code == Code::Unavailable;
+            member.state = if is_down { State::Down } else { State::Unknown };
+            member.note = Some(with_advice(error.message, visitor.mode));
+            false
+        }
+    };
+    Found { member, server: None, is_misdirected }
+}
+
+/// Fills `member` from the first of `servers` that answers as it. Also returns whether the metrics
+/// there were those of another server.
+async fn ask<'a>(
+    visitor: &Visitor,
+    servers: &'a [Server],
+    member: &mut Member,
+) -> Result<(&'a Server, bool), Miss> {
+    let id = member.id;
+    let first = |server: &'a Server| {
+        Box::pin(async move { status(visitor, server, id).await.map(|reply| (reply, server)) })
+    };
+    let ((before, server), _) = select_ok(Vec::from_iter(servers.iter().map(first))).await?;
+    let started = Instant::now();
+    let reply = status(visitor, server, id).await?;
+    let latency_ms = started.elapsed().as_secs_f64() * 1000.0;
+    let after = status(visitor, server, id).await?;
+    // Only now: the member has accepted the visitor's credentials.
+    let (proved, metrics) =
+        tokio::join!(prove(visitor, server, id, &after), scrape(visitor, server, id));
+    let (progress, list) = proved?;
+    let is_misdirected = matches!(metrics, Err(NoMetrics::OtherServer));
+    match metrics {
+        Ok(metrics) => member.metrics = Some(metrics),
+        Err(why) => member.note = Some(format!("its metrics cannot be read: {why}")),
+    }
+    let header = reply.header.unwrap_or_default();
+    let quota = member.metrics.as_ref().and_then(|metrics| metrics.signs.quota);
+    member.endpoint = server.client.endpoints().next().cloned();
+    member.view = Some(view_of(header, list.as_deref()));
+    member.status = Some(Status {
+        version: reply.version,
+        term: reply.raft_term,
+        raft_index: reply.raft_index,
+        applied_index: reply.raft_applied_index,
+        lag: 0,
+        revision: header.revision,
+        db_size: reply.db_size,
+        db_size_in_use: reply.db_size_in_use,
+        // Before 3.6, a status has no quota.
+        quota: Some(reply.db_size_quota).filter(|quota| *quota > 0).or(quota.map(|it| it as i64)),
+        latency_ms,
+        errors: reply.errors,
+        leader: Id::some(reply.leader),
+        is_downgrading: reply.downgrade_info.is_some_and(|info| info.enabled),
+        revision_within: (
+            before.raft_applied_index,
+            after.raft_index.max(after.raft_applied_index),
+        ),
+        progress,
+    });
+    Ok((server, is_misdirected))
+}
+
+/// Makes a linearizable call, which a voter answers only once it has applied all that a quorum has
+/// committed. Also returns the members that it lists.
+async fn prove(
+    visitor: &Visitor,
+    server: &Server,
+    id: Id,
+    status: &pb::StatusResponse,
+) -> Result<(Progress, Option<Vec<pb::Member>>), Miss> {
+    if status.is_learner {
+        return Ok((Progress::NotAsked, None));
+    }
+    let list = |linearizable| async move {
+        let request = pb::MemberListRequest { linearizable };
+        let reply = in_time(visitor, server.client.call(methods::MEMBER_LIST, &request)).await?;
+        check_sender(id, reply.header).map(|()| reply.members)
+    };
+    let progress = if status.leader == 0 {
+        Progress::NotAsked
+    } else if status.version.starts_with("3.4.") {
+        // Its member list is never linearizable. It checks permissions only after the read index.
+        let request =
+            pb::RangeRequest { key: "health".into(), count_only: true, ..Default::default() };
+        match in_time(visitor, server.client.call(methods::RANGE, &request)).await {
+            Ok(reply) => check_sender(id, reply.header).map(|()| Progress::CaughtUp)?,
+            Err(Error { code: Code::Denied | Code::Login, .. }) => Progress::CaughtUp,
+            Err(error) => Progress::Behind(error.message),
+        }
+    } else {
+        match list(true).await {
+            Ok(members) => return Ok((Progress::CaughtUp, Some(members))),
+            Err(Miss::Failed(error)) => Progress::Behind(error.message),
+            Err(other) => return Err(other),
+        }
+    };
+    Ok((progress, Some(list(false).await?)))
+}
+
+/// A learner answers no linearizable call, so it has to reach the commit index of the others.
+async fn wait_for_learner(visitor: &Visitor, learner: &mut Found<'_>, committed: u64) {
+    let id = learner.member.id;
+    let (Some(server), Some(own)) = (learner.server, &mut learner.member.status) else { return };
+    let mut applied = own.applied_index;
+    let reached = async {
+        while applied < committed {
+            sleep(LEARNER_POLL).await;
+            applied = status(visitor, server, id).await.map_or(applied, |it| it.raft_applied_index);
+        }
+    };
+    own.progress = match timeout(visitor.patience, reached).await {
+        Ok(()) => Progress::CaughtUp,
+        Err(_) => Progress::Behind(format!("it has not caught up within {:?}", visitor.patience)),
+    };
+}
+
+/// A member has no `--cacert` for its calls to the others.
+fn with_advice(failure: String, mode: Mode) -> String {
+    if mode == Mode::Member && failure.contains("signed by unknown authority") {
+        "its certificate is from an unknown CA. Set SSL_CERT_FILE to the CA's file for the member \
+         that serves this page, or run `quorate console --cacert FILE`"
+            .to_owned()
+    } else {
+        failure
+    }
+}
+
+enum NoMetrics {
+    Failed(String),
+    OtherServer,
+}
+
+impl std::fmt::Display for NoMetrics {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            NoMetrics::Failed(why) => {
+                write!(f, "{why}. If it has --listen-client-http-urls, give --metrics-urls")
+            }
+            NoMetrics::OtherServer => {
+                f.write_str("the page at its address is that of a proxy, or of another server")
+            }
+        }
+    }
+}
+
+fn own_metrics(text: &str, id: Id) -> Result<Metrics, NoMetrics> {
+    Some(Metrics::read(text)).filter(|it| it.signs.member == Some(id)).ok_or(NoMetrics::OtherServer)
+}
+
+async fn read_page(visitor: &Visitor, page: &MetricsPage, id: Id) -> Result<Metrics, NoMetrics> {
+    let text = timeout(visitor.patience, page.read()).await;
+    let text = text.unwrap_or_else(|_| Err("no answer in time".to_owned()));
+    own_metrics(&text.map_err(NoMetrics::Failed)?, id)
+}
+
+/// For a client URL that serves no HTTP: Quorate also answers by gRPC, and the user may have named pages.
+async fn scrape_elsewhere(visitor: &Visitor, server: &Server, id: Id) -> Option<Metrics> {
+    let call = server.client.call(methods::METRICS, &quoratepb::MetricsRequest {});
+    if let Ok(reply) = in_time(visitor, call).await {
+        return own_metrics(&reply.text, id).ok();
+    }
+    let pages = visitor.peers.as_ref().ok()?.connections.metrics_pages();
+    let reads = Vec::from_iter(pages.iter().map(|page| Box::pin(read_page(visitor, page, id))));
+    if reads.is_empty() { None } else { Some(select_ok(reads).await.ok()?.0) }
+}
+
+async fn scrape(visitor: &Visitor, server: &Server, id: Id) -> Result<Metrics, NoMetrics> {
+    let mut metrics = match read_page(visitor, &server.metrics, id).await {
+        Ok(metrics) => metrics,
+        Err(why) => scrape_elsewhere(visitor, server, id).await.ok_or(why)?,
+    };
+    // etcd has no metric for it.
+    if metrics.certificates.is_empty()
+        && let Some(expires) = server.client.certificate().and_then(|der| expiry(&der))
+    {
+        let (side, r#use) = ("client".to_owned(), "server".to_owned());
+        metrics.certificates.push(Certificate { side, r#use, expires: expires as f64 });
+    }
+    Ok(metrics)
+}
+
+/// The end of a certificate's validity, in seconds of Unix time.
+fn expiry(der: &[u8]) -> Option<i64> {
+    Some(x509_parser::parse_x509_certificate(der).ok()?.1.validity().not_after.timestamp())
+}
+
+/// Whether a member that does not answer the console runs: its peers know better.
+fn judge_by_peers(members: &mut [Member]) {
+    let witnesses: Vec<_> = members.iter().filter_map(|member| member.metrics.as_ref()).collect();
+    if witnesses.is_empty() {
+        return;
+    }
+    let connected: Vec<Id> =
+        witnesses.iter().flat_map(|metrics| metrics.signs.connected.iter().copied()).collect();
+    for member in members.iter_mut().filter(|member| member.state != State::Up) {
+        let note = member.note.take().unwrap_or_default();
+        (member.state, member.note) = match (connected.contains(&member.id), member.state) {
+            (true, _) => {
+                (State::Unknown, Some(format!("it is connected to its peers, but {note}")))
+            }
+            (false, State::Down) => (State::Down, Some(note)),
+            (false, _) => {
+                (State::Down, Some("no member that answers is connected to it".to_owned()))
+            }
+        };
+    }
+}

@@ -1,0 +1,66 @@
+//! A sound cluster, which tests then spoil.
+
+use super::{Cluster, Member, Metrics, Progress, State, Status};
+use crate::json::Id;
+
+/// Seconds of Unix time.
+pub const NOW: u64 = 1_000_000;
+
+/// Members `m1` and so on with peer TLS, at index 10 and with a quota of 100 bytes. The first one
+/// leads, and also has the lines `metrics`. The cluster is not judged yet.
+pub fn sound(size: u64, metrics: &str) -> Cluster {
+    let page = |id| {
+        let mut page =
+            "quorate_db_live_bytes 0\nquorate_build_info{version=\"0.5.0\"} 1\n".to_owned();
+        for peer in (1..=size).filter(|peer| *peer != id) {
+            page += &format!("etcd_network_active_peers{{Remote=\"{peer}\"}} 1\n");
+            page += &format!("quorate_peer_reconnectable{{To=\"{peer}\"}} 1\n");
+        }
+        page + if id == 1 { metrics } else { "" }
+    };
+    let member = |id| Member {
+        id: Id(id),
+        name: format!("m{id}"),
+        peer_urls: vec![format!("https://m{id}:2380")],
+        client_urls: Vec::new(),
+        learner: false,
+        state: State::Up,
+        note: None,
+        status: Some(Status {
+            leader: Some(Id(1)),
+            term: 2,
+            raft_index: 10,
+            applied_index: 10,
+            revision: 5,
+            revision_within: (10, 10),
+            quota: Some(100),
+            progress: Progress::CaughtUp,
+            ..Status::default()
+        }),
+        metrics: Some(Metrics::read(&page(id))),
+        endpoint: None,
+        view: None,
+    };
+    let mut cluster = Cluster {
+        id: Id(9),
+        time: NOW * 1000,
+        revision: 0,
+        leader: None,
+        members: (1..=size).map(member).collect(),
+        alarms: Default::default(),
+        health: Default::default(),
+        problems: Vec::new(),
+        endpoints: Vec::new(),
+        live_bytes: None,
+    };
+    agree(&mut cluster);
+    cluster
+}
+
+/// Lets all members that answer name the cluster as it is now.
+pub fn agree(cluster: &mut Cluster) {
+    let view = cluster.view();
+    for member in cluster.members.iter_mut().filter(|member| member.status.is_some()) {
+        member.view = Some(view.clone());
+    }
+}

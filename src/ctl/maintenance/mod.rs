@@ -1,0 +1,100 @@
+//! `ok-to-stop`, `member roll` and `member replace`. They use only etcd's calls and metrics, and
+//! one predicate: [`quorate_console::health::Window`].
+
+mod exclusion;
+mod observer;
+pub mod ok_to_stop;
+pub mod replace;
+pub mod roll;
+
+use quorate_client::{Endpoint, methods};
+use quorate_console::health::{Cluster, Id, Member};
+use quorate_proto::etcdserverpb as pb;
+
+use self::observer::Observer;
+use crate::failure::{Exit, Failure};
+use crate::program::print_lines;
+
+fn refusal(message: impl Into<String>) -> Failure {
+    Failure::new(Exit::Error, message)
+}
+
+/// Prints a step. It quotes the names of members, which must not steer the terminal.
+fn say(text: String) -> Result<(), Failure> {
+    print_lines(&[text])
+}
+
+/// Finds the member that `word` is the name or the ID of.
+///
+/// # Errors
+/// If several members have that name.
+fn lookup<'a>(
+    members: impl Iterator<Item = &'a Member>,
+    word: &str,
+) -> Result<Option<&'a Member>, Failure> {
+    let word = word.trim();
+    let (named, others): (Vec<_>, Vec<_>) =
+        members.partition(|member| !word.is_empty() && member.name == word);
+    match named[..] {
+        [] => Ok(others.into_iter().find(|member| Some(member.id) == Id::parse(word))),
+        [member] => Ok(Some(member)),
+        _ => Err(Failure::arguments(format!("several members are named {word:?}"))
+            .hint("name the member by its ID, which `member list` shows")),
+    }
+}
+
+fn unknown_member(cluster: &Cluster, word: &str) -> Failure {
+    let known = cluster.members.iter().map(|member| format!("{:?} ({})", member.name, member.id));
+    Failure::arguments(format!("the cluster has no member {word:?}"))
+        .hint(format!("its members are {}", Vec::from_iter(known).join(", ")))
+}
+
+fn find<'a>(cluster: &'a Cluster, word: &str) -> Result<&'a Member, Failure> {
+    lookup(cluster.members.iter(), word)?.ok_or_else(|| unknown_member(cluster, word))
+}
+
+/// Where the voters have answered, but for the member `without`.
+fn voter_endpoints(cluster: &Cluster, without: Option<Id>) -> Result<Vec<Endpoint>, Failure> {
+    let voters = cluster.voters().filter(|voter| Some(voter.id) != without);
+    let endpoints = Vec::from_iter(voters.filter_map(|voter| voter.endpoint.clone()));
+    if endpoints.is_empty() { Err(refusal("no voter answers")) } else { Ok(endpoints) }
+}
+
+/// Refuses a user who would be denied only after the first members have changed.
+async fn check_root(observer: &Observer, cluster: &Cluster) -> Result<(), Failure> {
+    let client = observer.target.client_of(&voter_endpoints(cluster, None)?);
+    // Only root may list the users. Any other failure shows in the surveys.
+    match client.call(methods::USER_LIST, &pb::AuthUserListRequest {}).await {
+        Err(failed) if failed.error.message().contains("permission denied") => {
+            Err(refusal("this command needs a user with the role root")
+                .hint("give --user or --cert"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Asks `leader` to hand over to `successor`. Both have answered the last survey.
+async fn move_leader(
+    observer: &mut Observer,
+    leader: &Member,
+    successor: &Member,
+) -> Result<(), Failure> {
+    say(format!("Moving the leadership from {} to {}.", leader.called(), successor.called()))?;
+    let endpoint = leader.endpoint.clone().ok_or_else(|| refusal("the leader does not answer"))?;
+    let request = pb::MoveLeaderRequest { target_id: successor.id.0 };
+    observer.start_over();
+    observer.target.client_of(&[endpoint]).call(methods::MOVE_LEADER, &request).await?;
+    Ok(())
+}
+
+/// Whether `member` keeps the cluster version from rising.
+fn keeps_version(cluster: &Cluster, member: &Member) -> bool {
+    let runs_it =
+        |version| member.api_version().is_some_and(|it| it.starts_with(&format!("{version}.")));
+    member.holds_version() || !member.runs_quorate() && cluster.version().is_some_and(runs_it)
+}
+
+/// The cluster version, if a Quorate member could raise it.
+fn older_version(cluster: &Cluster) -> Option<&str> {
+    cluster.version().filter(|version| !crate::ETCD_VERSION.starts_with(&format!("{version}.")))
+}

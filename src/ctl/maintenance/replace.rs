@@ -1,0 +1,333 @@
+//! `member replace`. It keeps no state: the member list shows the next step.
+
+use std::time::Duration;
+
+use clap::Args;
+use quorate_client::{ClientError, methods};
+use quorate_console::health::{Cluster, Goal, Id, Member, State};
+use quorate_proto::etcdserverpb as pb;
+use tokio::time::Instant;
+
+use super::exclusion::Exclusion;
+use super::observer::{Observer, ObserverArgs};
+use super::{
+    check_root, keeps_version, lookup, move_leader, older_version, refusal, say, unknown_member,
+    voter_endpoints,
+};
+use crate::failure::Failure;
+use crate::globals::Globals;
+use crate::member::{join_settings, urls};
+use crate::output::{line, tell};
+use crate::signal::interrupted;
+use crate::values::duration;
+
+/// Servers refuse a change while a connection between members is younger than 5 s.
+const RETRY_FOR: Duration = Duration::from_secs(30);
+
+#[derive(Args, Debug)]
+pub struct ReplaceArgs {
+    words: Vec<String>,
+    /// URLs at which the other members reach the new one, separated by commas
+    #[arg(long, value_name = "string", default_value = "")]
+    peer_urls: String,
+    /// The old member is lost for good: remove it first
+    #[arg(long)]
+    gone: bool,
+    /// How long each step may take, the start of the new member too
+    #[arg(long, value_name = "duration", value_parser = duration, default_value = "10m")]
+    wait: Duration,
+    #[command(flatten)]
+    observer: ObserverArgs,
+}
+
+/// What is to be replaced by what.
+struct Plan<'a> {
+    /// `None` if it was removed before this run.
+    old: Option<Id>,
+    new_name: &'a str,
+    peer_urls: Vec<String>,
+    is_gone: bool,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Step {
+    Add,
+    Promote(Id),
+    Remove(Id),
+    Finish,
+}
+
+fn has_urls(member: &Member, urls: &[String]) -> bool {
+    let plain = |urls: &[String]| {
+        let mut urls =
+            Vec::from_iter(urls.iter().map(|it| it.trim_end_matches('/').to_lowercase()));
+        urls.sort();
+        urls
+    };
+    plain(&member.peer_urls) == plain(urls)
+}
+
+impl<'a> Plan<'a> {
+    fn of(
+        cluster: &Cluster,
+        old: &str,
+        new_name: &'a str,
+        peer_urls: Vec<String>,
+        is_gone: bool,
+    ) -> Result<Self, Failure> {
+        let there = cluster.members.iter().find(|member| has_urls(member, &peer_urls));
+        let elsewhere = cluster.members.iter().filter(|member| !has_urls(member, &peer_urls));
+        // A voter at the new address is the old member only if no other one has its name.
+        let old_there = lookup(there.filter(|it| !it.learner).into_iter(), old)?;
+        let found = lookup(elsewhere, old)?.or(old_there);
+        let is_lost_too =
+            |it: &&Member| it.state == State::Down && found.is_some_and(|old| old.id != it.id);
+        if let Some(other) = cluster.voters().find(is_lost_too).filter(|_| is_gone) {
+            return Err(refusal(format!("{} is down too", other.called()))
+                .hint("start it, or if it is lost for good, `member remove` it first"));
+        }
+        let plan = Plan { old: found.map(|it| it.id), new_name, peer_urls, is_gone };
+        match (found, plan.new_member(cluster)) {
+            (Some(old), _) if old.learner => Err(refusal(format!("{} is a learner", old.called()))
+                .hint("`member remove` and `member add --learner` replace it without any risk")),
+            (Some(old), _) if has_urls(old, &plan.peer_urls) && !is_gone => {
+                Err(refusal(format!("{} has these peer URLs itself", old.called())).hint(
+                    "if it is the replacement, nothing is left to do; otherwise stop it, and give --gone",
+                ))
+            }
+            (_, Some(new)) if !new.name.is_empty() && new.name != new_name => {
+                Err(refusal(format!("the member at these peer URLs is named {:?}", new.name)))
+            }
+            // Between the promotion and the removal, a cluster of three or five has an even size.
+            (Some(old), Some(new)) if !new.learner && cluster.voters().count() % 2 == 1 => {
+                let (new, old) = (new.called(), old.called());
+                Err(refusal(format!("{new} is a voter already, so only {old} would be removed"))
+                    .hint("if that is what you want, use `member remove`"))
+            }
+            // Between the removal and the addition, a cluster of three or five has an even size.
+            (None, None) if !is_gone || cluster.voters().count() % 2 == 1 => Err(unknown_member(cluster, old)),
+            _ => Ok(plan),
+        }
+    }
+
+    fn new_member<'c>(&self, cluster: &'c Cluster) -> Option<&'c Member> {
+        cluster.members.iter().find(|it| Some(it.id) != self.old && has_urls(it, &self.peer_urls))
+    }
+
+    /// Returns the next step, and who need not be sound for it.
+    fn next(&self, cluster: &Cluster) -> Result<(Step, Vec<Id>), Failure> {
+        let (old, new) = (self.old.and_then(|id| cluster.member(id)), self.new_member(cluster));
+        let is_third = |it: &&Member| Some(it.id) != self.old && !has_urls(it, &self.peer_urls);
+        for other in cluster.members.iter().filter(is_third) {
+            if other.learner {
+                return Err(refusal(format!("{} is a learner already", other.called()))
+                    .hint("promote or remove it first"));
+            } else if other.name == self.new_name {
+                return Err(refusal(format!(
+                    "{:?} is the name of a member at other peer URLs",
+                    other.name
+                )));
+            }
+        }
+        Ok(match (old, new) {
+            (Some(old), _) if self.is_gone && old.state != State::Down => {
+                return Err(refusal(format!("{} answers, or its peers are connected to it", old.called()))
+                    .hint("--gone is for a member that is lost; without it, the old member is removed last"));
+            }
+            (Some(old), new) if self.is_gone => {
+                let learner = new.filter(|new| new.learner).map(|new| new.id);
+                (Step::Remove(old.id), learner.into_iter().chain([old.id]).collect())
+            }
+            (Some(old), None) if old.state == State::Down => {
+                return Err(refusal(format!("{} is down", old.called()))
+                    .hint("start it, or if it is lost for good, give --gone"));
+            }
+            (_, None) => (Step::Add, Vec::new()),
+            (_, Some(new)) if new.learner => (Step::Promote(new.id), Vec::new()),
+            (Some(old), Some(_)) => (Step::Remove(old.id), vec![old.id]),
+            (None, Some(_)) => (Step::Finish, Vec::new()),
+        })
+    }
+
+    fn print_settings(&self, cluster: &Cluster, new: Id) -> Result<(), Failure> {
+        say(format!("Start {} on an empty data directory, with these settings:", self.new_name))?;
+        // Entries of one name are one member. The new member matches the others by their URLs.
+        let namesake = format!("{}-old", self.new_name);
+        let members = cluster.members.iter().map(|member| {
+            let own = if member.name == self.new_name { &namesake } else { &member.name };
+            let name = if member.id == new { self.new_name } else { own };
+            (name.as_bytes(), &member.peer_urls[..])
+        });
+        let mut settings =
+            join_settings(self.new_name.as_bytes(), &self.peer_urls.join(","), members);
+        if cluster.members.iter().any(Member::holds_version) {
+            settings += "\nQUORATE_HOLD_CLUSTER_VERSION=\"true\"";
+        }
+        line(format_args!("\n{settings}\n"))
+    }
+}
+
+/// Refuses a removal after which the cluster version would rise.
+fn check_hold(cluster: &Cluster, old: &Member) -> Result<(), Failure> {
+    let rest = || cluster.members.iter().filter(|member| member.id != old.id);
+    // A member that is down cannot tell whether it holds the version, but an older version does.
+    let is_held = old.holds_version() || older_version(cluster).is_some();
+    if is_held && rest().any(Member::runs_quorate) && !rest().any(|it| keeps_version(cluster, it)) {
+        let name = old.called();
+        return Err(refusal(format!("{name} is the last member that holds the cluster version")).hint(
+            "start another member with --hold-cluster-version, or end the hold on purpose with `member remove`",
+        ));
+    }
+    Ok(())
+}
+
+struct Replace<'a> {
+    plan: Plan<'a>,
+    wait: Duration,
+    observer: Observer,
+    exclusion: Exclusion,
+}
+
+pub async fn run(args: ReplaceArgs, globals: &Globals) -> Result<(), Failure> {
+    let [old, new_name] = &args.words[..] else {
+        return Err(Failure::arguments("replace command needs the old member and the new name"));
+    };
+    if new_name.is_empty() || new_name.contains([',', '=']) {
+        return Err(Failure::arguments("the new name is empty, or has a comma or an equals sign"));
+    }
+    let peer_urls = urls(&args.peer_urls)?;
+    let observer = Observer::new(args.observer, globals)?;
+    let cluster = observer.survey(Duration::ZERO).await?;
+    let plan = Plan::of(&cluster, old, new_name, peer_urls, args.gone)?;
+    plan.next(&cluster)?;
+    check_root(&observer, &cluster).await?;
+    if plan.old.is_none() {
+        say(format!("{old} is no member any more."))?;
+    }
+    let mut replace = Replace { plan, wait: args.wait, observer, exclusion: Exclusion::default() };
+    let again = "the same command goes on from here";
+    let done = tokio::select! {
+        biased;
+        signal = interrupted() => Err(signal?.failure()),
+        done = replace.all(cluster) => done,
+    };
+    replace.exclusion.release().await;
+    done.map_err(|failure| if failure.hint.is_none() { failure.hint(again) } else { failure })?;
+    say(format!(
+        "Done: {new_name} has replaced {old}. Update the endpoints of your clients, and never start \
+         a member on the old directory again."
+    ))
+}
+
+/// Whether a change may succeed, or turn out to be done, after the next survey.
+fn is_passing(failed: &ClientError) -> bool {
+    let code = quorate_proto::CODES.get(failed.error.code() as usize).copied();
+    !matches!(code, Some("InvalidArgument" | "PermissionDenied" | "Unauthenticated"))
+}
+
+impl Replace<'_> {
+    async fn all(&mut self, mut cluster: Cluster) -> Result<(), Failure> {
+        let (mut announced, mut failing_since) = (None, None);
+        loop {
+            self.exclusion.hold(&mut self.observer, &cluster).await?;
+            let (step, excused) = self.plan.next(&cluster)?;
+            if announced.replace(step) != Some(step) {
+                self.announce(step, &cluster)?;
+            }
+            cluster = self.wait_for(step, excused).await?;
+            // A learner with --auto-promote takes its step by itself.
+            if self.plan.next(&cluster)?.0 != step || self.exclusion.has_lapsed() {
+                continue;
+            }
+            if step == Step::Finish {
+                return Ok(());
+            }
+            match self.take(step, &cluster).await? {
+                // The removed member may have been the only endpoint.
+                Ok(true) if matches!(step, Step::Remove(_)) && !self.plan.is_gone => return Ok(()),
+                Ok(_) => failing_since = None,
+                Err(failed) => {
+                    let since = *failing_since.get_or_insert_with(Instant::now);
+                    if !is_passing(&failed) || since.elapsed() > RETRY_FOR {
+                        return Err(failed.into());
+                    }
+                    tell(format_args!("waiting: {}", failed.error.message()));
+                }
+            }
+            self.observer.start_over();
+            cluster = self.observer.survey(self.wait).await?;
+        }
+    }
+
+    fn announce(&self, step: Step, cluster: &Cluster) -> Result<(), Failure> {
+        match step {
+            Step::Promote(new) => {
+                if cluster.member(new).is_some_and(|member| member.name.is_empty()) {
+                    self.plan.print_settings(cluster, new)?;
+                }
+                say(format!("Waiting until {} runs and keeps up.", self.plan.new_name))
+            }
+            _ => say("Waiting until the members are sound.".to_owned()),
+        }
+    }
+
+    async fn wait_for(&mut self, step: Step, excused: Vec<Id>) -> Result<Cluster, Failure> {
+        let gone = self.plan.old.filter(|_| self.plan.is_gone);
+        let stays_down = |cluster: &Cluster| match gone.and_then(|id| cluster.member(id)) {
+            Some(old) if old.state != State::Down => Err(format!("{} is back", old.called())),
+            _ => Ok(()),
+        };
+        let sound = self.observer.wait(&Goal::AllBut(excused), self.wait, stays_down).await;
+        let cluster =
+            sound.map_err(|it| it.into_failure("not all members are sound", self.wait))?;
+        // The absence of a lost member is what this step is for.
+        if !(self.plan.is_gone && matches!(step, Step::Remove(_))) {
+            self.observer.warn_of_doubts(&cluster)?;
+        }
+        Ok(cluster)
+    }
+
+    /// The inner result is the server's answer, with whether the step is done.
+    async fn take(
+        &mut self,
+        step: Step,
+        cluster: &Cluster,
+    ) -> Result<Result<bool, ClientError>, Failure> {
+        let name = self.plan.new_name;
+        let leaving = if let Step::Remove(old) = step { Some(old) } else { None };
+        let client = self.observer.target.client_of(&voter_endpoints(cluster, leaving)?);
+        let (answer, done) = match step {
+            Step::Add => {
+                let request = pb::MemberAddRequest {
+                    peer_ur_ls: self.plan.peer_urls.clone(),
+                    is_learner: true,
+                };
+                let added = client.call(methods::MEMBER_ADD, &request).await;
+                (added.map(drop), format!("Added {name} as a learner."))
+            }
+            Step::Promote(Id(id)) => {
+                let promoted =
+                    client.call(methods::MEMBER_PROMOTE, &pb::MemberPromoteRequest { id }).await;
+                (promoted.map(drop), format!("Promoted {name} to a voter."))
+            }
+            Step::Remove(id) => {
+                let old = cluster.member(id).expect("the step was derived from this survey");
+                check_hold(cluster, old)?;
+                if let Some(successor) =
+                    cluster.voters().find(|it| it.id != id && cluster.leader == Some(id))
+                {
+                    move_leader(&mut self.observer, old, successor).await?;
+                    return Ok(Ok(false));
+                }
+                let request = pb::MemberRemoveRequest { id: id.0 };
+                let removed = client.call(methods::MEMBER_REMOVE, &request).await;
+                (removed.map(drop), format!("Removed {}.", old.called()))
+            }
+            Step::Finish => return Ok(Ok(true)),
+        };
+        if answer.is_ok() {
+            say(done)?;
+        }
+        Ok(answer.map(|()| true))
+    }
+}

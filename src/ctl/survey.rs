@@ -1,0 +1,37 @@
+//! The way to a whole cluster, for the commands that ask every member.
+
+use std::time::Duration;
+
+use clap::Args;
+use quorate_client::{Endpoint, Options};
+use quorate_console::Backup;
+use quorate_console::standalone::Target;
+
+use crate::failure::Failure;
+use crate::globals::Globals;
+
+#[derive(Args, Clone, Debug)]
+pub struct MetricsUrls {
+    /// The metrics URLs of etcd members that have --listen-client-http-urls, in any order
+    #[arg(long, value_name = "strings", value_delimiter = ',', value_parser = metrics_url)]
+    pub metrics_urls: Vec<Endpoint>,
+}
+
+fn metrics_url(text: &str) -> Result<Endpoint, String> {
+    let text = text.trim().trim_end_matches('/');
+    text.strip_suffix("/metrics").unwrap_or(text).parse::<Endpoint>().map_err(|it| it.to_string())
+}
+
+/// # Errors
+/// If an endpoint or a file for TLS is wrong.
+pub fn target(
+    globals: &Globals,
+    metrics: MetricsUrls,
+    call_timeout: Duration,
+    backup: Option<Backup>,
+) -> Result<Target, Failure> {
+    let endpoints = globals.endpoints()?.into_iter().map(|server| server.endpoint).collect();
+    let options = Options { call_timeout: Some(call_timeout), ..globals.access()?.options };
+    Target::new(options, endpoints, metrics.metrics_urls, backup)
+        .map_err(|error| Failure::arguments(error.to_string()))
+}

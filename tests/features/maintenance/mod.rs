@@ -1,0 +1,89 @@
+//! `ctl ok-to-stop`, `ctl member roll` and `ctl member replace`, and the verdict that they share.
+
+mod certificates;
+mod replace;
+mod roll;
+mod verdict;
+
+use std::path::Path;
+use std::process::Command;
+
+use launcher::Process;
+use pki::Leaf;
+
+use crate::features::migration::endpoints;
+use crate::kit::deck::Deck;
+use crate::kit::process::BINARY;
+use crate::kit::record::Load;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::program::Program;
+use crate::kit::rig::secure::Secure;
+use crate::kit::rig::wait_for;
+
+/// For tests of the steps. Only those of the verdict need the default.
+const BRIEF: &str = "--stable-for=1s";
+
+/// Starts members of `etcd`, or else of Quorate. Each has a peer certificate under its name in `deck`.
+pub async fn with_peer_tls(deck: &Deck, etcd: Option<&Path>, members: usize) -> Cluster {
+    let args = |node| {
+        let name = format!("m{node}");
+        deck.peer_args(&deck.write(&deck.signer.issue(&Leaf::named(&name)), &name))
+    };
+    let options = Options {
+        binary: etcd.map(Path::to_owned),
+        // The proxies would refuse the handshakes of a rehearsal.
+        is_direct: etcd.is_some(),
+        own_args: (0..members).map(args).collect(),
+        secure: Some(Secure { client: None, peers: true }),
+        ..Options::default()
+    };
+    Cluster::start(Program::Quorate, members, options).await
+}
+
+fn light_load() -> Load {
+    Load { clients_per_member: 1, ..Load::default() }
+}
+
+/// A `quorate ctl` that runs beside the clients of a test.
+struct Ctl(Process);
+
+impl Ctl {
+    fn start(cluster: &Cluster, args: &[&str]) -> Ctl {
+        let mut command = Command::new(BINARY);
+        command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
+        command.args(["ctl", &endpoints(&cluster.client_ports()), "--dial-timeout=5s"]).args(args);
+        Ctl(Process::capture(&mut command))
+    }
+
+    async fn prints(&self, text: &str) {
+        wait_for(text, || async {
+            let log = self.0.log();
+            if log.contains(text) { Ok(()) } else { Err(log) }
+        })
+        .await;
+    }
+
+    /// Returns the exit code and both outputs.
+    async fn end(mut self) -> (i32, String) {
+        let ended = move || (self.0.join().code().unwrap(), self.0.log());
+        tokio::task::spawn_blocking(ended).await.unwrap()
+    }
+
+    async fn fails(self, why: &str) -> String {
+        let (code, log) = self.end().await;
+        assert!(code != 0 && log.contains(why), "{code}: {log}");
+        log
+    }
+
+    async fn succeeds(self) -> String {
+        let (code, log) = self.end().await;
+        assert_eq!(code, 0, "{log}");
+        log
+    }
+}
+
+/// Waits until members that have just started have all dialled each other.
+async fn wait_proved(cluster: &Cluster) {
+    let args = ["ok-to-stop", "m0", "--strict", "--stable-for=0s", "--wait=50s"];
+    Ctl::start(cluster, &args).succeeds().await;
+}

@@ -1,0 +1,97 @@
+//! `ctl member replace`, killed after each of its steps.
+
+use super::{BRIEF, Ctl, light_load};
+use crate::features::migration::{ctl, etcd, start};
+use crate::kit::record::Recorder;
+use crate::kit::rig::cluster::Cluster;
+use crate::kit::rig::net::Node;
+use crate::kit::scenario::with_own_cluster;
+
+/// Replaces m0 by m3.
+fn replace(cluster: &Cluster, flags: &[&str]) -> Ctl {
+    let url = &cluster.members[3].peer_url;
+    Ctl::start(
+        cluster,
+        &[&["member", "replace", "m0", "m3", BRIEF, "--peer-urls", url], flags].concat(),
+    )
+}
+
+/// Kills the command once it has printed `step`, and spares the next one the wait for its lease.
+async fn kill_after(step: &str, mut command: Ctl, cluster: &Cluster) {
+    command.prints(step).await;
+    command.0.kill();
+    ctl(&cluster.client_ports()[1..3], "lease revoke 71756f72617465", "");
+}
+
+/// Starts m3 with the settings that the command has printed.
+async fn join(command: &Ctl, cluster: &mut Cluster) {
+    command.prints("Waiting until m3 runs").await;
+    let log = command.0.log();
+    cluster.members[3].initial_cluster =
+        log.split("ETCD_INITIAL_CLUSTER=\"").nth(1).unwrap().split('"').next().unwrap().to_owned();
+    cluster.run(3);
+}
+
+async fn assert_replaced(cluster: &Cluster, recorder: Recorder) {
+    let members = cluster.client(1).members().await.unwrap();
+    let mut voters = Vec::from_iter(members.iter().map(|it| (it.name.as_str(), it.is_learner)));
+    voters.sort_unstable();
+    assert_eq!(voters, [("m1", false), ("m2", false), ("m3", false)]);
+    const LEFT: [Node; 3] = [1, 2, 3];
+    recorder.verify(cluster, &LEFT).await;
+}
+
+#[test]
+fn the_leader_is_replaced_although_the_command_is_killed_after_each_step() {
+    needs::require!(Slow);
+    with_own_cluster(async {
+        let mut cluster = start(None, 3, &[]).await;
+        let recorder = Recorder::start(&cluster, &[1, 2], light_load());
+        cluster.let_lead(0).await;
+        cluster.place_joining(&[]);
+        replace(&cluster, &["--gone"]).fails("m0 answers").await;
+
+        let mut first = replace(&cluster, &[]);
+        first.prints("Added m3").await;
+        replace(&cluster, &[]).fails("another roll or replace is running").await;
+        first.0.kill();
+        // This one has to outwait the lease of the killed one.
+        let second = replace(&cluster, &[]);
+        join(&second, &mut cluster).await;
+        kill_after("Promoted m3", second, &cluster).await;
+        for step in ["Moving the leadership", "Removed m0"] {
+            kill_after(step, replace(&cluster, &[]), &cluster).await;
+        }
+        replace(&cluster, &[]).succeeds().await;
+        let slip = ["member", "replace", "m1", "m3", "--peer-urls", &cluster.members[3].peer_url];
+        Ctl::start(&cluster, &slip).fails("is a voter already").await;
+        assert_replaced(&cluster, recorder).await;
+    });
+}
+
+#[test]
+fn a_lost_member_of_etcd_is_removed_first() {
+    needs::require!(Slow);
+    let Some(etcd) = etcd("3.5.18") else { return };
+    with_own_cluster(async {
+        let mut cluster = start(Some(&etcd), 3, &[]).await;
+        let recorder = Recorder::start(&cluster, &[1, 2], light_load());
+        cluster.let_lead(1).await;
+        cluster.place_joining(&[]);
+        cluster.kill(0);
+        crate::features::migration::doctor::wait_for_problem(
+            &cluster.client_ports()[1..2],
+            "",
+            "m0 is down",
+        );
+        replace(&cluster, &[]).fails("give --gone").await;
+        for step in ["Removed m0", "Added m3"] {
+            kill_after(step, replace(&cluster, &["--gone"]), &cluster).await;
+        }
+        let third = replace(&cluster, &["--gone"]);
+        join(&third, &mut cluster).await;
+        kill_after("Promoted m3", third, &cluster).await;
+        replace(&cluster, &["--gone"]).succeeds().await;
+        assert_replaced(&cluster, recorder).await;
+    });
+}
