@@ -1,6 +1,7 @@
 //! What all steps share: the progress on a terminal, the runtime, and the signals that end them.
 
 use std::ffi::c_int;
+use std::os::fd::BorrowedFd;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
@@ -44,6 +45,27 @@ fn catch_signals() {
     }
 }
 
+/// While a snapshot or a watch is open, etcd's database grows and its defragmentation blocks. Only a
+/// running rehearsal sees that and gives up.
+fn refuse_suspension() {
+    extern "C" fn explain(_: c_int) {
+        const TEXT: &[u8] =
+            b"\nA rehearsal cannot be suspended without harm to etcd. Ctrl-C ends it.\n";
+        let errno = nix::errno::Errno::last_raw();
+        // SAFETY: standard error stays open, and write(2) is safe in a signal handler.
+        nix::unistd::write(unsafe { BorrowedFd::borrow_raw(2) }, TEXT).ok();
+        nix::errno::Errno::set_raw(errno);
+    }
+    for (signal, handler) in [
+        (Signal::SIGTSTP, SigHandler::Handler(explain)),
+        (Signal::SIGTTIN, SigHandler::SigIgn),
+        (Signal::SIGTTOU, SigHandler::SigIgn),
+    ] {
+        // SAFETY: the handler makes one system call, and the former one is never called.
+        unsafe { nix::sys::signal::signal(signal, handler) }.ok();
+    }
+}
+
 pub struct Context {
     pub daemon: Daemon,
     runtime: Handle,
@@ -54,6 +76,7 @@ pub struct Context {
 impl Context {
     pub fn new(daemon: Daemon) -> Self {
         catch_signals();
+        refuse_suspension();
         // If memory runs out after all, the kernel shall pick this process, and not etcd.
         std::fs::write("/proc/self/oom_score_adj", "1000").ok();
         let style = ProgressStyle::with_template("{spinner} {elapsed} {wide_msg}");

@@ -34,8 +34,8 @@ pub fn of_settings(config: &Config, invocation: &Invocation) -> Vec<String> {
                 .iter()
                 .chain(&config.listen.peer_urls)
                 .any(|it| it.scheme().is_tls()),
-            "RSA keys below 2048 bits, and CAs that require explicit policies, are refused. The \
-             certificates of clients and other members were not checked.",
+            "Server certificates without a SAN, signatures with SHA-1, RSA keys below 2048 bits, and \
+             CAs that require explicit policies are refused. The certificates of clients were not checked.",
         ),
         (
             !config.tls.cipher_suites.is_empty(),

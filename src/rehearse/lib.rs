@@ -4,10 +4,12 @@
 //! They come from etcd alone: from the rows of its snapshot, and then from its watch events.
 //!
 //! **Invariants**:
-//! - etcd is only read. `live.rs` has all calls to it, and `wal.rs` and `v2.rs` all reads of its files.
-//! - Nothing is started with the member's settings. `server.rs` has the only command line.
+//! - etcd is only read. `live.rs` has all calls to its client port, and `wal.rs` and `v2.rs` all reads of its files.
+//! - Nothing is started with the member's settings. `server.rs` has the only command lines.
+//! - The process cannot be suspended from its terminal, because etcd's open snapshot would outlast its guard.
 //! - A step counts as not made until it records another result.
 
+mod cluster;
 mod context;
 mod data;
 mod differences;
@@ -24,32 +26,46 @@ mod wal;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
 use clap::parser::ValueSource;
-use quorate_config::Config;
-use quorate_ctl::program::{self, Exit, Failure, Globals};
+use quorate_config::{Config, Url};
+use quorate_ctl::program::{self, Exit, Failure, Globals, MetricsUrls};
 use quorate_flags::value::duration;
 
 use context::Context;
 use live::Target;
 use report::Verdict;
+use settings::Settings;
 
 /// What a rehearsal needs from the daemon, which is in a higher layer.
 #[derive(Clone, Copy)]
 pub struct Daemon {
-    /// Loads certificates and keys as a start does. It may write only to the given directory.
-    pub check: fn(&Config, &Path) -> Result<(), String>,
+    /// Loads certificates and keys as a start does, and returns why others would refuse them. It may write only to
+    /// the given directory.
+    pub check: fn(&Config, &Path) -> Result<Vec<String>, String>,
+    /// Dials a peer URL as the member would, with the same restriction.
+    pub dial: fn(&Config, &Path, Url) -> Dialling,
     pub available_memory: fn() -> u64,
+}
+
+pub type Dialling = Pin<Box<dyn Future<Output = Handshake>>>;
+
+/// How a new connection to a peer has ended.
+pub enum Handshake {
+    Served,
+    Refused(String),
+    Unreachable(String),
 }
 
 /// Try the move from etcd on a copy of its data, beside a running member
 ///
 /// Give the member's flags after --, or name its --config-file, --env-file or --manifest.
 /// The rehearsal only reads from etcd: one snapshot, one watch on all keys, and its WAL files.
-/// The exit code is 0 only if no step failed.
+/// The exit code is 0 only if no step failed, and with --strict only if all were made.
 #[derive(Parser, Debug)]
 #[command(name = "rehearse", verbatim_doc_comment)]
 struct Cli {
@@ -85,6 +101,11 @@ struct Cli {
     /// Most MiB a second to copy and replay; 0 for no limit
     #[arg(long, value_name = "int", default_value_t = 50)]
     write_rate: u32,
+    /// Also fail if a step was not made
+    #[arg(long)]
+    strict: bool,
+    #[command(flatten)]
+    metrics: MetricsUrls,
     /// The words after `--`.
     #[arg(skip)]
     member_flags: Vec<String>,
@@ -102,17 +123,21 @@ pub fn run(args: &[String], daemon: Daemon) -> ExitCode {
     let member_flags = parts.next().unwrap_or_default().to_vec();
     program::run("quorate rehearse", &command(), &own, |cli: Cli, matches| {
         let is_given = |flag| matches.value_source(flag) != Some(ValueSource::DefaultValue);
-        let is_live = cli.snapshot.is_none() || is_given("endpoints") || is_given("discovery_srv");
-        rehearse(Cli { member_flags, ..cli }, is_live, daemon)
+        let has_endpoints = is_given("endpoints") || is_given("discovery_srv");
+        rehearse(Cli { member_flags, ..cli }, has_endpoints, daemon)
     })
 }
 
-async fn rehearse(cli: Cli, is_live: bool, daemon: Daemon) -> Result<(), Failure> {
-    let is_json = program::wants_json(&cli.globals)?;
-    let target = if is_live { Some(Target::of(&cli.globals).await?) } else { None };
+async fn rehearse(cli: Cli, has_endpoints: bool, daemon: Daemon) -> Result<(), Failure> {
+    let (is_json, is_strict) = (program::wants_json(&cli.globals)?, cli.strict);
+    let settings = Settings::load(&cli);
+    let target = match has_endpoints || cli.snapshot.is_none() {
+        true => Some(Target::of(&cli, has_endpoints, settings.as_ref().ok()).await?),
+        false => None,
+    };
     let context = Context::new(daemon);
     // The steps block, while this thread drives the connections.
-    let steps = tokio::task::spawn_blocking(move || steps::run(&cli, target, &context));
+    let steps = tokio::task::spawn_blocking(move || steps::run(&cli, settings, target, &context));
     let report = steps.await.map_err(|panic| Failure::new(Exit::Error, panic.to_string()))?;
     if let Some(signal) = context::signal() {
         program::tell("interrupted");
@@ -124,5 +149,9 @@ async fn rehearse(cli: Cli, is_live: bool, daemon: Daemon) -> Result<(), Failure
     } else {
         program::print_lines(&report.lines())?;
     }
-    if report.verdict() == Verdict::Failed { Err(Failure::silent(1)) } else { Ok(()) }
+    match report.verdict() {
+        Verdict::Passed => Ok(()),
+        Verdict::Incomplete if !is_strict => Ok(()),
+        Verdict::Incomplete | Verdict::Failed => Err(Failure::silent(1)),
+    }
 }

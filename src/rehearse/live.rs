@@ -7,63 +7,108 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Dialer, Endpoint, Options, Stream, methods, v2};
 use quorate_config::DEFAULT_QUOTA_BYTES;
-use quorate_ctl::program::{Failure, Globals};
+use quorate_console::health::Cluster;
+use quorate_console::standalone;
+use quorate_ctl::program::Failure;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::mvccpb::event::EventType;
 
+use crate::Cli;
 use crate::context::Context;
 use crate::expected::Change;
 use crate::report::{Stop, failed, not_made};
+use crate::settings::{Settings, address};
 
 /// The time for a call that reads all data.
 const COSTLY_TIMEOUT: Duration = Duration::from_secs(300);
+/// The time that members have to agree, as in `ctl doctor`.
+const GRACE: Duration = Duration::from_secs(3);
 const SIZE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The most memory for events that wait for the replay.
 pub const BACKLOG_BYTES: usize = 256 << 20;
 
-/// The servers that the flags name.
+/// The servers that the flags name, or else the member's settings.
 pub struct Target {
     options: Options,
     endpoints: Vec<Endpoint>,
+    /// Whether `endpoints` are only the addresses at which the member may be reached.
+    is_guessed: bool,
+    /// Where else a member may serve HTTP.
+    pages: Vec<Endpoint>,
+    quota: Option<u64>,
     timeout: Duration,
 }
 
 impl Target {
-    pub async fn of(globals: &Globals) -> Result<Self, Failure> {
-        let globals = globals.clone().discovered().await?;
+    pub async fn of(
+        cli: &Cli,
+        has_endpoints: bool,
+        settings: Option<&Settings>,
+    ) -> Result<Self, Failure> {
+        let mut globals = cli.globals.clone();
+        let is_guessed =
+            settings.is_some_and(|it| address::complete(&mut globals, has_endpoints, it));
+        let globals = globals.discovered().await?;
+        let pages = settings.into_iter().flat_map(address::pages);
         Ok(Target {
             options: Options { call_timeout: None, ..globals.access()?.options },
             endpoints: globals.endpoints()?.into_iter().map(|server| server.endpoint).collect(),
+            is_guessed,
+            pages: pages.chain(cli.metrics.metrics_urls.iter().cloned()).collect(),
+            quota: settings.and_then(|settings| settings.config.storage.quota_bytes),
             timeout: globals.command_timeout,
         })
     }
 
     /// Connects to `member` if it is among the endpoints, and else to the first that answers.
     pub fn connect<'a>(&self, member: Option<u64>, context: &'a Context) -> Result<Live<'a>, Stop> {
+        let rank = |answer: &Result<Live<'_>, Stop>| match answer {
+            Ok(live) => u8::from(member.is_some_and(|id| id != live.header().member_id)),
+            Err(_) => 2,
+        };
         let mut answers = Vec::new();
         for endpoint in &self.endpoints {
             answers.push(self.connect_to(endpoint, context));
+            if answers.last().is_some_and(|answer| rank(answer) == 0) {
+                break;
+            }
         }
-        let rank = |answer: &Result<Live<'_>, Stop>| match answer {
-            Ok(live) => u8::from(Some(live.header().member_id) != member),
-            Err(_) => 2,
-        };
         let best = answers.into_iter().min_by_key(rank).expect("there is an endpoint");
-        best.map_err(|stop| stop.within("check --endpoints, the TLS flags and --user"))
+        let mut live =
+            best.map_err(|stop| stop.within("check --endpoints, the TLS flags and --user"))?;
+        live.check_login()?;
+        let http = v2::Options { security: self.options.security.clone(), ..Default::default() };
+        for page in std::iter::once(&live.endpoint).chain(&self.pages) {
+            let page = v2::Client::new(&http, vec![page.clone()])?;
+            if live.metrics_at(&page).is_some() {
+                live.pages.push(page);
+            }
+        }
+        Ok(live)
     }
 
     fn connect_to<'a>(&self, endpoint: &Endpoint, context: &'a Context) -> Result<Live<'a>, Stop> {
-        let http = v2::Options { security: self.options.security.clone(), ..Default::default() };
         let live = Live {
             endpoint: endpoint.clone(),
             first_status: pb::StatusResponse::default(),
             client: Client::new(Dialer::new(self.options.clone())?, vec![endpoint.clone()]),
-            http: v2::Client::new(&http, vec![endpoint.clone()])?,
+            pages: Vec::new(),
+            configured_quota: self.quota,
             timeout: self.timeout,
             context,
         };
         Ok(Live { first_status: live.status()?, ..live })
+    }
+
+    /// Asks all members, as `ctl doctor` does.
+    pub fn survey(&self, live: &Live<'_>) -> Result<Cluster, Stop> {
+        let endpoints =
+            if self.is_guessed { vec![live.endpoint.clone()] } else { self.endpoints.clone() };
+        let all =
+            standalone::Target::new(self.options.clone(), endpoints, self.pages.clone(), None)?;
+        let found = live.context.wait(COSTLY_TIMEOUT, all.survey(self.timeout, GRACE))?;
+        found.map_err(|error| not_made(error.message))
     }
 }
 
@@ -72,7 +117,9 @@ pub struct Live<'a> {
     pub endpoint: Endpoint,
     pub first_status: pb::StatusResponse,
     client: Client,
-    http: v2::Client,
+    /// The addresses at which this member serves its metrics.
+    pages: Vec<v2::Client>,
+    configured_quota: Option<u64>,
     timeout: Duration,
     context: &'a Context,
 }
@@ -88,13 +135,45 @@ impl Live<'_> {
         Ok(answer.map_err(|stop| stop.within(&self.endpoint))??)
     }
 
+    /// etcd up to 3.5 tells its status to anybody, so a missing login would show only at the snapshot.
+    fn check_login(&self) -> Result<(), Stop> {
+        let (key, count_only, serializable) = (vec![0].into(), true, true);
+        let request = pb::RangeRequest { key, count_only, serializable, ..Default::default() };
+        match self.context.wait(self.timeout, self.client.call(methods::RANGE, &request))? {
+            Err(refused) if refused.error.message().contains("user name is empty") => {
+                Err(failed("authentication is on: give --user, of a user with the role root"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// `None` unless the page is that of this member.
+    fn metrics_at(&self, page: &v2::Client) -> Option<String> {
+        let request = v2::Request::new(http::Method::GET, "/metrics");
+        let reply = self.context.wait(self.timeout, page.send(&request)).ok()?.ok()?;
+        let text = String::from_utf8_lossy(&reply.body).into_owned();
+        let own = format!("etcd_server_id{{server_id=\"{:x}\"}}", self.header().member_id);
+        text.contains(&own).then_some(text)
+    }
+
     /// Returns the value of a metric without labels.
     pub fn gauge(&self, name: &str) -> Option<u64> {
-        let request = v2::Request::new(http::Method::GET, "/metrics");
-        let reply = self.context.wait(self.timeout, self.http.send(&request)).ok()?.ok()?;
-        let mut lines = std::str::from_utf8(&reply.body).ok()?.lines();
-        let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
+        let text = self.metrics_at(self.pages.first()?)?;
+        let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
         Some(value.parse::<f64>().ok()? as u64)
+    }
+
+    /// Reads all keys of the v2 API from this member's own store.
+    pub fn v2_keys(&self) -> Result<v2::Response, Stop> {
+        let mut failure = not_made("no address of the member serves HTTP");
+        for page in self.pages.iter().rev() {
+            let keys = v2::Keys::new(page.clone());
+            match self.context.wait(COSTLY_TIMEOUT, keys.get_with("/", true, false, false))? {
+                Ok(response) => return Ok(response),
+                Err(error) => failure = error.into(),
+            }
+        }
+        Err(failure)
     }
 
     pub fn hash_kv(&self, revision: i64) -> Result<pb::HashKvResponse, Stop> {
@@ -109,7 +188,10 @@ impl Live<'_> {
     /// While etcd sends it, it reuses no freed page, and its quota counts the growing file. So this
     /// gives up once half of the remaining quota is gone.
     pub fn snapshot(&self, mut write: impl FnMut(&[u8]) -> Result<(), Stop>) -> Result<(), Stop> {
-        let quota = self.gauge("etcd_server_quota_backend_bytes").unwrap_or(DEFAULT_QUOTA_BYTES);
+        let told = u64::try_from(self.first_status.db_size_quota).ok().filter(|quota| *quota > 0);
+        let quota =
+            self.gauge("etcd_server_quota_backend_bytes").or(told).or(self.configured_quota);
+        let quota = quota.unwrap_or(DEFAULT_QUOTA_BYTES);
         let before = self.first_status.db_size.max(0) as u64;
         let limit = if quota > before { before.midpoint(quota) } else { u64::MAX };
         let mut stream =
@@ -119,7 +201,10 @@ impl Live<'_> {
         let mut checked = Instant::now();
         while let Some(part) = self.context.wait(COSTLY_TIMEOUT, stream.message())?? {
             if checked.elapsed() >= SIZE_CHECK_INTERVAL {
-                if self.status()?.db_size.max(0) as u64 > limit {
+                let blocked = "etcd has stopped answering, as a defragmentation makes it do until the \
+                               snapshot ends. Rehearse when none is scheduled";
+                let status = self.status().map_err(|stop| stop.within(blocked).into_not_made())?;
+                if status.db_size.max(0) as u64 > limit {
                     return Err(failed(
                         "etcd's database grows towards its quota meanwhile. Raise --write-rate, \
                          defragment etcd, or give a recent --snapshot",

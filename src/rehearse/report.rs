@@ -10,7 +10,9 @@ use serde_json::{Value, json};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Step {
+    Cluster,
     Settings,
+    Files,
     Data,
     V2Keys,
     Traffic,
@@ -22,7 +24,9 @@ pub enum Step {
 impl Step {
     fn title(self) -> &'static str {
         match self {
+            Step::Cluster => "Cluster",
             Step::Settings => "Settings",
+            Step::Files => "Files",
             Step::Data => "Data",
             Step::V2Keys => "v2 keys",
             Step::Traffic => "Traffic",
@@ -117,8 +121,9 @@ pub struct Report {
 
 impl Report {
     pub fn new(with_hash: bool) -> Self {
-        use Step::{Data, Hash, Settings, Traffic, V2Keys, WayBack};
-        let steps = [Settings, Data, V2Keys, Traffic, Step::Cost, WayBack].into_iter();
+        use Step::{Cluster, Data, Files, Hash, Settings, Traffic, V2Keys, WayBack};
+        let steps =
+            [Cluster, Settings, Files, Data, V2Keys, Traffic, Step::Cost, WayBack].into_iter();
         let pending = |step| {
             (
                 step,
@@ -136,6 +141,10 @@ impl Report {
             Err(Stop { status, reason }) => Outcome { status, text: reason },
         };
         self.steps.insert(step, outcome);
+    }
+
+    pub fn has_failed(&self, step: Step) -> bool {
+        self.steps[&step].status == Status::Failed
     }
 
     pub fn verdict(&self) -> Verdict {

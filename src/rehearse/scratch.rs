@@ -18,6 +18,7 @@ use crate::context::{Context, POLL, check_signal};
 use crate::report::{Stop, failed};
 use crate::settings::Directories;
 
+const PREFIX: &str = "quorate-rehearse-";
 /// The disk space that stays free: several WAL segments, for etcd and for the copy.
 const DISK_RESERVE: u64 = 512 << 20;
 const MEMORY_RESERVE: u64 = 256 << 20;
@@ -51,6 +52,15 @@ impl<'a> Scratch<'a> {
             }
             None => default_dir(&etcds)?,
         };
+        for other in dir.path().parent().into_iter().flat_map(fs::read_dir).flatten().flatten() {
+            if other.file_name().to_string_lossy().starts_with(PREFIX) && other.path() != dir.path()
+            {
+                context.tell(format_args!(
+                    "warning: {} holds a copy of etcd's data: remove it, unless another rehearsal runs",
+                    other.path().display()
+                ));
+            }
+        }
         // A release build does not unwind.
         let (path, report) = (dir.path().to_owned(), std::panic::take_hook());
         std::panic::set_hook(Box::new(move |panic| {
@@ -129,7 +139,7 @@ impl Drop for Scratch<'_> {
 
 fn private_dir(parent: &Path) -> Result<TempDir, FileError> {
     let mut builder = tempfile::Builder::new();
-    builder.prefix("quorate-rehearse-").permissions(Permissions::from_mode(0o700));
+    builder.prefix(PREFIX).permissions(Permissions::from_mode(0o700));
     builder.tempdir_in(parent).map_err(FileError::at("create a directory in", parent))
 }
 

@@ -24,7 +24,7 @@ use quorate_storage::offline::restore::{Plan, Staging};
 
 use crate::context::{Context, POLL, check_signal};
 use crate::expected::Expected;
-use crate::report::{Cost, Stop, failed};
+use crate::report::{Cost, Stop, failed, not_made};
 
 const NAME: &str = "rehearsal";
 const DATA_DIR: &str = "data";
@@ -33,6 +33,7 @@ const CLIENT_SOCKET: &str = "localhost:1";
 const PEER_SOCKET: &str = "localhost:2";
 /// The time for a start, a call or a stop.
 const TIMEOUT: Duration = Duration::from_secs(600);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Describes the new member. The random name of `scratch` gives it IDs of its own.
 pub fn plan(scratch: &Path) -> Result<Plan, Stop> {
@@ -81,6 +82,40 @@ pub fn locate(program: &Path) -> Result<PathBuf, Stop> {
     let found = dirs.map(|dir| dir.join(program)).find(|file| file.is_file());
     let missing = || failed(format!("--etcd: there is no program {}", program.display()));
     Ok(std::path::absolute(found.ok_or_else(missing)?)?)
+}
+
+/// Refuses a program that is not an etcd of the minor version `wanted`, because it would prove the
+/// way back to something else.
+pub fn check_release(
+    program: &Path,
+    wanted: &str,
+    scratch: &Path,
+    context: &Context,
+) -> Result<(), Stop> {
+    let (path, mut command) = (scratch.join("version"), Command::new(program));
+    command.arg("--version").env_clear().current_dir(scratch).stdout(File::create(&path)?);
+    let child = command.stdin(Stdio::null()).stderr(Stdio::null()).spawn();
+    let mut child = child.map_err(FileError::at("start", program))?;
+    let ended = context.wait(VERSION_TIMEOUT, wait_for(&mut child));
+    child.kill().ok();
+    child.wait()?;
+    ended??;
+    let text = String::from_utf8_lossy(&fs::read(&path)?).into_owned();
+    let version = text.lines().find_map(|line| line.strip_prefix("etcd Version: "));
+    let found = match version {
+        _ if text.contains("quorate Version") => "Quorate".to_owned(),
+        Some(version) if version.starts_with(&format!("{wanted}.")) => return Ok(()),
+        Some(version) => format!("etcd {version}"),
+        None => "no etcd".to_owned(),
+    };
+    Err(not_made(format!("--etcd is {found}, but the way back leads to etcd {wanted}")))
+}
+
+async fn wait_for(child: &mut Child) -> Result<(), Stop> {
+    while child.try_wait()?.is_none() {
+        tokio::time::sleep(POLL).await;
+    }
+    Ok(())
 }
 
 /// A server on the copy. It is killed when this is dropped.
@@ -177,12 +212,7 @@ impl<'a> Server<'a> {
     /// Stops the server as an operator would.
     pub fn stop(mut self) -> Result<(), Stop> {
         kill(Pid::from_raw(self.child.id().cast_signed()), Signal::SIGTERM)?;
-        self.context.wait(TIMEOUT, async {
-            while self.child.try_wait()?.is_none() {
-                tokio::time::sleep(POLL).await;
-            }
-            Ok(())
-        })?
+        self.context.wait(TIMEOUT, wait_for(&mut self.child))?
     }
 }
 

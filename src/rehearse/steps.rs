@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use quorate_backup::read::Replayer;
+use quorate_console::health::{Cluster, Id, Member};
 use quorate_core::types::MemberId;
 use quorate_ctl::size;
 use quorate_proto::walpb;
@@ -17,16 +18,21 @@ use crate::report::{Cost, Report, Step, Stop, failed, not_made};
 use crate::scratch::Scratch;
 use crate::server::{self, Server};
 use crate::settings::{Directories, Settings};
-use crate::traffic::{self, Traffic};
-use crate::{Cli, differences, v2, wal};
+use crate::traffic::{self, Replayed, Traffic};
+use crate::v2::V2Keys;
+use crate::{Cli, cluster, differences, v2, wal};
 
 /// An estimate of the memory for a key: in the expected keys, and in the index of etcd or Quorate.
 const KEY_BYTES: u64 = 600;
 
 /// Fails only if the rehearsal cannot begin.
-pub fn run(cli: &Cli, target: Option<Target>, context: &Context) -> Result<Report, Stop> {
+pub fn run(
+    cli: &Cli,
+    settings: Result<Settings, Stop>,
+    target: Option<Target>,
+    context: &Context,
+) -> Result<Report, Stop> {
     let etcd_binary = cli.etcd.as_deref().map(server::locate).transpose()?;
-    let settings = Settings::load(cli);
     let directories = Directories::of(cli, settings.as_ref().ok());
     let scratch =
         Scratch::create(cli.scratch.as_deref(), directories.as_ref(), cli.write_rate, context)?;
@@ -35,22 +41,63 @@ pub fn run(cli: &Cli, target: Option<Target>, context: &Context) -> Result<Repor
         .ok_or_else(|| not_made("etcd's directory is unknown: give its settings, or --data-dir"))
         .and_then(|directories| Ok((directories, wal::owner(&directories.wal)?)));
     let member = files.as_ref().ok().map(|(_, owner)| owner.node_id());
-    let live = target.map(|target| target.connect(member, context)).transpose()?;
+    let live = target.as_ref().map(|target| target.connect(member, context)).transpose()?;
+    let live = live.as_ref();
 
     let mut report = Report::new(cli.hash);
+    context.show("asking all members");
+    let surveyed = target.zip(live).map(|(target, live)| target.survey(live));
+    let found =
+        surveyed.as_ref().map_or(Err(no_endpoints()), |it| it.as_ref().map_err(Stop::clone));
+    report.record(Step::Cluster, found.clone().and_then(cluster::check));
+    let running = live.map(|live| running_member(found?, member, live)).transpose();
     let checked = settings.and_then(|settings| {
         report.differences = differences::of_settings(&settings.config, &settings.invocation);
         report.warnings.clone_from(&settings.warnings);
-        settings.check(context.daemon, scratch.path())
+        settings.check(running.clone()?, scratch.path(), context)
     });
     report.record(Step::Settings, checked);
-    let live = live.as_ref();
-    let mut rehearsal = Rehearsal { cli, context, live, files, etcd_binary, scratch, report };
+    context.show("reading the member's WAL");
+    report.record(
+        Step::Files,
+        files.clone().and_then(|(it, _)| wal::verify(&it.wal, live.is_some())),
+    );
+    check_signal()?;
+    let etcd = running.ok().flatten().filter(|(member, _)| !member.runs_quorate());
+    let release = etcd.and_then(|(member, _)| minor_of(member.api_version()?));
+    let mut rehearsal =
+        Rehearsal { cli, context, live, files, etcd_binary, release, scratch, report };
     rehearsal.announce()?;
     if let Err(stop) = rehearsal.run() {
         rehearsal.report.record(Step::Data, Err(stop));
     }
     Ok(rehearsal.report)
+}
+
+fn no_endpoints() -> Stop {
+    not_made("needs a running member: give --endpoints")
+}
+
+/// Returns the member that is to be swapped: the `owner` of the directory, or else the one at the endpoint.
+fn running_member<'a>(
+    cluster: &'a Cluster,
+    owner: Option<u64>,
+    live: &Live<'_>,
+) -> Result<(&'a Member, &'a Cluster), Stop> {
+    let id = Id(owner.unwrap_or(live.header().member_id));
+    let foreign = || {
+        failed(format!(
+            "the cluster at {} has no member {id}, whose directory this is",
+            live.endpoint
+        ))
+    };
+    Ok((cluster.member(id).ok_or_else(foreign)?, cluster))
+}
+
+/// Returns `3.5` for `3.5.18`.
+fn minor_of(version: &str) -> Option<String> {
+    let (major, rest) = version.split_once('.')?;
+    Some(format!("{major}.{}", rest.split('.').next()?))
 }
 
 struct Rehearsal<'a> {
@@ -60,6 +107,8 @@ struct Rehearsal<'a> {
     /// etcd's directories and the owner of their WAL, or why they cannot be read.
     files: Result<(&'a Directories, walpb::Metadata), Stop>,
     etcd_binary: Option<PathBuf>,
+    /// The minor version of the running etcd.
+    release: Option<String>,
     scratch: Scratch<'a>,
     report: Report,
 }
@@ -73,7 +122,7 @@ impl<'a> Rehearsal<'a> {
     }
 
     fn live(&self) -> Result<&'a Live<'a>, Stop> {
-        self.live.ok_or_else(|| not_made("needs a running member: give --endpoints"))
+        self.live.ok_or_else(no_endpoints)
     }
 
     /// States the load before causing it, and fails if this machine has no room for it.
@@ -88,7 +137,7 @@ impl<'a> Rehearsal<'a> {
                 cli.snapshot.is_none().then(|| format!("one snapshot of {}", size(bytes))),
                 self.files.is_ok().then(|| "one watch on all keys, reads of its WAL".to_owned()),
                 cli.hash.then(|| "one HashKV".to_owned()),
-                Some("its status and metrics".to_owned()),
+                Some("the status and metrics of all members".to_owned()),
             ];
             let load = Vec::from_iter(load.into_iter().flatten()).join(", ");
             self.context.tell(format!("Load on etcd {version} at {}: {load}.", live.endpoint));
@@ -129,6 +178,9 @@ impl<'a> Rehearsal<'a> {
 
         let directories = self.directories(&copy);
         let replayed = self.live().and_then(|live| {
+            if self.report.has_failed(Step::Files) {
+                return Err(not_made("the member's WAL is damaged"));
+            }
             let wal = &directories.clone()?.wal;
             let watch = watch.unwrap_or_else(|| live.watch(expected.revision + 1));
             let watch = watch.map_err(|stop| stop.within("no watch on etcd").into_not_made())?;
@@ -136,7 +188,6 @@ impl<'a> Rehearsal<'a> {
                 Traffic { copy: &mut copy, expected: &mut expected, live, watch, context };
             traffic.run(wal, cli.duration, &mut self.scratch)
         });
-        self.report.record(Step::Traffic, replayed);
         check_signal()?;
         if cli.hash {
             context.show("comparing HashKV");
@@ -145,24 +196,39 @@ impl<'a> Rehearsal<'a> {
                 .and_then(|live| traffic::compare_hash(&mut copy, expected.revision, live));
             self.report.record(Step::Hash, compared);
         }
-        context.show("looking for v2 keys");
-        self.report.record(Step::V2Keys, v2::check(&copy.machine.members, directories));
+        context.show("comparing v2 keys");
+        let v2_keys = v2::check(&copy.machine.members, directories, self.owner());
+        let replayed = replayed.and_then(|replayed| match (replayed, &v2_keys) {
+            (Replayed::Events(text), _) => Ok(text),
+            (Replayed::OnlyV2(requests), Ok(V2Keys::Equal { .. })) => {
+                Ok(format!("no v3 key has changed, and {requests} v2 requests gave etcd's v2 keys"))
+            }
+            (Replayed::OnlyV2(_), _) => {
+                Err(not_made("no change of a v3 key, and no v2 key was compared"))
+            }
+        });
+        self.report.record(Step::Traffic, replayed);
+        self.report.record(Step::V2Keys, v2_keys.map(|keys| keys.text()));
 
         context.show("starting Quorate on the copy, and reading all keys");
-        let has_version = copy.machine.members.cluster_version.is_some();
+        let version = copy.machine.members.cluster_version.and_then(|it| minor_of(&it.to_string()));
         let served = self
             .scratch
             .check_room(0, 0)
             .and_then(|()| server::prepare(copy, staging, &plan, context))
             .and_then(|()| self.run_quorate(&expected));
-        if !has_version {
-            let why =
-                "the snapshot has no cluster version to hold: take one from etcd, not Quorate";
-            self.report.record(Step::WayBack, Err(not_made(why)));
-        } else if served.is_ok() {
-            context.show("starting etcd on the result, and reading all keys");
-            let taken_back = self.run_etcd(&expected);
-            self.report.record(Step::WayBack, taken_back);
+        match version {
+            None => {
+                let why =
+                    "the snapshot has no cluster version to hold: take one from etcd, not Quorate";
+                self.report.record(Step::WayBack, Err(not_made(why)));
+            }
+            Some(version) if served.is_ok() => {
+                context.show("starting etcd on the result, and reading all keys");
+                let taken_back = self.run_etcd(&expected, &self.release.clone().unwrap_or(version));
+                self.report.record(Step::WayBack, taken_back);
+            }
+            Some(_) => {}
         }
         self.report.record(Step::Cost, served);
         Ok(())
@@ -195,6 +261,13 @@ impl<'a> Rehearsal<'a> {
         Err(failed(format!("{wal} belongs to another cluster than the endpoint or the snapshot")))
     }
 
+    /// Returns the running member, if the directories are its own.
+    fn owner(&self) -> Result<&'a Live<'a>, Stop> {
+        let (live, (_, owner)) = (self.live()?, self.files.clone()?);
+        let other = || not_made("the directory's own member is not among --endpoints");
+        (live.header().member_id == owner.node_id()).then_some(live).ok_or_else(other)
+    }
+
     fn run_quorate(&mut self, expected: &Expected) -> Result<String, Stop> {
         let (program, flags) = (std::env::current_exe()?, ["--hold-cluster-version"]);
         let server = Server::start(&program, &flags, self.scratch.path(), self.context)
@@ -205,9 +278,11 @@ impl<'a> Rehearsal<'a> {
         Ok("Quorate started on the copy, and served all keys; see the figures below".to_owned())
     }
 
-    fn run_etcd(&mut self, expected: &Expected) -> Result<String, Stop> {
+    fn run_etcd(&mut self, expected: &Expected, release: &str) -> Result<String, Stop> {
         let program = self.etcd_binary.as_ref();
-        let program = program.ok_or_else(|| not_made("name your etcd binary with --etcd"))?;
+        let advice = "name your etcd binary with --etcd; that of a container is /proc/PID/exe";
+        let program = program.ok_or_else(|| not_made(advice))?;
+        server::check_release(program, release, self.scratch.path(), self.context)?;
         let server = Server::start(program, &[], self.scratch.path(), self.context)
             .map_err(|stop| stop.within(program.display()))?;
         server.compare(expected)?;

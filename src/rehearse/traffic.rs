@@ -18,6 +18,13 @@ use crate::wal::WalTail;
 /// How long the watch or the WAL may lack what etcd has already reported.
 const PATIENCE: Duration = Duration::from_secs(30);
 
+/// What the replay has shown.
+pub enum Replayed {
+    Events(String),
+    /// No v3 key has changed. There were this many requests of the v2 API.
+    OnlyV2(u64),
+}
+
 pub struct Traffic<'a> {
     pub copy: &'a mut Replayer,
     /// It advances only through revisions that were equal.
@@ -41,10 +48,11 @@ impl Traffic<'_> {
         wal: &Path,
         duration: Duration,
         scratch: &mut Scratch<'_>,
-    ) -> Result<String, Stop> {
+    ) -> Result<Replayed, Stop> {
         let (first_index, first) = (self.applied() + 1, self.expected.revision + 1);
         let mut tail = WalTail::open(wal, first_index)?;
         let (started, mut progressed, mut end) = (Instant::now(), Instant::now(), None);
+        let mut v2_requests = 0;
         let end = loop {
             check_signal()?;
             if end.is_none() && started.elapsed() >= duration {
@@ -57,6 +65,7 @@ impl Traffic<'_> {
                 (Some(entry), Some(end)) if entry.index > end.index => break end,
                 (Some(entry), _) => {
                     self.apply(&entry, scratch)?;
+                    v2_requests += u64::from(self.expected.revision < first && is_v2(&entry));
                     scratch.pace(entry.data.len(), || {
                         self.copy.commit()?;
                         sync(&self.copy.engine)
@@ -87,12 +96,18 @@ impl Traffic<'_> {
             return Err(missing[0].differs("the copy lacks it"));
         }
         if last < first {
-            return Err(not_made("etcd has committed no change of a key: use a longer --duration"));
+            let pending = tail.pending().filter(|it| it.index <= end.index && is_v2(it)).count();
+            return match v2_requests + pending as u64 {
+                0 => Err(not_made(
+                    "etcd has committed no change of a key: write one meanwhile, or use a longer --duration",
+                )),
+                requests => Ok(Replayed::OnlyV2(requests)),
+            };
         }
         let entries = self.applied() + 1 - first_index;
-        Ok(format!(
+        Ok(Replayed::Events(format!(
             "{entries} WAL entries gave the same events as on etcd, revisions {first} to {last}"
-        ))
+        )))
     }
 
     fn applied(&self) -> u64 {
@@ -144,6 +159,12 @@ impl Traffic<'_> {
         }
         Err(self.watch_lags())
     }
+}
+
+fn is_v2(entry: &raftpb::Entry) -> bool {
+    entry.r#type == raftpb::EntryType::EntryNormal as i32
+        && LoggedCommand::decode(entry.data.clone())
+            .is_ok_and(|it| matches!(it.command, Command::V2(_)))
 }
 
 fn may_change_keys(entry: &raftpb::Entry) -> bool {

@@ -7,15 +7,19 @@ use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use prost::Message;
 use quorate_core::wal::{Decoder, RecordKind, SegmentName, Step, first_segment};
 use quorate_proto::{raftpb, walpb};
 use quorate_storage::FileError;
 
-use crate::report::{Stop, not_made};
+use crate::context::check_signal;
+use crate::report::{Status, Stop, failed, not_made};
 
 const READ_BYTES: usize = 256 << 10;
+/// A running member completes a half-written record within this time.
+const WRITE_TIME: Duration = Duration::from_secs(1);
 
 fn segments(dir: &Path) -> Result<Vec<SegmentName>, Stop> {
     let mut names = Vec::new();
@@ -40,6 +44,35 @@ pub fn owner(dir: &Path) -> Result<walpb::Metadata, Stop> {
     read().map_err(Stop::into_not_made)
 }
 
+/// Reads all segments. etcd does so at each start, also those that Quorate no longer needs.
+pub fn verify(dir: &Path, is_running: bool) -> Result<String, Stop> {
+    let names = segments(dir).map_err(Stop::into_not_made)?;
+    let none = || not_made(format!("{} holds no WAL", dir.display()));
+    let (first, last) = names.first().zip(names.last()).ok_or_else(none)?;
+    let damaged = |stop: Stop| {
+        let advice =
+            "Neither etcd nor Quorate may start on this directory: replace the member first";
+        Stop { reason: format!("{}. {advice}", stop.reason), ..stop }
+    };
+    let mut records = Records::open(dir, *first)?;
+    let mut next = || match records.next() {
+        Err(stop) if stop.status == Status::Failed => Err(damaged(stop)),
+        read => Ok(read?.is_some() && records.name <= *last),
+    };
+    while next()? {
+        check_signal()?;
+    }
+    if records.name == *last && records.has_more_bytes()? {
+        std::thread::sleep(WRITE_TIME);
+        if records.next()?.is_none() {
+            let place = format!("WAL segment {last} has no valid record at byte {}", records.at);
+            // The last write of a stopped member may be torn.
+            return Err(if is_running { damaged(failed(place)) } else { not_made(place) });
+        }
+    }
+    Ok(format!("all records of the member's WAL match their checksums (segments: {})", names.len()))
+}
+
 struct Records {
     dir: PathBuf,
     name: SegmentName,
@@ -57,7 +90,8 @@ struct Records {
 impl Records {
     fn open(dir: &Path, name: SegmentName) -> Result<Self, Stop> {
         let path = dir.join(name.to_string());
-        let file = File::open(&path).map_err(FileError::at("open", &path))?;
+        let file = File::open(&path).map_err(FileError::at("open", &path));
+        let file = file.map_err(|error| Stop::from(error).into_not_made())?;
         let (dir, decoder) = (dir.to_owned(), Decoder::default());
         Ok(Records { dir, name, file, decoder, at: 0, buffer: Vec::new(), used: 0, length: 0 })
     }
@@ -79,6 +113,18 @@ impl Records {
             *self =
                 Records { decoder: self.decoder.clone(), ..Records::open(&self.dir, successor)? };
         }
+    }
+
+    /// Whether anything but zeros follows the last record that was read.
+    fn has_more_bytes(&self) -> Result<bool, Stop> {
+        let (mut piece, zeros, mut at) = (vec![0; READ_BYTES], vec![0; READ_BYTES], self.at);
+        while let read @ 1.. = self.file.read_at(&mut piece, at)? {
+            if piece[..read] != zeros[..read] {
+                return Ok(true);
+            }
+            at += read as u64;
+        }
+        Ok(false)
     }
 
     fn fill(&mut self, bytes: usize) -> Result<(), Stop> {
@@ -235,6 +281,27 @@ mod tests {
         write(dir.path(), 0, 0, &bytes);
         let stop = WalTail::open(dir.path(), 2).unwrap().next().unwrap_err();
         assert!(stop.reason.contains("got a snapshot"), "{stop:?}");
+    }
+
+    #[test]
+    fn damage_in_any_segment_fails_the_verification() {
+        needs::require!(Slow);
+        let (dir, mut encoder) = (tempfile::tempdir().unwrap(), Encoder::new(0));
+        let mut sound = [Vec::new(), Vec::new()];
+        append(&mut encoder, &[(1, 1), (2, 1)], 2, &mut sound[0]);
+        encoder.crc_record(&mut sound[1]);
+        append(&mut encoder, &[(3, 1), (4, 1)], 4, &mut sound[1]);
+        let verified = |change: fn(&mut [Vec<u8>; 2])| {
+            let mut bytes = sound.clone();
+            change(&mut bytes);
+            write(dir.path(), 0, 0, &bytes[0]);
+            write(dir.path(), 1, 3, &bytes[1]);
+            verify(dir.path(), true).map_or_else(|stop| stop.status, |_| Status::Passed)
+        };
+        assert_eq!(verified(|_| ()), Status::Passed);
+        assert_eq!(verified(|bytes| bytes[0][60] ^= 1), Status::Failed);
+        assert_eq!(verified(|bytes| bytes[1][80] ^= 1), Status::Failed);
+        assert_eq!(verified(|bytes| bytes[1][16..24].fill(0)), Status::Failed);
     }
 
     #[test]

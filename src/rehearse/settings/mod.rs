@@ -1,24 +1,30 @@
 //! Reads the member's settings, and finds out whether Quorate would start with them.
 
+pub mod address;
 mod env_file;
 mod manifest;
+mod membership;
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use engine_api::Options;
-use quorate_config::{Asked, Config, Surroundings, yaml};
+use quorate_config::{Asked, Config, LogOutput, Notice, Surroundings, yaml};
+use quorate_console::health::{Cluster, Member};
 use quorate_storage::FileError;
 
+use crate::Cli;
+use crate::context::Context;
 use crate::report::{Stop, failed, not_made};
-use crate::{Cli, Daemon};
 
 /// The member's flags and variables.
-#[derive(Default, PartialEq, Debug)]
+#[derive(Default, Debug)]
 pub struct Invocation {
     pub flags: Vec<String>,
     pub env: BTreeMap<String, String>,
+    /// About the files that they were read from.
+    warnings: Vec<String>,
 }
 
 impl Invocation {
@@ -58,6 +64,8 @@ pub struct Settings {
     pub invocation: Invocation,
     pub config: Box<Config>,
     pub warnings: Vec<String>,
+    /// Whether the member advertises the address of its default route.
+    looks_up_host: bool,
 }
 
 impl Settings {
@@ -73,7 +81,8 @@ impl Settings {
         invocation.add_flags(&cli.member_flags);
         let config_file = cli.config_file.iter();
         invocation.flags.extend(config_file.map(|it| format!("--config-file={}", it.display())));
-        if invocation == Invocation::default() {
+        // A file with only comments, as Debian ships it, stands for the defaults.
+        if invocation.flags.is_empty() && cli.env_file.is_none() && cli.manifest.is_none() {
             return Err(not_made(
                 "no settings: give the member's flags after --, or --config-file, --env-file or --manifest",
             ));
@@ -81,34 +90,78 @@ impl Settings {
         let default_host = &|| Err("not looked up in a rehearsal".to_owned());
         let surroundings = Surroundings { env: invocation.env.clone(), default_host };
         let mut notices = Vec::new();
-        let asked = quorate_config::load(&invocation.flags, &surroundings, &mut notices);
+        // As at the swap, so that no warning advises what the former etcd would refuse.
+        let flags = [&["--hold-cluster-version".to_owned()], &invocation.flags[..]].concat();
+        let asked = quorate_config::load(&flags, &surroundings, &mut notices);
         let Asked::Serve(config) = asked.map_err(|error| refused(error.into()))? else {
             return Err(failed("these flags ask for the help or the version, and start no member"));
         };
         let warnings = notices.iter().filter(|notice| notice.is_warning()).map(describe);
+        let warnings = invocation.warnings.iter().cloned().chain(warnings);
         let warnings = warnings.chain(config.extra().warnings.iter().cloned()).collect();
-        Ok(Settings { invocation, config, warnings })
+        let looks_up_host = notices.iter().any(|it| matches!(it, Notice::NoDefaultHost { .. }));
+        Ok(Settings { invocation, config, warnings, looks_up_host })
     }
 
-    pub fn check(&self, daemon: Daemon, scratch: &Path) -> Result<String, Stop> {
-        let (config, bbolt) = (&self.config, engine_built_in::etcds().expect("bbolt is built in"));
+    /// `running` is the member that the settings should be those of, with its cluster.
+    pub fn check(
+        &self,
+        running: Option<(&Member, &Cluster)>,
+        scratch: &Path,
+        context: &Context,
+    ) -> Result<String, Stop> {
+        let config = &match running {
+            Some((member, _)) => membership::compare(&self.config, self.looks_up_host, member)?,
+            None => (*self.config).clone(),
+        };
+        let bbolt = engine_built_in::etcds().expect("bbolt is built in");
         if !config.given.engine.is_empty() && config.storage.engine != bbolt {
             return Err(refused(failed("etcd's directory has the engine bbolt: drop --engine")));
         }
         Options::new(bbolt.about, &config.storage.engine_options)
             .map_err(|it| refused(it.into()))?;
-        (daemon.check)(config, scratch)
+        let faults = (context.daemon.check)(config, scratch)
             .map_err(|reason| unreadable(config).unwrap_or_else(|| refused(failed(reason))))?;
+        if !faults.is_empty() {
+            return Err(failed(faults.join("; ")));
+        }
+        check_log_outputs(config)?;
         if config.cluster.force_new {
             return Err(failed("--force-new-cluster would remove all other members at the swap"));
         }
+        let dials =
+            running.map(|(_, cluster)| membership::dial_peers(config, cluster, scratch, context));
+        let handshakes = dials.transpose()?;
         if config.backup().is_some() || config.audit().is_some() {
             return Err(not_made(
                 "the settings are valid, but backup and audit log were not opened",
             ));
         }
-        Ok("Quorate accepts the member's settings, certificates and keys".to_owned())
+        let accepted = "Quorate accepts the settings, certificates and keys";
+        Ok(match running.zip(handshakes) {
+            None => format!("{accepted}. They were not compared with a running member"),
+            Some(((member, _), 0)) => format!("{accepted} of {}", member.called()),
+            Some(((member, _), _)) => {
+                format!("{accepted} of {}, and each peer URL accepts them", member.called())
+            }
+        })
     }
+}
+
+/// A relative path depends on the member's working directory, which is unknown.
+fn check_log_outputs(config: &Config) -> Result<(), Stop> {
+    for output in &config.log.outputs {
+        if let LogOutput::File(path) = output
+            && let Some(dir) = path.parent().filter(|dir| dir.is_absolute())
+            && matches!(dir.try_exists(), Ok(false))
+        {
+            return Err(refused(failed(format!(
+                "--log-outputs: there is no directory {}",
+                dir.display()
+            ))));
+        }
+    }
+    Ok(())
 }
 
 /// Names a TLS file that the member may be able to read, although this process cannot.
@@ -137,8 +190,8 @@ fn refused(stop: Stop) -> Stop {
 }
 
 /// In a log line, the name is a field of its own.
-fn describe(notice: &quorate_config::Notice) -> String {
-    use quorate_config::Notice::{KeyUnknown, VariableUnknown};
+fn describe(notice: &Notice) -> String {
+    use Notice::{KeyUnknown, VariableUnknown};
     match notice {
         KeyUnknown { key: name } | VariableUnknown { name } => format!("{name}: {notice}"),
         _ => notice.to_string(),

@@ -2,7 +2,10 @@
 
 use serde_json::{Value, json};
 
-use super::{ROOT, ctl, enable_auth, etcd, must, start};
+use super::{ROOT, ctl, enable_auth, etcd, flowed, must, restore, start};
+use crate::kit::ports::free_address;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::program::Program;
 use crate::kit::scenario::with_own_cluster;
 
 /// Returns the report, whose problems have to agree with the exit code.
@@ -13,7 +16,7 @@ pub fn doctor(ports: &[u16], flags: &str) -> Value {
     report
 }
 
-fn wait_for_problem(ports: &[u16], flags: &str, text: &str) -> Value {
+pub fn wait_for_problem(ports: &[u16], flags: &str, text: &str) -> Value {
     launcher::wait_for(text, || {
         let report = doctor(ports, flags);
         let has_it = report["problems"].to_string().contains(text);
@@ -33,6 +36,8 @@ fn a_sound_cluster_has_no_problem_and_one_without_a_quorum_has_a_survivor() {
             let before = cluster.client(0).status().await.unwrap();
             let report = doctor(first, "--hash --prefixes");
             assert_eq!(report["problems"], json!([]), "{program:?}");
+            assert_eq!(report["health"]["verdict"], "proved", "{report:#}");
+            assert_eq!(report["health"]["mayStop"], 1);
             assert_eq!(report["largestPrefixes"][0]["prefix"], "/app/conf/");
             assert!(report["notes"][0].as_str().unwrap().starts_with("The hashes are equal"));
             let unchecked = report["unchecked"].as_array().unwrap();
@@ -82,5 +87,89 @@ fn a_full_etcd_shows_its_alarm_its_quota_and_the_prefix_that_fills_it() {
         for text in ["has no space", "% of its space quota", "/registry/events/"] {
             wait_for_problem(&cluster.client_ports(), "--prefixes", text);
         }
+    });
+}
+
+#[test]
+fn a_member_that_has_founded_its_own_cluster_is_a_split() {
+    // Quorate would stop such a founder.
+    let Some(etcd) = etcd("3.5.18") else { return };
+    with_own_cluster(async {
+        let mut cluster = start(Some(&etcd), 3, &[]).await;
+        let ports = cluster.client_ports();
+        cluster.let_lead(0).await;
+        cluster.kill(2);
+        std::fs::remove_dir_all(&cluster.members[2].data).unwrap();
+        cluster.members[2].initial_cluster = cluster.initial_cluster(&[2]);
+        cluster.run(2);
+        cluster.wait_serving(2).await;
+        for given in [&ports[..1], &ports[2..], &ports] {
+            let report = doctor(given, "");
+            assert_eq!(report["endpoints"].as_array().unwrap().len(), given.len());
+            assert_eq!(report["health"]["mayStop"], 0);
+            // The founder knows nothing of the others.
+            let is_split = report["problems"].to_string().contains("split into separate clusters");
+            assert_eq!(is_split, given != &ports[2..], "{report:#}");
+        }
+    });
+}
+
+#[test]
+fn a_member_that_was_restored_from_an_older_snapshot_differs_without_a_hash() {
+    // Quorate would not let such a member join.
+    let Some(etcd) = etcd("3.7.5") else { return };
+    with_own_cluster(async {
+        let mut cluster = start(Some(&etcd), 3, &[]).await;
+        let ports = cluster.client_ports();
+        let [older, newer] = ["older", "newer"].map(|name| cluster.path().join(name));
+        for file in [&older, &newer] {
+            must(&ports[..1], "put k v");
+            must(&ports[..1], &format!("snapshot save {}", file.display()));
+        }
+        (0..3).for_each(|node| cluster.kill(node));
+        for (node, file) in [&newer, &newer, &older].into_iter().enumerate() {
+            restore(&cluster, node, file);
+            cluster.run(node);
+        }
+        cluster.wait_ready().await;
+        let report = wait_for_problem(&ports, "--hash", "Members hold different data: m2");
+        assert!(!report.to_string().contains("hashes are equal"), "{report:#}");
+        assert!(!ctl(&ports, "ok-to-stop m0", "").status.success());
+    });
+}
+
+#[test]
+fn what_is_unknown_has_its_own_last_line_and_fails_only_with_strict() {
+    let Some(etcd) = etcd("3.5.18") else { return };
+    with_own_cluster(async {
+        let metrics = format!("http://{}", free_address());
+        let http = format!("--listen-client-http-urls=http://{}", free_address());
+        let flags = [&*http, &format!("--listen-metrics-urls={metrics}")];
+        let options = Options { binary: Some(etcd), ..Options::default() }.with(&flags);
+        let cluster = Cluster::start(Program::Quorate, 1, options).await;
+        let ports = &cluster.client_ports();
+        let blind = must(ports, "doctor");
+        assert!(blind.lines().last().unwrap().starts_with("UNKNOWN"), "{blind}");
+        let strict = ctl(ports, "doctor --strict", "");
+        assert!(strict.status.code() == Some(1) && flowed(&strict).contains("--metrics-urls"));
+        let seeing = must(ports, &format!("doctor --strict --metrics-urls={metrics}"));
+        assert!(seeing.ends_with("are proved. No member may stop.\n"), "{seeing}");
+    });
+}
+
+#[test]
+fn a_learner_that_is_left_alone_is_a_way_to_recover() {
+    with_own_cluster(async {
+        let mut cluster = start(None, 1, &[]).await;
+        let learner = cluster.place_joining(&[0]);
+        cluster.client(0).member_add(&cluster.members[learner].peer_url, true).await.unwrap();
+        cluster.run_until(learner, "ready to serve client requests").await;
+        let notes = doctor(&cluster.client_ports(), "")["notes"].to_string();
+        assert!(notes.contains("m0 would found a second cluster"), "{notes}");
+        cluster.kill(0);
+        wait_for_problem(&cluster.client_ports(), "", "utl snapshot restore");
+        cluster.kill(learner);
+        cluster.members[learner].args.push("--force-new-cluster".to_owned());
+        assert!(cluster.refused(learner).await.1.contains("utl snapshot restore"));
     });
 }

@@ -2,13 +2,11 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::Command;
 use std::time::Duration;
 
 use super::doctor::doctor;
-use super::{ROOT, ctl, enable_auth, etcd, must, start, wait_for_version};
+use super::{ROOT, ctl, enable_auth, etcd, must, restore, start, wait_for_version};
 use crate::faults::cluster::takeover::exchange;
-use crate::kit::process::BINARY;
 use crate::kit::record::{Load, Recorder};
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::scenario::{page, with_own_cluster};
@@ -111,7 +109,7 @@ async fn swap(cluster: &mut Cluster, node: usize, flags: &[&str]) {
 }
 
 #[test]
-fn dropping_the_flag_ends_the_hold_and_so_does_a_restore() {
+fn dropping_the_flag_ends_the_hold_and_a_restore_does_not() {
     let Some(etcd) = etcd("3.6.14") else { return };
     with_own_cluster(async {
         let mut cluster = start(Some(&etcd), 1, &[]).await;
@@ -132,15 +130,54 @@ fn dropping_the_flag_ends_the_hold_and_so_does_a_restore() {
         wait_for_version(&cluster, 0, |version| version == "3.6").await;
         assert_eq!(doctor(&ports, "")["wayBack"]["open"], true);
 
-        cluster.members[0].data = cluster.path().join("restored");
-        let mut restore = Command::new(BINARY);
-        restore
-            .args(["utl", "snapshot", "restore", "--data-dir"])
-            .args([&cluster.members[0].data, &saved]);
-        assert!(launcher::run(restore, "").status.success());
-        swap(&mut cluster, 0, &[HOLD]).await;
+        cluster.kill(0);
+        restore(&cluster, 0, &saved);
+        cluster.members[0].args = vec![HOLD.to_owned()];
+        cluster.run(0);
+        cluster.wait_ready().await;
+        tokio::time::sleep(VERSION_CHECK).await;
+        let way_back = &doctor(&ports, "")["wayBack"];
+        assert_eq!((&way_back["open"], &way_back["clusterVersion"]), (&true.into(), &"3.6".into()));
+        cluster.kill(0);
+        cluster.members[0].args.clear();
+        cluster.members[0].binary = Some(etcd);
+        cluster.run(0);
+        cluster.wait_ready().await;
+
+        cluster.kill(0);
+        restore(&cluster, 0, &saved);
+        cluster.members[0].binary = None;
+        cluster.run(0);
+        cluster.wait_ready().await;
         wait_for_version(&cluster, 0, |version| version == "3.7").await;
-        assert!(cluster.members[0].log_text().contains("finds no cluster version"));
+    });
+}
+
+#[test]
+fn a_misspelled_hold_counts_and_no_advice_ends_the_way_back() {
+    let Some(etcd) = etcd("3.5.18") else { return };
+    with_own_cluster(async {
+        let mut cluster = start(Some(&etcd), 1, &[]).await;
+        cluster.members[0].env.push(("ETCD_HOLD_CLUSTER_VERSION", "true".into()));
+        swap(&mut cluster, 0, &["--experimental-initial-corrupt-check=true"]).await;
+        tokio::time::sleep(VERSION_CHECK).await;
+        assert_eq!(doctor(&cluster.client_ports(), "")["wayBack"]["clusterVersion"], "3.5");
+        let log = cluster.members[0].log_text();
+        assert!(log.contains("is misspelled") && log.contains("until the move from etcd"), "{log}");
+    });
+}
+
+#[test]
+fn v2_keys_keep_etcd_3_7_from_taking_the_data_back() {
+    let Some(etcd) = etcd("3.5.18") else { return };
+    with_own_cluster(async {
+        let mut cluster = start(Some(&etcd), 1, &["--enable-v2"]).await;
+        super::rehearse::set_v2_key(cluster.client_ports()[0]);
+        swap(&mut cluster, 0, &[]).await;
+        launcher::wait_for("the v2 keys", || {
+            let text = doctor(&cluster.client_ports(), "")["wayBack"].to_string();
+            if text.contains("keys of the v2 API") { Ok(()) } else { Err(text) }
+        });
     });
 }
 

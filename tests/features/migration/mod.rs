@@ -1,8 +1,9 @@
 //! The move from etcd and back: `ctl doctor`, `quorate rehearse` and `--hold-cluster-version`.
 
-mod doctor;
+pub mod doctor;
 mod hold;
 mod rehearse;
+mod remedies;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -17,7 +18,7 @@ use crate::kit::rig::program::Program;
 const ROOT: &str = "--user=root:secret";
 
 /// Returns the server of a release, or records a skip.
-fn etcd(version: &str) -> Option<PathBuf> {
+pub fn etcd(version: &str) -> Option<PathBuf> {
     match version {
         "3.4" => needs::Need::Etcd34.is_met().then(crate::kit::tools::etcd),
         _ => release(version).map(|folder| folder.join("etcd")),
@@ -25,7 +26,7 @@ fn etcd(version: &str) -> Option<PathBuf> {
 }
 
 /// Starts members of `etcd`, or else of Quorate, and waits until they have their cluster version.
-async fn start(etcd: Option<&Path>, members: usize, flags: &[&str]) -> Cluster {
+pub async fn start(etcd: Option<&Path>, members: usize, flags: &[&str]) -> Cluster {
     let options =
         Options { binary: etcd.map(Path::to_owned), is_direct: true, ..Options::default() };
     let options = options.with(&["--bcrypt-cost=4"]).with(flags);
@@ -45,13 +46,13 @@ async fn wait_for_version(cluster: &Cluster, node: usize, is_wanted: impl Fn(&st
     .await;
 }
 
-fn endpoints(ports: &[u16]) -> String {
+pub fn endpoints(ports: &[u16]) -> String {
     let addresses = Vec::from_iter(ports.iter().map(|port| format!("127.0.0.1:{port}")));
     format!("--endpoints={}", addresses.join(","))
 }
 
 /// Runs `quorate ctl` with the words of `line`.
-fn ctl(ports: &[u16], line: &str, input: &str) -> Output {
+pub fn ctl(ports: &[u16], line: &str, input: &str) -> Output {
     let mut command = Command::new(BINARY);
     command.env_clear().args([
         "ctl",
@@ -63,13 +64,31 @@ fn ctl(ports: &[u16], line: &str, input: &str) -> Output {
     launcher::run(command, input)
 }
 
-fn must(ports: &[u16], line: &str) -> String {
+pub fn must(ports: &[u16], line: &str) -> String {
     let output = ctl(ports, line, "");
     assert!(output.status.success(), "{line}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn enable_auth(ports: &[u16]) {
+/// Restores `snapshot` in place of the directory of the stopped member `node`.
+pub fn restore(cluster: &Cluster, node: usize, snapshot: &Path) {
+    let member = &cluster.members[node];
+    std::fs::remove_dir_all(&member.data).unwrap();
+    let mut command = Command::new(BINARY);
+    command.args(["utl", "snapshot", "restore", "--data-dir"]).arg(&member.data).arg(snapshot);
+    command.args(["--name", &member.name, "--initial-cluster", &member.initial_cluster]);
+    command.args(["--initial-advertise-peer-urls", &member.peer_url]);
+    command.args(["--initial-cluster-token", &member.token]);
+    let output = launcher::run(command, "");
+    assert!(output.status.success(), "{output:?}");
+}
+
+/// The standard output, without the line breaks that depend on the width.
+fn flowed(output: &Output) -> String {
+    Vec::from_iter(String::from_utf8_lossy(&output.stdout).split_whitespace()).join(" ")
+}
+
+pub fn enable_auth(ports: &[u16]) {
     for line in
         ["user add root:secret", "role add root", "user grant-role root root", "auth enable"]
     {

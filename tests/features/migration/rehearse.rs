@@ -1,7 +1,7 @@
 //! `quorate rehearse` beside real etcd members.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
@@ -277,6 +277,93 @@ fn settings_are_judged_but_not_used() {
     });
 }
 
+pub fn set_v2_key(port: u16) {
+    let mut set = Command::new(BINARY);
+    let at = format!("--endpoints=http://127.0.0.1:{port}");
+    set.env("ETCDCTL_API", "2").args(["ctl", &at, "set", "k", "v"]);
+    assert!(launcher::run(set, "").status.success());
+}
+
+/// Rehearses with nothing but the member's own flags, and `more` behind them.
+fn with_flags(cluster: &Cluster, args: &[&str], more: &[&str]) -> Rehearsal {
+    let flags = member_flags(cluster);
+    let flags = Vec::from_iter(flags.iter().map(String::as_str));
+    Rehearsal::start(cluster, &[args, &["--"], &flags, more].concat())
+}
+
+#[test]
+fn a_cluster_with_only_v2_writes_passes_at_the_endpoint_of_its_settings() {
+    let Some(etcd) = etcd("3.5.18") else { return };
+    with_own_cluster(async {
+        let cluster = start(Some(&etcd), 1, &["--enable-v2"]).await;
+        let port = cluster.client_ports()[0];
+        let binary = flag("etcd", &etcd);
+        let mut rehearsal = with_flags(&cluster, &[&binary, "--duration=1s", "--strict"], &[]);
+        wait_for("the end", || {
+            set_v2_key(port);
+            rehearsal.process.ended().ok_or_else(String::new)
+        });
+        assert_step(&rehearsal.report("passed"), "traffic", "passed", "v2 requests");
+    });
+}
+
+#[test]
+fn wrong_inputs_do_not_pass() {
+    let (Some(etcd), Some(newer)) = (etcd("3.5.18"), etcd("3.7.5")) else { return };
+    with_own_cluster(async {
+        let (cluster, _) = with_snapshot(&etcd).await;
+        let at = endpoints(&cluster.client_ports());
+        let quick = [&*at, "--duration=0s"];
+        let foreign = "not the settings of the running member";
+        let runs = [
+            (with_flags(&cluster, &quick, &["--name=other"]), foreign),
+            (Rehearsal::start(&cluster, &[&at, "--", "--log-level=info"]), foreign),
+            (with_flags(&cluster, &quick, &["--log-outputs=/nonexistent/log"]), "/nonexistent"),
+        ];
+        for (run, why) in runs {
+            assert_step(&run.report("failed"), "settings", "failed", why);
+        }
+        let link = cluster.path().join("etcd");
+        std::os::unix::fs::symlink(BINARY, &link).unwrap();
+        for (binary, why) in [(&newer, "3.7"), (&link, "Quorate")] {
+            let run = with_flags(&cluster, &[&at, "--duration=0s", &flag("etcd", binary)], &[]);
+            assert_step(&run.report("incomplete"), "wayBack", "not_made", why);
+        }
+
+        let wal = cluster.members[0].data.join("member/wal/0000000000000000-0000000000000000.wal");
+        (0..3).for_each(|_| drop(must(&cluster.client_ports(), "put later 1")));
+        let value = fs::read(&wal).unwrap().windows(7).position(|it| it == b"crimson").unwrap();
+        let file = fs::File::options().write(true).open(&wal).unwrap();
+        file.write_all_at(b"magenta", value as u64).unwrap();
+        assert_step(&with_flags(&cluster, &quick, &[]).report("failed"), "files", "failed", ".wal");
+
+        enable_auth(&cluster.client_ports());
+        let output = with_flags(&cluster, &quick, &[]).output();
+        assert!(String::from_utf8_lossy(&output.stderr).contains("--user"), "{output:?}");
+    });
+}
+
+#[test]
+fn certificates_that_open_connections_have_outlived_fail() {
+    let Some(etcd) = etcd("3.5.18") else { return };
+    with_own_cluster(async {
+        let deck = Deck::new();
+        let cluster = crate::features::maintenance::with_peer_tls(&deck, Some(&etcd), 2).await;
+        let good = Leaf::named("127.0.0.1");
+        let (nameless, expired) = (good.clone().with_names(&[], &[]), good.clone().expired());
+        for (name, leaf, why) in [
+            ("m0", &nameless, "no name at all"),
+            ("m0", &expired, "expired"),
+            ("m1", &nameless, "could not connect to m1"),
+        ] {
+            deck.write(&deck.signer.issue(leaf), name);
+            let report = with_flags(&cluster, &["--duration=0s"], &[]).report("failed");
+            assert_step(&report, "settings", "failed", why);
+            deck.write(&deck.signer.issue(&good), name);
+        }
+    });
+}
+
 #[test]
 fn a_step_that_was_not_made_has_not_passed() {
     let Some(etcd) = etcd("3.5.18") else { return };
@@ -290,19 +377,13 @@ fn a_step_that_was_not_made_has_not_passed() {
         }
         assert_step(&report, "cost", "passed", "");
 
-        let mut set = Command::new(BINARY);
-        set.env("ETCDCTL_API", "2").args([
-            "ctl",
-            &format!("--endpoints=http://127.0.0.1:{port}"),
-            "set",
-            "k",
-            "v",
-        ]);
-        assert!(launcher::run(set, "").status.success());
         let on = |dir| Rehearsal::start(&cluster, &[&at, "--duration=0s", &flag("data-dir", dir)]);
+        assert_step(&on(data).report("incomplete"), "traffic", "not_made", "no change");
+        set_v2_key(port);
         let report = on(data).report("incomplete");
-        assert_step(&report, "v2Keys", "not_made", "the member has 1");
-        assert_step(&report, "traffic", "not_made", "no change");
+        assert_step(&report, "v2Keys", "passed", "1 keys and directories are equal");
+        let strict = Rehearsal::start(&cluster, &[&at, "--strict"]).output();
+        assert_eq!(strict.status.code(), Some(1), "{strict:?}");
 
         let purged = cluster.path().join("purged");
         let segment = |dir: &Path, n: u64| dir.join(format!("member/wal/{n:016x}-{n:016x}.wal"));
@@ -313,7 +394,7 @@ fn a_step_that_was_not_made_has_not_passed() {
 }
 
 #[test]
-fn the_copy_is_private_is_removed_after_ctrl_c_and_needs_room() {
+fn the_copy_is_private_outlasts_ctrl_z_is_removed_after_ctrl_c_and_needs_room() {
     let Some(etcd) = etcd("3.5.18") else { return };
     with_own_cluster(async {
         let (cluster, file) = with_snapshot(&etcd).await;
@@ -324,8 +405,12 @@ fn the_copy_is_private_is_removed_after_ctrl_c_and_needs_room() {
             rehearsal.wait_for_copy().metadata().unwrap().permissions().mode() & 0o777,
             0o700
         );
-        rehearsal.process.signal(Signal::SIGINT);
+        // A suspended process would not end.
+        for signal in [Signal::SIGTSTP, Signal::SIGTTIN, Signal::SIGTTOU, Signal::SIGINT] {
+            rehearsal.process.signal(signal);
+        }
         let output = rehearsal.output();
+        assert!(String::from_utf8_lossy(&output.stderr).contains("cannot be suspended"));
         assert_eq!((output.status.code(), output.stdout.len()), (Some(130), 0), "{output:?}");
 
         fs::File::create(&file).unwrap().set_len(8 << 40).unwrap();

@@ -1,0 +1,34 @@
+//! Judges the running cluster by the model that `ctl doctor` uses.
+
+use quorate_console::health::{Claim, Cluster, Verdict};
+
+use crate::report::{Stop, failed, not_made};
+
+pub fn check(cluster: &Cluster) -> Result<String, Stop> {
+    let doubts = |wanted| {
+        let doubts = cluster.health.doubts().filter(|(proof, _)| proof.verdict == wanted);
+        // etcd never tells that. The step Settings makes this member's handshakes itself.
+        let doubts =
+            doubts.filter(|(it, _)| (it.claim, wanted) != (Claim::Certificates, Verdict::Unknown));
+        Vec::from_iter(doubts.map(|(_, text)| text))
+    };
+    let (refuted, unknown) = (doubts(Verdict::Refuted), doubts(Verdict::Unknown));
+    if !refuted.is_empty() {
+        return Err(failed(format!("{}. `quorate ctl doctor` has advice", refuted.join("; "))));
+    }
+    if let Some(first) = unknown.first() {
+        let notes = cluster
+            .members
+            .iter()
+            .filter(|it| it.program().is_some())
+            .find_map(|it| it.note.as_ref());
+        return Err(not_made(
+            notes.map_or_else(|| first.clone(), |note| format!("{first}: {note}")),
+        ));
+    }
+    Ok(match cluster.health.may_stop {
+        0 => "all members are sound, but with so few voters the cluster stops during a swap"
+            .to_owned(),
+        count => format!("all members are sound and connected, and {count} may stop"),
+    })
+}
