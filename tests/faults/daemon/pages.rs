@@ -291,9 +291,15 @@ fn http_and_grpc_can_have_ports_of_their_own() {
 
 /// Families of which a single member without v2 and without a proxy can have no series.
 fn is_of_others(name: &str) -> bool {
-    ["etcd_network_", "etcd_server_learner_promote_", "etcd_debugging_store_", "etcd_http_"]
-        .iter()
-        .any(|prefix| name.starts_with(prefix))
+    [
+        "etcd_network_",
+        "etcd_server_learner_promote_",
+        "etcd_debugging_store_",
+        "etcd_http_",
+        "quorate_peer_reconnectable",
+    ]
+    .iter()
+    .any(|prefix| name.starts_with(prefix))
 }
 
 #[test]

@@ -110,7 +110,7 @@ fn it_stops_at_the_first_failure_and_goes_on_from_there() {
         let hung = ["member", "roll", BRIEF, "--wait=5s", "--", "sleep", "8"];
         Ctl::start(&cluster, &hung).fails("still runs after 5s").await;
 
-        let impatient = [BRIEF, "--wait=5s", "--command-timeout=2s"];
+        let impatient = [BRIEF, "--wait=5s"];
         let (idle, _) = roll(&mut cluster, &impatient, async |_, _| {}).await;
         idle.fails("still runs its old process").await;
 

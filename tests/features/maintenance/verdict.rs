@@ -3,7 +3,6 @@
 //! `VERDICT_STATES` states are tried from `VERDICT_SEED` on, `VERDICT_AT_ONCE` at a time.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
 
 use pki::{Authority, Leaf};
 use seeded::Random;
@@ -85,7 +84,7 @@ async fn restart(cluster: &mut Cluster, node: Node, restored: &mut Vec<Node>) {
     if restored.extract_if(.., |it| *it == node).count() > 0 {
         std::fs::remove_dir_all(&cluster.members[node].data).unwrap();
     }
-    cluster.writable_after(&cluster.running(), Instant::now()).await;
+    cluster.by_any("a write", |client| async move { client.put("!written", "").await }).await;
     cluster.run(node);
     cluster.wait_serving(node).await;
 }

@@ -14,7 +14,10 @@ async fn fill_with_history(cluster: &Cluster) {
     cluster.client(0).put("/quiet/key", vec![0; 300_000]).await.unwrap();
     let mut values = (0..=u8::MAX).map(|byte| vec![byte; 100_000]);
     while cluster.client(0).put("/busy/key", values.next().unwrap()).await.is_ok() {}
-    super::doctor::wait_for_problem(&cluster.client_ports(), "", "has no space");
+    // Quorate's gauge of its size is up to a second old.
+    for problem in ["has no space", "% of its space quota"] {
+        super::doctor::wait_for_problem(&cluster.client_ports(), "", problem);
+    }
 }
 
 /// Runs the commands of the report. Returns the word behind `quorate ctl` of each.
@@ -49,7 +52,6 @@ fn history_is_shown_by_prefix_and_compacted() {
 
         assert_eq!(follow_doctor(&ports), ["du", "compaction", "alarm"]);
         cluster.client(0).put("/busy/key", vec![0; 100_000]).await.unwrap();
-        // The member measures its size in the background.
         launcher::wait_for("room in the quota", || {
             let output = ctl(&ports, "doctor --strict", "");
             if output.status.success() { Ok(()) } else { Err(super::flowed(&output)) }

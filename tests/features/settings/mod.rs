@@ -1,5 +1,6 @@
 //! Command lines and configuration files as etcd's users write them.
 
+mod hold;
 mod loader;
 mod programs;
 mod renamed;

@@ -1,0 +1,36 @@
+//! Other spellings of `--hold-cluster-version`.
+
+use super::loader::{Answer, file, load, served};
+
+/// Whether the version is held, and whether a warning names a misspelling.
+fn outcome(answer: Answer) -> (bool, bool) {
+    let (config, _) = served(answer);
+    let extra = config.extra();
+    (extra.hold_cluster_version, extra.warnings.iter().any(|it| it.contains("is misspelled")))
+}
+
+#[test]
+fn a_setting_that_differs_in_prefix_case_or_separators_counts_with_a_warning() {
+    for name in [
+        "ETCD_HOLD_CLUSTER_VERSION",
+        "ETCD_EXPERIMENTAL_HOLD_CLUSTER_VERSION",
+        "QUORATE_HOLD_CLUSTERVERSION",
+        "quorate_hold_cluster_version",
+        "HOLD_CLUSTER_VERSION",
+    ] {
+        assert_eq!(outcome(load(&[], &[(name, "true")])), (true, true), "{name}");
+        assert_eq!(outcome(load(&[], &[(name, "false")])), (false, true), "{name}");
+    }
+    for flag in ["--hold_cluster_version", "--experimental-hold-cluster-version=true"] {
+        assert_eq!(outcome(load(&[flag], &[])), (true, true), "{flag}");
+    }
+    for text in ["hold_cluster_version: true", "quorate: {holdClusterVersion: true}"] {
+        assert_eq!(outcome(file(text)), (true, true), "{text}");
+    }
+}
+
+#[test]
+fn the_right_spelling_has_no_warning_and_another_word_does_not_count() {
+    assert_eq!(outcome(load(&[], &[("QUORATE_HOLD_CLUSTER_VERSION", "true")])), (true, false));
+    assert_eq!(outcome(load(&[], &[("NO_HOLD_CLUSTER_VERSION", "true")])), (false, false));
+}
