@@ -65,11 +65,13 @@ struct Health {
     /// Seconds that the peer's clock is ahead.
     drift: f64,
     probed: bool,
+    has_failed_twice: bool,
 }
 
 impl Health {
     fn record(&mut self, result: Result<(Duration, f64), String>) {
         self.probed = true;
+        self.has_failed_twice = self.error.is_some() && result.is_err();
         match result {
             Ok((round_trip, drift)) => {
                 let seconds = round_trip.as_secs_f64();
@@ -79,6 +81,11 @@ impl Health {
             }
             Err(error) => self.error = Some(error),
         }
+    }
+
+    /// `None` after a single failure, which a busy machine causes too.
+    fn is_reconnectable(&self) -> Option<bool> {
+        (self.error.is_none() || self.has_failed_twice).then_some(self.error.is_none())
     }
 }
 
@@ -108,7 +115,9 @@ impl Prober {
                         Err(_) => Err(format!("no answer within {EVERY:?}")),
                     });
                     if self.tests_handshakes() {
-                        self.metrics.reconnectable.set(f64::from(u8::from(health.error.is_none())));
+                        if let Some(is_reconnectable) = health.is_reconnectable() {
+                            self.metrics.reconnectable.set(f64::from(u8::from(is_reconnectable)));
+                        }
                         if health.error.is_some() {
                             pace.reset_after(RETRY);
                         }
@@ -219,5 +228,15 @@ mod tests {
         health.record(Ok((Duration::from_secs(1), 2.0)));
         assert!(health.error.is_none() && (health.smoothed - 1.0).abs() < 1e-9);
         assert!(health.drift > 1.0);
+    }
+
+    #[test]
+    fn only_a_second_failure_in_a_row_refutes_a_reconnect() {
+        let mut health = Health::default();
+        let verdicts = [true, false, true, false, false, true].map(|is_answered| {
+            health.record(if is_answered { Ok((Duration::ZERO, 0.0)) } else { Err(String::new()) });
+            health.is_reconnectable()
+        });
+        assert_eq!(verdicts, [Some(true), None, Some(true), None, Some(false), Some(true)]);
     }
 }
