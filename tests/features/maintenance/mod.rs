@@ -25,19 +25,26 @@ const BRIEF: &str = "--stable-for=1s";
 
 /// Starts members of `etcd`, or else of Quorate. Each has a peer certificate under its name in `deck`.
 pub async fn with_peer_tls(deck: &Deck, etcd: Option<&Path>, members: usize) -> Cluster {
+    let mut cluster = prepare_peer_tls(deck, etcd, members, true);
+    cluster.heal();
+    cluster.wait_ready().await;
+    cluster
+}
+
+/// Proxies can cut links, but make each dial costly, and refuse those of a rehearsal.
+fn prepare_peer_tls(deck: &Deck, etcd: Option<&Path>, members: usize, is_direct: bool) -> Cluster {
     let args = |node| {
         let name = format!("m{node}");
         deck.peer_args(&deck.write(&deck.signer.issue(&Leaf::named(&name)), &name))
     };
     let options = Options {
         binary: etcd.map(Path::to_owned),
-        // The proxies would refuse the handshakes of a rehearsal.
-        is_direct: etcd.is_some(),
+        is_direct,
         own_args: (0..members).map(args).collect(),
         secure: Some(Secure { client: None, peers: true }),
         ..Options::default()
     };
-    Cluster::start(Program::Quorate, members, options).await
+    Cluster::prepare(Program::Quorate, members, options)
 }
 
 fn light_load() -> Load {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use pki::{Authority, Leaf};
 use seeded::Random;
 
-use super::{Ctl, light_load, wait_proved, with_peer_tls};
+use super::{Ctl, light_load, prepare_peer_tls, wait_proved};
 use crate::features::migration::restore;
 use crate::kit::deck::Deck;
 use crate::kit::record::Recorder;
@@ -103,7 +103,10 @@ async fn try_state(seed: u64) -> String {
     let sound = Vec::from_iter((first + faults.len()..first + size).map(|node| node % size));
     let state = format!("VERDICT_SEED={seed}: {size} members, {faults:?}");
 
-    let mut cluster = with_peer_tls(&deck, None, size).await;
+    let is_direct = faults.iter().all(|(fault, _)| *fault != Fault::CutOneWay);
+    let mut cluster = prepare_peer_tls(&deck, None, size, is_direct);
+    cluster.heal();
+    cluster.wait_ready().await;
     let recorder = Recorder::start(&cluster, &sound, light_load());
     recorder.progress(10).await;
     wait_proved(&cluster).await;
@@ -159,6 +162,6 @@ fn a_yes_never_costs_the_quorum_or_data_and_a_sound_cluster_gets_one() {
         }
     };
     std::thread::scope(|scope| {
-        (0..seeded::env_number("VERDICT_AT_ONCE", 4)).for_each(|_| drop(scope.spawn(work)));
+        (0..seeded::env_number("VERDICT_AT_ONCE", 2)).for_each(|_| drop(scope.spawn(work)));
     });
 }

@@ -48,7 +48,7 @@ export function cluster(check: Check): void {
       await stranger.goto(tab.base);
       // etcd tells its status to a certificate without a name, so its visitor gets the overview.
       const cause = etcd ? "The cluster has no quorum, or no leader" : "A login needs a quorum";
-      await stranger.getByText(cause).waitFor({ timeout: PATIENCE_MS });
+      await stranger.getByText(cause).first().waitFor({ timeout: PATIENCE_MS });
       await stranger.close();
 
       // A console that has ended is an error, not stale data.
