@@ -65,13 +65,18 @@ pub fn print_lines(lines: &[String]) -> Result<(), Failure> {
     let terminal = console::Term::stdout();
     let width = terminal.size_checked().filter(|_| terminal.is_term()).map(|(_, it)| it.into());
     lines.iter().try_for_each(|text| {
-        let text = text.replace(char::is_control, " ");
+        let text = printable(text);
         // A command has to stay whole, so that it can be pasted.
         match width.filter(|_| !text.trim_start().starts_with("$ ")) {
             Some(width) => line(wrapped(&text, width)),
             None => line(text),
         }
     })
+}
+
+/// The text of a server, which must not steer the terminal.
+pub(crate) fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
 }
 
 /// Breaks `text` between words. Further lines begin below its last column of text.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Dialer, Endpoint, Options, Stream, methods, v2};
 use quorate_config::DEFAULT_QUOTA_BYTES;
+use quorate_console::doctor::GRACE;
 use quorate_console::health::Cluster;
 use quorate_console::standalone;
 use quorate_ctl::program::Failure;
@@ -22,8 +23,6 @@ use crate::settings::{Settings, address};
 
 /// The time for a call that reads all data.
 const COSTLY_TIMEOUT: Duration = Duration::from_secs(300);
-/// The time that members have to agree, as in `ctl doctor`.
-const GRACE: Duration = Duration::from_secs(3);
 const SIZE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The most memory for events that wait for the replay.
 pub const BACKLOG_BYTES: usize = 256 << 20;

@@ -21,7 +21,7 @@ use crate::host::Visitor;
 
 const PREFIXES_SHOWN: usize = 10;
 /// The time that members have to agree: an election, or the dial to a peer that has just started.
-const GRACE: Duration = Duration::from_secs(3);
+pub const GRACE: Duration = Duration::from_secs(3);
 
 /// The costly checks that were asked for.
 #[derive(Clone, Copy)]

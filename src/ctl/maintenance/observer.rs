@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
+use quorate_console::doctor::GRACE;
 use quorate_console::health::{Answer, Claim, Cluster, Goal, State, Verdict, Window};
 use quorate_console::standalone::{NoSurvey, Target};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -12,6 +13,7 @@ use super::refusal;
 use crate::failure::{Exit, Failure};
 use crate::globals::Globals;
 use crate::output::tell;
+use crate::program::printable;
 use crate::survey::{self, MetricsUrls};
 use crate::values::{GoDuration, duration};
 
@@ -19,8 +21,6 @@ const PERIOD_MIN: Duration = Duration::from_millis(100);
 const PERIOD_MAX: Duration = Duration::from_secs(1);
 /// The least time between two lines about the same wait.
 const TELL_EVERY: Duration = Duration::from_secs(5);
-/// How long members may disagree before a single survey counts.
-const GRACE: Duration = Duration::from_secs(3);
 
 #[derive(Args, Debug)]
 pub struct ObserverArgs {
@@ -51,11 +51,6 @@ impl Unmet {
     pub fn into_failure(self, what: &str, limit: Duration) -> Failure {
         refusal(format!("{what} after {}: {}", GoDuration::from(limit), self.0.join("; ")))
     }
-}
-
-/// The text of a server, which must not steer the terminal.
-fn printable(text: &str) -> String {
-    text.replace(char::is_control, " ")
 }
 
 impl Observer {
