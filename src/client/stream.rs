@@ -52,8 +52,14 @@ impl<Q, R> Stream<Q, R> {
     }
 
     /// Ends the direction to the server.
-    pub fn finish(&mut self) -> Result<(), CallError> {
-        Ok(self.send.send_data(Bytes::new(), true)?)
+    pub fn finish(&mut self) {
+        self.end_with(Bytes::new());
+    }
+
+    /// A server may send its whole answer and close the stream without waiting for this frame. So a
+    /// failure here says nothing about the call, whose outcome [`Stream::next`] returns.
+    fn end_with(&mut self, frame: Bytes) {
+        self.send.send_data(frame, true).ok();
     }
 
     /// The bytes of the next message.
@@ -111,6 +117,11 @@ impl<Q: Message, R: Message + Default> Stream<Q, R> {
     /// [`Stream::send`] with a message of the generated type.
     pub fn send_message(&mut self, message: &Q) -> Result<(), CallError> {
         self.send(encoded(message))
+    }
+
+    /// Sends the only request of a call whose response is a stream.
+    pub fn send_only(&mut self, message: &Q) {
+        self.end_with(encoded(message));
     }
 
     /// The next message; `None` when the server has ended the stream with the status OK.

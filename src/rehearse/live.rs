@@ -195,8 +195,7 @@ impl Live<'_> {
         let limit = if quota > before { before.midpoint(quota) } else { u64::MAX };
         let mut stream =
             self.context.wait(self.timeout, self.client.stream(methods::SNAPSHOT))??;
-        stream.send_message(&pb::SnapshotRequest {})?;
-        stream.finish()?;
+        stream.send_only(&pb::SnapshotRequest {});
         let mut checked = Instant::now();
         while let Some(part) = self.context.wait(COSTLY_TIMEOUT, stream.message())?? {
             if checked.elapsed() >= SIZE_CHECK_INTERVAL {

@@ -103,3 +103,20 @@ async fn writes_go_on_when_a_server_ends_its_connection_in_order() {
         drop(watch);
     }
 }
+
+#[tokio::test]
+async fn an_answer_counts_although_the_server_closed_the_stream_before_the_request_ended() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = listener.local_addr().unwrap().to_string().parse().unwrap();
+    tokio::spawn(serve_watches(listener, Arc::default()));
+    let client = Client::new(Dialer::new(Options::default()).unwrap(), vec![endpoint]);
+    let mut stream = client.stream(methods::SNAPSHOT).await.unwrap();
+    // The answers to two later calls show that the stream's reset has arrived.
+    for _ in 0..2 {
+        client.call(methods::PUT, &put()).await.unwrap();
+    }
+    assert!(stream.send_message(&pb::SnapshotRequest {}).is_err());
+    stream.send_only(&pb::SnapshotRequest {});
+    assert!(stream.message().await.unwrap().is_some());
+    assert!(stream.message().await.unwrap().is_none());
+}

@@ -231,7 +231,7 @@ async fn a_stream_carries_messages_until_the_server_ends_it() {
     let client = client(Options::default(), &[&server]);
     let mut stream = client.stream(methods::SNAPSHOT).await.unwrap();
     stream.send_message(&pb::SnapshotRequest {}).unwrap();
-    stream.finish().unwrap();
+    stream.finish();
     let mut blobs = Vec::new();
     while let Some(part) = stream.message().await.unwrap() {
         blobs.push(part.blob);

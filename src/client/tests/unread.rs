@@ -33,7 +33,7 @@ async fn streams_for_slow_readers_do_not_hold_up_each_other() {
     }
     let mut stream = client.stream(methods::SNAPSHOT).await.unwrap();
     stream.send_message(&pb::SnapshotRequest {}).unwrap();
-    stream.finish().unwrap();
+    stream.finish();
     let read = tokio::time::timeout(Duration::from_secs(20), stream.message()).await;
     assert_eq!(read.unwrap().unwrap().unwrap().blob.len(), 9 << 20);
 }

@@ -165,8 +165,7 @@ async fn streamed(
     request: &pb::RangeRequest,
 ) -> Result<pb::RangeResponse, Failure> {
     let mut stream = session.stream(methods::RANGE_STREAM).await?;
-    stream.send_message(request)?;
-    stream.finish()?;
+    stream.send_only(request);
     let mut whole = pb::RangeResponse::default();
     while let Some(part) = stream.message().await? {
         let Some(part) = part.range_response else { continue };

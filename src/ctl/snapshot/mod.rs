@@ -88,8 +88,7 @@ async fn begin(
         let session = access.session(std::slice::from_ref(server), Wait::Reach(patience))?;
         let first = async {
             let mut stream = session.stream(methods::SNAPSHOT).await?;
-            stream.send_message(&pb::SnapshotRequest {})?;
-            stream.finish()?;
+            stream.send_only(&pb::SnapshotRequest {});
             let first = stream.message().await?;
             let first = first.ok_or_else(|| incomplete("the server has sent nothing"))?;
             Ok::<_, Failure>((stream, first))

@@ -165,7 +165,7 @@ async fn a_stream_that_a_member_refuses_at_once_goes_to_another() {
     members.iter().for_each(|member| member.0.may_answer.add_permits(1));
     let mut stream = client.stream(methods::SNAPSHOT).await.unwrap();
     stream.send_message(&pb::SnapshotRequest {}).unwrap();
-    stream.finish().unwrap();
+    stream.finish();
     let reply = timeout(PATIENCE, stream.message()).await.unwrap().unwrap();
     assert_eq!(reply.unwrap().blob, "b");
 }
