@@ -58,6 +58,7 @@ fn a_test_does_not_see_the_settings_of_a_real_member() {
 fn a_failure_comes_with_the_command_that_repeats_it() {
     let (passes, text) = summary("fails", &[CHILD], &[]);
     assert!(!passes && text.starts_with("Tests: 0 passed, 1 failed"), "{text}");
+    assert!(text.contains("\n  | it fails\n"), "{text}");
     assert!(text.contains(&format!("\n  cargo test --test core -- --exact {CHILD}  #")), "{text}");
     let (passes, text) = summary("crashes", &[CHILD], &[]);
     assert!(!passes && text.ends_with("--test core  # quorate ended with status 3"), "{text}");
