@@ -29,6 +29,8 @@ type member struct {
 	binary, version             string   // version is the output of --version
 	listenPeerURL               string   // differs from peerURL behind a relay
 	ownFlags                    []string // of the scenario
+	volume                      string   // where its own file system is mounted, if it has one
+	syncs                       syncGate // used with the setting sync
 	*process                             // the latest
 }
 
@@ -77,6 +79,7 @@ func (r *run) startCluster() {
 			<-p.ended
 		}
 		for _, m := range r.members {
+			m.removeVolume()
 			check(os.RemoveAll(m.dir))
 		}
 		for _, socket := range r.reserved {
@@ -86,6 +89,7 @@ func (r *run) startCluster() {
 	})
 	check(os.Mkdir(r.file(sharedDir), 0o700))
 	r.addMembers(r.settings["members"])
+	r.mountVolumes()
 	for _, m := range r.members {
 		m.ownFlags = append(r.churnFlags(), r.soakFlags(m)...)
 		r.start(m, "new")
@@ -120,7 +124,14 @@ func (r *run) addMembers(count int) {
 }
 
 func (r *run) start(m *member, clusterState string) {
-	m.process = r.spawn(m.name, false, append([]string{m.binary, "--initial-cluster-state=" + clusterState}, r.flags(m)...)...)
+	spawn := func() *process {
+		return r.spawn(m.name, false, append([]string{m.binary, "--initial-cluster-state=" + clusterState}, r.flags(m)...)...)
+	}
+	if r.settings["sync"] > 0 {
+		m.process = m.syncs.guard(spawn)
+	} else {
+		m.process = spawn()
+	}
 }
 
 // identity is the flags that a member shares with a restore.
@@ -136,8 +147,10 @@ func (r *run) identity(m *member) []string {
 // flags are those of kubeadm, a larger quota, and those of -flag.
 func (r *run) flags(m *member) []string {
 	flags := append(r.identity(m), "--listen-client-urls="+m.clientURL, "--advertise-client-urls="+m.clientURL,
-		"--listen-peer-urls="+m.listenPeerURL, fmt.Sprint("--quota-backend-bytes=", max(8<<30, r.settings["mb"]*2e6)),
-		"--snapshot-count=10000")
+		"--listen-peer-urls="+m.listenPeerURL, "--snapshot-count=10000")
+	if r.settings["small"] == 0 { // disks that fill are tried with the default quota
+		flags = append(flags, fmt.Sprint("--quota-backend-bytes=", max(8<<30, r.settings["mb"]*2e6)))
+	}
 	if strings.Contains(m.version, "etcd Version: 3.5.") {
 		flags = append(flags, "--experimental-watch-progress-notify-interval=5s")
 	} else {

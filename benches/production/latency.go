@@ -89,15 +89,20 @@ func (r *run) reportOutage(all []record, began time.Time, length time.Duration) 
 			r.reportCalls(name+", from the 4th second", where(calls, func(c record) bool { return c.due.Sub(began) >= 3*time.Second }), 99)
 			r.report(name+": s until normal", secondsUntilNormal(calls, began, length))
 		}
-		longest, groups := line{name: client}, byInterval(own, began, 100*time.Millisecond)
-		for _, at := range slices.Sorted(maps.Keys(groups)) {
-			if float64(at+1)/10 > length.Seconds() {
-				break // the few calls of an incomplete interval could look like a recovery
-			}
-			longest.points = append(longest.points, point{float64(at) / 10, latencyMs(groups[at], 100), failures(groups[at]) > 0})
-		}
-		r.result.latency = append(r.result.latency, longest)
+		r.result.latency = append(r.result.latency, longestCalls(client, own, began, length))
 	}
+}
+
+// longestCalls is the line of a client in the chart.
+func longestCalls(client string, own []record, began time.Time, length time.Duration) line {
+	longest, groups := line{name: client}, byInterval(own, began, 100*time.Millisecond)
+	for _, at := range slices.Sorted(maps.Keys(groups)) {
+		if float64(at+1)/10 > length.Seconds() {
+			break // the few calls of an incomplete interval could look like a recovery
+		}
+		longest.points = append(longest.points, point{float64(at) / 10, latencyMs(groups[at], 100), failures(groups[at]) > 0})
+	}
+	return longest
 }
 
 // latencyPlots shows each server's first complete round. It returns nil for other scenarios.

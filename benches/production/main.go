@@ -29,7 +29,7 @@ var (
 	rounds   = flag.Int("rounds", 5, "runs of each scenario on each server")
 	logDir   = flag.String("logs", "", "`directory` in which the members' logs are kept")
 	svg      = flag.String("chart", "", "SVG `file` for a chart of the main results")
-	timeline = flag.String("timeline", "", "SVG `file` for the latency over time in the outage scenarios")
+	timeline = flag.String("timeline", "", "SVG `file` for the latency over time in the scenarios outage-* and disk-*")
 	extra    = memberFlags{}
 )
 
@@ -89,7 +89,7 @@ func main() {
 }
 
 func usage() {
-	fmt.Fprintln(os.Stderr, "usage: go run -C benches/production . [flags] NAME=BINARY[,BINARY]... [all | outages | SCENARIO[,setting=number]...]...")
+	fmt.Fprintln(os.Stderr, "usage: go run -C benches/production . [flags] NAME=BINARY[,BINARY]... [all | outages | disks | SCENARIO[,setting=number]...]...")
 	flag.PrintDefaults()
 	fmt.Fprintln(os.Stderr, "The default scenario is kube. Settings of all scenarios:", commonDefaults)
 	for _, s := range scenarios {
@@ -115,9 +115,9 @@ func parseArguments(args []string) (servers []server, workloads []workload, err 
 				}
 			}
 			servers = append(servers, server{name: name, binary: binary})
-		case arg == "all" || arg == "outages":
+		case arg == "all" || arg == "outages" || arg == "disks":
 			for _, s := range scenarios {
-				if arg == "all" && s.name != "soak" || strings.HasPrefix(s.name, "outage-") {
+				if arg == "all" && s.name != "soak" || strings.HasPrefix(s.name, strings.TrimSuffix(arg, "s")+"-") {
 					asked = append(asked, s.name)
 				}
 			}
@@ -169,6 +169,10 @@ func compare(servers []server, workloads []workload) error {
 	var bars chart
 	var outages [][]plot
 	for at, w := range workloads {
+		if w.settings["disk"] > 0 && os.Geteuid() != 0 {
+			fmt.Printf("\n%s is skipped: only root can mount its file systems.\n", w.title)
+			continue
+		}
 		if w.inMatrix && (at == 0 || !workloads[at-1].inMatrix) {
 			fmt.Println(verdictHeader)
 		}

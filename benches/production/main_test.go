@@ -24,7 +24,8 @@ func TestArguments(t *testing.T) {
 	}
 	for _, args := range []string{"kube", "a=/missing", "a=true a=true", "a=true cube", "a=true put,pods=1", "a=true put,n=0", "a=true -rounds=1",
 		"a=true neighbours,pods=1", "a=true neighbours,keys=x", "a=true large,members=3",
-		"a=true,/missing", "a=true soak", "a=true outage-kill,members=1", "a=true outage-cut-leader,relay=0"} {
+		"a=true,/missing", "a=true soak", "a=true outage-kill,members=1", "a=true outage-cut-leader,relay=0",
+		"a=true disk-hang,members=1", "a=true full-disk,small=4"} {
 		if _, _, err := parseArguments(strings.Fields(args)); err == nil {
 			t.Errorf("%s is accepted", args)
 		}

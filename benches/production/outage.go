@@ -87,9 +87,9 @@ type observer struct {
 	client *clientv3.Client
 }
 
-// observe has each client put and get at the scenario's rate, before and during the event.
-func (f *faults) observe(observers []observer, event func()) {
-	stop := f.background(func(window context.Context) {
+// putAndGet has each client put and get at the scenario's rate.
+func (f *faults) putAndGet(observers []observer) (stop func()) {
+	return f.background(func(window context.Context) {
 		atRate(window, float64(2*len(observers)*f.settings["rate"]), func(due time.Time, i int) {
 			o, turn := observers[i%len(observers)], i/len(observers)
 			// The order changes, or round robin over two members would send all puts to one.
@@ -100,6 +100,11 @@ func (f *faults) observe(observers []observer, event func()) {
 			}
 		})
 	})
+}
+
+// observe records the clients' calls before and during the event.
+func (f *faults) observe(observers []observer, event func()) {
+	stop := f.putAndGet(observers)
 	defer stop()
 	f.wait(beforeOutage)
 	event()
@@ -111,7 +116,7 @@ func (f *faults) observe(observers []observer, event func()) {
 		}
 	}
 	stop()
-	// The client of the struck member only adds its load: no server can help it.
+	// The client of the struck member only adds its load here. The scenarios of disk.go measure it.
 	f.records = where(f.records, func(c record) bool { return c.client != ofStruck })
 	f.reportOutage(f.reportOpenCalls(), began, length)
 }

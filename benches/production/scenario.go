@@ -26,7 +26,7 @@ const commonDefaults = "members=1,seconds=12,conns=1,mbit=0,split=0,budget=0"
 
 const outageDefaults = "members=3,rate=100,deadline=10"
 
-var mayBeZero = []string{"mbit", "split", "budget", "cached", "observer", "scrub", "compact", "relay", "kills", "restarts", "pause"}
+var mayBeZero = []string{"mbit", "split", "budget", "cached", "observer", "scrub", "compact", "relay", "kills", "restarts", "pause", "leads"}
 
 var scenarios = []scenario{
 	{"put", "members=3,keys=100000,n=200,conns=10,seconds=8", plainPut, ""},
@@ -55,6 +55,11 @@ var scenarios = []scenario{
 	{"outage-cut-follower", outageDefaults + ",seconds=8,relay=1", cutFollower, ""},
 	{"outage-slow-disk", outageDefaults + ",seconds=10,delay=150", slowLeaderDisk, ""},
 	{"outage-restart", outageDefaults + ",pause=2000", restartAll, ""},
+	{"disk-slow-follower", outageDefaults + ",seconds=10,sync=100", slowFollowerSyncs, ""},
+	{"disk-slow-leader", outageDefaults + ",seconds=10,sync=100", slowLeaderSyncs, ""},
+	{"disk-hang", outageDefaults + ",seconds=5,disk=2000", hangFollowerDisk, ""},
+	{"disk-pauses", outageDefaults + ",seconds=15,disk=2000,stall=200,every=5", pauseAllDisks, ""},
+	{"full-disk", "members=3,seconds=60,disk=260,small=3,leads=0,bytes=1000000,deadline=10", fillDisks, ""},
 	{"at-most-once", "members=3,kills=100,restarts=30,rate=200,pause=300,deadline=10", atMostOnce, ""},
 	{"soak", "members=3,seconds=3600,nodes=5000,pods=10000,percent=25,every=300,scrub=120,retention=600,sample=10", soak, ""},
 }
@@ -96,8 +101,11 @@ func parseWorkload(text string) (workload, error) {
 	if settings["mb"] > 0 && settings["members"] > 1 {
 		return workload{}, fmt.Errorf("%s needs members=1", name)
 	}
-	if (strings.HasPrefix(name, "outage-") || name == "at-most-once") && settings["members"] < 3 {
+	if (strings.HasPrefix(name, "outage-") || strings.Contains(name, "disk") || name == "at-most-once") && settings["members"] < 3 {
 		return workload{}, fmt.Errorf("%s needs at least members=3", name)
+	}
+	if settings["small"] > settings["members"] {
+		return workload{}, fmt.Errorf("%s needs at most small=%d", name, settings["members"])
 	}
 	if strings.HasPrefix(name, "outage-cut") && settings["relay"] == 0 {
 		return workload{}, fmt.Errorf("%s needs relay=1", name)
