@@ -177,6 +177,7 @@ pub fn arbiter(name: &'static str) -> Arbiter {
     let arbiter = Arbiter::new();
     arbiter.spawn_fn(move || {
         quorate_priority::prompt();
+        quorate_telemetry::logging::never_block_here();
         // The name only helps debugging, so a failure is ignored.
         let name = std::ffi::CString::new(name).expect("names have no zero byte");
         nix::sys::prctl::set_name(&name).ok();

@@ -9,8 +9,8 @@
 
 use std::cell::RefCell;
 use std::io::{self, Write as _};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use tracing::level_filters::LevelFilter;
@@ -19,6 +19,7 @@ use tracing::subscriber::Interest;
 use tracing::{Event, Level, Metadata, Subscriber};
 
 use super::line::{Buffers, Head};
+use super::relay::{self, Relay};
 use super::sample::Sampler;
 use super::{FATAL, Line, Logging, PANIC, Sink};
 use quorate_config::{LogFormat, LogLevel};
@@ -31,6 +32,12 @@ pub struct Logger {
     level: Arc<AtomicU8>,
     format: LogFormat,
     sampler: Option<Sampler>,
+    outputs: Arc<Outputs>,
+    /// Started by the first line that needs it.
+    relay: OnceLock<Option<Relay>>,
+}
+
+struct Outputs {
     sinks: Vec<Box<dyn Sink>>,
     /// Whether the last line went to stderr because a sink failed.
     failing: AtomicBool,
@@ -48,8 +55,8 @@ impl Logger {
             level: Arc::new(AtomicU8::new(level as u8)),
             format,
             sampler: sampled.then(Sampler::new),
-            sinks,
-            failing: AtomicBool::new(false),
+            outputs: Arc::new(Outputs { sinks, failing: AtomicBool::new(false) }),
+            relay: OnceLock::new(),
         }
     }
 
@@ -60,7 +67,7 @@ impl Logger {
 
     /// Whether lines of this kind are written.
     fn writes(&self, metadata: &Metadata<'_>) -> bool {
-        if !metadata.is_event() || self.sinks.is_empty() {
+        if !metadata.is_event() || self.outputs.sinks.is_empty() {
             return false;
         }
         let Some(level) = level_of(metadata) else { return false };
@@ -95,9 +102,23 @@ impl Logger {
             caller: (file, metadata.line().unwrap_or_default()),
         };
         let text = buffers.compose(self.format, &head);
-        self.hand_over(&Line { text, level, file });
+        let line = Line { text, level, file };
+        match relay::is_relayed(level).then(|| self.relay()).flatten() {
+            Some(relay) => relay.write(&line),
+            None => self.outputs.hand_over(&line),
+        }
     }
 
+    fn relay(&self) -> Option<&Relay> {
+        let start = || {
+            let outputs = self.outputs.clone();
+            Relay::start(move |line| outputs.hand_over(line))
+        };
+        self.relay.get_or_init(start).as_ref()
+    }
+}
+
+impl Outputs {
     /// Gives a line to each sink, and to stderr if a sink refuses it.
     fn hand_over(&self, line: &Line<'_>) {
         for sink in &self.sinks {

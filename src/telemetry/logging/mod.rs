@@ -15,6 +15,7 @@ mod journal;
 mod line;
 mod logger;
 pub mod rate_limit;
+mod relay;
 mod rotate;
 mod sample;
 mod sink;
@@ -34,6 +35,8 @@ pub use self::rate_limit as seldom;
 pub use error_chain::with_causes;
 pub use line::{List, list};
 pub use logger::Logger;
+#[doc(hidden)]
+pub use relay::never_block_here;
 #[doc(hidden)]
 pub use rotate::RotatingFile;
 pub use sink::{Line, Sink};
