@@ -431,6 +431,18 @@ quorate:
   # Risk: a leader that was chosen with move-leader hands over too, to its predecessor after a minute.
   leader-priority: 0
 
+  # Bytes of committed entries that are applied before this member's own WAL has synced them (docs/failover.md), at most
+  # an eighth of memory-budget-bytes. Risk: with 0, the clients of a member with a slow disk wait for that disk.
+  apply-ahead-bytes: 67108864
+
+  # Bytes of disk space that are kept for deletes and compaction (docs/operations/space.md), at most a quarter of the
+  # file system. NOSPACE is raised when no quorum has them. Risk: with 0, disks that fill stop their members.
+  disk-reserve-bytes: 67108864
+
+  # Defragment online, one member at a time, when much of the engine's file is free and stays so.
+  # Risk: a defragmentation reads and writes all live data, at a time that you have not chosen.
+  auto-defrag: true
+
   # Keep the cluster version, so that the former etcd can take the data directory back (docs/operations/migration.md).
   # Risk: once no member has it, the version rises to 3.7 within seconds.
   hold-cluster-version: false

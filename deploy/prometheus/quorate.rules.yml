@@ -76,6 +76,14 @@ groups:
       summary: "The files of {{ $labels.instance }} are near their quota."
       description: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of quota-physical-bytes. At 100 %, the cluster refuses writes."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratephysicalbytesnearbound
+  - alert: QuorateDiskNearlyFull
+    expr: '(0 <= quorate_disk_room_bytes < 2^30) < ignoring (dir) 0.15 * quorate_disk_size_bytes{dir="data"}'
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: "The disk of {{ $labels.instance }} is nearly full."
+      description: "{{ $labels.instance }} is short of disk space after {{ $value | humanize1024 }}B more. Then it stops, or the cluster refuses writes."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratedisknearlyfull
   - alert: QuorateNoSpace
     expr: 'max by (job, server_id) (etcd_debugging_server_alarms{alarm_type="NOSPACE"}) == 1'
     for: 1m
@@ -92,8 +100,16 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: "The WAL disk of {{ $labels.instance }} hangs."
-      description: "The WAL of {{ $labels.instance }} has waited for its disk for more than a minute. The other members go on without this member."
+      description: "The WAL of {{ $labels.instance }} has waited for its disk for more than a minute. The other members commit without this member."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratelogdiskhangs
+  - alert: QuorateLogDiskSlow
+    expr: quorate_wal_lag_seconds > 0.05
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "The WAL disk of {{ $labels.instance }} is too slow to help the quorum."
+      description: "{{ $labels.instance }} syncs entries {{ $value | humanizeDuration }} after their commit. Without another member, all writes would wait for it."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratelogdiskslow
   - alert: QuorateLogDiskStalls
     expr: increase(quorate_disk_stalls_total[1h]) > 3
     labels: {severity: warning}

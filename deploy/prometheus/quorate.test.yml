@@ -59,6 +59,9 @@ tests:
   - {series: 'quorate_scrub_unrepaired{instance="unrepaired"}', values: '0x40 1x30'}
   - {series: 'quorate_repair_last_timestamp_seconds{instance="repaired"}', values: '0x40 2400x30'}
   - {series: 'quorate_scrub_findings_total{instance="scrubbed"}', values: '0x40 1x30'}
+  - {series: 'quorate_wal_lag_seconds{instance="late"}', values: '0x40 0.2x30'}
+  - {series: 'quorate_disk_room_bytes{instance="filling"}', values: '2000000000x40 900000000x30'}
+  - {series: 'quorate_disk_size_bytes{instance="filling", dir="data"}', values: '16000000000x70'}
   - {series: 'quorate_members_differ{instance="differs"}', values: '0x40 1x30'}
   promql_expr_test:
   - expr: sum by (alertname, instance, server_id) (ALERTS{alertstate="firing"})
@@ -81,6 +84,8 @@ tests:
     - {labels: '{alertname="QuorateMembersDiffer", instance="differs"}', value: 1}
     - {labels: '{alertname="QuorateLogDiskHangs", instance="hangs"}', value: 1}
     - {labels: '{alertname="QuorateLogDiskStalls", instance="stalls"}', value: 1}
+    - {labels: '{alertname="QuorateLogDiskSlow", instance="late"}', value: 1}
+    - {labels: '{alertname="QuorateDiskNearlyFull", instance="filling"}', value: 1}
     - {labels: '{alertname="QuorateWatchBacklog", instance="watched"}', value: 1}
     - {labels: '{alertname="QuorateAnswersSlowly", instance="slow"}', value: 1}
     - {labels: '{alertname="QuorateRequestsWait", instance="queued"}', value: 1}
@@ -132,6 +137,10 @@ tests:
   - {series: 'quorate_admission_wait_seconds_bucket{instance="well", queue="replies", le="4.096"}', values: '0x600 200x839'}
   - {series: 'quorate_admission_wait_seconds_bucket{instance="well", queue="replies", le="+Inf"}', values: '0x600 200x839'}
   - {series: 'quorate_connections_closed_for_room_total{instance="well"}', values: '0x1440'}
+  # A small disk with little data.
+  - {series: 'quorate_disk_room_bytes{instance="well"}', values: '100000000x1440'}
+  - {series: 'quorate_disk_size_bytes{instance="well", dir="data"}', values: '260000000x1440'}
+  - {series: 'quorate_wal_lag_seconds{instance="well"}', values: '0.002x1440'}
   # The store of the backup is away for half a minute.
   - {series: 'quorate_backup_unshipped_age_seconds{instance="well"}', values: '3x99 30 3x1339'}
   - {series: 'quorate_backup_failures_total{instance="well"}', values: '0x99 20x1340'}

@@ -221,6 +221,11 @@ pub trait Engine: Send + Sync + 'static {
         self.size_in_use()
     }
 
+    /// Whether commits use the bytes that a [`reclaim`](Engine::reclaim) would free before they take more of the disk.
+    fn reuses_free_space(&self) -> bool {
+        true
+    }
+
     /// Gives free space back to the file system, while views and commits go on. The result is
     /// durable. Returns the size before and after.
     ///

@@ -227,6 +227,10 @@ impl Engine for Checked {
         self.inner.size_after_reclaim()
     }
 
+    fn reuses_free_space(&self) -> bool {
+        self.inner.reuses_free_space()
+    }
+
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
         self.verify_and(|| self.inner.reclaim())
     }

@@ -414,6 +414,11 @@ impl Engine for Fjall {
         Ok((live + live / 32 + FIXED_BYTES).min(self.size()?))
     }
 
+    /// An LSM tree writes new files, and even needs more space to merge the old ones.
+    fn reuses_free_space(&self) -> bool {
+        false
+    }
+
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
         space::reclaim(self)
     }

@@ -122,6 +122,10 @@ impl Engine for Scoped<Arc<dyn Engine>> {
         self.call(|engine| engine.size_after_reclaim())
     }
 
+    fn reuses_free_space(&self) -> bool {
+        self.call(|engine| engine.reuses_free_space())
+    }
+
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
         self.call(|engine| engine.reclaim())
     }

@@ -48,6 +48,12 @@ pub struct Extra {
     #[doc(hidden)]
     pub leader_priority: i64,
     #[doc(hidden)]
+    pub apply_ahead_bytes: u64,
+    #[doc(hidden)]
+    pub disk_reserve_bytes: u64,
+    #[doc(hidden)]
+    pub auto_defrag: bool,
+    #[doc(hidden)]
     pub backup: Backup,
     pub(crate) memory_budget_bytes: u64,
     /// The memory of the cgroup or the machine. The daemon sets it.
@@ -77,6 +83,9 @@ impl Default for Extra {
             auto_promote: false,
             fast_failover: true,
             leader_priority: 0,
+            apply_ahead_bytes: 64 << 20,
+            disk_reserve_bytes: 64 << 20,
+            auto_defrag: true,
             backup: Backup::default(),
             memory_budget_bytes: 0,
             memory_limit: u64::MAX,

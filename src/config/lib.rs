@@ -140,6 +140,12 @@ impl Config {
         }
     }
 
+    /// `--apply-ahead-bytes`, within the raft log's share of the memory budget.
+    #[doc(hidden)]
+    pub fn apply_ahead_bytes(&self) -> usize {
+        self.extra().apply_ahead_bytes.min(self.memory_plan().raft_log as u64) as usize
+    }
+
     /// The time between scrubs of this member's files; `None` for never.
     pub fn scrub_interval(&self) -> Option<Duration> {
         Some(self.extra().scrub_interval).filter(|interval| !interval.is_zero())

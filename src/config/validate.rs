@@ -80,6 +80,16 @@ pub(super) fn validate(config: &mut Config, sources: &mut Sources) -> Result<(),
             ),
         });
     }
+    let super::extra::Extra { apply_ahead_bytes, disk_reserve_bytes, .. } = *config.extra();
+    for (flag, bytes) in
+        [("apply-ahead-bytes", apply_ahead_bytes), ("disk-reserve-bytes", disk_reserve_bytes)]
+    {
+        // So small a number is probably meant as MiB.
+        if (1..1 << 20).contains(&bytes) {
+            let what = "want at least 1048576 bytes, or 0 to turn it off".to_owned();
+            return Err(ConfigError::FlagValue { flag, value: bytes.to_string(), what });
+        }
+    }
     config.extra_mut().validate_backup()?;
     ticks(config)?;
     if config.cluster.advertise_client_urls.is_empty() && config.proxy.mode == ProxyMode::Off {

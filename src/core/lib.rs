@@ -16,6 +16,7 @@ pub mod bbolt;
 pub mod cluster;
 pub mod command;
 pub mod compare;
+pub mod disk_space;
 pub mod event;
 pub mod header;
 pub mod integrity;

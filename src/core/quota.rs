@@ -53,11 +53,12 @@ pub struct Sizes {
     pub physical: u64,
 }
 
-/// A bound of a [`Quota`].
+/// What NOSPACE is raised for: a bound of a [`Quota`], or the disks (`disk_space.rs`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Limit {
     Live,
     Physical,
+    Disk,
 }
 
 impl Limit {
@@ -72,6 +73,10 @@ impl Limit {
                 "compact first (etcdctl compact REVISION), then defragment (etcdctl defrag): free space \
                  inside the file counts as well"
             }
+            Limit::Disk => {
+                "remove other files from the disk, or delete keys, compact (etcdctl compact REVISION) and \
+                 defragment (etcdctl defrag)"
+            }
         }
     }
 }
@@ -81,6 +86,7 @@ impl std::fmt::Display for Limit {
         f.write_str(match self {
             Limit::Live => "live bytes",
             Limit::Physical => "physical bytes",
+            Limit::Disk => "disk space",
         })
     }
 }

@@ -21,6 +21,7 @@ pub mod offline;
 pub mod outgoing;
 pub mod page_cache;
 pub mod repair;
+pub mod reserve_file;
 pub mod scrub;
 pub mod sha;
 pub mod snap_dir;

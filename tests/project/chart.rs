@@ -405,7 +405,12 @@ fn the_default_volume_has_room_for_a_repair_at_the_default_quotas() {
     let size = release.claim()["resources"]["requests"]["storage"].as_str().unwrap();
     let gib: u64 = size.strip_suffix("Gi").unwrap().parse().unwrap();
     let (live, engine, wal) = (2 << 30, 4 << 30, 1 << 30);
-    assert!(gib << 30 >= 2 * engine + wal + repair_bytes(Need::Barrier, live));
+    assert!(
+        gib << 30
+            >= 2 * engine
+                + wal
+                + repair_bytes(Need::Barrier, live, quorate_core::wal::SEGMENT_BYTES)
+    );
     assert!(
         include_str!("../../docs/operations/setup.md")
             .contains(&format!(" {gib} GiB<!-- the chart's volume -->"))

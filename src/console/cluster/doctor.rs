@@ -20,6 +20,8 @@ use crate::error::{Code, Error};
 use crate::host::Visitor;
 
 const PREFIXES_SHOWN: usize = 10;
+/// Less free space in a file is not worth a note.
+const FREE_PAGES_BYTES_MIN: i64 = 16 << 20;
 /// The time that members have to agree: an election, or the dial to a peer that has just started.
 pub const GRACE: Duration = Duration::from_secs(3);
 
@@ -209,6 +211,15 @@ impl Report {
         let Some(status) = &member.status else {
             return self.skip(format!("everything on {name}"), why);
         };
+        let free = status.db_size - status.db_size_in_use;
+        if free > status.db_size_in_use.max(FREE_PAGES_BYTES_MIN) {
+            self.notes.push(format!(
+                "The file of {name} is mostly free pages ({} of {} MiB), which later writes use. \
+                 `quorate ctl defrag` returns them to the disk.",
+                free >> 20,
+                status.db_size >> 20
+            ));
+        }
         if status.quota.is_none() {
             self.skip(format!("the quota of {name}"), "it reports none");
         }

@@ -29,12 +29,13 @@ async fn has_leader(visitor: &Visitor, server: &Server) -> Option<bool> {
     Some(Page::parse(&text).sum("etcd_server_has_leader")? > 0.0)
 }
 
-/// Returns the address and the commit index of each of the visitor's servers that is a voter.
+/// Returns the address of each of the visitor's servers that is a voter, and the last committed index in its WAL.
 pub(super) async fn commit_indexes(visitor: &Visitor) -> Vec<(String, u64)> {
     let ask = async |server: &Server| {
         let text = timeout(visitor.patience, server.metrics.read()).await.ok()?.ok()?;
         let page = Page::parse(&text);
-        let index = page.sum("etcd_server_proposals_committed_total")? as u64;
+        let unsynced = page.sum("quorate_wal_unsynced_entries").unwrap_or(0.0);
+        let index = (page.sum("etcd_server_proposals_committed_total")? - unsynced) as u64;
         let address = server.client.endpoints().next()?.to_string();
         (page.sum("etcd_server_is_learner") != Some(1.0)).then_some((address, index))
     };

@@ -74,7 +74,13 @@ pub(super) struct Signs {
     pub is_quota_off: bool,
     /// The share of `--quota-physical-bytes` that is used.
     pub physical_share: f64,
+    pub physical_quota: Option<f64>,
+    /// etcd and 0.4.0 do not tell.
+    pub disk: Option<Disk>,
     pub disk_stalled: bool,
+    pub wal_lag_seconds: f64,
+    /// The committed entries that its WAL lacks.
+    pub unsynced_entries: u64,
     pub data_differs: bool,
     pub tls_files_unusable: bool,
     /// The Unix time at which the current write to the audit log began.
@@ -88,6 +94,17 @@ pub(super) struct Signs {
     pub holds_version: bool,
     pub has_v2_keys: bool,
     pub would_found_alone: bool,
+}
+
+/// The file system of a member's data directory, in bytes.
+#[derive(Clone, Copy)]
+pub(super) struct Disk {
+    pub size: f64,
+    /// That of the WAL's file system, if it is less.
+    pub free: f64,
+    /// What can be written before the member is short.
+    pub room: f64,
+    pub is_short: bool,
 }
 
 pub(super) struct InvalidCertificate {
@@ -173,6 +190,16 @@ impl Metrics {
         let reconnectable = page.named("quorate_peer_reconnectable").iter();
         let reconnectable =
             reconnectable.filter_map(|it| Some((Id::parse(it.label("To")?)?, it.value > 0.0)));
+        let disk = || {
+            let sizes = page.named("quorate_disk_size_bytes").iter();
+            let frees = page.named("quorate_disk_free_bytes").iter();
+            Some(Disk {
+                size: sizes.into_iter().find(|it| it.label("dir") == Some("data"))?.value,
+                free: frees.map(|it| it.value).min_by(f64::total_cmp)?,
+                room: page.sum("quorate_disk_room_bytes").filter(|room| *room >= 0.0)?,
+                is_short: is_set("quorate_disk_short"),
+            })
+        };
         let histograms = HISTOGRAMS.iter();
         Metrics {
             product: if is_quorate { "quorate" } else { "etcd" },
@@ -216,7 +243,11 @@ impl Metrics {
                 is_quota_off: number("etcd_server_quota_backend_bytes") < 0.0,
                 physical_share: positive("quorate_quota_physical_bytes")
                     .map_or(0.0, |quota| number("quorate_db_physical_bytes") / quota),
+                physical_quota: positive("quorate_quota_physical_bytes"),
+                disk: disk(),
                 disk_stalled: is_set("quorate_disk_stalled"),
+                wal_lag_seconds: number("quorate_wal_lag_seconds"),
+                unsynced_entries: number("quorate_wal_unsynced_entries") as u64,
                 data_differs: is_set("quorate_member_diverged") || is_set("quorate_members_differ"),
                 tls_files_unusable: is_set("quorate_tls_files_unusable"),
                 audit_pending_since: positive("quorate_audit_pending_since_timestamp_seconds"),

@@ -7,6 +7,7 @@ use super::metrics::{Certificate, InvalidCertificate, Signs};
 use super::{Cluster, Member, Metrics, trends};
 use crate::json::Id;
 
+pub(super) const MIB: f64 = (1 << 20) as f64;
 const DAY: f64 = 86400.0;
 const CERTIFICATE_DAYS: f64 = 7.0;
 /// A new CA takes three rounds over all members and clients.
@@ -144,6 +145,19 @@ fn of_audit_log(name: &str, signs: &Signs, now: f64) -> Option<Problem> {
 
 fn of_metrics(name: &str, metrics: &Metrics, now: f64, found: &mut Vec<Problem>) {
     found.extend(of_audit_log(name, &metrics.signs, now));
+    if let Some((disk, quota)) = metrics.signs.disk.zip(metrics.signs.physical_quota)
+        && disk.size < quota
+    {
+        found.push(warning(
+            format!("The disk of {name} is smaller than its quotas need"),
+            format!(
+                "It has {:.0} MiB, and the engine's files may grow to {:.0} MiB. Enlarge it, or \
+                 lower --quota-backend-bytes and --quota-physical-bytes.",
+                disk.size / MIB,
+                quota / MIB
+            ),
+        ));
+    }
     if metrics.engine.as_deref() == Some("memory") {
         found.push(warning(
             format!("{name} runs the memory engine"),
@@ -230,6 +244,8 @@ mod tests {
         assert!(titles("quorate_repair_last_timestamp_seconds 990000", |_| ()).is_empty());
         let pending = "quorate_audit_pending_since_timestamp_seconds";
         assert!(titles(&format!("{pending} 999999"), |_| ()).is_empty());
+        let disk =
+            "quorate_disk_size_bytes{dir=\"data\"} 100\nquorate_disk_free_bytes{dir=\"data\"} 40";
         for (metrics, title) in [
             (&*format!("{pending} 999990"), "m1 cannot write its audit log"),
             ("quorate_audit_lines_dropped_total 1", "The audit log of m1 lacks lines"),
@@ -246,6 +262,12 @@ mod tests {
             ("quorate_engine_info{engine=\"memory\"} 1", "m1 runs the memory engine"),
             (&format!("{expiry} 1000100"), &format!("{certificate} expires within a day")),
             ("quorate_disk_stalled 1", "The WAL disk of m1 is stalled"),
+            ("quorate_wal_lag_seconds 0.2", "The WAL disk of m1 is 200 ms behind the quorum"),
+            (&format!("{disk}\nquorate_disk_room_bytes 14"), "The disk of m1 is nearly full"),
+            (
+                &format!("{disk}\nquorate_disk_room_bytes 16\nquorate_quota_physical_bytes 101"),
+                "The disk of m1 is smaller than its quotas need",
+            ),
             ("quorate_scrub_unrepaired 1", "m1 has corrupt files"),
             ("quorate_repair_last_timestamp_seconds 999000", "m1 was repaired in the last hour"),
             ("quorate_members_differ 1", "m1 has found that members hold different data"),

@@ -3,7 +3,7 @@
 //! By default that is after 100 ms, 10,000 writes or 4 MiB, whichever comes first. While a commit
 //! is running, only the byte limit cuts, since a new batch could only wait.
 //!
-//! No client waits for this: the WAL has made the writes durable, and reads find them in the
+//! No client waits for this: a majority has synced the writes, and reads find them in the
 //! overlay. `durability.rs` decides which batches are synced.
 
 use std::time::Duration;

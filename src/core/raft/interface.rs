@@ -30,6 +30,8 @@ pub struct Config {
     /// A leader hands over to a voter with a higher one.
     pub leader_priority: i64,
     pub ticks_per_minute: usize,
+    /// The size of the committed entries that may be applied before this member has persisted them.
+    pub apply_ahead_bytes: usize,
 }
 
 impl Config {
@@ -46,6 +48,7 @@ impl Config {
             fast_failover: true,
             leader_priority: 0,
             ticks_per_minute: 600,
+            apply_ahead_bytes: 64 << 20,
         }
     }
 
@@ -169,7 +172,7 @@ pub struct Output {
     /// The messages that may be sent now. Messages that depend on unpersisted state stay inside until it is persisted.
     /// A `MsgSnap` must be answered by `Node::report_snapshot`.
     pub messages: Vec<raftpb::Message>,
-    /// The entries to apply, in order, each once. This member has persisted them.
+    /// The entries to apply, in order, each once. Those after `Node::synced` are not on this member's disk yet.
     pub committed: Vec<raftpb::Entry>,
     /// Reads that got their index, each context once.
     pub reads: Vec<ReadState>,

@@ -84,8 +84,11 @@ impl Log {
         if index == self.front.0 {
             return Some(self.front.1);
         }
-        let at = usize::try_from(index.checked_sub(self.first())?).ok()?;
-        self.entries.get(at).map(|entry| entry.term)
+        self.entry_at(index).map(|entry| entry.term)
+    }
+
+    pub(super) fn entry_at(&self, index: u64) -> Option<&Entry> {
+        self.entries.get(usize::try_from(index.checked_sub(self.first())?).ok()?)
     }
 
     /// Appends `entries`. They replace all held entries from their first index on.
@@ -161,7 +164,7 @@ impl Log {
     }
 }
 
-fn size(entry: &Entry) -> usize {
+pub(super) fn size(entry: &Entry) -> usize {
     ENTRY_BYTES + entry.data.len() + entry.context.len()
 }
 

@@ -14,8 +14,10 @@
 //! While its disk is behind, a driver takes [`Node::output_beside_disk`] instead of an output. If a leader's disk does
 //! not answer at all, another member becomes the leader (`disk_stall`).
 //!
-//! `first - 1 <= applied <= min(committed, persisted) <= last`, always.
+//! Committed entries may be applied before this member has persisted them (`apply_window`). The raft crate does not
+//! know of that: for it, `first - 1 <= applied <= min(committed, persisted) <= last`, always.
 
+mod apply_window;
 mod coalesce;
 pub mod confchange;
 mod convert;
@@ -25,6 +27,7 @@ mod interface;
 mod log;
 mod node;
 mod validate;
+mod wal_lag;
 
 pub use confchange::ConfChangeError;
 pub use interface::{
@@ -32,6 +35,7 @@ pub use interface::{
 };
 pub use node::{Node, PeerProgress, ProgressState, Status};
 pub use validate::StepError;
+pub use wal_lag::WalLag;
 
 /// Type of a message with proposals, which a follower passes to the leader.
 pub const MSG_PROP: u32 = 2;

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use super::DamageKind;
 use crate::types::Term;
-use crate::wal::SEGMENT_BYTES;
 
 /// What a sound peer has to give.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -117,8 +116,8 @@ pub fn copy_bytes(live_bytes: u64) -> u64 {
 }
 
 /// The disk space for a repair: the copy, the engine that is made of it, and the first segment of a new WAL.
-pub fn repair_bytes(need: Need, live_bytes: u64) -> u64 {
-    let wal = if matches!(need, Need::AtLeast(_)) { 0 } else { SEGMENT_BYTES };
+pub fn repair_bytes(need: Need, live_bytes: u64, segment_bytes: u64) -> u64 {
+    let wal = if matches!(need, Need::AtLeast(_)) { 0 } else { segment_bytes };
     // An engine may round each value up to a power of two.
     copy_bytes(live_bytes).saturating_add(live_bytes.saturating_mul(2)).saturating_add(wal)
 }

@@ -1,6 +1,6 @@
 //! What members remember of each other, to detect a data directory that was rolled back.
 //!
-//! An applied entry is committed, and synced in the member's WAL. No crash and no leader removes it, and a repair brings
+//! A reported entry is committed, and synced in the member's WAL. No crash and no leader removes it, and a repair brings
 //! a state that includes it. So a member that starts without an entry that it has reported has lost data.
 
 use std::collections::BTreeMap;
@@ -37,7 +37,7 @@ impl fmt::Display for Position {
     }
 }
 
-/// A member's statement of its last applied entry.
+/// A member's statement of its last entry that is both applied and synced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Report {
     /// A random number, new with each start of the member.

@@ -20,6 +20,7 @@ mod reexec;
 mod report;
 mod restart;
 mod serve;
+mod space;
 mod standby;
 mod start;
 mod systemd;

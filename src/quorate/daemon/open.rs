@@ -150,7 +150,11 @@ fn without_cluster(config: &Config, error: DiscoveryError) -> StartError {
 }
 
 pub(super) fn wal_options(config: &Config) -> WalOptions {
-    let mut options = WalOptions { cached: !config.wal_direct_io(), ..WalOptions::default() };
+    let mut options = WalOptions {
+        cached: !config.wal_direct_io(),
+        saves_space: super::space::is_wal_low(config),
+        ..WalOptions::default()
+    };
     if !quorate_storage::disk::gains_from_zeros(&config.member.wal_dir()) {
         options.zero_ahead_bytes = 0;
     }

@@ -180,8 +180,7 @@ impl Daemon {
                 ExitReason::Removed
             }
             Some(Reason::Failed { part, error }) => {
-                let hint =
-                    "if the error is about damaged data, `quorate utl check DIR` says what to do";
+                let hint = "for a full disk, see docs/operations/space.md; for damaged data, `quorate utl check DIR` says what to do";
                 quorate_telemetry::fatal!(part, error, hint, "member stopped");
                 ExitReason::Failed
             }

@@ -32,7 +32,7 @@ use super::ports::{self, Port, Socket};
 use super::restart::Restart;
 use super::serve::Daemon;
 use super::standby::Standby;
-use super::{crash, directory, launch, memory, open, reexec, report};
+use super::{crash, directory, launch, memory, open, reexec, report, space};
 
 /// Dialling a peer fails after this and an election timeout together.
 const PEER_DIAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -70,6 +70,8 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
     let backup = Destination::of(&config).map_err(StartError::Refused)?;
     let mut finding = inherited.finding.take();
     let mut process = Process::new(config, inherited).await?;
+    space::make_room(&process.config, &(process.disk.clone() as _));
+    space::warn_of_small_disk(&process.config);
     let marks = Marks::new(process.disk.clone(), &process.config.member.data_dir);
     repair::report_history(&*process.disk, &process.config.member.data_dir);
     open::check_wal(&mut process)?;

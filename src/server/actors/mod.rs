@@ -6,7 +6,7 @@
 //! a call ── Propose, Read, Renew ──► transport ── Requests ──► raft
 //! raft ── Append, SyncCommit ──► wal ── Persisted ──► raft
 //! raft ── Send ──► peer ── Step, Link, Unreachable, SnapshotDone ──► raft
-//! raft ── Apply ──► applier ── ConfChanged, VersionLowered, Applied ──► raft
+//! raft ── Apply ──► applier ── ConfChanged, VersionLowered, Applied, AwaitSynced ──► raft
 //! applier ── Replies ──► transport
 //! applier ── Commit ──► committer ── BatchCommitted ──► applier
 //! ```
@@ -28,10 +28,13 @@
 //!             applier ── Members ──► peer ── SetDiverged ──► applier ◄── StateAt ── member
 //!             member, applier ── QuotaExceeded ──► monitor
 //!             applier, monitor, downgrade, integrity, compactor, scrubber ── Requests ──► raft
+//! space       disk monitor ── SaveSpace ──► wal, snapshotter
+//!             disk monitor ── RecordSnapshot ──► applier      disk monitor ── Requests ──► raft
+//!             disk monitor ── QuotaExceeded ──► monitor
 //! repair      donor ── HoldLog ──► raft
 //! scrubs      scrubber ── GetExtent, CloseSegment ──► wal
 //!             snapshotter ◄── GetRecorded ── scrubber ── RecordSnapshot ──► applier
-//! times       member ── GetTimes, SampleTimes, SaveTimes ──► timekeeper ── Requests ──► raft
+//! times       member ── GetTimes, SampleTimes, SaveTimes ──► timekeeper ── Requests, AwaitSynced ──► raft
 //! v2          raft ◄── GetAppends ── member ── Watch, Unwatch, GetStats ──► applier
 //! start, stop daemon ── AdvanceTicks, EndQuarantine, SaveCommit ──► raft
 //!             daemon, member ── DropWaiters ──► raft ── DropWaiters ──► applier
@@ -46,9 +49,11 @@
 //! - **Apply in index order, once.** Only raft sends `Apply`, and the applier skips the entries
 //!   that the engine already holds.
 //! - **The applied index and its data are in the same engine commit.**
+//! - **Nothing on disk is ahead of the WAL.** The applier may be, but its batches wait for `AwaitSynced`.
 //!
 //! A leader's snapshot takes the same path as entries: `Append` records it in the WAL, and `Apply`
-//! replaces the state and the engine. So `engine <= applied <= committed <= last` always holds.
+//! replaces the state and the engine. So `engine <= min(applied, synced)` and
+//! `applied <= committed <= last` always hold.
 //!
 //! `do_send` ignores a mailbox's capacity, so it is used only where the sender has a bound:
 //!
@@ -63,6 +68,7 @@ pub mod applier;
 pub mod backup;
 pub mod committer;
 pub mod compactor;
+pub mod disk_monitor;
 pub mod downgrade;
 pub mod integrity;
 pub mod lease;

@@ -1,6 +1,6 @@
 //! The monitor: periodic work that no request triggers, such as refreshing gauges.
 //!
-//! - in: `QuotaExceeded` from transport threads and the applier
+//! - in: `QuotaExceeded` from transport threads, the applier and the disk monitor
 //! - out: `Requests` to raft (set the cluster version, lift a NOSPACE alarm, expire v2 keys);
 //!   version queries to the other members, through [`Peers`]
 //!
@@ -17,6 +17,7 @@ use quorate_core::alarm::Alarms;
 use quorate_core::cluster::cluster_version;
 use quorate_core::cluster::membership::{MemberRecord, Version};
 use quorate_core::command::{Command, LoggedCommand};
+use quorate_core::disk_space::Verdict;
 use quorate_core::quota::{Limit, Quota, Recovery, Sizes};
 use quorate_core::types::{Index, MemberId, Term};
 use quorate_core::v2;
@@ -215,7 +216,8 @@ impl Monitor {
         let committed = Index(self.shared.raft.committed.load(Ordering::Acquire));
         let before = self.committed.replace(committed);
         let counted = before.is_some_and(|before| self.shared.measured() >= before);
-        let is_back = counted && self.alarm.quota.is_back(sizes);
+        let has_disk_space = self.shared.disk.verdict() == Verdict::Room;
+        let is_back = counted && has_disk_space && self.alarm.quota.is_back(sizes);
         let due = self.recovery.step(raised, in_force, is_back);
         if !self.alarm.auto_disarm || self.disarming {
             return;

@@ -1,6 +1,7 @@
 //! The snapshotter: records raft snapshots, so that older WAL segments can be deleted.
 //!
-//! - in: `TakeSnapshot` and `Installed` from the applier; `GetRecorded` from the scrubber
+//! - in: `TakeSnapshot` and `Installed` from the applier; `GetRecorded` from the scrubber;
+//!   `SaveSpace` from the disk monitor
 //! - out: `SaveSnapshot` and `Release` to the WAL writer; `SnapshotRecorded` to the applier
 //!
 //! The order must be: sync the engine, sync the `.snap` file, write its WAL record, release the
@@ -31,7 +32,7 @@ use quorate_storage::wal;
 use quorate_telemetry::metrics::Metrics;
 
 use crate::actors::applier::SnapshotRecorded;
-use crate::actors::wal_writer::{Release, SaveSnapshot, WalWriter};
+use crate::actors::wal_writer::{Release, SaveSnapshot, SaveSpace, WalWriter};
 use crate::runtime::exit::Exit;
 use crate::runtime::spawn::blocking;
 use crate::state::shared::Shared;
@@ -115,6 +116,8 @@ pub struct Snapshotter {
     recorded: Index,
     /// A large snapshot that waits for `WriteNext`, unless a newer one replaces it.
     next: Option<TakeSnapshot>,
+    /// Whether only the WAL segments that a start needs are kept.
+    saves_space: bool,
     metrics: &'static Metrics,
 }
 
@@ -139,6 +142,7 @@ impl Snapshotter {
             options,
             recorded,
             next: None,
+            saves_space: false,
             metrics,
         }
     }
@@ -166,6 +170,10 @@ impl Snapshotter {
                 this.recorded = this.recorded.max(log);
                 this.applier.do_send(SnapshotRecorded(log));
                 this.purge_log();
+                // Snapshots are frequent on a low disk, and each holds the whole v2 tree.
+                if this.saves_space && this.options.max_snapshots > 0 {
+                    this.purged(this.snapshots.purge(1, this.recorded.0));
+                }
                 this.purged(this.snapshots.release_dbs(databases.0));
             }
         }));
@@ -189,7 +197,9 @@ impl Snapshotter {
 
     fn purge_log(&self) {
         let Options { wal_dir, max_wals, .. } = &self.options;
-        self.purged(wal::purge(&*self.disk, wal_dir, *max_wals, self.recorded.0));
+        // 0 keeps all segments, even on a low disk.
+        let keep = if self.saves_space { usize::min(*max_wals, 1) } else { *max_wals };
+        self.purged(wal::purge(&*self.disk, wal_dir, keep, self.recorded.0));
     }
 
     /// Logs the result of a purge. Leftover files are harmless, and the next purge retries. But a
@@ -240,6 +250,15 @@ impl Handler<GetRecorded> for Snapshotter {
 
     fn handle(&mut self, _: GetRecorded, _: &mut Self::Context) -> u64 {
         self.recorded.0
+    }
+}
+
+impl Handler<SaveSpace> for Snapshotter {
+    type Result = ();
+
+    fn handle(&mut self, SaveSpace(saves): SaveSpace, _: &mut Self::Context) {
+        self.saves_space = saves;
+        self.purge_log();
     }
 }
 

@@ -1,7 +1,7 @@
 //! The timekeeper: records when this member applied which revision (`quorate_core::revision_times`).
 //!
 //! in:  `GetTimes`, `SampleTimes` and `SaveTimes` from member/times.rs
-//! out: `Requests` (read index) to actors/raft/mod.rs
+//! out: `Requests` (read index) and `AwaitSynced` to actors/raft/mod.rs
 //!
 //! It samples the published state, so the write path does nothing for it. A follower cannot tell
 //! new entries from a catch-up, so a sample that finds new revisions waits for a read index. An
@@ -25,7 +25,7 @@ use quorate_storage::times_file::TimesFile;
 use tokio::sync::{Mutex, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::actors::raft::{RaftActor, Requests};
+use crate::actors::raft::{AwaitSynced, RaftActor, Requests};
 use crate::runtime::spawn::{blocking, task};
 use crate::state::shared::Shared;
 
@@ -139,12 +139,26 @@ impl State {
         matches!(timeout(self.request_timeout, applied).await, Ok(Ok(())))
     }
 
+    /// A start drops a file that names an entry which the WAL lacks. Returns false at a stop.
+    async fn wait_for_wal(&self) -> bool {
+        let applied = self.shared.published.load().applied;
+        if applied <= self.shared.synced().index {
+            return true;
+        }
+        let (reply, synced) = oneshot::channel();
+        self.raft.do_send(AwaitSynced(applied, reply));
+        synced.await.is_ok()
+    }
+
     async fn save(self: Rc<Self>) {
         let mut next_write = self.next_write.lock().await;
         if Instant::now() < *next_write || self.shared.exit.failed() {
             return;
         }
         let Some(write) = self.times.borrow_mut().take_write() else { return };
+        if !self.wait_for_wal().await {
+            return self.times.borrow_mut().rewrite();
+        }
         let file = self.file.clone();
         if let Ok(Err(error)) = blocking(move || file.write(&write)).await {
             let hint = "the member tries again; a restart before that loses only these times";

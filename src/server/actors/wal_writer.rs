@@ -1,7 +1,7 @@
 //! The WAL writer: appends raft's entries to the WAL, with group commit.
 //!
 //! - in: `Append`, `SyncCommit` from raft; `SaveSnapshot`, `Release` from the snapshotter;
-//!   `GetExtent`, `CloseSegment` from the scrubber; `Close` from the daemon
+//!   `GetExtent`, `CloseSegment` from the scrubber; `SaveSpace` from the disk monitor; `Close` from the daemon
 //! - out: `Persisted` to raft
 //!
 //! The writer has its own thread, because it blocks in fdatasync. All entries that arrive during a
@@ -62,6 +62,11 @@ pub struct GetExtent;
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct CloseSegment(pub u64);
+
+/// Whether the WAL's disk is low on space, so that the WAL has to keep as little as it can.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct SaveSpace(pub bool);
 
 /// Syncs and closes the WAL, and then replies.
 #[derive(Message)]
@@ -295,6 +300,14 @@ impl Handler<CloseSegment> for WalWriter {
     }
 }
 
+impl Handler<SaveSpace> for WalWriter {
+    type Result = ();
+
+    fn handle(&mut self, SaveSpace(saves): SaveSpace, _: &mut Self::Context) {
+        self.guarded(|this| Ok(this.log.save_space(saves)?));
+    }
+}
+
 impl Handler<Close> for WalWriter {
     type Result = ();
 
@@ -359,6 +372,7 @@ mod tests {
             disk.sync_dir(Path::new("/")).unwrap();
             disk.sync_dir(Path::new("/m")).unwrap();
             let options = WalOptions {
+                saves_space: false,
                 segment_bytes: 8192,
                 zero_ahead_bytes: 0,
                 prepare_ahead: false,

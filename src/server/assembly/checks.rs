@@ -6,6 +6,7 @@ use std::time::Duration;
 use actix::Actor;
 use quorate_config::{Config, Gate};
 use quorate_core::cluster::membership::server_version;
+use quorate_core::disk_space::Reserve;
 use quorate_core::repair::DamageKind;
 use quorate_core::types::Index;
 use quorate_storage::disk::OsDisk;
@@ -15,10 +16,10 @@ use crate::actors::downgrade::{self, DowngradeMonitor};
 use crate::actors::integrity::{self, CorruptionChecker, Peers};
 use crate::actors::monitor::{AlarmOptions, Monitor};
 use crate::member::{Actors, Member};
-use crate::peer::auto_promote;
 use crate::peer::client::Dialer;
 use crate::peer::compare::Comparison;
 use crate::peer::hashkv::HashClient;
+use crate::peer::{auto_promote, disk_notice};
 use crate::runtime::exit::Exit;
 use crate::runtime::spawn::{Mailbox, task};
 use crate::state::shared::Shared;
@@ -91,6 +92,10 @@ pub fn start_checks(config: &Config, checks: &Checks, monitor: Mailbox<Monitor>)
             mark: Marks::new(Arc::new(OsDisk), &dir).path(DamageKind::Diverged),
         };
         task(comparison.run(interval));
+    }
+    task(disk_notice::announce(shared.clone(), dialer.clone()));
+    if config.extra().auto_defrag {
+        task(member.clone().defragment_when_due(Reserve(config.extra().disk_reserve_bytes)));
     }
     if config.auto_promote() {
         task(auto_promote::run(member.clone(), dialer.clone()));

@@ -8,6 +8,7 @@ use quorate_backup::ship::Tap;
 use quorate_config::{Config, Gate, Retention};
 use quorate_core::apply::StateMachine;
 use quorate_core::backup::backlog::Backlog;
+use quorate_core::disk_space::Reserve;
 use quorate_core::lease::LessorOptions;
 use quorate_core::mvcc::saved_index::SavePoint;
 use quorate_core::policy::autocompact::{self, AutoCompaction};
@@ -28,6 +29,7 @@ use crate::actors::applier::{self, Applier};
 use crate::actors::backup::{self, BackupShipper};
 use crate::actors::committer::BatchCommitter;
 use crate::actors::compactor::{self, Compactor};
+use crate::actors::disk_monitor::{self, DiskMonitor};
 use crate::actors::lease::LeaseManager;
 use crate::actors::monitor::Monitor;
 use crate::actors::peer_messages;
@@ -135,6 +137,8 @@ pub fn start(
         .start_in(&*threads.thread("watch"), build.watch(revision, parts.watch_responses));
     // Not on the next thread, where keep-alives would wait for the snapshotter's fsync.
     mailboxes.leases.start_in(&*threads.thread("leases"), build.leases());
+    // Not on the next thread either: a disk can fill during one fsync of the snapshotter.
+    Mailbox::new(1).start_in(&*threads.thread("disk"), build.disk_monitor(disk.clone()));
     // These actors have little to do, and wait for no other actor.
     let cold = threads.thread("cold");
     mailboxes.compactor.start_in(&*cold, build.compactor(unfinished));
@@ -436,6 +440,26 @@ impl ActorFactory<'_> {
         let shared = self.shared.clone();
         let (applier, raft) = (self.to.applier.clone(), self.to.raft.clone());
         move || Compactor::new(shared, applier, raft, options, auto, unfinished)
+    }
+
+    fn disk_monitor(&self, disk: SharedDisk) -> impl FnOnce() -> DiskMonitor + Send + use<> {
+        let deps = disk_monitor::Dependencies {
+            shared: self.shared.clone(),
+            disk,
+            raft: self.to.raft.clone(),
+            wal: self.to.wal.clone(),
+            applier: self.to.applier.clone(),
+            snapshotter: self.to.snapshotter.clone(),
+            monitor: self.to.monitor.clone().recipient(),
+        };
+        let options = disk_monitor::Options {
+            reserve: Reserve(self.config.extra().disk_reserve_bytes),
+            data_dir: self.config.member.data_dir.clone(),
+            wal_dir: self.config.member.wal_dir(),
+            may_release_wal: self.persistent && self.config.raft.max_wals > 0,
+            request_timeout: self.config.raft.request_timeout(),
+        };
+        move || DiskMonitor::new(deps, options)
     }
 
     fn scrubber(

@@ -5,7 +5,6 @@
 //! time to finish before etcdctl times out. A shutdown or a snapshot install cancels it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use engine_api::Reclaim;
@@ -25,7 +24,6 @@ type DefragResult = Option<Result<(), Status>>;
 /// The state of a member's last defragmentation.
 #[derive(Default)]
 pub(super) struct Defragmentation {
-    is_running: AtomicBool,
     /// Concurrent calls share this result.
     result: Mutex<Option<watch::Receiver<DefragResult>>>,
 }
@@ -52,7 +50,7 @@ impl Member {
     }
 
     pub fn is_defragmenting(&self) -> bool {
-        self.defragmentation.is_running.load(Ordering::Acquire)
+        self.shared.disk.notice().is_defragmenting
     }
 
     /// Does nothing if no defragmentation is running.
@@ -76,7 +74,24 @@ fn running(member: &Arc<Member>) -> watch::Receiver<DefragResult> {
     running
 }
 
+/// Tells this member and its peers that it defragments, until it is dropped.
+struct Running(Arc<Member>);
+
+impl Running {
+    fn new(member: Arc<Member>) -> Self {
+        member.shared.disk.change_notice(|notice| notice.is_defragmenting = true);
+        Running(member)
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.shared.disk.change_notice(|notice| notice.is_defragmenting = false);
+    }
+}
+
 async fn begin(member: Arc<Member>, end: watch::Sender<DefragResult>) {
+    let running = Running::new(member.clone());
     // Deletions free space only after they are in the engine.
     if member.checkpoint().await.is_err() {
         return;
@@ -87,6 +102,7 @@ async fn begin(member: Arc<Member>, end: watch::Sender<DefragResult>) {
         // CPU, its clients would time out.
         quorate_priority::lower_priority(0);
         let ended = run(&member);
+        drop(running);
         end.send_replace(Some(ended));
     });
     if let Err(error) = spawned {
@@ -120,7 +136,6 @@ fn run(member: &Member) -> Result<(), Status> {
     failpoint!("defragOpenFileError", |text| return Err(Status::unknown(text)));
     failpoint!("defragdbFail", |text| return Err(Status::unknown(text)));
     let shared = &member.shared;
-    member.defragmentation.is_running.store(true, Ordering::Release);
     member.metrics.defrag_inflight.set(1.0);
     let started = Instant::now();
     tracing::info!("starting defragment");
@@ -140,7 +155,6 @@ fn run(member: &Member) -> Result<(), Status> {
     let took = started.elapsed();
     member.metrics.backend_defrag_seconds.record(took);
     member.metrics.defrag_inflight.set(0.0);
-    member.defragmentation.is_running.store(false, Ordering::Release);
     match result {
         Ok(reclaimed) => {
             tracing::info!(

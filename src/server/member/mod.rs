@@ -5,6 +5,7 @@
 //! `defragment.rs` releases disk space, and `refusal.rs` sends clients to other members.
 
 mod admit;
+mod auto_defrag;
 mod defragment;
 mod digest;
 mod lease;

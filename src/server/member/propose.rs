@@ -203,6 +203,27 @@ impl Member {
         Err(RequestError::OverQuota)
     }
 
+    /// Rejects a command that the NOSPACE alarm would reject when it is applied. Its entry would
+    /// take space in every WAL.
+    pub async fn check_alarm(self: &Arc<Self>, command: &Command) -> Result<(), RequestError> {
+        let is_refused = || {
+            let alarms = &self.shared.published.load().alarms;
+            // CORRUPT comes first, and its error has to stay.
+            alarms.any(pb::AlarmType::Nospace)
+                && !alarms.any(pb::AlarmType::Corrupt)
+                && quota::cost(command) > 0
+        };
+        if self.shared.disk.is_full() && quota::cost(command) > 0 {
+            return Err(RequestError::OverQuota);
+        }
+        if !is_refused() {
+            return Ok(());
+        }
+        // The caller may just have lifted the alarm through another member.
+        Box::pin(self.read_index()).await?;
+        if is_refused() { Err(RequestError::OverQuota) } else { Ok(()) }
+    }
+
     /// Waits until this member has applied all that the cluster committed before this call. A read
     /// that follows is linearizable.
     pub async fn read_index(self: &Arc<Self>) -> Result<(), RequestError> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use arc_swap::Guard;
 use quorate_core::cluster::cluster_version;
 use quorate_core::cluster::membership::{Version, server_version};
+use quorate_core::disk_space::Notice;
 use quorate_core::repair::lineage::Claim;
 use quorate_core::types::{ClusterId, Index, MemberId, Term};
 use quorate_core::v2::Timestamp;
@@ -128,7 +129,19 @@ impl Member {
         (leadership.leader == MemberId(0)).then(|| self.uptime().saturating_sub(lost))
     }
 
-    /// Whether this member is a follower with a stalled disk, and so cannot apply entries.
+    /// Keeps what another member has told about its disk.
+    pub fn heard_notice(&self, from: MemberId, notice: Notice) {
+        self.shared.heard_notice(from, notice);
+    }
+
+    /// The last committed entry in the WAL, if a stalled disk keeps later ones from it.
+    pub fn stalled_at(&self) -> Option<Index> {
+        let synced = self.shared.synced().index;
+        let is_stalled = self.shared.raft.disk_stalled.load(Ordering::Acquire);
+        (is_stalled && synced < self.committed()).then_some(synced)
+    }
+
+    /// Whether this member is a follower that a stalled disk keeps from serving.
     pub fn is_fenced(&self) -> bool {
         self.shared.is_fenced()
     }

@@ -49,13 +49,14 @@ impl Member {
     }
 
     /// Rejects a write if the v2 tree would no longer fit in a snapshot or, together with the
-    /// engine, in the space quota.
+    /// engine, in the space quota, or if the disks are full. The NOSPACE alarm does not apply to v2.
     fn check_v2_quota(&self, cost: u64) -> Result<(), RequestError> {
         let held = self.shared.published.load().v2.text_bytes();
         let Sizes { live, physical } = self.shared.sizes();
         let sizes = Sizes { live: live + held, physical };
         let quota = self.shared.quota(self.limits.quota);
-        if held + cost > TEXT_BYTES_MAX || quota.exceeded(sizes, cost).is_some() {
+        let is_over = held + cost > TEXT_BYTES_MAX || quota.exceeded(sizes, cost).is_some();
+        if is_over || self.shared.disk.is_full() {
             return Err(RequestError::OverQuota);
         }
         Ok(())

@@ -23,6 +23,7 @@ pub mod codec;
 pub mod compare;
 pub mod context;
 mod dial;
+pub mod disk_notice;
 pub mod hashkv;
 mod headers;
 pub mod leader_client;
@@ -75,6 +76,7 @@ pub fn questions(access: Arc<Access>) -> Router {
         .fallback(not_found)
         .with_state(member.clone())
         .merge(compare::router(member.clone()))
+        .merge(disk_notice::router(member.clone()))
         .merge(hashkv::router(member))
         .merge(leader_routes::router(access))
 }

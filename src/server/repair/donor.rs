@@ -158,7 +158,7 @@ impl Donor {
             return Health::Damaged(DamageKind::Diverged);
         }
         Health::Sound(Offer {
-            applied: now.applied.0,
+            applied: self.shared.settled().index.0,
             has_leader: self.member.leader().is_some(),
             is_leader: self.member.is_leading(),
             live_bytes: self.shared.sizes().live,

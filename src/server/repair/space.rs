@@ -16,8 +16,8 @@ use super::{Refusal, Repair};
 impl Repair {
     /// To be called only once a donor has offered its `live_bytes`.
     pub(super) async fn check_space(&self, need: Need, live_bytes: u64) -> Result<(), Refusal> {
-        let free_bytes = self.deps.free_bytes;
-        self.with_dir(move |dir| make_room(dir, need, live_bytes, &free_bytes)).await
+        let (free_bytes, segment_bytes) = (self.deps.free_bytes, self.deps.wal.segment_end());
+        self.with_dir(move |dir| make_room(dir, need, live_bytes, segment_bytes, &free_bytes)).await
     }
 }
 
@@ -26,6 +26,7 @@ fn make_room(
     dir: &DamagedDir,
     need: Need,
     live_bytes: u64,
+    segment_bytes: u64,
     free_bytes: &dyn Fn(&Path) -> Option<u64>,
 ) -> Result<(), Refusal> {
     let snap_dir = dir.snapshots.dir();
@@ -38,8 +39,9 @@ fn make_room(
         let Some(mut free) = free_bytes(place) else { continue };
         // The copy of an interrupted repair goes after the new copy has arrived, and before anything else is written.
         let released = if device(place) == device(snap_dir) { received_bytes(snap_dir) } else { 0 };
-        let needed =
-            repair_bytes(need, live_bytes).saturating_sub(released).max(copy_bytes(live_bytes));
+        let needed = repair_bytes(need, live_bytes, segment_bytes)
+            .saturating_sub(released)
+            .max(copy_bytes(live_bytes));
         for path in superseded(dir) {
             if free < needed && device(&path) == device(place) {
                 free += used_bytes(&path);
@@ -133,8 +135,9 @@ mod tests {
             home: Some(Home::own(member.join("engine"))),
             disk,
         };
-        let free = repair_bytes(Need::Barrier, 1000) - lacking * used_bytes(&member.join(files[0]));
-        let result = make_room(&dir, Need::Barrier, 1000, &|_| Some(free));
+        let free = repair_bytes(Need::Barrier, 1000, 1 << 20)
+            - lacking * used_bytes(&member.join(files[0]));
+        let result = make_room(&dir, Need::Barrier, 1000, 1 << 20, &|_| Some(free));
         assert!(matches!(result, Ok(()) | Err(Refusal::NoSpace { .. })), "{result:?}");
         (result.is_ok(), files.iter().copied().filter(|file| !member.join(file).exists()).collect())
     }

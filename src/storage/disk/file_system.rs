@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::stat::{major, minor};
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, FsType, statfs};
+use quorate_core::disk_space::Space;
 use quorate_core::repair::mounts::{Mount, Mounts};
 
 use super::{Disk, Location};
@@ -25,6 +26,11 @@ pub fn mounts(disk: &dyn Disk, data_dir: &Path, wal_dir: &Path) -> io::Result<Mo
         })
     };
     Ok(Mounts { data: mount(&data_dir.join("member"))?, wal: mount(wal_dir)? })
+}
+
+/// The space of the file system that holds `dir`, which need not exist yet.
+pub fn space_for(disk: &dyn Disk, dir: &Path) -> Option<Space> {
+    disk.space(&nearest(disk, dir).ok()??.0)
 }
 
 /// `dir`, or the nearest directory above it that exists.

@@ -4,6 +4,7 @@
 //! synced names are there. Every other sector of 512 bytes has its old content, or its content at any moment since,
 //! independently of other sectors. Of the changes to directories, the first few are there, in order.
 
+use quorate_core::disk_space::Space;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -45,6 +46,8 @@ struct State {
     has_failed: bool,
     /// The time that a write takes.
     delay: Duration,
+    /// What [`Disk::space`] reports. It limits no write.
+    space: Option<Space>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -142,6 +145,11 @@ impl MemDisk {
         self.state().delay = delay;
     }
 
+    /// Sets the space that this disk reports, also after a crash.
+    pub fn report_space(&self, space: Option<Space>) {
+        self.state().space = space;
+    }
+
     /// Lets everything succeed again.
     pub fn heal(&self) {
         self.state().fault = None;
@@ -182,6 +190,7 @@ impl MemDisk {
             durable_names: names.clone(),
             names,
             next_id: state.next_id,
+            space: state.space,
             ..State::default()
         })))
     }
@@ -463,6 +472,10 @@ impl Disk for MemDisk {
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
         Ok(self.state().names.contains_key(path))
+    }
+
+    fn space(&self, _: &Path) -> Option<Space> {
+        self.state().space
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

@@ -10,6 +10,8 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use quorate_core::disk_space::Space;
+
 mod direct_io;
 mod file_system;
 mod mem;
@@ -17,7 +19,7 @@ mod os;
 mod pinned;
 
 pub use direct_io::BLOCK;
-pub use file_system::{gains_from_zeros, mounts};
+pub use file_system::{gains_from_zeros, mounts, space_for};
 pub use mem::{Fault, MemDisk};
 pub use os::{OsDisk, data_from};
 pub use pinned::{DirectoryMoved, PinnedDisk};
@@ -67,6 +69,11 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     /// Where `path` leads now, or `None` if nothing is there. The default suits a disk without mounts.
     fn locate(&self, path: &Path) -> io::Result<Option<Location>> {
         Ok(self.exists(path)?.then(Location::default))
+    }
+
+    /// The space of the file system that holds `path`, if it is known.
+    fn space(&self, _path: &Path) -> Option<Space> {
+        None
     }
 
     /// Gives a file or directory another name, replacing a file or empty directory of that name.

@@ -13,6 +13,7 @@ use nix::fcntl::{FallocateFlags, FcntlArg, fallocate, fcntl};
 use nix::libc;
 use nix::unistd::{Whence, lseek};
 use parking_lot::Mutex;
+use quorate_core::disk_space::Space;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use super::direct_io::DirectIo;
@@ -100,6 +101,14 @@ impl Disk for OsDisk {
         let mount =
             statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).map_or(0, |it| it.stx_mnt_id);
         Ok(Some(Location { device: found.dev(), inode: found.ino(), mount }))
+    }
+
+    fn space(&self, path: &Path) -> Option<Space> {
+        let found = rustix::fs::statvfs(path).ok()?;
+        let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
+        // A file system without a limit, such as ramfs, reports no blocks at all.
+        (found.f_blocks > 0)
+            .then(|| Space { free: bytes(found.f_bavail), size: bytes(found.f_blocks) })
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

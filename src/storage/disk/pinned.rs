@@ -10,6 +10,8 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
+use quorate_core::disk_space::Space;
+
 use super::file_system::nearest;
 use super::{Disk, DiskFile, Location, OpenMode, SharedDisk};
 
@@ -104,6 +106,10 @@ impl Disk for PinnedDisk {
 
     fn locate(&self, path: &Path) -> io::Result<Option<Location>> {
         self.checked()?.locate(path)
+    }
+
+    fn space(&self, path: &Path) -> Option<Space> {
+        self.checked().ok()?.space(path)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

@@ -7,8 +7,13 @@ use super::*;
 use crate::disk::{Fault, MemDisk};
 use crate::wal::{WalLog, WalOptions};
 
-const OPTIONS: WalOptions =
-    WalOptions { segment_bytes: 4096, zero_ahead_bytes: 0, prepare_ahead: false, cached: false };
+const OPTIONS: WalOptions = WalOptions {
+    segment_bytes: 4096,
+    zero_ahead_bytes: 0,
+    prepare_ahead: false,
+    cached: false,
+    saves_space: false,
+};
 const ENGINE: &str = "/data/member/engine";
 
 fn dir_on(disk: &MemDisk) -> DamagedDir {

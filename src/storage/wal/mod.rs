@@ -11,6 +11,8 @@
 //! written some way ahead of the data. A large sync gets no zeros, because they would take the disk
 //! as long as its data.
 //!
+//! On a low disk the WAL *saves space*: its segments have an eighth of the size, and none is made ahead.
+//!
 //! After any I/O error the WAL is poisoned, because the state of the tail is unknown. Each further
 //! call returns the first error. Opening the WAL again finds everything that was synced.
 
@@ -108,9 +110,26 @@ pub struct WalOptions {
     pub prepare_ahead: bool,
     /// Whether writes go through the system's cache. That costs more, but only a sync waits for the disk then.
     pub cached: bool,
+    /// See [`WalLog::save_space`].
+    pub saves_space: bool,
 }
 
 impl WalOptions {
+    /// The bytes after which a segment ends now.
+    pub fn segment_end(&self) -> u64 {
+        self.segment_bytes / if self.saves_space { 8 } else { 1 }
+    }
+
+    /// Takes the space for a segment. A small one can do without, and uses what is left.
+    fn allocate(&self, file: &dyn DiskFile) -> io::Result<()> {
+        match file.allocate(self.segment_end()) {
+            Err(error) if self.saves_space && error.kind() == io::ErrorKind::StorageFull => {
+                file.set_size(self.segment_end())
+            }
+            allocated => allocated,
+        }
+    }
+
     /// Writes `bytes`, and zeros behind them, at the end of the data in a segment.
     fn append(&self, file: &dyn DiskFile, bytes: &[u8], at: u64, zeros: u64) -> io::Result<()> {
         match self.cached {
@@ -127,6 +146,7 @@ impl Default for WalOptions {
             zero_ahead_bytes: 512 << 10,
             prepare_ahead: true,
             cached: false,
+            saves_space: false,
         }
     }
 }
@@ -209,7 +229,7 @@ impl WalLog {
             self.hard_state = *state;
             self.encoder.hard_state(state, &mut self.buffer);
         }
-        let outcome = if self.tail_at + self.buffer.len() as u64 >= self.options.segment_bytes {
+        let outcome = if self.tail_at + self.buffer.len() as u64 >= self.options.segment_end() {
             self.cut()
         } else {
             Ok(())
@@ -288,6 +308,20 @@ impl WalLog {
         self.mark = MarkFile::open(&*self.disk, &self.dir)?;
         let outcome = self.cut();
         self.keep(outcome)
+    }
+
+    /// Changes to small segments without a spare one, or back. A new segment begins, which frees
+    /// the unused end of the last one.
+    pub fn save_space(&mut self, saves_space: bool) -> Result<(), WalError> {
+        self.check()?;
+        if std::mem::replace(&mut self.options.saves_space, saves_space) == saves_space {
+            return Ok(());
+        }
+        self.preallocator = None;
+        let outcome =
+            self.cut().and_then(|()| Preallocator::start(&self.disk, &self.dir, &self.options));
+        self.preallocator = self.keep(outcome)?;
+        Ok(())
     }
 
     /// Gives up the segment that is made ahead of time, before the WAL is closed.
@@ -369,7 +403,7 @@ impl WalLog {
             let are_small = self.preallocator.as_ref().is_some_and(Preallocator::has_small_writes);
             let run = self.options.zero_ahead_bytes * if are_small { 2 } else { 1 };
             let ahead = (end + run).next_multiple_of(BLOCK as u64);
-            self.tail_zeroed = ahead.min(self.options.segment_bytes).max(end);
+            self.tail_zeroed = ahead.min(self.options.segment_end()).max(end);
             zeros = self.tail_zeroed - end;
         }
         let tail = self.segments.back().expect("a log has a tail");
@@ -437,7 +471,7 @@ impl WalLog {
         let prepared = match self.preallocator.as_mut().and_then(Preallocator::take) {
             // Somebody may have deleted it.
             Some(prepared) if self.disk.exists(&prepared.path).unwrap_or(true) => prepared,
-            _ => prepare(&*self.disk, &self.dir.join(SPARES[0]), self.options.segment_bytes)?,
+            _ => prepare(&*self.disk, &self.dir.join(SPARES[0]), &self.options)?,
         };
         debug_assert!(self.buffer.is_empty());
         self.header();
@@ -485,4 +519,16 @@ pub fn purge(
     let surplus = segments.windows(2).take(segments.len().saturating_sub(keep));
     let old = surplus.take_while(|pair| pair[1].index < recorded);
     Ok(super::remove_until_locked(disk, old.map(|pair| dir.join(pair[0].to_string())))?)
+}
+
+/// The least index of a snapshot that lets all segments but the last be removed. `None` if there is only one.
+pub fn releasing_index(disk: &dyn Disk, dir: &Path) -> Result<Option<u64>, WalError> {
+    let names = disk.list(dir).map_err(FileError::at("list", dir))?;
+    let segments = names.iter().filter_map(|name| SegmentName::parse(name));
+    Ok(segments.skip(1).last().map(|tail| tail.index + 1))
+}
+
+/// Frees the segments that an earlier process has made ahead of time.
+pub fn remove_spares(disk: &dyn Disk, dir: &Path) -> Result<(), FileError> {
+    SPARES.iter().try_for_each(|name| crate::reserve_file::free_at_once(disk, &dir.join(name)))
 }

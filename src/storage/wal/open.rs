@@ -58,7 +58,7 @@ impl WalLog {
         refuse_existing()?;
         create_dir_durably(&*disk, dir)?;
         let PreallocatedSegment { path, file, .. } =
-            prepare(&*disk, &dir.join(SPARES[0]), options.segment_bytes)?;
+            prepare(&*disk, &dir.join(SPARES[0]), &options)?;
         // Another process may have finished its WAL before this one had the lock.
         refuse_existing()?;
         let mark = MarkFile::create(&*disk, dir)?;
@@ -156,7 +156,7 @@ impl InspectedWal {
         if let Some(torn) = &mut reading.recovered.torn {
             torn.copy = repair(&*disk, dir, tail, torn.at)?;
         }
-        allocate_tail(tail, options.segment_bytes)?;
+        allocate_tail(tail, &options)?;
         let mark = MarkFile::open(&*disk, dir)?;
         // The member vouches for all that was read. A process that was killed may have left records, and the name of
         // the last segment, in the system's memory only.

@@ -41,7 +41,7 @@ pub(super) struct PreallocatedSegment {
 pub(super) fn prepare(
     disk: &dyn Disk,
     path: &Path,
-    segment_bytes: u64,
+    options: &WalOptions,
 ) -> Result<PreallocatedSegment, FileError> {
     let file = disk.open(path, OpenMode::WriteOrCreate).map_err(FileError::at("create", path))?;
     // Before the file is emptied: two new members may have been given the same directory.
@@ -50,7 +50,7 @@ pub(super) fn prepare(
         return Err(FileError::at("lock", path)(held));
     }
     file.set_size(0).map_err(FileError::at("truncate", path))?;
-    file.allocate(segment_bytes).map_err(FileError::at("allocate", path))?;
+    options.allocate(&*file).map_err(FileError::at("allocate", path))?;
     Ok(PreallocatedSegment { path: path.to_path_buf(), file, zeroed: 0 })
 }
 
@@ -109,7 +109,7 @@ impl Preallocator {
         dir: &Path,
         options: &WalOptions,
     ) -> Result<Option<Self>, WalError> {
-        if !options.prepare_ahead {
+        if !options.prepare_ahead || options.saves_space {
             return Ok(None);
         }
         let (ready_sender, ready) = sync_channel(1);
@@ -237,7 +237,7 @@ impl Worker {
     }
 
     fn make(&self, path: &Path, count: u64) -> Result<PreallocatedSegment, FileError> {
-        let mut prepared = prepare(&*self.disk, path, self.options.segment_bytes)?;
+        let mut prepared = prepare(&*self.disk, path, &self.options)?;
         while self.options.zero_ahead_bytes > 0
             && prepared.zeroed < self.options.segment_bytes
             && self.shared.wanted.load(Ordering::Relaxed) <= count

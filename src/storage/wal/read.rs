@@ -435,10 +435,10 @@ fn copy_end(disk: &dyn Disk, tail: &Segment, at: u64, path: &Path) -> Result<(),
 }
 
 /// Gives the last segment space up to the usual size. The segment is on the disk when this returns.
-pub(super) fn allocate_tail(tail: &Segment, segment_bytes: u64) -> Result<(), WalError> {
+pub(super) fn allocate_tail(tail: &Segment, options: &super::WalOptions) -> Result<(), WalError> {
     let size = tail.file.size().map_err(FileError::at("examine", &tail.path))?;
-    if size < segment_bytes {
-        tail.file.allocate(segment_bytes).map_err(FileError::at("allocate", &tail.path))?;
+    if size < options.segment_end() {
+        options.allocate(&*tail.file).map_err(FileError::at("allocate", &tail.path))?;
     }
     tail.file.sync_all().map_err(FileError::at("sync", &tail.path))?;
     // Linux keeps pages together that it has read together, up to 2 MiB of them. Each later write into them would look

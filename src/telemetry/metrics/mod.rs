@@ -428,6 +428,18 @@ catalogue! {
         "1 while the WAL has waited for the disk longer than an election timeout, else 0.";
     disk_stalls: Counter = "quorate_disk_stalls_total", [], NONE,
         "Times that the WAL waited for the disk longer than an election timeout.";
+    wal_lag_seconds: Gauge = "quorate_wal_lag_seconds", [], NONE,
+        "Median time from a commit until this member's WAL had synced it, over the last 10 seconds.";
+    wal_unsynced_entries: Gauge = "quorate_wal_unsynced_entries", [], NONE,
+        "Committed entries that this member knows of, but its WAL has not synced.";
+    disk_free_bytes: GaugeVec = "quorate_disk_free_bytes", ["dir"], NONE,
+        "Free bytes of the file system under the data directory (data) and the WAL directory (wal).";
+    disk_size_bytes: GaugeVec = "quorate_disk_size_bytes", ["dir"], NONE,
+        "Size of the file system under the data directory (data) and the WAL directory (wal).";
+    disk_room_bytes: Gauge = "quorate_disk_room_bytes", [], NONE,
+        "Bytes that can still be written before this member is short of disk space, with the engine's free pages; -1 if unknown.";
+    disk_short: Gauge = "quorate_disk_short", [], NONE,
+        "1 while this member is short of disk space (disk-reserve-bytes), else 0.";
     isolated: Gauge = "quorate_isolated", [], NONE,
         "1 while this member cannot serve, because it reaches neither a leader nor a quorum, else 0.";
     leader_moves: CounterVec = "quorate_leader_moves_total", ["cause"], NONE,
@@ -538,7 +550,7 @@ catalogue! {
         "1 if others would refuse a certificate of this member; reason is dates, name, usage, signature, \
          issuer or other.";
     peer_reconnectable: GaugeVec = "quorate_peer_reconnectable", ["To"], NONE,
-        "1 if a peer has answered the last probe, which over TLS makes a new handshake every 4 s.";
+        "1 while a peer answers probes, and 0 after two failures in a row. Over TLS, a probe makes a new handshake every 4 s.";
     tls_reloads: CounterVec = "quorate_tls_reloads_total", ["side", "file", "result"], NONE,
         "TLS files that changed and were reloaded; result is done or failed.";
     tls_files_unusable: GaugeVec = "quorate_tls_files_unusable", ["side", "file"], NONE,

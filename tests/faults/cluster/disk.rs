@@ -1,14 +1,17 @@
-//! A member whose disk is full: it stops, and the others continue. With space again, it catches up.
+//! Disks that fill. One full member stops, and the others continue. If all fill, writes stop instead.
 
 use std::process::Command;
 use std::time::Instant;
 
+use futures_util::future::join_all;
+
+use crate::features::migration::{ctl, must};
 use crate::kit::manual::command;
 use crate::kit::record::{Load, Recorder};
-use crate::kit::rig::PATIENCE;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::scenario::{fill, with_own_cluster};
+use crate::kit::rig::{PATIENCE, wait_for};
+use crate::kit::scenario::{fill, metric, with_own_cluster};
 use crate::kit::tmpfs::Tmpfs;
 
 #[test]
@@ -16,8 +19,7 @@ fn a_full_disk_takes_one_member_out_and_nothing_with_it() {
     needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = Cluster::prepare(Program::from_env(), 3, Options::default());
-        // One segment of the WAL has 64 MB.
-        let Some(tmpfs) = Tmpfs::mount(&cluster.members[0].data, 80) else { return };
+        let Some(tmpfs) = Tmpfs::mount(&cluster.members[0].data, 40) else { return };
         for node in 0..3 {
             cluster.run(node);
         }
@@ -26,7 +28,7 @@ fn a_full_disk_takes_one_member_out_and_nothing_with_it() {
         recorder.progress(60).await;
         let deadline = Instant::now() + PATIENCE;
         while !cluster.has_ended(0) {
-            assert!(Instant::now() < deadline, "80 MB do not get full");
+            assert!(Instant::now() < deadline, "40 MB do not get full");
             // Writes through a member that has space.
             fill(&cluster.client(1), 40, 100_000).await;
         }
@@ -49,5 +51,43 @@ fn a_full_disk_takes_one_member_out_and_nothing_with_it() {
         recorder.verify(&cluster, &[0, 1, 2]).await;
         drop(cluster);
         drop(tmpfs);
+    });
+}
+
+#[test]
+fn disks_that_all_fill_stop_writes_until_a_compaction() {
+    needs::require!(Slow);
+    with_own_cluster(async {
+        let mut cluster = Cluster::prepare(Program::Quorate, 3, Options::default());
+        let mount = |node: usize| Tmpfs::mount(&cluster.members[node].data, 260);
+        let Some(disks) = (0..3).map(mount).collect::<Option<Vec<_>>>() else { return };
+        cluster.heal();
+        cluster.wait_ready().await;
+        let overwrite = async |node| loop {
+            let put = cluster.client(node).put("k", vec![b'v'; 1_000_000]).await;
+            if put.is_err_and(|status| status.message().ends_with("database space exceeded")) {
+                return;
+            }
+        };
+        let filled =
+            tokio::time::timeout(3 * PATIENCE, join_all((0..24).map(|n| overwrite(n % 3)))).await;
+        filled.expect("writes are refused");
+        assert!(metric(&cluster, 0, "quorate_db_live_bytes").await > 100e6, "refused too early");
+
+        let ports = cluster.client_ports();
+        let report = String::from_utf8(ctl(&ports, "doctor", "").stdout).unwrap();
+        for text in ["has no space", "Its disk of 260 MiB", "smaller than its quotas", "compaction"]
+        {
+            assert!(report.contains(text), "{text}: {report}");
+        }
+        let revision = cluster.client(0).revision().await.unwrap();
+        must(&ports, &format!("compaction {revision}"));
+        wait_for("a write", async || {
+            cluster.client(0).put("k", "").await.map_err(|it| it.to_string())
+        })
+        .await;
+        assert!((0..3).all(|node| !cluster.has_ended(node)));
+        drop(cluster);
+        drop(disks);
     });
 }

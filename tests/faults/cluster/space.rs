@@ -111,3 +111,31 @@ fn the_leader_lifts_the_alarm_of_a_removed_member() {
         client.put("k", "v").await.unwrap();
     });
 }
+
+#[test]
+#[cfg(any(debug_assertions, feature = "failpoints"))]
+fn files_near_their_quota_shrink_by_themselves_one_at_a_time() {
+    needs::require!(Slow);
+    run(async {
+        let options = Options::default().with(&["--quota-physical-bytes=16000000"]);
+        let cluster = Cluster::start(Program::Quorate, 3, options).await;
+        for node in 0..3 {
+            cluster.fail(node, "defragBeforeCopy", "pause").await;
+        }
+        fill(&cluster, "a").await;
+        empty(&cluster).await;
+        let has_begun =
+            |node: &usize| cluster.members[*node].log_text().contains("(--auto-defrag)");
+        let first =
+            wait_for("a defragmentation", async || (0..3).find(has_begun).ok_or_else(String::new))
+                .await;
+        // Nothing shows that a member has let its turn pass, and each has one in this time.
+        tokio::time::sleep(std::time::Duration::from_secs(11)).await;
+        assert_eq!(Vec::from_iter((0..3).filter(has_begun)), [first]);
+        for node in 0..3 {
+            cluster.fail_no_more(node, "defragBeforeCopy").await;
+        }
+        no_alarms_at(&cluster, &[first]).await;
+        assert!(cluster.client(first).status().await.unwrap().db_size < 4_000_000);
+    });
+}

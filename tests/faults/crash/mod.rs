@@ -6,6 +6,7 @@
 
 #![cfg(any(debug_assertions, feature = "failpoints"))]
 
+mod ahead;
 mod compaction;
 mod disk;
 mod points;

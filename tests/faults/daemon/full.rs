@@ -1,7 +1,12 @@
 //! A disk without space: the member acknowledges only writes that it keeps, and continues when there is space again.
 
+use quorate_proto::etcdserverpb as pb;
+
 use crate::kit::process::{Setup, runtime};
+use crate::kit::rig::wait_for;
 use crate::kit::tmpfs::Tmpfs;
+
+const NO_RESERVE: &str = "--disk-reserve-bytes=0";
 
 /// Puts until a put is not acknowledged, or `max` puts are done. Returns the number of acknowledged
 /// puts.
@@ -48,7 +53,7 @@ fn recovers(setup: &Setup, acknowledged: usize, value: &[u8]) {
 
 #[test]
 fn a_full_disk_stops_the_member_and_loses_nothing() {
-    let setup = Setup::new(&[]);
+    let setup = Setup::new(&[NO_RESERVE]);
     // One segment of the WAL has 64 MB.
     let Some(tmpfs) = Tmpfs::mount(&setup.data, 96) else { return };
     let value = vec![b'v'; 200_000];
@@ -71,7 +76,7 @@ fn a_full_disk_stops_the_member_and_loses_nothing() {
 
 #[test]
 fn a_log_that_cannot_grow_stops_the_member_and_loses_nothing() {
-    let setup = Setup::new(&["--engine=memory"]);
+    let setup = Setup::new(&["--engine=memory", NO_RESERVE]);
     // The first segment fits, the second does not.
     let Some(tmpfs) = Tmpfs::mount(&setup.data, 70) else { return };
     let value = vec![b'v'; 500_000];
@@ -94,4 +99,74 @@ fn a_limit_on_the_size_of_files_stops_the_member_and_loses_nothing() {
     assert!(error.to_lowercase().contains("file too large"), "{error}");
     setup.file_bytes_max = None;
     recovers(&setup, acknowledged, &value);
+}
+
+/// Another program takes all space at once, and what the member frees at its end as well.
+fn starts_on_a_full_disk(megabytes: u64, is_wal_apart: bool, flags: &[&str]) {
+    let wal = tempfile::tempdir().unwrap();
+    let wal_dir = format!("--wal-dir={}", wal.path().display());
+    let setup = Setup::new(&[&[&*wal_dir][..usize::from(is_wal_apart)], flags].concat());
+    let full = if is_wal_apart { wal.path() } else { &setup.data };
+    let Some(tmpfs) = Tmpfs::mount(full, megabytes) else { return };
+    let mut daemon = setup.start();
+    if !is_wal_apart {
+        daemon.wait_logged(
+            "the disk is smaller than the quotas need, so it fills before they are reached",
+        );
+    }
+    runtime().block_on(async {
+        for _ in 0..50 {
+            daemon.client().put("k", vec![b'v'; 1_000_000]).await.unwrap();
+        }
+    });
+    daemon.kill();
+    let mut other = std::fs::File::create(full.join("other")).unwrap();
+    let full = std::io::copy(&mut std::io::repeat(0), &mut other).unwrap_err();
+    assert_eq!(full.kind(), std::io::ErrorKind::StorageFull);
+
+    let daemon = setup.start();
+    runtime().block_on(async {
+        let client = daemon.client();
+        assert_eq!(client.get("k").await.unwrap().unwrap().version, 50);
+        client.compact(client.revision().await.unwrap(), true).await.unwrap();
+        if is_wal_apart {
+            // Nothing in the store frees the WAL's disk, so the other program has to.
+            other.set_len(0).unwrap();
+        }
+        client.maintenance.clone().defragment(pb::DefragmentRequest {}).await.unwrap();
+        wait_for("a write", async || client.put("k", "").await.map_err(|it| it.to_string())).await;
+    });
+    daemon.stop();
+    drop(tmpfs);
+}
+
+#[test]
+fn the_reserve_file_lets_a_member_start_on_a_full_disk() {
+    starts_on_a_full_disk(160, false, &[]);
+    starts_on_a_full_disk(100, true, &[]);
+}
+
+#[test]
+fn the_spare_segment_lets_a_member_start_on_a_full_disk() {
+    // With this reserve, the disk has too much room for a reserve file.
+    starts_on_a_full_disk(460, false, &["--disk-reserve-bytes=8388608"]);
+}
+
+#[test]
+fn a_small_disk_with_little_data_takes_more_writes_than_it_holds() {
+    needs::require!(Slow);
+    let setup = Setup::new(&[]);
+    let Some(tmpfs) = Tmpfs::mount(&setup.data, 90) else { return };
+    let daemon = setup.start();
+    runtime().block_on(async {
+        let client = daemon.client();
+        for n in 1..=600 {
+            let revision = client.put("k", vec![b'v'; 200_000]).await.unwrap();
+            if n % 20 == 0 {
+                client.compact(revision, true).await.unwrap();
+            }
+        }
+    });
+    daemon.stop();
+    drop(tmpfs);
 }

@@ -208,7 +208,7 @@ fn an_alarm_that_the_member_did_not_raise_stays() {
 #[test]
 fn at_the_physical_bound_only_defragmenting_helps() {
     let physical = format!("--quota-physical-bytes={QUOTA}");
-    let setup = Setup::new(&[&physical]);
+    let setup = Setup::new(&[&physical, "--auto-defrag=false"]);
     let mut daemon = setup.start();
     runtime().block_on(async {
         let client = daemon.client();

@@ -14,6 +14,7 @@ pub mod audit;
 pub mod backup;
 pub mod client;
 pub mod damage;
+pub mod disks;
 pub mod engine;
 mod failover;
 pub mod history;

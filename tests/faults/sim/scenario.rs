@@ -20,7 +20,7 @@ use crate::network::Weather;
 use crate::report::{Report, Violation};
 use crate::users::{self, User};
 use crate::world::World;
-use crate::{Options, backup, damage, failover, leases, members, panics, v2};
+use crate::{Options, backup, damage, disks, failover, leases, members, panics, v2};
 
 /// Within this a cluster without faults has to serve everybody again.
 const RECOVERS_WITHIN: Duration = Duration::from_secs(60);
@@ -167,6 +167,10 @@ async fn life(world: Rc<World>, mut random: fastrand::Rng, options: Options) -> 
     if has_failovers {
         failover::prepare(&world, &mut world.fork());
     }
+    let has_disk_faults = !peace && world.fork().bool();
+    if has_disk_faults {
+        disks::prepare(&world, &mut world.fork());
+    }
     (0..size).for_each(|at| world.start(at));
     let keeper = peace.then(|| tokio::task::spawn_local(restart(world.clone())));
     if random.u32(0..3) == 0 {
@@ -188,6 +192,9 @@ async fn life(world: Rc<World>, mut random: fastrand::Rng, options: Options) -> 
     }
     if has_failovers {
         tokio::task::spawn_local(failover::strike(world.clone(), world.fork(), end));
+    }
+    if has_disk_faults {
+        tokio::task::spawn_local(disks::strike(world.clone(), world.fork(), end));
     }
     let changes = (size > 1 && !peace && !is_unlimited && random.u32(0..3) == 0)
         .then(|| tokio::task::spawn_local(members::replace(world.clone(), random.fork(), end)));
@@ -336,6 +343,7 @@ pub fn heal(world: &World) {
     for at in 0..size {
         world.machines.borrow()[at].disk.heal();
         world.machines.borrow()[at].load(0);
+        disks::set_free(world, at, disks::ROOMY);
         world.machines.borrow()[at].damage.power_lost_at.set(None);
         if world.is_down(at) {
             world.start(at);

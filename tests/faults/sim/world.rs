@@ -346,6 +346,8 @@ impl World {
         if process.shared.published.load().is_diverged() {
             return Err("the comparison of members blames this one".into());
         }
+        let settled = self.machines.borrow()[at].settled.max(process.shared.settled());
+        self.machines.borrow_mut()[at].settled = settled;
         let now = process.access.member.now();
         if process.looked_at.replace(Some(now.clone())).is_some_and(|old| Arc::ptr_eq(&old, &now)) {
             return Ok(());

@@ -165,3 +165,24 @@ fn a_yes_never_costs_the_quorum_or_data_and_a_sound_cluster_gets_one() {
         (0..seeded::env_number("VERDICT_AT_ONCE", 2)).for_each(|_| drop(scope.spawn(work)));
     });
 }
+
+#[test]
+#[cfg(any(debug_assertions, feature = "failpoints"))]
+fn a_member_with_a_slow_disk_serves_but_does_not_count_for_the_quorum() {
+    needs::require!(Slow);
+    with_own_cluster(async {
+        let cluster = crate::features::migration::start(None, 3, &[]).await;
+        cluster.let_lead(0).await;
+        let recorder = Recorder::start(&cluster, &[0, 1, 2], light_load());
+        cluster.fail(2, "walBeforeSync", "sleep(400)").await;
+        crate::kit::rig::wait_for("the lag", async || {
+            let lag = crate::kit::scenario::metric(&cluster, 2, "quorate_wal_lag_seconds").await;
+            if lag > 0.3 { Ok(()) } else { Err(lag.to_string()) }
+        })
+        .await;
+        Ctl::start(&cluster, &["doctor"]).fails("ms behind the quorum").await;
+        Ctl::start(&cluster, &["ok-to-stop", "m1", super::BRIEF]).fails("The WAL disk of m2").await;
+        Ctl::start(&cluster, &["ok-to-stop", "m2", super::BRIEF, "--wait=50s"]).succeeds().await;
+        recorder.verify(&cluster, &[0, 1, 2]).await;
+    });
+}

@@ -52,6 +52,7 @@ const FAULTS: &[(&str, &[&str])] = &[
     ),
     ("etcd-damage", &["QuorateMembersDiffer", "QuorateMemberRepaired", "QuorateMemberDamaged"]),
     ("etcd-hangs", &["QuorateLogDiskHangs"]),
+    ("etcd-late", &["QuorateLogDiskSlow"]),
     ("etcd-clients", &["QuorateWatchBacklog", "QuorateConnectionsClosed"]),
     ("etcd-audit", &["QuorateAuditLogFails"]),
     ("etcd-no-store", &["QuorateBackupBehind", "QuorateBackupFails", "QuorateBackupUnchecked"]),
@@ -79,7 +80,9 @@ const FAULTS: &[(&str, &[&str])] = &[
     ),
 ];
 /// Alerts whose faults take longer than a test: hours of growth, 100 MB of free pages, a slow network for minutes.
-const NOT_MADE: [&str; 3] = [
+/// A disk that fills needs a mount: `faults::cluster::disk` makes one, and `doctor` there has the alert's rule.
+const NOT_MADE: [&str; 4] = [
+    "QuorateDiskNearlyFull",
     "etcdExcessiveDatabaseGrowth",
     "etcdDatabaseHighFragmentationRatio",
     "etcdMemberCommunicationSlow",
@@ -379,7 +382,7 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
         clients.members[0].binary = Some(few_files);
         clients.run(0);
         let full = ["--quota-backend-bytes=4000000"];
-        let bounded = ["--quota-physical-bytes=8000000"];
+        let bounded = ["--quota-physical-bytes=8000000", "--auto-defrag=false"];
         let quick = Options { heartbeat_ms: 20, election_ms: 200, ..Options::default() };
         let quick = quick.with(&["--metrics=extensive", "--memory-budget-bytes=67108864"]);
         let (healthy, mut memory, stuck, quota, files, disk, hangs, mut down, ()) = tokio::join!(
@@ -393,6 +396,7 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
             Cluster::start(Program::Quorate, 3, Options::brisk()),
             clients.wait_ready(),
         );
+        let late = Cluster::start(Program::Quorate, 3, Options::default()).await;
         let mut damaged = corrupt::filled(3, &["--compare-interval=1s"]).await;
         let authority = Authority::new("alerts");
         let certificate = authority.issue(&Leaf::default()).write(dir.path(), "server");
@@ -432,6 +436,7 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
             ("etcd-disk", disk.client_ports()),
             ("etcd-damage", damaged.client_ports()),
             ("etcd-hangs", hangs.client_ports()),
+            ("etcd-late", late.client_ports()),
             ("etcd-clients", clients.client_ports()),
             ("etcd-audit", audit.client_ports()),
             ("etcd-no-store", no_store.client_ports()),
@@ -450,7 +455,8 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
         disk.fail(0, "walBeforeSync", "sleep(700)").await;
         disk.fail(0, "afterCommit", "sleep(700)").await;
         hangs.fail(0, "walBeforeSync", "sleep(600000)").await;
-        for cluster in [&disk, &hangs] {
+        late.fail(2, "walBeforeSync", "sleep(300)").await;
+        for cluster in [&disk, &hangs, &late] {
             tokio::task::spawn_local(write(cluster.client(0)));
         }
         flood(&disk.client(0));

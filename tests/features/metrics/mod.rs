@@ -61,6 +61,8 @@ fn touch_all(m: &Metrics) {
     m.memory_used.with(&["replies"]).set(1);
     m.admission_waiting.with(&["replies"]).set(1);
     m.admission_wait_seconds.with(&["replies"]).record(0.002);
+    m.disk_free_bytes.with(&["data"]).set(1);
+    m.disk_size_bytes.with(&["data"]).set(1);
     m.leader_moves.with(&["priority"]).increment(1);
     m.comparisons.with(&["equal"]).increment(1);
     m.scrub_bytes.with(&["wal"]).increment(1);

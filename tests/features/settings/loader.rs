@@ -181,6 +181,9 @@ fn flags_have_the_syntax_of_go() {
 #[test]
 fn the_memory_budget_has_a_minimum() {
     assert_eq!(flags(&["--memory-budget-bytes=67108864"]).memory_plan().total, 64 << 20);
+    for flag in ["--apply-ahead-bytes=64", "--disk-reserve-bytes=64"] {
+        assert!(refused(&[flag]).to_string().contains("at least 1048576 bytes"), "{flag}");
+    }
     let error = refused(&["--memory-budget-bytes=256"]);
     assert!(error.to_string().contains("want at least 67108864 bytes"), "{error}");
     assert_eq!(error.exit_code(), 2, "as for any invalid value of a flag");
@@ -536,7 +539,7 @@ fn a_file_with_wrong_values_is_refused_by_key() {
              audit-log, audit-log-reads, audit-log-strict, audit-log-maxsize, audit-log-maxbackup, audit-log-maxage, \
              audit-log-compress, audit-log-rotate, \
              wal-direct-io, auto-repair, scrub-interval, compare-interval, auto-promote, fast-failover, \
-             leader-priority, hold-cluster-version, backup-to, backup-interval, \
+             leader-priority, apply-ahead-bytes, disk-reserve-bytes, auto-defrag, hold-cluster-version, backup-to, backup-interval, \
              backup-retention, backup-public-key, backup-backlog-bytes, memory-budget-bytes, auto-repair-empty, \
              auto-repair-unmounted, backup-allow-unencrypted, backup-check-interval, backup-check-bytes, \
              allow-new-cluster)",

@@ -29,7 +29,7 @@ fn a_leader_whose_disk_hangs_hands_over_and_comes_back() {
         cluster.tick(50);
         assert_eq!(cluster.node(old).role(), Role::Follower);
         assert_eq!((cluster.leader(), cluster.node(new).term()), (Some(new), Term(term.0 + 1)));
-        assert!(cluster.members[&old].applied < cluster.members[&new].applied);
+        assert!(cluster.node(old).last_settled().0 < cluster.members[&new].applied);
 
         cluster.member(old).hangs = false;
         cluster.quiet();
@@ -113,8 +113,6 @@ fn what_needs_no_disk_does_not_wait_for_a_whole_output() {
     cluster.node(leader).propose(Bytes::from_static(b"a")).expect("leads");
     cluster.drain(leader);
     cluster.network.clear();
-    cluster.node(leader).tick();
-    assert!(cluster.node(leader).output_beside_disk().is_none(), "the disk was not slow yet");
     cluster.node(leader).tick();
     cluster.node(leader).propose(Bytes::from_static(b"b")).expect("leads");
     let output = cluster.node(leader).output_beside_disk().expect("heartbeats");

@@ -117,7 +117,7 @@ fn transfers_do_not_prolong_a_leader_that_is_cut_off() {
 /// Whichever member leads syncs only at every third tick.
 #[test]
 fn moves_that_do_not_help_become_rarer() {
-    let (mut cluster, mut leader, _) = announced(3, 1);
+    let (mut cluster, mut leader, _) = announced(3, WAITS_FOR_DISK);
     let mut moves = Vec::new();
     for tick in 1..2000 {
         for id in cluster.ids() {

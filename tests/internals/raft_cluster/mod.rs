@@ -140,8 +140,20 @@ fn conf_change(kind: ConfChangeType, node_id: u64) -> ConfChange {
     ConfChange { id: 7, r#type: kind as i32, node_id, context }
 }
 
+/// The seed of members that apply nothing ahead of their disks. With lower seeds they do, and higher ones vary.
+const WAITS_FOR_DISK: u64 = 21;
+
 fn config(id: u64, seed: u64) -> Config {
-    Config { max_message_bytes: 256, max_inflight: 8, ..Config::new(MemberId(id), seed) }
+    let apply_ahead_bytes = match seed.checked_sub(WAITS_FOR_DISK) {
+        Some(beyond) => [0, 300, 1 << 20][(beyond % 3) as usize],
+        None => 1 << 20,
+    };
+    Config {
+        max_message_bytes: 256,
+        max_inflight: 8,
+        apply_ahead_bytes,
+        ..Config::new(MemberId(id), seed)
+    }
 }
 
 /// A member of a new cluster of `n`, as etcd bootstraps it: one entry that adds each member.
@@ -287,7 +299,11 @@ impl Cluster {
             let before = member.committed.back().map_or(member.applied, |entry| entry.index);
             assert_eq!(entry.index, before + 1, "entries to apply have a gap");
             let persisted = member.node().last_persisted();
-            assert!(entry.index <= persisted.0, "given out before it was persisted");
+            let may_be_early = entry.r#type == EntryType::EntryNormal as i32;
+            assert!(
+                may_be_early || entry.index <= persisted.0,
+                "given out before it was persisted"
+            );
             member.committed.push_back(entry);
         }
         match output.number {
@@ -337,7 +353,7 @@ impl Cluster {
     /// The index that the member has applied, and the members at this index.
     fn position(&mut self, id: u64) -> SnapshotMetadata {
         let member = self.member(id);
-        let applied = member.node().last_applied();
+        let applied = member.node().last_settled();
         let conf_state = member.confs.range(..=applied.0).next_back();
         let conf_state = conf_state.expect("applied conf changes").1.clone();
         let term = member.node().term_at(applied).expect("the applied entry is held");
@@ -563,7 +579,7 @@ fn chaos(seed: u64, steps: usize) -> (u64, usize) {
                 // The state machine and the snapshot reach the disk, and the raft log before the
                 // snapshot is dropped.
                 let member = cluster.member(id);
-                let applied = member.node().last_applied().0;
+                let applied = member.node().last_settled().0;
                 if applied > 0 && member.writes.is_empty() {
                     member.disk.applied = applied;
                     member.disk.compact(applied.saturating_sub(5));
@@ -611,7 +627,8 @@ fn chaos(seed: u64, steps: usize) -> (u64, usize) {
             cluster.drain(id);
             let status = cluster.members[&id].node.as_ref().expect("runs");
             assert!(
-                status.last_applied() <= status.committed().min(status.last_persisted()),
+                status.last_applied() <= status.committed()
+                    && status.last_settled() <= status.last_persisted(),
                 "seed {seed}"
             );
             assert!(status.last_persisted() <= status.last_index(), "seed {seed}");

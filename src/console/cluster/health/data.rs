@@ -4,6 +4,9 @@ use super::{Evidence, names};
 use crate::cluster::problems::{critical, warning};
 use crate::cluster::{Cluster, Member, Progress, Status};
 
+/// Half of the default heartbeat interval. A member that is usually part of the quorum has no lag at all.
+const WAL_LAG_SECONDS: f64 = 0.05;
+
 pub(super) fn progress(cluster: &Cluster, evidence: &mut Evidence) {
     evidence.needs_all(cluster);
     for (member, status) in cluster.inside() {
@@ -28,6 +31,14 @@ pub(super) fn progress(cluster: &Cluster, evidence: &mut Evidence) {
             let advice = "Look for disk errors and other load: journalctl -k, iostat -x 1.";
             evidence
                 .disqualify(member, critical(format!("The WAL disk of {name} is stalled"), advice));
+        } else if metrics.signs.wal_lag_seconds > WAL_LAG_SECONDS {
+            let lag_ms = metrics.signs.wal_lag_seconds * 1000.0;
+            let problem = warning(
+                format!("The WAL disk of {name} is {lag_ms:.0} ms behind the quorum"),
+                "It does not help to commit writes. Without another member, all writes would wait \
+                 for it. Look for disk errors and other load: journalctl -k, iostat -x 1.",
+            );
+            evidence.disqualify(member, problem);
         }
         if metrics.repair.as_ref().is_some_and(|repair| repair.in_progress) {
             let advice = "It repairs itself from a peer. If this lasts, its log says what the repair waits for.";

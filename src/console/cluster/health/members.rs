@@ -6,9 +6,15 @@ use super::Evidence;
 use crate::cluster::problems::{Problem, critical, warning};
 use crate::cluster::{Cluster, GivenEndpoint, Member, Silence, State, View};
 
+/// The voters that may acknowledge entries. One with a stalled disk may answer calls, but does not.
+fn working_voters(cluster: &Cluster) -> usize {
+    let is_stalled = |it: &Member| it.metrics.as_ref().is_some_and(|it| it.signs.disk_stalled);
+    cluster.voters().filter(|voter| voter.state != State::Down && !is_stalled(voter)).count()
+}
+
 pub(super) fn answers(cluster: &Cluster, evidence: &mut Evidence) {
     let down = cluster.voters().filter(|voter| voter.state == State::Down).count();
-    if down > 0 && cluster.voters().count() - down == cluster.quorum() {
+    if down > 0 && working_voters(cluster) == cluster.quorum() {
         evidence.refute(critical(
             "One more failure stops the cluster",
             "Bring the missing members back before you restart or upgrade any other.",
@@ -63,10 +69,13 @@ pub(super) fn agreement(cluster: &Cluster, evidence: &mut Evidence) {
         evidence.object(problem);
     }
     let (all, quorum) = (cluster.voters().count(), cluster.quorum());
-    let running = cluster.voters().filter(|voter| voter.state != State::Down).count();
+    let running = working_voters(cluster);
     if running < quorum || cluster.inside().next().is_some() && cluster.leader.is_none() {
         let voters = cluster.inside().filter(|(member, _)| !member.learner);
-        let indexes = voters.map(|(member, status)| (member.called(), status.raft_index));
+        let unsynced =
+            |member: &Member| member.metrics.as_ref().map_or(0, |it| it.signs.unsynced_entries);
+        let indexes = voters
+            .map(|(it, status)| (it.called(), status.raft_index.saturating_sub(unsynced(it))));
         return evidence.object(no_quorum(&format!("{quorum} of the {all} voters"), indexes));
     }
     let Some(leader) = cluster.leader else { return };
@@ -148,7 +157,7 @@ fn split(cluster: &Cluster) -> Option<Problem> {
     ))
 }
 
-/// `indexes` has the name and the commit index of each voter that answers.
+/// `indexes` has the name of each voter that answers, and the last committed index in its WAL.
 pub fn no_quorum(needed: &str, indexes: impl Iterator<Item = (String, u64)>) -> Problem {
     let survivor = indexes.max_by_key(|(_, index)| *index).map(|(name, index)| {
         format!(

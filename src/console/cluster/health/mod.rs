@@ -48,7 +48,7 @@ const CLAIMS: [(Claim, &str, Rule); 8] = [
     (Claim::Connections, "All pairs are connected in both directions", links::connections),
     (Claim::Certificates, "All pairs could connect again", links::certificates),
     (Claim::Alarms, "No alarm is raised", space::alarms),
-    (Claim::Space, "There is room in the quota", space::quota),
+    (Claim::Space, "There is room in the quota and on the disks", space::quota),
 ];
 
 /// From the best to the worst.

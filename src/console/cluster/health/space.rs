@@ -1,12 +1,17 @@
-//! Whether an alarm is raised and there is room in the quota, and which remedy fits a full member.
+//! Whether an alarm is raised and there is room in the quota and on the disk, and which remedy fits a full member.
 
 use super::Evidence;
-use crate::cluster::problems::{Problem, critical, warning};
+use crate::cluster::metrics::Disk;
+use crate::cluster::problems::{MIB, Problem, critical, warning};
 use crate::cluster::{Alarm, Cluster, Member, Status};
 
 const QUOTA_SHARE: f64 = 0.85;
 /// A defragmentation is the whole remedy if it leaves less than this share of a limit in use.
 const ROOMY_SHARE: f64 = 0.7;
+/// A disk with more room is not nearly full, however large it is.
+const DISK_ROOM_BYTES: f64 = (1 << 30) as f64;
+/// A member that is short of space needs this much to have room again.
+const SMALL_FILE_BYTES: f64 = 16.0 * MIB;
 /// Large stores need longer than the default of `ctl`.
 const PATIENT: &str = "--command-timeout=10m";
 const SHOW_USAGE: &str = "du --history --largest";
@@ -18,7 +23,17 @@ struct Usage {
     physical_share: f64,
     /// The share of the file that is free pages.
     free_share: f64,
+    /// Its disk, if that is nearly full.
+    full_disk: Option<Disk>,
     is_quorate: bool,
+}
+
+fn is_nearly_full(disk: &Disk) -> bool {
+    disk.is_short || disk.room < DISK_ROOM_BYTES.min(disk.size * (1.0 - QUOTA_SHARE))
+}
+
+fn mib(bytes: f64) -> String {
+    format!("{:.0} MiB", bytes / MIB)
 }
 
 impl Usage {
@@ -30,19 +45,24 @@ impl Usage {
             quota_share: status.quota.map_or(0.0, |quota| used / quota as f64),
             physical_share: metrics.map_or(0.0, |metrics| metrics.signs.physical_share),
             free_share: 1.0 - status.db_size_in_use as f64 / status.db_size.max(1) as f64,
+            full_disk: metrics.and_then(|metrics| metrics.signs.disk).filter(is_nearly_full),
             is_quorate: member.runs_quorate(),
         }
     }
 
     fn has_room(&self) -> bool {
-        self.quota_share.max(self.physical_share) <= QUOTA_SHARE
+        self.quota_share.max(self.physical_share) <= QUOTA_SHARE && self.full_disk.is_none()
     }
 
     fn counts_free_pages(&self) -> bool {
-        !self.is_quorate || self.physical_share > QUOTA_SHARE
+        !self.is_quorate || self.physical_share > QUOTA_SHARE || self.full_disk.is_some()
     }
 
     fn is_cured_by_defragmentation(&self) -> bool {
+        if self.full_disk.is_some() {
+            // Its room includes the free pages already, unless the file has little else.
+            return self.free_share > ROOMY_SHARE;
+        }
         let kept = 1.0 - self.free_share;
         // Without a known quota, only an alarm asks for a remedy, so the member is full.
         let quota_share =
@@ -91,6 +111,20 @@ fn was_compacted(member: &Member) -> bool {
 fn add_remedy(problem: &mut Problem, cluster: &Cluster, member: &Member, status: &Status) -> bool {
     let usage = Usage::of(member, status);
     let defragment = format!("defrag --cluster {PATIENT}");
+    if let Some(disk) = usage.full_disk {
+        problem.advice += &format!(
+            " Its disk of {} has {} free, and the database takes {}. Remove other files or enlarge \
+             the disk, if you can.",
+            mib(disk.size),
+            mib(disk.free),
+            mib(status.db_size as f64)
+        );
+        if (status.db_size as f64) < SMALL_FILE_BYTES {
+            problem.advice += " So small a database frees too little. The last resort is to restart \
+                               the member with a lower --disk-reserve-bytes.";
+            return false;
+        }
+    }
     if usage.is_cured_by_defragmentation() {
         let percent = usage.free_share * 100.0;
         problem.advice += &format!(" {percent:.0} % of its file is free pages: defragment it.");
@@ -101,7 +135,9 @@ fn add_remedy(problem: &mut Problem, cluster: &Cluster, member: &Member, status:
     problem.advice += match filler(cluster, member, status) {
         Filler::LiveKeys => {
             problem.advice += " Current keys seem to take the space. Delete those that are not \
-                               needed and check again, or raise --quota-backend-bytes.";
+                               needed and check again";
+            problem.advice +=
+                if usage.full_disk.is_some() { "." } else { ", or raise --quota-backend-bytes." };
             if !usage.is_quorate && was_compacted(member) {
                 problem.advice += " But first defragment: until its next writes, etcd counts the \
                                    pages that a compaction has freed as used.";
@@ -134,7 +170,8 @@ fn no_space(cluster: &Cluster, alarm: &Alarm) -> Problem {
     // The alarm may be that of a member that is down or removed.
     let share = |(member, status): &(&Member, &Status)| {
         let usage = Usage::of(member, status);
-        usage.quota_share.max(usage.physical_share)
+        let disk_share = usage.full_disk.map_or(0.0, |disk| 1.0 - disk.room / disk.size);
+        usage.quota_share.max(usage.physical_share).max(disk_share)
     };
     let fullest = cluster.inside().max_by(|a, b| share(a).total_cmp(&share(b)));
     let is_cured = match fullest {
@@ -197,14 +234,27 @@ pub(super) fn quota(cluster: &Cluster, evidence: &mut Evidence) {
             format!("{name} uses {:.0} % of its space quota", usage.quota_share * 100.0)
         } else if usage.physical_share > QUOTA_SHARE {
             format!("The files of {name} are close to --quota-physical-bytes")
+        } else if usage.full_disk.is_some() {
+            format!("The disk of {name} is nearly full")
         } else {
             continue;
         };
-        let mut problem = warning(title, "At the limit, the cluster refuses writes.");
-        // The alarm's own problem has the remedy.
-        if cluster.alarms.iter().all(|alarm| alarm.alarm != "NOSPACE") {
+        let advice = match usage.full_disk {
+            Some(_) => {
+                "A full disk stops its member. If no quorum has room, the cluster refuses writes instead."
+            }
+            None => "At the limit, the cluster refuses writes.",
+        };
+        let mut problem = warning(title, advice);
+        // The alarm's own problem has the remedy, and no member stops while writes are refused.
+        let is_alarmed = cluster.alarms.iter().any(|alarm| alarm.alarm == "NOSPACE");
+        if !is_alarmed {
             add_remedy(&mut problem, cluster, member, status);
         }
-        evidence.refute(problem.of(member));
+        if usage.full_disk.is_some_and(|disk| disk.is_short) && !is_alarmed {
+            evidence.disqualify(member, problem);
+        } else {
+            evidence.refute(problem.of(member));
+        }
     }
 }

@@ -1,7 +1,8 @@
 //! Decides when a working leader hands over: its disk is slow, or a voter has a higher priority.
 //!
 //! A member is *late* at a tick if its disk still lacks an entry that was committed at the previous
-//! tick. That shows a faster quorum without a new message, so it also works beside etcd.
+//! tick. That shows a faster quorum without a new message, so it also works beside etcd. A leader
+//! is not late while it applies such entries ahead of its disk.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -86,16 +87,16 @@ impl Placement {
         self.followers.clear();
     }
 
-    /// A leader's tick. Returns the voter to hand over to.
+    /// A leader's tick. `reached` is the last index that it has persisted or applied. Returns the voter to hand over to.
     pub fn tick(
         &mut self,
         committed: u64,
-        persisted: u64,
+        reached: u64,
         followers: &[Follower],
     ) -> Option<(u64, MoveCause)> {
         let election_ticks = self.config.election_ticks;
         self.ticks += 1;
-        self.own.observe(persisted, self.committed, self.ticks, election_ticks);
+        self.own.observe(reached, self.committed, self.ticks, election_ticks);
         self.followers.retain(|id, _| followers.iter().any(|it| it.id == *id));
         for follower in followers {
             let lag = self.followers.entry(follower.id).or_default();

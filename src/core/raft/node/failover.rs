@@ -127,6 +127,11 @@ impl Node {
             && self.failover.contacts.is_isolated()
     }
 
+    /// Whether no leader is known or heard. A member that may not campaign keeps its last one.
+    pub(super) fn misses_leader(&self) -> bool {
+        self.raw.raft.leader_id == 0 || self.failover.leader_silent > self.election_ticks
+    }
+
     /// Returns a leader change that this member has begun, once.
     pub fn take_move(&mut self) -> Option<LeaderMove> {
         self.failover.moved.take()
@@ -150,7 +155,9 @@ impl Node {
             return;
         }
         let (followers, log) = (self.followers(), &self.raw.raft.raft_log);
-        let decision = self.failover.placement.tick(log.committed, log.persisted, &followers);
+        // A slow disk costs the clients nothing while the leader applies ahead of it, but a transfer would.
+        let reached = log.persisted.max(self.window.applied());
+        let decision = self.failover.placement.tick(log.committed, reached, &followers);
         if let Some((to, cause)) = decision {
             self.move_leader(MemberId(to), cause);
         }

@@ -17,12 +17,14 @@ use raft::{RawNode, SnapshotStatus, StateRole};
 use self::failover::Failover;
 use self::output::PendingOutput;
 pub use self::status::{PeerProgress, ProgressState, Status};
+use super::apply_window::ApplyWindow;
 use super::confchange::{self, ConfChangeError};
 use super::disk_stall::{DiskStallDetector, LeaderAction, Tail, Voter};
 use super::failover::MoveCause;
 use super::interface::{Config, LeaderChange, RaftError, RestoredState, Role};
 use super::validate::{self, LocalState, StepError, Verdict};
 use super::{convert, log::Log};
+use crate::repair::witness::Position;
 use crate::types::{Index, MemberId, Term};
 
 /// Reads of other members that a new leader keeps until it may answer them. More are dropped: their members ask
@@ -47,6 +49,7 @@ pub struct Node {
     voted: (u64, u64),
     /// The outputs that are not on disk yet, oldest first.
     pending: VecDeque<PendingOutput>,
+    window: ApplyWindow,
     disk: DiskStallDetector,
     failover: Failover,
     backlog_bytes_max: usize,
@@ -119,8 +122,9 @@ impl Node {
             (front, front_term),
             entries.into_iter().map(convert::entry_in).collect(),
         );
+        let term = log.term_at(applied.0).expect("applied is in [front, last]");
+        let start = Position { term: Term(term), index: applied };
         if applied.0 > 0 {
-            let term = log.term_at(applied.0).expect("applied is in [front, last]");
             log.offer(applied.0, term, conf_state);
         }
         let inner = raft::Config {
@@ -147,6 +151,7 @@ impl Node {
             reported: LeaderChange { term: Term(hard_state.term), ..Default::default() },
             voted,
             pending: VecDeque::new(),
+            window: ApplyWindow::new(start, config.apply_ahead_bytes),
             disk: DiskStallDetector::new(config.election_ticks),
             // The entries that found a cluster have term 1, and its first leader a later one.
             failover: Failover::new(config, last_term <= 1),
@@ -186,8 +191,13 @@ impl Node {
             self.announce_ticks = self.announce_ticks.saturating_sub(1);
         }
         self.disk.tick(!self.pending.is_empty());
+        self.window.tick(self.raw.raft.raft_log.committed);
         if self.is_leader() && self.disk.is_stalled() {
             self.lead_without_disk();
+        } else if self.disk.is_stalled() && !self.is_fenced() {
+            // After a lost append, the leader sends no more until this disk has answered. Only a read
+            // index then shows that the cluster commits without this member.
+            self.ask_read(self.id);
         }
         self.pass_tick();
         self.tick_failover();
@@ -340,17 +350,16 @@ impl Node {
     /// # Panics
     /// If `index` was not given out to be applied.
     pub fn applied(&mut self, index: Index) {
-        let log = &self.raw.raft.raft_log;
-        if index.0 <= log.applied {
-            return;
+        self.window.apply(index.0);
+        self.advance_settled();
+    }
+
+    /// Tells the raft crate of the applied entries that are synced. It allows no others.
+    fn advance_settled(&mut self) {
+        if self.window.settled() > self.raw.raft.raft_log.applied {
+            self.raw.advance_apply_to(self.window.settled());
+            self.settle();
         }
-        let applicable = log.committed.min(log.persisted);
-        assert!(
-            index.0 <= applicable,
-            "applied {index} beyond {applicable}, committed and persisted"
-        );
-        self.raw.advance_apply_to(index.0);
-        self.settle();
     }
 
     /// Applies the conf change committed at `index`, and returns the members after it. Call it for each conf change, in
@@ -415,7 +424,7 @@ impl Node {
     /// than the last is ignored.
     ///
     /// # Panics
-    /// If `index` is 0 or not applied yet.
+    /// If `index` is 0 or beyond [`Node::last_settled`].
     pub fn set_snapshot(&mut self, index: Index, term: Term, conf_state: raftpb::ConfState) {
         let applied = self.raw.raft.raft_log.applied;
         assert!(index.0 > 0 && index.0 <= applied, "snapshot at {index}, applied is {applied}");
@@ -424,7 +433,7 @@ impl Node {
         }
     }
 
-    /// Drops applied entries up to `to` from memory. A follower that needs them gets a snapshot.
+    /// Drops settled entries up to `to` from memory. A follower that needs them gets a snapshot.
     pub fn compact(&mut self, to: Index) {
         let to = to.0.min(self.raw.raft.raft_log.applied);
         self.raw.mut_store().compact(to);
@@ -437,7 +446,7 @@ impl Node {
 
     /// The last entry that [`Node::compact_to_bytes`] would drop.
     pub fn last_beyond(&self, bytes: usize) -> Index {
-        Index(self.raw.store().within(bytes)).min(self.last_applied())
+        Index(self.raw.store().within(bytes)).min(self.last_settled())
     }
 
     /// As [`Node::compact_to_bytes`], but a leader keeps every entry that a member has not acknowledged.
@@ -449,21 +458,22 @@ impl Node {
     }
 
     /// Whether a write has waited for this member's disk longer than an election timeout, and no write was finished
-    /// meanwhile.
+    /// meanwhile. Such a member stands in no election and does not vote.
     pub fn is_disk_stalled(&self) -> bool {
         self.disk.is_stalled()
     }
 
-    /// Whether a write has waited for this member's disk since before the last tick. Then messages leave without it:
-    /// see [`Node::output_beside_disk`].
+    /// Whether a write has waited for this member's disk since before the last tick.
     pub fn disk_lags(&self) -> bool {
         self.disk.lags()
     }
 
-    /// Whether the disk is stalled and this member does not lead. Such a member learns of commits but cannot apply
-    /// them. It stands in no election and does not vote.
+    /// Whether a stalled disk keeps this follower from serving: it cannot apply what is committed, may send
+    /// nothing until its term is on disk, or hears no leader and cannot help to elect one.
     pub fn is_fenced(&self) -> bool {
-        self.disk.is_stalled() && !self.is_leader()
+        self.disk.is_stalled()
+            && !self.is_leader()
+            && (self.window.is_blocked() || self.is_vote_pending() || self.misses_leader())
     }
 
     /// A snapshot was received and is not applied yet.

@@ -9,7 +9,8 @@ use super::super::convert;
 use super::super::interface::{LeaderChange, Output};
 use super::Node;
 use super::reads::QUESTION_BYTES;
-use crate::types::MemberId;
+use crate::repair::witness::Position;
+use crate::types::{Index, MemberId, Term};
 
 /// An output that is not on disk yet.
 pub(super) struct PendingOutput {
@@ -19,20 +20,33 @@ pub(super) struct PendingOutput {
     covers: u64,
     /// Term or vote are part of the write.
     vote: bool,
+    /// The snapshot that is part of the write.
+    snapshot: Option<Position>,
     /// The messages to send once the output is on disk.
     messages: Vec<raftpb::Message>,
+}
+
+impl PendingOutput {
+    fn new(number: u64) -> Self {
+        PendingOutput { number, covers: number, vote: false, snapshot: None, messages: Vec::new() }
+    }
 }
 
 impl Node {
     /// Whether [`Node::output`] has anything to give out.
     pub fn has_output(&self) -> bool {
-        !self.released.is_empty() || self.raw.store().wanted().is_some() || self.raw.has_ready()
+        !self.released.is_empty()
+            || self.raw.store().wanted().is_some()
+            || self.raw.has_ready()
+            || self.next_early().is_some()
     }
 
     /// The work to do now. Persist and apply outputs in the order in which they are returned. The next output may be
     /// taken before the last is persisted.
     pub fn output(&mut self) -> Output {
         let mut output = self.next_output();
+        self.hand_out_early(&mut output.committed);
+        self.advance_settled();
         output.messages = join(output.messages, self.raw.raft.max_msg_size);
         self.failover.annotate(&mut output.messages);
         output
@@ -50,8 +64,12 @@ impl Node {
         let mut ready = self.raw.ready();
         let number = ready.number();
         let needs_disk = ready.must_sync();
+        let mut received = None;
         if !ready.snapshot().is_empty() {
             let snapshot = ready.snapshot().clone();
+            let eraftpb::SnapshotMetadata { index, term, .. } = *snapshot.get_metadata();
+            received = Some(Position { term: Term(term), index: Index(index) });
+            self.window.hand_out_snapshot(index);
             self.raw.mut_store().install(&snapshot);
             output.snapshot = Some(convert::snapshot_out(snapshot));
         }
@@ -59,7 +77,7 @@ impl Node {
         self.raw.mut_store().append(entries.clone());
         output.entries = convert::entries_out(entries);
         output.hard_state = ready.hs().map(convert::hard_state_out);
-        output.committed = convert::entries_out(ready.take_committed_entries());
+        output.committed = convert::entries_out(self.window.sync(ready.take_committed_entries()));
         let mut messages = ready.take_messages();
         messages.append(&mut ready.take_persisted_messages());
         for read in ready.take_read_states() {
@@ -75,8 +93,11 @@ impl Node {
         if needs_disk {
             output.number = Some(number);
             self.last_number = number;
-            let messages = Vec::new();
-            self.pending.push_back(PendingOutput { number, covers: number, vote, messages });
+            self.pending.push_back(PendingOutput {
+                vote,
+                snapshot: received,
+                ..PendingOutput::new(number)
+            });
         } else if let Some(last) = self.pending.back_mut() {
             // A new commit index alone need not be on disk. But the crate takes `number` for all outputs before it too,
             // and they must be there.
@@ -101,37 +122,58 @@ impl Node {
         output
     }
 
-    /// The parts of the next output that need no disk: messages, reads, and the leader. A driver calls this while its
-    /// disk has too much to do to take a whole output. `None` if there is nothing, or if the disk has answered within
-    /// the last heartbeats, because then the next output comes soon.
-    pub fn output_beside_disk(&mut self) -> Option<Output> {
-        if !self.disk.lags() {
+    /// The next entry to apply, if it is committed and may be applied before this member has persisted it.
+    fn next_early(&self) -> Option<&eraftpb::Entry> {
+        let (log, index) = (&self.raw.raft.raft_log, self.window.next());
+        if index > log.committed {
             return None;
         }
+        let entry = match index.checked_sub(log.unstable().offset) {
+            Some(at) => log.unstable_entries().get(at as usize),
+            None => log.store.entry_at(index),
+        };
+        entry.filter(|entry| self.window.admits(entry, self.received))
+    }
+
+    fn hand_out_early(&mut self, committed: &mut Vec<raftpb::Entry>) {
+        while let Some(entry) = self.next_early().cloned() {
+            self.window.hand_out_early(&entry);
+            committed.push(convert::entry_out(entry));
+        }
+    }
+
+    /// The parts of the next output that need no disk: messages, committed entries, reads, and the leader. A driver
+    /// calls this while its disk has too much to do to take a whole output. `None` if there is nothing.
+    pub fn output_beside_disk(&mut self) -> Option<Output> {
         let mut output =
             Output { messages: std::mem::take(&mut self.released), ..Default::default() };
-        let messages = std::mem::take(&mut self.raw.raft.msgs);
-        let (free, kept): (Vec<_>, Vec<_>) =
-            messages.into_iter().partition(|message| self.may_leave(message));
-        self.raw.raft.msgs = kept;
-        output.messages.extend(free.into_iter().map(outgoing));
+        let mut messages = std::mem::take(&mut self.raw.raft.msgs);
+        output.messages.extend(messages.extract_if(.., |it| self.may_leave(it)).map(outgoing));
+        self.raw.raft.msgs = messages;
+        self.hand_out_early(&mut output.committed);
         output.messages = join(output.messages, self.raw.raft.max_msg_size);
         self.failover.annotate(&mut output.messages);
         for read in std::mem::take(&mut self.raw.raft.read_states) {
             self.answer_read(&read, &mut output.reads);
         }
         output.leader = self.leader_change();
-        let nothing =
-            output.messages.is_empty() && output.reads.is_empty() && output.leader.is_none();
+        let nothing = output.messages.is_empty()
+            && output.committed.is_empty()
+            && output.reads.is_empty()
+            && output.leader.is_none();
         (!nothing).then_some(output)
     }
 
     /// Whether a message may leave before everything given out is on disk.
     fn may_leave(&self, message: &eraftpb::Message) -> bool {
-        let raft = &self.raw.raft;
-        let voted = self.voted == (raft.term, raft.vote);
-        let vote_pending = !voted || self.pending.iter().any(|pending| pending.vote);
+        let (raft, vote_pending) = (&self.raw.raft, self.is_vote_pending());
         !vote_pending && (raft.state == StateRole::Leader || says_nothing_of_the_disk(message))
+    }
+
+    /// Whether the term or the vote is not on disk yet.
+    pub(super) fn is_vote_pending(&self) -> bool {
+        let raft = &self.raw.raft;
+        self.voted != (raft.term, raft.vote) || self.pending.iter().any(|pending| pending.vote)
     }
 
     fn leader_change(&mut self) -> Option<LeaderChange> {
@@ -152,6 +194,9 @@ impl Node {
         while let Some(mut done) = self.pending.pop_front_if(|done| done.number <= number) {
             covered = Some(done.covers);
             self.released.append(&mut done.messages);
+            if let Some(snapshot) = done.snapshot {
+                self.window.sync_snapshot(snapshot);
+            }
         }
         if let Some(covered) = covered {
             self.disk.answered();
@@ -167,8 +212,7 @@ impl Node {
             return None;
         }
         let number = self.last_number;
-        let messages = Vec::new();
-        self.pending.push_back(PendingOutput { number, covers: number, vote: false, messages });
+        self.pending.push_back(PendingOutput::new(number));
         Some(number)
     }
 

@@ -35,7 +35,7 @@ impl Node {
         self.reads.retain(|read| *read != context);
     }
 
-    fn ask_read(&mut self, context: u64) {
+    pub(super) fn ask_read(&mut self, context: u64) {
         if self.is_leader() && !self.committed_in_term() {
             return; // asked at the first commit of the term
         }
@@ -85,6 +85,7 @@ impl Node {
     }
 
     pub(super) fn answer_read(&mut self, read: &raft::ReadState, answers: &mut Vec<ReadState>) {
+        self.window.heard_commit(read.index);
         // Other contexts do not come from this node. etcd ignores them too.
         let Some(context) = read.request_ctx.first_chunk() else { return };
         let context = u64::from_be_bytes(*context);

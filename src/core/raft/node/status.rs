@@ -5,6 +5,7 @@ use quorate_proto::raftpb;
 use super::super::convert;
 use super::super::interface::Role;
 use super::Node;
+use crate::repair::witness::Position;
 use crate::types::{Index, MemberId, Term};
 
 /// The way in which the leader replicates to a member.
@@ -118,7 +119,17 @@ impl Node {
 
     /// The last index that [`Node::applied`] took.
     pub fn last_applied(&self) -> Index {
-        Index(self.raw.raft.raft_log.applied)
+        Index(self.window.applied())
+    }
+
+    /// The last entry that is committed and on this member's disk.
+    pub fn synced(&self) -> Position {
+        self.window.synced()
+    }
+
+    /// The last index that is both applied and synced.
+    pub fn last_settled(&self) -> Index {
+        Index(self.window.settled())
     }
 
     /// The last index that is known to be on this member's disk.

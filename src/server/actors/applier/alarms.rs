@@ -1,14 +1,12 @@
 //! Raises this member's NOSPACE alarm, and grants extra quota after such an alarm is lifted.
 
-use quorate_core::command::LoggedCommand;
 use quorate_core::quota::Limit;
 use quorate_proto::etcdserverpb as pb;
-use tokio::sync::oneshot;
 
 use super::Applier;
 use crate::actors::monitor::QuotaExceeded;
 use crate::actors::raft::Requests;
-use crate::actors::request::{Proposal, ProposalResult};
+use crate::actors::request::ProposalResult;
 use crate::runtime::spawn::task;
 
 impl Applier {
@@ -19,10 +17,8 @@ impl Applier {
         let Some(mut waiter) = self.waiters.remove(id) else { return };
         let alarm = self.deps.shared.next_id();
         self.deps.monitor.do_send(QuotaExceeded(limit));
-        let data = LoggedCommand::new(alarm, self.deps.shared.nospace_alarm()).encode();
-        let (reply, raised) = oneshot::channel();
-        let proposals = vec![Proposal { id: alarm, data, reply: reply.into() }];
-        self.deps.raft.do_send(Requests { proposals, reads: Vec::new() });
+        let (request, raised) = Requests::own(alarm, self.deps.shared.nospace_alarm());
+        self.deps.raft.do_send(request);
         task(async move {
             tokio::select! {
                 biased;

@@ -1,7 +1,7 @@
 //! Backpressure from the engine: delays `Apply` messages while too many writes are uncommitted.
 //!
-//! Messages are held only during an engine commit, so a `BatchCommitted` always follows and retries
-//! them.
+//! Messages are held only while a batch waits for the WAL or the engine, so a `BatchCommitted`
+//! always follows and retries them.
 
 use std::collections::VecDeque;
 
@@ -42,6 +42,10 @@ impl Backlog {
         self.commit = Some(ByteSample { bytes, at: Instant::now() });
     }
 
+    pub(super) fn has_commit(&self) -> bool {
+        self.commit.is_some()
+    }
+
     /// Reports the finished commit's throughput to the throttle.
     pub(super) fn commit_ends(&mut self) {
         if let Some(ByteSample { bytes, at }) = self.commit.take() {
@@ -51,11 +55,6 @@ impl Backlog {
 }
 
 impl Applier {
-    /// Whether an engine commit is in flight.
-    pub(super) fn is_committing(&self) -> bool {
-        self.backlog.commit.is_some()
-    }
-
     /// Applies held messages until none is left, or backpressure stops it.
     pub(super) fn apply_held(&mut self, ctx: &mut Context<Self>) {
         if let Some(timer) = self.backlog.timer.take() {
@@ -70,7 +69,8 @@ impl Applier {
                 return;
             }
             let (now, before) = (Instant::now(), self.machine.store.overlay_bytes());
-            if let Some(last) = self.backlog.applied.as_ref().filter(|_| self.is_committing()) {
+            if let Some(last) = self.backlog.applied.as_ref().filter(|_| self.backlog.has_commit())
+            {
                 let end =
                     last.at + self.backlog.throttle.pause(last.bytes, before, self.overlay_limit());
                 if now < end {

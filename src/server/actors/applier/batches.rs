@@ -1,7 +1,10 @@
 //! Cuts applied writes into batches for the committer, as `BatchRule` and `SnapshotRule` decide.
 //!
-//! The committer has one batch at a time, and further batches queue up here. A batch is usually
-//! buffered, because the WAL is durable. It is synced:
+//! The committer has one batch at a time, and further batches queue up here. **A batch leaves only
+//! once this member's WAL has its entries**, since an engine may write it out at any time. Raft
+//! snapshots, the saved key index and copies for others all follow a batch, so they wait too.
+//!
+//! A batch is usually buffered, because the WAL is durable. It is synced:
 //!
 //! - before a snapshot is recorded, every `snapshot-count` entries or 256 MiB of WAL
 //! - 10 s after the last sync, if anything was written since
@@ -34,7 +37,7 @@ use tokio::sync::oneshot;
 use super::{Applier, Options};
 use crate::actors::answer;
 use crate::actors::committer::{BatchCommitted, Commit};
-use crate::actors::raft::VersionLowered;
+use crate::actors::raft::{AwaitSynced, VersionLowered};
 use crate::actors::snapshotter::TakeSnapshot;
 
 /// Commits all applied entries to the engine, and syncs it. Replies with the last durable index.
@@ -64,11 +67,14 @@ pub(super) struct Batches {
     /// The number of compaction deletes in the next batch.
     pub(super) deletes: usize,
     has_durability_timer: bool,
+    /// The last entry that raft has handed over. A received database may be ahead of it, and the
+    /// WAL need not catch up with that before the next batch.
+    pub(super) last_entry: Index,
     /// These callers wait until the next batch is durable.
     checkpoints: Vec<oneshot::Sender<Index>>,
     /// These callers wait until the engine has the next batch.
     flushes: Vec<oneshot::Sender<Index>>,
-    /// Empty while the committer is idle.
+    /// The first waits for the committer, or for the WAL.
     queue: VecDeque<PendingBatch>,
     in_flight: InFlightBatch,
 }
@@ -81,6 +87,7 @@ impl Batches {
             wants_durable: false,
             deletes: 0,
             has_durability_timer: false,
+            last_entry: Index(0),
             checkpoints: Vec::new(),
             flushes: Vec::new(),
             queue: VecDeque::new(),
@@ -92,6 +99,8 @@ impl Batches {
 /// A batch that waits for the committer.
 struct PendingBatch {
     commit: Commit,
+    /// The entry that the WAL has to sync first.
+    last_entry: Index,
     waits: InFlightBatch,
     /// The size of its writes to the `key` table.
     bytes: usize,
@@ -138,6 +147,7 @@ impl Applier {
         }
         self.metrics.overlay_writes.set(self.machine.store.now().uncommitted() as f64);
         self.overlay_used.set(self.machine.store.overlay_bytes() as f64);
+        self.deps.shared.disk.set_overlay_bytes(self.machine.store.overlay_bytes());
         match self.batches.rule.decide(self.unbatched()) {
             Action::Cut => self.cut(ctx),
             Action::StartTimer(interval) => {
@@ -183,6 +193,11 @@ impl Applier {
         });
     }
 
+    /// Whether a batch is on its way to the engine.
+    pub(super) fn is_committing(&self) -> bool {
+        self.backlog.has_commit() || !self.batches.queue.is_empty()
+    }
+
     /// Turns all unbatched writes into a batch, and queues it for the committer.
     pub(super) fn cut(&mut self, ctx: &mut Context<Self>) {
         if self.deps.exit.failed() {
@@ -210,16 +225,30 @@ impl Applier {
         };
         let engine = now.engine.clone();
         let commit = Commit { engine, batch, index, durability };
-        self.batches.queue.push_back(PendingBatch { commit, waits, bytes });
-        if !self.is_committing() {
-            self.commit_next();
+        let (is_first, last_entry) = (!self.is_committing(), self.batches.last_entry);
+        self.batches.queue.push_back(PendingBatch { commit, last_entry, waits, bytes });
+        if is_first {
+            self.commit_next(ctx);
         }
         self.schedule_durable_batch(ctx);
     }
 
-    /// Sends the next queued batch. The committer must be idle.
-    fn commit_next(&mut self) {
-        let Some(PendingBatch { commit, waits, bytes }) = self.batches.queue.pop_front() else {
+    /// Sends the next queued batch, as soon as the WAL has its entries. The committer must be idle.
+    fn commit_next(&mut self, ctx: &mut Context<Self>) {
+        if let Some(next) = self.batches.queue.front()
+            && next.last_entry > self.deps.shared.synced().index
+        {
+            let (reply, synced) = oneshot::channel();
+            self.deps.raft.do_send(AwaitSynced(next.last_entry, reply));
+            ctx.spawn(synced.into_actor(self).map(|synced, this, ctx| {
+                // Without a reply, the member is stopping.
+                if synced.is_ok() {
+                    this.commit_next(ctx);
+                }
+            }));
+            return;
+        }
+        let Some(PendingBatch { commit, waits, bytes, .. }) = self.batches.queue.pop_front() else {
             return;
         };
         self.backlog.commit_begins(bytes);
@@ -249,7 +278,7 @@ impl Handler<BatchCommitted> for Applier {
         self.machine.store.committed();
         self.publish(&Effects::default());
         let done = std::mem::take(&mut self.batches.in_flight);
-        self.commit_next();
+        self.commit_next(ctx);
         for flush in done.flushes {
             answer(flush, committed.index);
         }

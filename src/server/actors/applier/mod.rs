@@ -207,9 +207,10 @@ impl Applier {
         }
     }
 
-    /// Applies entries in memory, and replies before the engine has them: the WAL is durable.
+    /// Applies entries in memory, and replies before the engine has them: a majority has synced them.
     fn apply(&mut self, apply: Apply, ctx: &mut Context<Self>) {
         let last = apply.last_index();
+        self.batches.last_entry = last;
         for (id, waiter, attempt) in apply.waiters {
             self.waiters.insert(id, waiter, attempt);
         }
@@ -226,7 +227,7 @@ impl Applier {
             Ok(applied) => applied,
             Err(error) => {
                 // The state may hold half an entry, so no message or timer may use it again. No
-                // caller of this batch gets a reply, and the WAL still has all its entries.
+                // caller of this batch gets a reply, and its entries stay committed.
                 ctx.stop();
                 return self.deps.exit.engine_failed("applier", &error);
             }

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use actix::prelude::*;
 use bytes::Bytes;
@@ -21,7 +22,7 @@ use crate::state::shared::{PublishedState, Shared};
 /// Exports a snapshot for a peer, with at least all entries that were applied before this call. Its
 /// temporary file goes into `dir`, and is removed on failure.
 ///
-/// The engine is not synced, because this member's WAL has all entries, and the receiver syncs the
+/// The engine is not synced, because this member's WAL has all its entries, and the receiver syncs the
 /// file.
 pub async fn export(
     shared: &Arc<Shared>,
@@ -96,7 +97,9 @@ pub async fn with_flushed<T: Send + 'static>(
     // Dropping this future drops the receiver, which cancels the work.
     let (wanted, _receiver) = oneshot::channel::<()>();
     let gathered = blocking(move || {
+        shared.disk.exports.fetch_add(1, Ordering::Relaxed);
         let written = write(&shared, &shared.published.load_full(), &|| !wanted.is_closed());
+        shared.disk.exports.fetch_sub(1, Ordering::Relaxed);
         match &written {
             Ok(_) if shared.exit.failed() => return Err(ExportError::Stopped),
             Ok(_) => {}

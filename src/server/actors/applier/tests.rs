@@ -296,9 +296,9 @@ fn a_new_leader_lets_leases_run_as_the_entries_before_have_left_them() {
             raftpb::Entry { term, index: index + 1, ..Default::default() },
         ];
         rig.applier.do_send(Apply { snapshot: None, entries, waiters: vec![] });
-        let (reply, flushed) = oneshot::channel();
-        rig.applier.do_send(Flush(reply));
-        assert_eq!(flushed.await, Ok(Index(index + 1)));
+        // The WAL lacks these entries, so a flush would wait. Any reply follows the `Apply`.
+        rig.applier.send(super::SetDiverged(None)).await.unwrap();
+        assert_eq!(rig.shared.published.load().applied, Index(index + 1));
         let left = rig.leases.send(GetTimeToLive(LeaseId(5))).await.unwrap();
         assert!(left.is_ok_and(|left| left > 50), "of 100 s are left: {left:?}");
     });

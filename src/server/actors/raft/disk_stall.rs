@@ -1,4 +1,4 @@
-//! Reacts to a stalled WAL disk: warns the operator and, on a follower, fences the member.
+//! Reacts to a stalled WAL disk: warns the operator, and fences a follower that cannot serve.
 //! `core/raft/disk_stall.rs` detects the stall and decides how the raft node behaves.
 
 use std::sync::atomic::Ordering;
@@ -22,7 +22,7 @@ impl RaftActor {
                     logger = "raft",
                     "local-member-id" = %self.deps.shared.member_id,
                     leading = self.node.is_leader(),
-                    "the disk under the WAL does not answer: if the other members can, they go on \
+                    "the disk under the WAL does not answer: if the other members can, they commit \
                      without this one, which takes part again by itself; look for errors and overload of \
                      the disk, and replace the member if it stays so"
                 );

@@ -2,6 +2,7 @@
 
 use actix::prelude::*;
 use quorate_core::cluster::reconfig::ReconfigError;
+use quorate_core::command::{Command, LoggedCommand};
 use quorate_core::raft::failover::Announcement;
 use quorate_core::types::{Index, MemberId};
 use quorate_proto::raftpb;
@@ -17,6 +18,16 @@ use crate::state::replication_stats::AppendStats;
 pub struct Requests {
     pub proposals: Vec<Proposal>,
     pub reads: Vec<ReadWaiter>,
+}
+
+impl Requests {
+    /// Proposes a command of the member itself. Raft drops it if nobody waits for the result.
+    pub fn own(id: u64, command: Command) -> (Self, oneshot::Receiver<ProposalResult>) {
+        let (data, (reply, result)) =
+            (LoggedCommand::new(id, command).encode(), oneshot::channel());
+        let proposals = vec![Proposal { id, data, reply: reply.into() }];
+        (Requests { proposals, reads: Vec::new() }, result)
+    }
 }
 
 /// Checks whether the current membership allows a conf change.
@@ -48,6 +59,12 @@ pub struct LeaderProposals(pub Vec<Proposal>);
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct AwaitApplied(pub ReadWaiter);
+
+/// Replies once the entry at this index is committed and in this member's WAL. Until then, no other
+/// file of the member may depend on it.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct AwaitSynced(pub Index, pub oneshot::Sender<()>);
 
 /// Raft messages from peers. Messages of one stream keep their order.
 #[derive(Message)]

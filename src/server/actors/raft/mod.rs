@@ -12,8 +12,8 @@
 //!    (`persist.rs`).
 //! 3. It sends committed entries to the applier (`apply_queue.rs`).
 //!
-//! The actor never waits for a disk. The node releases a committed entry only after `Persisted` has
-//! confirmed that this member's WAL holds it.
+//! The actor never waits for a disk. A committed entry may go to the applier before this member's
+//! WAL has it. Whoever writes to the disk first waits for that, with `AwaitSynced`.
 
 mod apply_queue;
 mod disk_stall;
@@ -55,9 +55,9 @@ use read_index::Reads;
 use retention::Retention;
 
 pub use messages::{
-    AdvanceTicks, Applied, AwaitApplied, ChangeConf, ConfChangeCheck, ConfChanged, DropWaiters,
-    EndQuarantine, GetAppends, GetStatus, HoldLog, LeaderProposals, Link, Requests, SaveCommit,
-    SnapshotDone, Step, TransferLeader, Unreachable, VersionLowered,
+    AdvanceTicks, Applied, AwaitApplied, AwaitSynced, ChangeConf, ConfChangeCheck, ConfChanged,
+    DropWaiters, EndQuarantine, GetAppends, GetStatus, HoldLog, LeaderProposals, Link, Requests,
+    SaveCommit, SnapshotDone, Step, TransferLeader, Unreachable, VersionLowered,
 };
 
 /// Triggers `drive`. Actix delivers it once the mailbox is empty.
@@ -166,10 +166,13 @@ impl RaftActor {
             self.process_output(output);
             self.start_read_round();
         }
-        while let Some(output) = self.node.output_beside_disk() {
+        while self.wal.in_flight >= APPENDS_IN_FLIGHT
+            && let Some(output) = self.node.output_beside_disk()
+        {
             self.process_output(output);
             self.start_read_round();
         }
+        self.publish_synced();
         self.send_applies();
         self.report_move();
     }
@@ -225,6 +228,7 @@ impl RaftActor {
         self.tick_failover(elapsed);
         self.publish_tick(elapsed);
         self.tick_wal();
+        self.report_wal_lag();
         self.tick_proposals();
         self.tick_reads();
         // Holds on the raft log also expire while nothing is applied.

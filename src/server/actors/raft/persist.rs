@@ -7,10 +7,12 @@
 use std::sync::atomic::Ordering;
 
 use actix::prelude::*;
+use quorate_core::raft::WalLag;
 use quorate_core::types::Index;
 use quorate_proto::raftpb;
 
-use super::{RaftActor, SaveCommit};
+use super::{AwaitSynced, RaftActor, SaveCommit};
+use crate::actors::answer;
 use crate::actors::wal_writer::{Append, Persisted, SyncCommit};
 
 /// The progress of WAL writes, which the node numbers in sequence.
@@ -24,6 +26,9 @@ pub(super) struct WalProgress {
     pub(super) unsaved_state: Option<raftpb::HardState>,
     /// If set, more entries are likely to follow, and can carry `unsaved_state`.
     had_entries_this_tick: bool,
+    /// The applier and the timekeeper each have at most one of these.
+    awaited: Vec<AwaitSynced>,
+    lag: WalLag,
 }
 
 impl RaftActor {
@@ -50,6 +55,23 @@ impl RaftActor {
     /// Has the WAL writer sync the newest commit index.
     pub(super) fn sync_commit(&mut self) {
         self.deps.wal.do_send(SyncCommit(self.wal.unsaved_state.take()));
+    }
+
+    /// Tells other threads how far the WAL holds committed entries.
+    pub(super) fn publish_synced(&mut self) {
+        let (shared, synced) = (&self.deps.shared, self.node.synced());
+        shared.set_synced(synced);
+        self.wal.lag.observe(self.node.committed(), synced.index, || shared.now());
+        for AwaitSynced(_, reply) in self.wal.awaited.extract_if(.., |it| it.0 <= synced.index) {
+            answer(reply, ());
+        }
+    }
+
+    pub(super) fn report_wal_lag(&mut self) {
+        let lag_ms = self.wal.lag.tick(self.deps.shared.now());
+        self.metrics.wal_lag_seconds.set(lag_ms as f64 / 1000.0);
+        let unsynced = self.node.committed().0 - self.node.synced().index.0;
+        self.metrics.wal_unsynced_entries.set(unsynced as f64);
     }
 
     /// Writes the commit index if the WAL was idle for this tick.
@@ -82,6 +104,15 @@ impl Handler<Persisted> for RaftActor {
         self.node.persisted(number);
         self.wal.in_flight = self.node.in_flight();
         self.drive_soon(ctx);
+    }
+}
+
+impl Handler<AwaitSynced> for RaftActor {
+    type Result = ();
+
+    fn handle(&mut self, awaited: AwaitSynced, _: &mut Self::Context) {
+        self.wal.awaited.push(awaited);
+        self.publish_synced();
     }
 }
 

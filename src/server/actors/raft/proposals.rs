@@ -1,5 +1,5 @@
 //! Proposes writes and membership changes to the raft node. Without a leader, during a
-//! leadership transfer, and while this follower's disk hangs, they stay queued.
+//! leadership transfer, and while this follower is fenced, they stay queued.
 //!
 //! Queued writes are proposed together, because each proposal costs every follower a message and an
 //! fsync. While the leader's WAL is busy, writes accumulate here: see `Node::may_gather`.
@@ -15,7 +15,6 @@ use super::{ChangeConf, LeaderProposals, RaftActor, Requests};
 use crate::actors::answer;
 use crate::actors::request::{Proposal, RequestError};
 use crate::actors::transport::Waiter;
-use crate::actors::wal_writer::APPENDS_IN_FLIGHT;
 
 /// The maximum size of a batch of proposals; a single proposal may be larger. A follower forwards a
 /// batch as one message, which should be no larger than raft's own appends.
@@ -142,12 +141,10 @@ impl RaftActor {
         self.proposals.bytes < limit
     }
 
-    /// Whether the leader has so many WAL writes in flight that a new proposal would only wait. For
-    /// a sole voter one is enough: no other voter needs the entries, and the WAL writer starts the
-    /// next write only after its fsync.
+    /// Whether a new proposal would only wait for a sole voter's WAL writer, which starts the next
+    /// write after its fsync. Other voters could commit it without this disk.
     fn is_append_pipeline_full(&self) -> bool {
-        let depth = if self.node.decides_alone() { 1 } else { APPENDS_IN_FLIGHT };
-        self.wal.in_flight >= depth && self.node.is_leader() && !self.node.disk_lags()
+        self.wal.in_flight > 0 && self.node.decides_alone() && !self.node.disk_lags()
     }
 
     /// Proposes all queued writes, forwarded ones first. None may be left behind: a stream of

@@ -96,10 +96,10 @@ impl RaftActor {
         }
     }
 
-    /// If a snapshot is wanted, offers one at the applied index. The data is exported only when it
+    /// If a snapshot is wanted, offers one at the settled index. The data is exported only when it
     /// is sent, so it may be newer.
     pub(super) fn offer_wanted_snapshot(&mut self) {
-        let index = self.node.last_applied();
+        let index = self.node.last_settled();
         if self.retention.is_snapshot_wanted
             && let Some(term) = self.node.term_at(index).filter(|_| index.0 > 0)
         {
@@ -117,7 +117,7 @@ impl RaftActor {
     /// Drops expired holds, and returns whether a follower still needs the raft log held.
     fn log_is_held(&mut self) -> bool {
         let (shared, node) = (&self.deps.shared, &self.node);
-        let by_count = node.last_applied().0.saturating_sub(self.options.catch_up_entries);
+        let by_count = node.last_settled().0.saturating_sub(self.options.catch_up_entries);
         let needless = by_count.max(node.last_beyond(self.retention.bytes_max).0);
         let install_time = self.install_time();
         self.retention.snapshots.retain(|to, arrived| {
@@ -170,7 +170,7 @@ impl RaftActor {
 
     /// Drops entries from memory that no follower should need.
     pub(super) fn trim_log(&mut self) {
-        let applied = self.node.last_applied();
+        let applied = self.node.last_settled();
         let held = self.log_is_held();
         if !held {
             // Keep no more than configured: operators set a low number to save memory, or to force

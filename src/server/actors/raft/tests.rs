@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::apply_queue::take_part;
 use super::*;
-use crate::actors::applier::Flush;
+use crate::actors::applier::{Flush, SetDiverged};
 use crate::actors::request::{Proposal, ProposalResult};
 use crate::actors::test_support::{LEADER, LOCAL, PATIENCE, Rig, hang};
 use crate::actors::wal_writer::Release;
@@ -63,7 +63,7 @@ fn append(index: u64, entries: Vec<raftpb::Entry>, commit: u64) -> raftpb::Messa
 
 /// An fsync can block the WAL writer indefinitely.
 #[test]
-fn what_is_not_in_the_log_is_neither_acknowledged_nor_applied() {
+fn what_is_not_in_the_log_is_applied_but_neither_acknowledged_nor_written() {
     actix::System::new().block_on(async {
         let dir = tempfile::tempdir().unwrap();
         let mut rig = follower(dir.path()).await;
@@ -77,16 +77,21 @@ fn what_is_not_in_the_log_is_neither_acknowledged_nor_applied() {
         rig.step(append(index, Vec::new(), index));
         sent.extend(rig.acted().await);
         assert_eq!(sent, [], "sent while the log hangs");
-        let (reply, flushed) = oneshot::channel();
-        rig.applier.do_send(Flush(reply));
-        assert_eq!(flushed.await, Ok(before), "applied while the log hangs");
-
-        drop(resume);
         let (waiter, told) = oneshot::channel();
         rig.raft.do_send(AwaitApplied(waiter));
         let told = tokio::time::timeout(PATIENCE, told).await.expect("told in time");
         told.expect("an answer");
         assert_eq!(rig.shared.published.load().applied, Index(index));
+        let (reply, mut flushed) = oneshot::channel();
+        rig.applier.do_send(Flush(reply));
+        // The applier handles the flush before this, and the committer would get its batch.
+        rig.applier.send(SetDiverged(None)).await.unwrap();
+        assert_eq!(rig.acted().await, []);
+        assert_eq!(rig.shared.settled().index, before);
+        assert!(flushed.try_recv().is_err(), "written while the log hangs");
+
+        drop(resume);
+        assert_eq!(flushed.await, Ok(Index(index)));
         let answer = |sent: &raftpb::Message| (sent.r#type, sent.index);
         assert!(rig.acted().await.iter().any(|sent| answer(sent) == (MSG_APP_RESP, index)));
     });

@@ -8,17 +8,15 @@
 
 use std::time::Duration;
 
-use quorate_core::command::{Command, LoggedCommand};
+use quorate_core::command::Command;
 use quorate_core::types::Index;
 use quorate_proto::etcdserverpb as pb;
 use quorate_storage::wal;
-use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::{Damaged, ScrubError, Scrubber};
 use crate::actors::applier::RecordSnapshot;
 use crate::actors::raft::Requests;
-use crate::actors::request::{Proposal, ProposalResult};
 use crate::actors::snapshotter::GetRecorded;
 use crate::actors::wal_writer::CloseSegment;
 
@@ -78,11 +76,9 @@ impl Scrubber {
 
     /// Advances the applied index with a no-op: the raft entry of `etcdctl alarm list`.
     async fn add_entry(&self) -> bool {
-        let id = self.shared.next_id();
-        let data = LoggedCommand::new(id, Command::Alarm(pb::AlarmRequest::default())).encode();
-        let (reply, applied) = oneshot::channel::<ProposalResult>();
-        let proposals = vec![Proposal { id, data, reply: reply.into() }];
-        self.raft.do_send(Requests { proposals, reads: Vec::new() });
+        let no_op = Command::Alarm(pb::AlarmRequest::default());
+        let (request, applied) = Requests::own(self.shared.next_id(), no_op);
+        self.raft.do_send(request);
         matches!(timeout(self.options.request_timeout, applied).await, Ok(Ok(Ok(_))))
     }
 }

@@ -108,6 +108,7 @@ impl Kv {
         let command = Command::Put(request);
         member.check_quota(&command).await?;
         checked?;
+        member.check_alarm(&command).await?;
         let cost = write_cost(&command, &member.published().store);
         let _admitted = self.reserve_write(origin, origin.flow(&principal), cost).await?;
         Ok(complete(member, member.propose_reusing(&principal, command, memory).await?))
@@ -140,6 +141,7 @@ impl Kv {
         if validate::puts_after_open_delete(request) && self.0.member.must_suit_etcd() {
             return Err(status::duplicate_key());
         }
+        self.0.member.check_alarm(&command).await?;
         self.write(command, principal, origin).await
     }
 

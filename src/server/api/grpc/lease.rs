@@ -61,6 +61,7 @@ impl Lease {
         }
         let command = Command::LeaseGrant(request);
         member.check_quota(&command).await?;
+        member.check_alarm(&command).await?;
         let _admitted = member.admit_write(origin.flow(&principal), Cost::default()).await?;
         propose(&self.0, &principal, command).await
     }

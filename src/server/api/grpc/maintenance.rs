@@ -73,6 +73,11 @@ impl Maintenance {
         if leader.is_none() {
             errors.push("etcdserver: no leader".to_string());
         }
+        // After a lost quorum, an operator chooses the member with the highest index.
+        if let Some(synced) = member.stalled_at().filter(|_| leader.is_none() || member.is_fenced())
+        {
+            errors.push(format!("the disk is stalled: the WAL ends at raft index {synced}"));
+        }
         errors.extend(now.alarms.list(None).into_iter().map(|alarm| {
             let kind = alarm.alarm().as_str_name();
             // This is protobuf's text format, which omits fields that are 0.

@@ -524,6 +524,7 @@ pub fn restore_node(
         fast_failover: config.extra().fast_failover,
         leader_priority: config.extra().leader_priority,
         ticks_per_minute: 60_000_u64.div_ceil(config.raft.heartbeat_ms) as usize,
+        apply_ahead_bytes: config.apply_ahead_bytes(),
         ..raft::Config::new(found.member_id, seed)
     };
     let restored = raft::RestoredState {

@@ -101,7 +101,8 @@ impl Witness {
 
     /// Exchanges reports with each connected peer that does not know this member's position.
     async fn round(&self, dialer: &Dialer, links: &mut BTreeMap<MemberId, Link>) {
-        let (members, applied) = (self.shared.published.load().members.clone(), self.applied());
+        let (members, applied) =
+            (self.shared.published.load().members.clone(), self.shared.settled());
         links.retain(|id, _| members.get(*id).is_some());
         for peer in members.members().filter(|peer| peer.id != self.shared.member_id.0) {
             links.entry(MemberId(peer.id)).or_default().urls = cluster_info::peer_urls(peer);

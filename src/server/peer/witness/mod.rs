@@ -1,6 +1,6 @@
 //! Detects that this member's data directory was rolled back, and lets other members detect it of theirs.
 //!
-//! Members exchange [`Report`]s of their last applied entries (`exchange.rs`), and keep them on
+//! Members exchange [`Report`]s of their last applied and synced entries (`exchange.rs`), and keep them on
 //! disk. Each stream and each POST of raft carries the receiver's last report in a header. So the
 //! receiver checks its raft log before it takes the first message of a witness, without a round
 //! trip.
@@ -200,14 +200,9 @@ impl Witness {
         self.shared.raft.quarantined.load(Ordering::Acquire)
     }
 
-    fn applied(&self) -> Position {
-        let now = self.shared.published.load();
-        Position { term: now.term, index: now.applied }
-    }
-
     fn own_report(&self) -> Option<Report> {
         let reports = self.syncs && self.published.load(Ordering::Acquire) && !self.exit.failed();
-        reports.then(|| Report { run: self.run, applied: self.applied() })
+        reports.then(|| Report { run: self.run, applied: self.shared.settled() })
     }
 
     /// Keeps a report of `member` and its mounts, and writes them to the file.
@@ -216,7 +211,7 @@ impl Witness {
         let (recorded, ledger) = {
             let now = self.shared.published.load();
             let mut ledger = self.shared.witnessed.lock();
-            ledger.own = self.applied();
+            ledger.own = self.shared.settled();
             for removed in now.members.removed() {
                 ledger.reports.remove(&removed);
                 ledger.mounts.remove(&removed);

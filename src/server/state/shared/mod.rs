@@ -10,6 +10,7 @@
 //! | `scheduler`, auth tokens | transport, watch hub, applier | Each read is admitted by them |
 //! | `sizes`, `measured` | committer, applier, monitor, defragmentation | Quota checks never wait |
 //! | `lifted_live` | applier, monitor | Quota checks never wait |
+//! | `disk` | disk monitor, applier, peer connections, exports | Their threads may hang on that disk |
 //! | `raft` | raft | Health and leader checks work while raft or the WAL hangs |
 //! | `reachable`, `witnessed`, `same_restore` | peer connections | Handshakes never wait for raft |
 //! | `reclaiming` | defragmentation, applier, committer | It guards files during blocking work |
@@ -20,6 +21,7 @@
 //! to the backup shipper (`Tap`). Request IDs, metrics and trace timings are shared too.
 
 mod clock;
+mod disk;
 mod history;
 mod hold;
 mod pins;
@@ -45,7 +47,7 @@ use quorate_core::mvcc::hash::KvHash;
 use quorate_core::mvcc::{ReadError, ValueReader};
 use quorate_core::repair::lineage::{Claim, Lineage};
 use quorate_core::repair::trust::{self, Situation};
-use quorate_core::repair::witness::{Ledger, Report};
+use quorate_core::repair::witness::{Ledger, Position, Report};
 use quorate_core::types::{ClusterId, Index, MemberId, Revision, Term};
 use quorate_core::watch::StreamId;
 use quorate_telemetry::metrics::{InFlight, Metrics};
@@ -59,6 +61,7 @@ use crate::state::hub_backlog::Backlog;
 use crate::state::liveness::Liveness;
 
 pub use clock::system_time;
+pub use disk::DiskState;
 pub use history::SharedHistory;
 pub use pins::{RevisionPin, RevisionPins};
 pub use published::{Divergence, LocalState, PublishedState};
@@ -77,6 +80,7 @@ pub struct Shared {
     /// The replicated state after the last applied batch of entries.
     pub published: ArcSwap<PublishedState>,
     pub raft: RaftView,
+    pub disk: DiskState,
     /// The revisions that long reads still need.
     pub pins: Arc<RevisionPins>,
     /// The members that the peer network can reach.
@@ -145,11 +149,13 @@ impl Shared {
         // random.
         let first = (member_id.0 << 48) | (random >> 17);
         let (engine, applied) = (published.engine.clone(), published.applied);
+        let start = Position { term: published.term, index: applied };
         let shared = Shared {
             cluster_id,
             member_id,
             published: ArcSwap::from_pointee(published),
             raft: RaftView::default(),
+            disk: DiskState::default(),
             pins: Arc::default(),
             reachable: Arc::default(),
             witnessed: Mutex::default(),
@@ -172,6 +178,7 @@ impl Shared {
             started_unix_ms: unix_ms,
             next_request: AtomicU64::new(first),
         };
+        shared.set_synced(start);
         shared.measure(&*engine);
         shared
     }
@@ -204,7 +211,7 @@ impl Shared {
 
     /// What this member tells its peers about its lineage.
     pub fn claim(&self) -> Claim {
-        Claim { lineage: self.lineage, term: self.published.load().term }
+        Claim { lineage: self.lineage, term: self.settled().term }
     }
 
     /// See [`trust::is_listed`].

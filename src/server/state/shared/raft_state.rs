@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_core::cluster::reconfig::Leadership;
+use quorate_core::repair::witness::Position;
 use quorate_core::types::{MemberId, Term, Uptime};
 use tokio::sync::Notify;
 
@@ -35,6 +36,8 @@ pub struct RaftView {
     pub appended: AtomicU64,
     /// The sequence number of the last WAL write that is on disk.
     pub persisted: AtomicU64,
+    /// See [`Shared::synced`].
+    synced: Mutex<Position>,
     /// The time of raft's last tick, in milliseconds of [`Shared::now`]. After a pause, a leader
     /// updates it only once a quorum has confirmed its leadership.
     pub ticked: AtomicU64,
@@ -89,8 +92,24 @@ impl Shared {
         (changed, led)
     }
 
-    /// Whether this member is a follower with a stalled disk. It learns of commits but cannot apply
-    /// them, so clients should use another member.
+    /// The last entry that is committed and in this member's WAL. The member may have applied later ones.
+    pub fn synced(&self) -> Position {
+        *self.raft.synced.lock()
+    }
+
+    pub fn set_synced(&self, synced: Position) {
+        *self.raft.synced.lock() = synced;
+    }
+
+    /// The last applied entry that no crash takes from this member. Peers are told of no later one,
+    /// because its loss would look like a rollback.
+    pub fn settled(&self) -> Position {
+        let now = self.published.load();
+        self.synced().min(Position { term: now.term, index: now.applied })
+    }
+
+    /// Whether this member is a follower that cannot serve because its disk is stalled, so that
+    /// clients should use another member.
     pub fn is_fenced(&self) -> bool {
         self.raft.fenced.load(Ordering::Acquire)
     }

@@ -11,8 +11,13 @@ use super::*;
 use crate::disk::{Fault, MemDisk, OpenMode, OsDisk};
 use crate::test_support::counted;
 
-const SMALL: WalOptions =
-    WalOptions { segment_bytes: 4096, zero_ahead_bytes: 1024, prepare_ahead: false, cached: false };
+const SMALL: WalOptions = WalOptions {
+    segment_bytes: 4096,
+    zero_ahead_bytes: 1024,
+    prepare_ahead: false,
+    cached: false,
+    saves_space: false,
+};
 
 fn metadata() -> walpb::Metadata {
     walpb::Metadata { node_id: Some(0x1234), cluster_id: Some(u64::MAX) }
@@ -540,7 +545,7 @@ fn old_bytes_are_found_behind_space_that_was_never_written() {
             }
             assert!(!only_zeros(tail, end).unwrap(), "a byte at {at}, synced: {is_synced}");
             repair(&OsDisk, &dir, tail, end).unwrap();
-            allocate_tail(tail, segment_bytes).unwrap();
+            allocate_tail(tail, &options).unwrap();
         }
     }
 }
@@ -834,6 +839,7 @@ fn the_real_disk_with_segments_prepared_ahead() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("wal");
     let options = WalOptions {
+        saves_space: false,
         segment_bytes: 3 << 20,
         zero_ahead_bytes: 64 << 10,
         prepare_ahead: true,
@@ -857,4 +863,25 @@ fn the_real_disk_with_segments_prepared_ahead() {
     assert_eq!(recovered.last_index, 200);
     assert!(recovered.entries.iter().all(|e| *e == entry(1, e.index, 100_000)));
     assert_eq!(log.tail().file.size().unwrap(), 3 << 20);
+}
+
+#[test]
+fn a_wal_that_saves_space_has_small_segments_and_no_spare_one() {
+    let (disk, dir) = (Arc::new(MemDisk::new()), Path::new("/wal"));
+    let options = WalOptions { prepare_ahead: true, ..SMALL };
+    let mut log = WalLog::create_with(disk.clone(), dir, &metadata(), options).unwrap();
+    let tail_bytes = |log: &WalLog| log.tail().file.size().unwrap();
+    log.append(&[entry(1, 1, 10)], Some(&state(1, 1))).unwrap();
+    assert_eq!(releasing_index(&*disk, dir).unwrap(), None);
+
+    log.save_space(true).unwrap();
+    assert_eq!((tail_bytes(&log), releasing_index(&*disk, dir).unwrap()), (512, Some(3)));
+    assert!(disk.list(dir).unwrap().iter().all(|name| is_part(name)));
+    log.append(&[entry(1, 2, 600)], None).unwrap();
+    assert_eq!(releasing_index(&*disk, dir).unwrap(), Some(4));
+
+    log.save_space(false).unwrap();
+    assert_eq!(tail_bytes(&log), 4096);
+    log.close().unwrap();
+    assert_eq!(read(&*disk, dir, newest).unwrap().entries.len(), 2);
 }

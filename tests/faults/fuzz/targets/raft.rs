@@ -201,10 +201,12 @@ impl Member {
             for entry in output.committed {
                 let before = self.committed.back().map(|entry| entry.index);
                 assert!(before.is_none_or(|before| entry.index == before + 1), "a gap to apply");
-                assert!(entry.index <= self.node.last_persisted().0, "applied before persisted");
+                let may_be_early = entry.r#type == EntryType::EntryNormal as i32;
+                let is_persisted = entry.index <= self.node.last_persisted().0;
+                assert!(may_be_early || is_persisted, "applied before persisted");
                 self.committed.push_back(entry);
             }
-            let applied = self.node.last_applied();
+            let applied = self.node.last_settled();
             if output.snapshot_wanted.is_some()
                 && let Some(term) = self.node.term_at(applied).filter(|_| applied.0 > 0)
             {
@@ -243,7 +245,8 @@ impl Member {
         let node = &self.node;
         let (applied, committed) = (node.last_applied(), node.committed());
         let (persisted, last) = (node.last_persisted(), node.last_index());
-        let in_order = applied <= committed && applied <= persisted && committed <= last;
+        let in_order =
+            applied <= committed && node.last_settled() <= persisted && committed <= last;
         assert!(in_order, "applied {applied}, {committed}, {persisted}, last {last}");
     }
 }

@@ -16,8 +16,13 @@ use super::heap::bounded;
 use super::input::Input;
 
 const DIR: &str = "/wal";
-const OPTIONS: WalOptions =
-    WalOptions { segment_bytes: 4096, zero_ahead_bytes: 0, prepare_ahead: false, cached: false };
+const OPTIONS: WalOptions = WalOptions {
+    segment_bytes: 4096,
+    zero_ahead_bytes: 0,
+    prepare_ahead: false,
+    cached: false,
+    saves_space: false,
+};
 
 /// The only segment of a log.
 pub fn wal(data: &[u8]) {

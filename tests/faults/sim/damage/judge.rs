@@ -4,7 +4,6 @@ use std::path::Path;
 
 use quorate_core::repair::history::REPAIRS_MAX;
 use quorate_core::repair::policy::Obstacle;
-use quorate_core::repair::witness::Position;
 use quorate_core::repair::{DamageKind, Finding};
 use quorate_server::repair::{Refusal, RepairError};
 use quorate_storage::repair::{history, history_path};
@@ -33,16 +32,16 @@ pub(crate) fn lineage(
     Ok(())
 }
 
-/// Raft may run only with all that the member has applied, and with its last vote.
+/// Raft may run only with all that the member has applied and synced, and with its last vote.
 pub(crate) fn start(world: &World, machine: &mut Machine, process: &Process) -> Result<(), String> {
     let record = &mut machine.damage;
     (record.scrubbed, record.scrubs) = (read_time(&machine.disk, Path::new(DATA_DIR)), 0);
     // It cannot know of a lost directory before it has heard from a peer.
-    let (Some(newest), None) = (&machine.newest, record.loss) else { return Ok(()) };
+    let (Some(_), None) = (&machine.newest, record.loss) else { return Ok(()) };
     if !process.access.member.now().engine.has_checksums() {
         world.count("start with a migration");
     }
-    let applied = Position { term: newest.term, index: newest.applied };
+    let applied = machine.settled;
     if !process.log_end.reaches(applied) {
         return Err(format!(
             "its log has lost applied entries: it ends at {:?}, before {applied:?}; {record:?}",

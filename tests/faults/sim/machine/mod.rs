@@ -137,6 +137,8 @@ pub struct Machine {
     pub id: Option<MemberId>,
     /// The newest state that its member has ever shown.
     pub newest: Option<Arc<PublishedState>>,
+    /// The newest entry that its member has ever shown to be both applied and in its WAL.
+    pub settled: Position,
     pub damage: Record,
     pub standing: Standing,
     pub mounts: Mounts,
@@ -188,6 +190,7 @@ impl Machine {
         config.checks.compact_hash_check_time = Duration::from_secs(3);
         config.extra_mut().compare_interval = Duration::from_secs(4);
         config.extra_mut().scrub_interval = Duration::from_secs(5);
+        config.extra_mut().disk_reserve_bytes = crate::disks::RESERVE;
         Machine {
             name: name.to_owned(),
             disk: MemDisk::new(),
@@ -198,6 +201,7 @@ impl Machine {
             events: Rc::default(),
             id: None,
             newest: None,
+            settled: Position::default(),
             damage: Record::default(),
             standing: Standing::Current,
             mounts: Mounts::default(),
@@ -247,7 +251,7 @@ impl Machine {
     /// Also forgets what is known about its earlier directory.
     pub fn set_standing(&mut self, standing: Standing) {
         (self.standing, self.newest, self.removed) = (standing, None, false);
-        self.damage = Record::default();
+        (self.settled, self.damage) = (Position::default(), Record::default());
     }
 
     pub fn wal_options(&self) -> WalOptions {
@@ -256,6 +260,7 @@ impl Machine {
             zero_ahead_bytes: 1 << 10,
             prepare_ahead: false,
             cached: false,
+            saves_space: false,
         }
     }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use quorate_core::disk_space::Space;
 use quorate_storage::disk::{Disk, DiskFile, Location, MemDisk, OpenMode, SharedDisk};
 
 use super::{DATA_DIR, Machine, Volume};
@@ -59,6 +60,10 @@ impl Paths {
 }
 
 impl Disk for Paths {
+    fn space(&self, path: &Path) -> Option<Space> {
+        self.disk().space(path)
+    }
+
     fn locate(&self, path: &Path) -> io::Result<Option<Location>> {
         if !path.starts_with(DATA_DIR) {
             return Ok(Some(Location::default()));

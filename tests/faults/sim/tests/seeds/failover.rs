@@ -20,27 +20,28 @@ use quorate_sim::world::Failure;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep};
 
+use super::disks::waits_for_its_disk;
 use super::{A_WHILE, operate, operate_three};
 
-const TICK: Duration = Duration::from_millis(100);
+pub(super) const TICK: Duration = Duration::from_millis(100);
 
 fn id(operator: &Operator, at: usize) -> MemberId {
     operator.machine(at).id.expect("it has run")
 }
 
 /// Makes a member the leader, and waits until all know it.
-async fn lead(operator: &Operator, at: usize) {
+pub(super) async fn lead(operator: &Operator, at: usize) {
     operator.elect(at).await;
     sleep(TICK).await;
 }
 
 /// Begins one put. The result is whether it was acknowledged.
-fn put(operator: &Operator, at: usize) -> JoinHandle<bool> {
+pub(super) fn put(operator: &Operator, at: usize) -> JoinHandle<bool> {
     let mut client = operator.client();
     spawn_local(async move { client.put_at(at).await })
 }
 
-async fn read(operator: &Operator, at: usize) -> Result<(), Failure> {
+pub(super) async fn read(operator: &Operator, at: usize) -> Result<(), Failure> {
     let read = async |access: Arc<Access>| Ok(refusable(true, access.member.read_index()).await?);
     operator.world.call(at, read).await
 }
@@ -294,7 +295,7 @@ fn a_member_that_is_cut_off_holds_unmarked_calls_until_it_is_back() {
 
 #[test]
 fn a_member_whose_disk_hangs_holds_unmarked_calls_until_it_is_back() {
-    operate_three(async |operator| {
+    operate(Layout::Founded(3), waits_for_its_disk, async |operator| {
         let hang = || operator.world.stop(2, Some("wal"), 35 * TICK);
         calls_are_held(operator, hang, 15 * TICK).await;
     });
@@ -302,7 +303,10 @@ fn a_member_whose_disk_hangs_holds_unmarked_calls_until_it_is_back() {
 
 #[test]
 fn without_fast_failover_a_hung_disk_refuses_no_marked_call() {
-    let prepare = |machine: &mut Machine| machine.config.extra_mut().fast_failover = false;
+    let prepare = |machine: &mut Machine| {
+        waits_for_its_disk(machine);
+        machine.config.extra_mut().fast_failover = false;
+    };
     operate(Layout::Founded(3), prepare, async |operator| {
         lead(operator, 0).await;
         operator.world.stop(2, Some("wal"), 35 * TICK);

@@ -1,6 +1,7 @@
 //! Runs some hundred seeds, and checks that a seed repeats. `quorate-sim --seeds 1000000` runs more.
 
 mod backup;
+mod disks;
 mod failover;
 mod founders;
 mod idle;
@@ -54,6 +55,7 @@ const EXPECTED: &[&str] = &[
     "engines durable in silence",
     "event of the v2 API",
     "event of the v2 API from the history",
+    "fault: all disks fill",
     "fault: all links to the leader down",
     "fault: all members lose power",
     "fault: bad weather",
@@ -64,13 +66,16 @@ const EXPECTED: &[&str] = &[
     "fault: directory wiped",
     "fault: disk fails",
     "fault: disk full",
+    "fault: disk hangs",
     "fault: disk slow",
     "fault: engine lost",
     "fault: links falsely reported down",
+    "fault: one disk fills",
     "fault: one link to the leader down",
     "fault: one-way partition",
     "fault: partition",
     "fault: power lost",
+    "fault: power lost ahead of the WAL",
     "fault: power lost at a step",
     "fault: power lost at the end",
     "fault: power lost in a repair",

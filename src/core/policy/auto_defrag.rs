@@ -1,0 +1,180 @@
+//! Decides when a member defragments by itself (`--auto-defrag`).
+//!
+//! It does so if a quarter of the file can be freed and the space is needed, or if a large file has
+//! been mostly free for half an hour. Under steady traffic, compactions free pages that the next
+//! writes use again, and a defragmentation would gain nothing.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::types::Uptime;
+
+/// The share of `--quota-physical-bytes` from which the space is needed.
+const QUOTA_PERCENT: u64 = 80;
+/// A smaller file is not worth the work, unless the space is needed.
+pub const FILE_BYTES_MIN: u64 = 256 << 20;
+/// How far back the use of the file counts.
+const MEMORY_MS: u64 = 30 * 60_000;
+const PAUSE_MS: u64 = 6 * 3_600_000;
+const PAUSE_MAX_MS: u64 = 32 * PAUSE_MS;
+/// The time between the turns of two members. It covers a notice to the peers, and unequal clocks.
+const TURN_MS: u64 = 5000;
+
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Sample {
+    pub now: Uptime,
+    /// `dbSize` and `dbSizeInUse`.
+    pub file: u64,
+    pub used: u64,
+    pub physical_quota: Option<u64>,
+    /// What the copy may take of the disk. `None` if that is unknown.
+    pub copy_bytes_max: Option<u64>,
+    pub is_disk_short: bool,
+    /// Whether NOSPACE is raised, so that no traffic uses the free pages.
+    pub are_writes_refused: bool,
+}
+
+#[derive(Debug)]
+pub struct AutoDefrag {
+    /// The samples of `used` in the last [`MEMORY_MS`].
+    uses: VecDeque<(Uptime, u64)>,
+    started: Uptime,
+    /// The size of the file, and its least use since it had that size.
+    trough: (u64, u64),
+    /// When writes had last filled a quarter of the file again.
+    reused: Option<Uptime>,
+    /// Whether the file has grown since the start. Otherwise its earlier use is unknown.
+    has_grown: bool,
+    not_before: Uptime,
+    pause_ms: u64,
+}
+
+impl AutoDefrag {
+    pub fn new(now: Uptime) -> Self {
+        AutoDefrag {
+            uses: VecDeque::new(),
+            started: now,
+            trough: (0, 0),
+            reused: None,
+            has_grown: false,
+            not_before: now,
+            pause_ms: PAUSE_MS,
+        }
+    }
+
+    /// Takes a sample, and returns whether a defragmentation is due.
+    pub fn is_due(&mut self, sample: Sample) -> bool {
+        let Sample { now, file, used, .. } = sample;
+        self.note(sample);
+        let is_near_quota =
+            sample.physical_quota.is_some_and(|quota| file > quota / 100 * QUOTA_PERCENT);
+        let may_have_reused = self.reused.or((!self.has_grown).then_some(self.started));
+        let is_steady = may_have_reused.is_some_and(|at| now.since_ms(at) < MEMORY_MS);
+        let is_needed = (is_near_quota || sample.is_disk_short)
+            && file.saturating_sub(used) >= file / 4
+            && (!is_steady || sample.are_writes_refused);
+        let peak = self.uses.iter().map(|(_, used)| *used).max().unwrap_or(used);
+        let is_idle =
+            file > FILE_BYTES_MIN && file / 2 > peak && now.since_ms(self.started) >= MEMORY_MS;
+        let fits = sample.copy_bytes_max.is_none_or(|max| used.saturating_add(used / 4) <= max);
+        (is_needed || is_idle) && fits && now >= self.not_before
+    }
+
+    fn note(&mut self, Sample { now, file, used, .. }: Sample) {
+        while self.uses.pop_front_if(|(at, _)| now.since_ms(*at) > MEMORY_MS).is_some() {}
+        self.uses.push_back((now, used));
+        // A file whose free pages are used again may still grow a little.
+        let (size, least) = self.trough;
+        let has_grown = file > size.saturating_add(size / 8);
+        self.has_grown |= has_grown && size > 0;
+        self.trough = if has_grown || file < size { (file, used) } else { (size, least.min(used)) };
+        if used - self.trough.1 >= file / 4 && file > 0 {
+            (self.reused, self.trough) = (Some(now), (file, used));
+        }
+    }
+
+    /// A defragmentation has ended or failed, and has left `after` of the file's `before` bytes.
+    pub fn finished(&mut self, now: Uptime, before: u64, after: u64) {
+        let has_gained = before.saturating_sub(after) >= before / 10;
+        self.pause_ms = if has_gained { PAUSE_MS } else { (2 * self.pause_ms).min(PAUSE_MAX_MS) };
+        self.not_before = now.plus_ms(self.pause_ms);
+    }
+}
+
+/// The time until a member may next begin. `rank` is the number of members with a lower ID.
+pub fn until_turn(unix_ms: u64, rank: usize, members: usize) -> Duration {
+    let period = TURN_MS * members.max(rank + 1) as u64;
+    Duration::from_millis(period - (unix_ms % period + period - TURN_MS * rank as u64) % period)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    /// Feeds one sample a minute, with the use in MiB. Returns the minutes at which one is due.
+    fn due(minutes: u64, base: Sample, used: impl Fn(u64) -> u64) -> Vec<u64> {
+        let mut rule = AutoDefrag::new(Uptime(0));
+        let sample = |at| Sample { now: Uptime(at * 60_000), used: used(at) * MIB, ..base };
+        (0..minutes).filter(|at| rule.is_due(sample(*at))).collect()
+    }
+
+    fn file(mib: u64) -> Sample {
+        Sample { file: mib * MIB, physical_quota: Some(4096 * MIB), ..Sample::default() }
+    }
+
+    /// Kubernetes compacts every five minutes.
+    fn sawtooth(minute: u64) -> u64 {
+        [500, 700, 900, 100, 300][minute as usize % 5]
+    }
+
+    #[test]
+    fn a_mass_delete_makes_one_due_after_half_an_hour() {
+        assert_eq!(due(42, file(1000), |at| if at < 10 { 900 } else { 10 }), [40, 41]);
+        assert_eq!(due(31, file(1000), |_| 10), [30]);
+        assert_eq!(due(100, file(256), |_| 1), [0; 0]);
+    }
+
+    #[test]
+    fn steady_traffic_makes_none_due_even_near_the_quota() {
+        assert_eq!(due(200, file(1000), sawtooth), [0; 0]);
+        let near = Sample { physical_quota: Some(1100 * MIB), ..file(1000) };
+        assert_eq!(due(200, near, sawtooth), [0; 0]);
+        let refusing = Sample { are_writes_refused: true, ..near };
+        assert!(due(200, refusing, sawtooth).contains(&198));
+    }
+
+    #[test]
+    fn space_that_is_needed_is_freed_at_once_if_the_copy_fits() {
+        let mut rule = AutoDefrag::new(Uptime(0));
+        let near =
+            |mib, used| Sample { used: used * MIB, physical_quota: Some(120 * MIB), ..file(mib) };
+        let samples = [near(1, 1), near(100, 100), near(100, 76), near(100, 75)];
+        assert_eq!(samples.map(|sample| rule.is_due(sample)), [false, false, false, true]);
+        let short = Sample {
+            is_disk_short: true,
+            are_writes_refused: true,
+            copy_bytes_max: Some(20 * MIB),
+            ..file(100)
+        };
+        assert_eq!(due(2, short, |at| [17, 16][at as usize]), [1]);
+    }
+
+    #[test]
+    fn it_pauses_for_six_hours_and_longer_after_a_small_gain() {
+        let mut rule = AutoDefrag::new(Uptime(0));
+        for (after, hours) in [(10, 6), (95, 12), (100, 24), (10, 6)] {
+            rule.finished(Uptime(0), 100, after);
+            let at = |ms| Sample { now: Uptime(ms), is_disk_short: true, ..file(100) };
+            assert!(!rule.is_due(at(hours * 3_600_000 - 1)) && rule.is_due(at(hours * 3_600_000)));
+        }
+    }
+
+    #[test]
+    fn members_take_turns() {
+        let turns = |now| [0, 1, 2].map(|rank| until_turn(now, rank, 3).as_millis());
+        assert_eq!(turns(15_000), [15_000, 5000, 10_000]);
+        assert_eq!(turns(21_000), [9000, 14_000, 4000]);
+    }
+}

@@ -1,0 +1,73 @@
+//! Disks that hang under a member that goes on applying, and disks that fill.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use quorate_core::disk_space::Space;
+use tokio::time::{Instant, sleep};
+
+use crate::scenario::crash;
+use crate::world::World;
+
+/// `--disk-reserve-bytes`, in proportion to the small WAL segments.
+pub const RESERVE: u64 = 4096;
+/// Free bytes with which a disk is neither low nor short, only low, and both.
+pub const ROOMY: u64 = 100 * RESERVE;
+pub const LOW: u64 = 3 * RESERVE;
+pub const SHORT: u64 = RESERVE / 4;
+
+/// Lets the disk of a machine report this many free bytes.
+pub fn set_free(world: &World, at: usize, free: u64) {
+    world.machines.borrow()[at].disk.report_space(Some(Space { free, size: ROOMY }));
+}
+
+/// Whether the member has applied entries that its WAL has not synced.
+pub fn is_ahead(world: &World, at: usize) -> bool {
+    let process = world.process(at);
+    process.is_some_and(|it| it.shared.published.load().applied > it.shared.synced().index)
+}
+
+/// Gives some members a small `--apply-ahead-bytes`, or 0.
+pub(crate) fn prepare(world: &World, random: &mut fastrand::Rng) {
+    for machine in &mut *world.machines.borrow_mut() {
+        if let Some(&bytes) = [0, 2000].get(random.usize(0..8)) {
+            machine.config.extra_mut().apply_ahead_bytes = bytes;
+        }
+    }
+}
+
+/// Strikes disks until `end`. `scenario::heal` gives their space back.
+pub(crate) async fn strike(world: Rc<World>, mut random: fastrand::Rng, end: Instant) {
+    let size = world.machines.borrow().len();
+    loop {
+        sleep(Duration::from_millis(random.u64(100..2500))).await;
+        if Instant::now() >= end {
+            return;
+        }
+        let at = random.usize(0..size);
+        if world.calm.get() {
+            continue;
+        } else if random.u32(0..3) == 0 {
+            fill(&world, &mut random, at);
+            continue;
+        }
+        world.count("fault: disk hangs");
+        let hang = Duration::from_millis(random.u64(200..5000));
+        world.stop(at, Some("wal"), hang);
+        sleep(hang.mul_f64(random.f64())).await;
+        if Instant::now() < end && !world.calm.get() && is_ahead(&world, at) && random.bool() {
+            world.count("fault: power lost ahead of the WAL");
+            crash(&world, &mut random, at, true);
+        }
+    }
+}
+
+/// Changes the free space of one disk, or of all.
+fn fill(world: &World, random: &mut fastrand::Rng, one: usize) {
+    let (free, all) = ([ROOMY, LOW, SHORT, SHORT][random.usize(0..4)], random.bool());
+    if free == SHORT {
+        world.count(if all { "fault: all disks fill" } else { "fault: one disk fills" });
+    }
+    let size = world.machines.borrow().len();
+    (0..size).filter(|at| all || *at == one).for_each(|at| set_free(world, at, free));
+}
