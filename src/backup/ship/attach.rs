@@ -49,6 +49,14 @@ struct Unusable {
     last: Option<Head>,
 }
 
+/// What a second look at the store shows, before a history is begun.
+enum Unlisted {
+    Nothing,
+    Unusable(Unusable),
+    /// Another member has begun a history since the candidates were listed.
+    Sound,
+}
+
 impl Shipper {
     pub(super) fn history<'a>(&'a self, id: &'a HistoryId) -> History<'a> {
         History { store: &*self.store, id }
@@ -241,23 +249,24 @@ impl Shipper {
         Ok(())
     }
 
-    /// The attached history, or else the store's newest, if its origin or its head cannot be read.
-    async fn unusable_history(&self, found: &[Candidate]) -> Result<Option<Unusable>, BackupError> {
+    /// The attached history, or else the store's newest, if it is this cluster's and not among `found`.
+    async fn unlisted_history(&self, found: &[Candidate]) -> Result<Unlisted, BackupError> {
         let id = match self.attached() {
             Some(attached) => Some(attached.id),
             None => catalog::histories(&*self.store).await?.pop(),
         };
+        tracing::debug!(newest = ?id, candidates = found.len(), "looked for a history to continue");
         let is_known =
             |id: &HistoryId| self.is_abandoned(id) || found.iter().any(|it| it.id == *id);
-        let Some(id) = id.filter(|id| !is_known(id)) else { return Ok(None) };
+        let Some(id) = id.filter(|id| !is_known(id)) else { return Ok(Unlisted::Nothing) };
         let history = self.history(&id);
         let (mut last, read) = match history.origin().await {
-            Ok(origin) if origin.cluster != self.options.cluster => return Ok(None),
+            Ok(origin) if origin.cluster != self.options.cluster => return Ok(Unlisted::Nothing),
             Ok(origin) => (Some(origin.start), history.head(&origin).await),
             Err(error) => (None, Err(error)),
         };
         let error = match read {
-            Ok(_) => return Ok(None),
+            Ok(_) => return Ok(Unlisted::Sound),
             Err(BackupError::Store(error)) if error.kind != Failure::Denied => {
                 return Err(error.into());
             }
@@ -272,7 +281,7 @@ impl Shipper {
                 && segments.is_empty()
                 && !self.is_own(&id)
             {
-                return Ok(None);
+                return Ok(Unlisted::Nothing);
             }
             for (name, _) in segments.into_iter().rev() {
                 if let Some(segment) = if_sound(history.last_segment(name).await)? {
@@ -282,13 +291,16 @@ impl Shipper {
             }
         }
         let is_own = last.is_some_and(|head| self.relation(&head) == Relation::Same);
-        Ok(Some(Unusable { id, error, is_own, last }))
+        Ok(Unlisted::Unusable(Unusable { id, error, is_own, last }))
     }
 
-    /// Begins a history behind the newest entry. Returns false if another member has just taken its
-    /// name.
+    /// Begins a history behind the newest entry. Returns false if another member has just begun one.
     async fn begin(&self, found: &[Candidate]) -> Result<bool, BackupError> {
-        let unusable = self.unusable_history(found).await?;
+        let unusable = match self.unlisted_history(found).await? {
+            Unlisted::Nothing => None,
+            Unlisted::Unusable(unusable) => Some(unusable),
+            Unlisted::Sound => return Ok(false),
+        };
         let is_first = found.is_empty() && unusable.is_none() && self.attached().is_none();
         let mut id = self.unanswered.borrow().clone().unwrap_or_else(|| self.new_id(is_first));
         let may_be_own = |it: &&Candidate| {

@@ -89,6 +89,8 @@ struct Member {
     role: Role,
     began: Instant,
     ahead_ms: i64,
+    /// How long it takes to get a read index, beyond the usual.
+    delay: Duration,
     index: Rc<Cell<u64>>,
     /// The state, of which each MiB makes a part.
     state: Bytes,
@@ -118,6 +120,9 @@ impl Source for Member {
     async fn catch_up(&self) -> bool {
         if self.role == Role::Follower {
             sleep(Duration::from_millis(5)).await;
+        }
+        if !self.delay.is_zero() {
+            sleep(self.delay).await;
         }
         true
     }
@@ -153,6 +158,7 @@ impl Member {
             role: Role::Leader,
             began: Instant::now(),
             ahead_ms,
+            delay: Duration::ZERO,
             index,
             state: "{}".into(),
             tap,
@@ -403,4 +409,18 @@ async fn followers_that_step_in_together_begin_one_history() {
         Member { role: Role::Follower, bucket: one.bucket.clone(), ahead_ms: 1, ..Member::new() };
     tokio::join!(one.run_and_write(2, MINUTE), other.run_and_write(2, MINUTE));
     assert_eq!(one.bucket.names("/origin").len(), 1);
+}
+
+/// A leader may be cut off between its look at the store and its read index.
+#[tokio::test(start_paused = true)]
+async fn a_member_with_an_old_listing_begins_no_second_history() {
+    let next = Member::new();
+    let deposed = Member { delay: MINUTE, ..next.clone() };
+    next.write(1, Duration::ZERO).await;
+    let meanwhile = async {
+        sleep(MINUTE / 6).await;
+        next.run_and_write(1, MINUTE / 6).await;
+    };
+    tokio::join!(deposed.run(sleep(3 * MINUTE)), meanwhile);
+    assert_eq!(next.bucket.names("/origin").len(), 1);
 }
