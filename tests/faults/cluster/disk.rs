@@ -33,6 +33,7 @@ fn a_full_disk_takes_one_member_out_and_nothing_with_it() {
             fill(&cluster.client(1), 40, 100_000).await;
         }
         let log = cluster.members[0].log_text().to_lowercase();
+        assert!(log.contains("short of disk space"), "it has not warned");
         assert!(log.contains("no space left on device"), "it does not say why it ended");
         recorder.progress(60).await;
         let (data, copy) = (cluster.members[0].data.clone(), "member/wal/0.wal.broken");
@@ -69,15 +70,23 @@ fn disks_that_all_fill_stop_writes_until_a_compaction() {
                 return;
             }
         };
-        let filled =
-            tokio::time::timeout(3 * PATIENCE, join_all((0..24).map(|n| overwrite(n % 3)))).await;
-        filled.expect("writes are refused");
-        assert!(metric(&cluster, 0, "quorate_db_live_bytes").await > 100e6, "refused too early");
-
         let ports = cluster.client_ports();
-        let report = String::from_utf8(ctl(&ports, "doctor", "").stdout).unwrap();
-        for text in ["has no space", "Its disk of 260 MiB", "smaller than its quotas", "compaction"]
-        {
+        // The alarm may end once more by itself, when the WAL's last segments have been released.
+        let filling = async {
+            loop {
+                join_all((0..24).map(|n| overwrite(n % 3))).await;
+                let report = String::from_utf8(ctl(&ports, "doctor", "").stdout).unwrap();
+                let live = metric(&cluster, 0, "quorate_db_live_bytes").await;
+                let is_short = metric(&cluster, 0, "quorate_disk_short").await == 1.0;
+                let advises = report.contains("has no space") && report.contains("compaction");
+                if live > 100e6 && is_short && advises {
+                    return report;
+                }
+            }
+        };
+        let report = tokio::time::timeout(4 * PATIENCE, filling).await;
+        let report = report.expect("NOSPACE, and not before the store has 100 MB");
+        for text in ["Its disk of 260 MiB", "smaller than its quotas"] {
             assert!(report.contains(text), "{text}: {report}");
         }
         let revision = cluster.client(0).revision().await.unwrap();

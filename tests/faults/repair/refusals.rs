@@ -259,6 +259,8 @@ fn a_full_disk_is_no_damage_and_a_repair_needs_space() {
             let Some(_disk) = Tmpfs::mount(place.path(), 300) else { return };
             let mut cluster = Cluster::prepare(Program::Quorate, 3, direct(engine));
             cluster.members[B].data = place.path().join("data");
+            // Otherwise the member would free space of its own, and not find the disk full.
+            cluster.members[B].args.push("--disk-reserve-bytes=0".to_owned());
             cluster.heal();
             fill(&cluster).await;
             cluster.let_lead(A).await;
