@@ -294,15 +294,24 @@ impl Shipper {
         Ok(Unlisted::Unusable(Unusable { id, error, is_own, last }))
     }
 
-    /// Begins a history behind the newest entry. Returns false if another member has just begun one.
+    /// Begins a history behind the newest entry. Returns false if another member may just have begun one.
     async fn begin(&self, found: &[Candidate]) -> Result<bool, BackupError> {
+        let first_id = self.first_id();
         let unusable = match self.unlisted_history(found).await? {
             Unlisted::Nothing => None,
             Unlisted::Unusable(unusable) => Some(unusable),
             Unlisted::Sound => return Ok(false),
         };
         let is_first = found.is_empty() && unusable.is_none() && self.attached().is_none();
-        let mut id = self.unanswered.borrow().clone().unwrap_or_else(|| self.new_id(is_first));
+        // The listing may be old, and a member that has begun since then has taken the earlier name.
+        if is_first && first_id != self.first_id() {
+            return Ok(false);
+        }
+        let new_id = || match is_first {
+            true => first_id,
+            false => HistoryId::new(self.source.now(), self.source.random()),
+        };
+        let mut id = self.unanswered.borrow().clone().unwrap_or_else(new_id);
         let may_be_own = |it: &&Candidate| {
             matches!(self.relation(&it.head), Relation::Same | Relation::Forgotten)
         };
@@ -393,13 +402,10 @@ impl Shipper {
 
     /// Followers that step in, and a new leader, may all begin at the same moment. They choose the same name for the
     /// cluster's first history, so that the conditional put lets only one begin it.
-    fn new_id(&self, is_first: bool) -> HistoryId {
+    fn first_id(&self) -> HistoryId {
         let now = self.source.now();
-        if is_first {
-            let common = self.options.cluster ^ self.tap.backlog().newest().entry.term;
-            return HistoryId::new(now - now % 60_000, common as u32);
-        }
-        HistoryId::new(now, self.source.random())
+        let common = self.options.cluster ^ self.tap.backlog().newest().entry.term;
+        HistoryId::new(now - now % 60_000, common as u32)
     }
 
     /// Changes to another history of this cluster that is as far as this member's. Returns whether

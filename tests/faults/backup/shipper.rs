@@ -1,6 +1,7 @@
 //! A shipper without a member, on a store in memory and a paused clock: days of checks and retention in moments.
 
 use std::cell::Cell;
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -27,6 +28,8 @@ struct Bucket {
     requests: Mutex<Vec<String>>,
     /// Requests that contain the text fail. A put is refused as existing instead.
     fault: Mutex<Option<(String, Failure)>>,
+    /// The delays of the next replies that list the histories.
+    delays: Mutex<VecDeque<Duration>>,
 }
 
 impl Bucket {
@@ -67,7 +70,12 @@ impl Store for Bucket {
 
     async fn list(&self, folder: &str) -> Result<Listing, StoreError> {
         self.note(format!("list {folder} after {:020}", 0))?;
-        self.objects.list(folder).await
+        let listing = self.objects.list(folder).await;
+        let delay = self.delays.lock().unwrap().pop_front_if(|_| folder.is_empty());
+        if let Some(delay) = delay {
+            sleep(delay).await;
+        }
+        listing
     }
 
     async fn list_after(
@@ -423,4 +431,22 @@ async fn a_member_with_an_old_listing_begins_no_second_history() {
     };
     tokio::join!(deposed.run(sleep(3 * MINUTE)), meanwhile);
     assert_eq!(next.bucket.names("/origin").len(), 1);
+}
+
+/// A shipper's thread may stall at any of its listings, while another member begins.
+#[tokio::test(start_paused = true)]
+async fn a_late_reply_to_a_listing_begins_no_second_history() {
+    for earlier in 0..3 {
+        let member = Member::new();
+        let delays = std::iter::repeat_n(Duration::ZERO, earlier).chain([MINUTE]);
+        member.bucket.delays.lock().unwrap().extend(delays);
+        member.write(1, Duration::ZERO).await;
+        let meanwhile = async {
+            sleep(MINUTE / 6).await;
+            assert!(member.bucket.delays.lock().unwrap().is_empty());
+            member.run_and_write(1, MINUTE / 6).await;
+        };
+        tokio::join!(member.run(sleep(3 * MINUTE)), meanwhile);
+        assert_eq!(member.bucket.names("/origin").len(), 1, "after {earlier} listings");
+    }
 }
