@@ -9,8 +9,8 @@ use clap::{ArgMatches, Args, value_parser};
 use http::{HeaderMap, HeaderValue};
 use quorate_client::{Credentials, Endpoint, KeepAlive, Options, Security};
 use quorate_discovery::srv::{self, Domain};
-use quorate_flags::address;
 use quorate_flags::value::size_limit;
+use quorate_flags::{address, shell};
 
 use crate::failure::{Exit, Failure};
 use crate::output::{Format, Printer, tell};
@@ -168,15 +168,6 @@ const CONNECTION_FLAGS: [&str; 10] = [
     "user",
 ];
 
-/// The word as a POSIX shell has to get it.
-fn shell_word(word: &str) -> String {
-    let is_plain = |it: char| it.is_ascii_alphanumeric() || "/.:,+@=_-".contains(it);
-    match !word.is_empty() && word.chars().all(is_plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    }
-}
-
 impl Globals {
     /// Notes which flags were typed. A flag beside its variable is an error, so a printed command
     /// must not repeat what a variable has set.
@@ -202,7 +193,7 @@ impl Globals {
                 && std::env::var_os(variable("command-timeout")).is_some_and(|it| !it.is_empty())
         };
         let words = self.connection_flags.iter().chain(words.iter().filter(|it| !is_set(it)));
-        format!("quorate ctl {}", Vec::from_iter(words.map(|it| shell_word(it))).join(" "))
+        format!("quorate ctl {}", shell::line(&Vec::from_iter(words)))
     }
 
     /// The flags with the servers that DNS names, if --discovery-srv asks for them.

@@ -8,5 +8,6 @@
 pub mod address;
 pub mod command;
 pub mod duration;
+pub mod shell;
 pub mod time;
 pub mod value;

@@ -7,6 +7,7 @@ use quorate_core::repair::history::{REPAIRS_MAX, WINDOW_S};
 use quorate_core::repair::policy::Obstacle;
 use quorate_core::repair::{DamageKind, Finding};
 use quorate_core::types::MemberId;
+use quorate_flags::shell::word;
 use quorate_storage::repair::{DamagedDir, ReplaceError, history_path};
 use quorate_storage::wal::{SYNC_MARK, is_live_copy};
 
@@ -200,14 +201,6 @@ impl Remedies<'_> {
 
     fn own_wal_dir(&self) -> Option<&Path> {
         Some(&*self.dir.wal_dir).filter(|dir| *dir != self.dir.data_dir.join("member").join("wal"))
-    }
-}
-
-/// `text` as a single word of a shell.
-fn word(text: &str) -> String {
-    match text.chars().all(|c| c.is_ascii_alphanumeric() || "/:=,._-".contains(c)) {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
     }
 }
 

@@ -9,6 +9,7 @@ use quorate_backup::time::{self, Shown};
 use quorate_core::backup::choice::safe_revision;
 use quorate_core::backup::layout::HistoryId;
 use quorate_core::cluster::membership::MemberRecord;
+use quorate_flags::shell;
 use quorate_server::state::shared::random;
 use quorate_storage::offline::job::Job;
 use quorate_storage::offline::restore::Plan;
@@ -155,7 +156,7 @@ pub fn run(
         return print(&format!("{result}\n"));
     }
     if args.dry_run {
-        return print(&shell_line(&pinned(done)));
+        return print(&(shell::line(&pinned(done)) + "\n"));
     }
     if !commands.is_empty() {
         tell(
@@ -163,7 +164,7 @@ pub fn run(
              your own command there would make separate clusters:",
         );
     }
-    print(&commands.iter().map(|words| shell_line(words)).collect::<String>())
+    print(&commands.iter().map(|words| shell::line(words) + "\n").collect::<String>())
 }
 
 /// With the old token, the new members would have the old IDs. A new token also keeps out the members of an
@@ -254,18 +255,6 @@ fn flag_words(flags: impl IntoIterator<Item = (&'static str, String)>) -> Vec<St
     flags.into_iter().flat_map(|(name, value)| [format!("--{name}"), value]).collect()
 }
 
-/// A line that a POSIX shell splits into these words.
-fn shell_line(words: &[String]) -> String {
-    let quoted = |word: &String| {
-        let is_plain = |char: char| char.is_ascii_alphanumeric() || "-_./:=,@%+".contains(char);
-        match !word.is_empty() && word.chars().all(is_plain) {
-            true => word.clone(),
-            false => format!("'{}'", word.replace('\'', r"'\''")),
-        }
-    };
-    format!("{}\n", words.iter().map(quoted).collect::<Vec<_>>().join(" "))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -286,13 +275,5 @@ mod tests {
                 (said, _) => assert_eq!(said, doubt, "{path}"),
             }
         }
-    }
-
-    #[test]
-    fn a_shell_reads_a_printed_command_as_its_words() {
-        let words = ["printf", "[%s]", "s3://b?a=1&b=$HOME", "it's", "", "a b", "`id`"];
-        let line = shell_line(&words.map(str::to_owned));
-        let output = std::process::Command::new("sh").args(["-c", &line]).output().unwrap();
-        assert_eq!(output.stdout, b"[s3://b?a=1&b=$HOME][it's][][a b][`id`]");
     }
 }
