@@ -127,13 +127,13 @@ pub enum Command {
     /// revisions that --history adds up.
     #[command(override_usage = "du [flags] [prefix]")]
     Du(DuArgs),
-    /// Print one revision of a prefix as JSON Lines, which import reads
+    /// Print one revision of a prefix as JSON Lines, YAML or JSON, which import reads
     #[command(override_usage = "export [flags] <prefix> > <file>")]
     Export(ExportArgs),
     /// List the revisions that changed a key or a prefix, the newest first
     #[command(override_usage = "history [flags] <key>")]
     History(HistoryArgs),
-    /// Write the keys of a file from export, or from etcdctl get -w json
+    /// Write the keys of a file: an export, a YAML or JSON map, or the JSON of etcdctl or Consul
     ///
     /// It checks the whole file, shows the difference and asks first. The file - is standard input.
     /// The exit code is 7 if a key of the file is not written.

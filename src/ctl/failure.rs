@@ -6,7 +6,7 @@ use std::io;
 use quorate_client::{CallError, ClientError};
 use quorate_proto::CODES;
 
-/// etcdctl's exit codes, and one of Quorate's own.
+/// etcdctl's exit codes, and Quorate's own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Exit {
@@ -22,6 +22,10 @@ pub enum Exit {
     Interrupted = 5,
     /// Something that was asked for is not restored. etcdctl's codes end at 6.
     Incomplete = 7,
+    /// The store differs from a file.
+    Differs = 8,
+    /// A command was ended because its lock was lost. This is `EX_TEMPFAIL`, which commands rarely use.
+    LockLost = 75,
     /// Wrong arguments.
     Arguments = 128,
 }

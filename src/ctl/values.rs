@@ -73,6 +73,29 @@ pub fn binary_size(bytes: u64) -> String {
     format!("{} {}", (number * scale).round() / scale, UNITS[unit as usize])
 }
 
+/// Warns if pruning `prefix` covers more than one directory.
+pub fn warn_of_pruned(prefix: &[u8]) {
+    match prefix {
+        [] => crate::output::tell("Warning: --prune covers all keys of the store."),
+        [.., b'/'] => {}
+        _ => crate::output::tell(format_args!(
+            "Warning: --prune covers every key that begins with {0}, and not only those below {0}/.",
+            prefix.escape_ascii()
+        )),
+    }
+}
+
+/// Warns if replacing the prefix `old` by `new` doubles or drops the separator.
+pub fn warn_of_separators(old: &[u8], new: &[u8]) {
+    if !old.is_empty() && !new.is_empty() && old.ends_with(b"/") != new.ends_with(b"/") {
+        let rest = if old.ends_with(b"/") { "x" } else { "/x" };
+        let [old, new] = [old, new].map(<[u8]>::escape_ascii);
+        crate::output::tell(format_args!(
+            "Warning: only one of the two prefixes ends in /, so {old}{rest} becomes {new}{rest}."
+        ));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -17,6 +17,7 @@ pub(crate) struct Scope {
     pub readable: Spans,
     pub writable: Spans,
     pub restricted: bool,
+    pub cluster: u64,
     pub newest: i64,
     /// Only Quorate tells it.
     oldest: Option<i64>,
@@ -76,12 +77,14 @@ impl Inspector {
             Some(told) => told.header,
             None => self.range(&probe(&first.from, 0)).await?.header,
         };
+        let header = header.ok_or_else(|| Error::Malformed("no header".into()))?;
         Ok(Scope {
             keys: keys.clone(),
             restricted: *first != span,
             readable,
             writable,
-            newest: header.ok_or_else(|| Error::Malformed("no header".into()))?.revision,
+            cluster: header.cluster_id,
+            newest: header.revision,
             oldest: told.map(|told| told.oldest_revision),
         })
     }

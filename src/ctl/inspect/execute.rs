@@ -28,7 +28,7 @@ pub struct PlanArgs {
     show: ShowArgs,
     /// Print the whole difference, and change nothing
     #[arg(long)]
-    dry_run: bool,
+    pub dry_run: bool,
     /// Do not ask
     #[arg(short, long)]
     yes: bool,
@@ -123,9 +123,9 @@ async fn apply(inspector: &Inspector, plan: &Plan) -> Result<(Outcome, Option<Si
 }
 
 impl Execution<'_> {
-    pub async fn run(&self, inspector: &Inspector, plan: &Plan) -> Result<(), Failure> {
+    /// Prints the plan and its warnings. With JSON, the plan is text only before a question.
+    fn show<'p>(&self, plan: &'p Plan, asks: bool) -> Result<PlanText<'p>, Failure> {
         let is_json = self.format == Format::Json;
-        let asks = self.args.asks() && !plan.changes.is_empty();
         let lists_all = self.args.dry_run;
         let mut writer =
             self.args.show.writer(if lists_all { Detail::Full } else { Detail::Brief }, self.hex);
@@ -140,15 +140,27 @@ impl Execution<'_> {
         }
         tell_if_restricted(plan.restricted);
         text.warnings().for_each(tell);
+        Ok(text)
+    }
+
+    /// Prints a plan that is not going to be written.
+    pub fn show_only(&self, plan: &Plan) -> Result<(), Failure> {
+        self.show(plan, false)?;
+        if self.format == Format::Json { self.print_json(plan, None) } else { Ok(()) }
+    }
+
+    pub async fn run(&self, inspector: &Inspector, plan: &Plan) -> Result<(), Failure> {
         if self.args.dry_run {
-            return if is_json { self.print_json(plan, None) } else { Ok(()) };
+            return self.show_only(plan);
         }
+        let asks = self.args.asks() && !plan.changes.is_empty();
+        let text = self.show(plan, asks)?;
         if asks {
             confirm(self.verb, plan.changes.len()).await?;
         }
 
         let (outcome, signal) = apply(inspector, plan).await?;
-        if is_json {
+        if self.format == Format::Json {
             self.print_json(plan, Some(&outcome))?;
         } else if !plan.changes.is_empty() {
             print(text.report(&outcome).as_bytes())?;

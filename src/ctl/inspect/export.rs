@@ -2,7 +2,8 @@
 
 use std::ffi::OsString;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
+use quorate_inspect::file::Format;
 use quorate_inspect::times;
 
 use super::source::revision_or_time;
@@ -12,12 +13,33 @@ use crate::failure::Failure;
 use crate::globals::Globals;
 use crate::output::{print, tell};
 
+#[derive(ValueEnum, Clone, Copy, Debug)]
+pub enum FileFormat {
+    Jsonl,
+    #[value(alias = "yml")]
+    Yaml,
+    Json,
+}
+
+impl From<FileFormat> for Format {
+    fn from(format: FileFormat) -> Self {
+        match format {
+            FileFormat::Jsonl => Format::Lines,
+            FileFormat::Yaml => Format::Yaml,
+            FileFormat::Json => Format::Json,
+        }
+    }
+}
+
 #[derive(Args, Debug)]
 pub struct ExportArgs {
     words: Vec<OsString>,
     /// Changes nothing: the argument is always a prefix
     #[arg(long, hide = true)]
     prefix: bool,
+    /// jsonl has a line for each key; yaml and json are one map of keys to values, without leased keys
+    #[arg(long, value_name = "string", default_value = "jsonl", ignore_case = true)]
+    format: FileFormat,
     /// Revision to read; 0 for the newest
     #[arg(long, value_name = "int", default_value_t = 0)]
     rev: i64,
@@ -35,8 +57,14 @@ pub async fn run(args: ExportArgs, globals: &Globals) -> Result<(), Failure> {
     };
     let (_, inspector) = open(globals).await?;
     let revision = revision_or_time(&inspector, args.rev, args.at, "--at or --rev").await?;
-    let done = inspector.export(prefix, revision, print).await?;
+    let done = inspector.export(prefix, revision, args.format.into(), print).await?;
     tell(format_args!("Exported {} of revision {}.", counted(done.keys, "key"), done.revision));
+    if done.leased > 0 {
+        tell(format_args!(
+            "Left out {} with a lease, which only --format jsonl holds.",
+            counted(done.leased, "key")
+        ));
+    }
     tell_if_restricted(done.restricted);
     Ok(())
 }

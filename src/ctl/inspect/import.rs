@@ -5,26 +5,49 @@ use std::fs::File;
 use std::io::{self, Read};
 
 use clap::Args;
-use quorate_inspect::Error;
-use quorate_inspect::file::ImportRequest;
+use quorate_inspect::file::{ImportRequest, Imported};
+use quorate_inspect::{Error, Plan, Selection};
 
 use super::execute::{Execution, PlanArgs};
+use super::export::FileFormat;
 use super::plan_text::Verb;
 use super::text::counted;
 use super::{Spelling, open};
 use crate::failure::{Exit, Failure};
 use crate::globals::Globals;
 use crate::output::tell;
+use crate::values::{warn_of_pruned, warn_of_separators};
 
 #[derive(Args, Debug)]
 pub struct ImportArgs {
     words: Vec<OsString>,
+    /// jsonl, yaml or json; by default, the beginning of the file tells
+    #[arg(long, value_name = "string", ignore_case = true)]
+    format: Option<FileFormat>,
     /// Take only the file's keys with this prefix
     #[arg(long, value_name = "string")]
     prefix: Option<OsString>,
     /// Write the keys with this prefix in place of --prefix, or of the prefix that was exported
     #[arg(long, value_name = "string")]
     dest_prefix: Option<OsString>,
+    /// Delete the keys of the prefix that the file lacks; leased keys are left alone. Implies --strict
+    #[arg(long)]
+    prune: bool,
+    /// Write nothing if the plan deletes more keys than this
+    #[arg(long, value_name = "uint")]
+    max_deletes: Option<u64>,
+    /// Leave keys alone that have changed in this cluster since the export, as conflicts
+    #[arg(long)]
+    strict: bool,
+    /// Write this key although it has changed since the export; may be repeated
+    #[arg(long, value_name = "string")]
+    overwrite: Vec<OsString>,
+    /// Write all keys that have changed since the export
+    #[arg(long)]
+    overwrite_all: bool,
+    /// With --dry-run, exit with 8 if the store differs from the file
+    #[arg(long)]
+    exit_code: bool,
     /// Only create the keys that are missing now
     #[arg(long)]
     only_missing: bool,
@@ -60,24 +83,69 @@ impl ImportArgs {
         }
         Ok((Box::new(io::stdin()), "standard input".into()))
     }
+
+    fn request(&self) -> Result<ImportRequest, Failure> {
+        if self.exit_code && !self.plan.dry_run {
+            return Err(Failure::arguments("--exit-code needs --dry-run"));
+        }
+        let ImportArgs { only_missing, drop_leases, empty_values, prune, .. } = *self;
+        let read =
+            |flag: &Option<OsString>| flag.as_ref().map(|it| self.spelling.read(it)).transpose();
+        let (prefix, dest_prefix) = (read(&self.prefix)?, read(&self.dest_prefix)?);
+        let format = self.format.map(Into::into);
+        Ok(ImportRequest {
+            format,
+            prefix,
+            dest_prefix,
+            only_missing,
+            drop_leases,
+            empty_values,
+            prune,
+        })
+    }
+
+    fn selection(&self) -> Result<Selection, Failure> {
+        Ok(Selection {
+            overwrite: self.spelling.read_all(&self.overwrite)?,
+            overwrite_all: self.overwrite_all || !(self.strict || self.prune),
+            ..self.plan.selection(&self.spelling)?
+        })
+    }
+
+    /// A file that is cut off lacks keys, and pruning would delete them all.
+    fn check_deletes(&self, plan: &Plan, found: &Imported) -> Result<(), Failure> {
+        let refused = |why: String| Failure::new(Exit::Input, why);
+        let is_unattended = self.prune && !self.plan.asks() && !self.plan.dry_run;
+        match self.max_deletes {
+            Some(max) if plan.summary.delete > max => {
+                let keys = counted(plan.summary.delete, "key");
+                Err(refused(format!("the plan deletes {keys}, and --max-deletes is {max}"))
+                    .hint("nothing was written; check that the file is whole"))
+            }
+            // An unset variable makes an empty prefix.
+            None if is_unattended && found.pruned.as_ref().is_some_and(|it| it.is_empty()) => {
+                Err(refused("the prefix is empty, so --prune covers all keys of the store".into())
+                    .hint("nothing was written; if that is meant, add --max-deletes N"))
+            }
+            None if is_unattended && !found.has_end => Err(refused(
+                "the file has no end marker, so it may be cut off".into(),
+            )
+            .hint(
+                "nothing was written; add --max-deletes N, or end the file with the line ... in \
+                     YAML, or {\"end\":true} in JSON Lines",
+            )),
+            _ => Ok(()),
+        }
+    }
 }
 
-pub async fn run(args: ImportArgs, globals: &Globals) -> Result<(), Failure> {
-    let ImportArgs { only_missing, drop_leases, empty_values, .. } = args;
-    let read = |flag: &Option<OsString>| flag.as_ref().map(|it| args.spelling.read(it)).transpose();
-    let (prefix, dest_prefix) = (read(&args.prefix)?, read(&args.dest_prefix)?);
-    let request = ImportRequest { prefix, dest_prefix, only_missing, drop_leases, empty_values };
-    let ((input, name), selection) = (args.input()?, args.plan.selection(&args.spelling)?);
-    let (format, inspector) = open(globals).await?;
-    let (plan, found) =
-        inspector.plan_import(input, request).await.map_err(|error| match error {
-            Error::File(why) => {
-                Failure::new(Exit::Input, format!("{name}: {why}")).hint("nothing was written")
-            }
-            error => error.into(),
-        })?;
+/// Says what the plan does not show.
+fn tell_of(found: &Imported, request: &ImportRequest) {
     if found.outside > 0 {
         tell(format_args!("The file also has {} outside --prefix.", counted(found.outside, "key")));
+    }
+    if found.leased > 0 {
+        tell(format_args!("--prune leaves {} with a lease alone.", counted(found.leased, "key")));
     }
     if found.is_limited {
         tell("Warning: the file lacks the keys beyond the --limit with which it was written.");
@@ -89,8 +157,51 @@ pub async fn run(args: ImportArgs, globals: &Globals) -> Result<(), Failure> {
         tell("Warning: all keys and values look like base64, but are taken as text.");
         tell("To decode them, name the fields key_base64 and value_base64.");
     }
+    if found.flagged > 0 {
+        tell(format_args!(
+            "Warning: Consul's flags of {} are dropped.",
+            counted(found.flagged, "key")
+        ));
+    }
+    if let Some(revision) = found.lost_revision {
+        tell(format_args!(
+            "Warning: the cluster no longer has revision {revision} of the export, so the keys to \
+             write may have been changed or deleted since."
+        ));
+    }
+    if let Some((old, new)) = found.replaced.as_ref().zip(request.dest_prefix.as_ref()) {
+        warn_of_separators(old, new);
+    }
+    if let Some(prefix) = &found.pruned {
+        warn_of_pruned(prefix);
+    }
+}
+
+/// The result of `--exit-code`.
+fn compared(plan: &Plan) -> Result<(), Failure> {
+    if !plan.changes.is_empty() || plan.summary.left_out() > 0 {
+        return Err(Failure::silent(Exit::Differs as u8));
+    }
+    match plan.restricted {
+        true => Err(Failure::new(Exit::Incomplete, "keys that you may not read were not compared")),
+        false => Ok(()),
+    }
+}
+
+pub async fn run(args: ImportArgs, globals: &Globals) -> Result<(), Failure> {
+    let (request, (input, name), selection) = (args.request()?, args.input()?, args.selection()?);
+    let (format, inspector) = open(globals).await?;
+    let (plan, found) =
+        inspector.plan_import(input, request.clone()).await.map_err(|error| match error {
+            Error::File(why) => {
+                Failure::new(Exit::Input, format!("{name}: {why}")).hint("nothing was written")
+            }
+            error => error.into(),
+        })?;
+    tell_of(&found, &request);
+    let plan = inspector.select(plan, &selection).await?;
     let execution = Execution {
-        verb: Verb::Import,
+        verb: if args.prune { Verb::Prune } else { Verb::Import },
         title: format!("Import of {}", counted(found.keys, "key")),
         args: &args.plan,
         format,
@@ -99,5 +210,10 @@ pub async fn run(args: ImportArgs, globals: &Globals) -> Result<(), Failure> {
         again_at: None,
         export: None,
     };
-    execution.run(&inspector, &inspector.select(plan, &selection).await?).await
+    if let Err(refusal) = args.check_deletes(&plan, &found) {
+        execution.show_only(&plan)?;
+        return Err(refusal);
+    }
+    execution.run(&inspector, &plan).await?;
+    if args.exit_code { compared(&plan) } else { Ok(()) }
 }

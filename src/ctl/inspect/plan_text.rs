@@ -14,6 +14,8 @@ pub enum Verb {
     Revert,
     Undo,
     Import,
+    /// An import with `--prune`.
+    Prune,
 }
 
 impl Verb {
@@ -21,12 +23,16 @@ impl Verb {
         match self {
             Verb::Revert => "revert",
             Verb::Undo => "undo",
-            Verb::Import => "import",
+            Verb::Import | Verb::Prune => "import",
         }
     }
 
     pub fn question(self) -> &'static str {
-        if self == Verb::Import { "Import" } else { "Revert" }
+        match self {
+            Verb::Import => "Import",
+            Verb::Prune => "Change",
+            Verb::Revert | Verb::Undo => "Revert",
+        }
     }
 }
 
@@ -83,6 +89,7 @@ impl PlanText<'_> {
     fn reason(&self, reason: Reason) -> &'static str {
         match reason {
             Reason::Leased if self.verb == Verb::Import => "had a lease, and --drop-leases is off",
+            Reason::Leased if self.verb == Verb::Prune => "has a lease, so --prune leaves it alone",
             Reason::Leased => "had or has a lease, and --with-leases is off",
             Reason::LeaseEnded => "had a lease, which has ended",
             Reason::Newer => "is newer, and --delete-newer is off",
@@ -170,7 +177,8 @@ impl PlanText<'_> {
             + &list(&outcome.uncertain, "may or may not be written")
             + &list(&remaining[..remaining.len().min(self.limit())], "is not written")
             + &self.more(remaining.len(), "that are not written");
-        let done = if self.verb == Verb::Import { "Imported" } else { "Reverted" };
+        let done =
+            if matches!(self.verb, Verb::Import | Verb::Prune) { "Imported" } else { "Reverted" };
         let asked_for =
             counted(self.plan.changes.len() as u64 + self.plan.summary.left_out(), "key");
         text += &format!("{done} {applied} of {asked_for}: ");

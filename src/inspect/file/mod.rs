@@ -1,14 +1,31 @@
-//! A prefix as a file of JSON Lines. docs/inspect.md describes the format.
+//! A prefix as a file. docs/files.md describes the formats.
 
+mod consul;
 mod export;
 mod import;
-mod parse;
+mod item;
+mod json_map;
+mod lines;
+mod read;
 #[cfg(test)]
 mod tests;
 mod text;
+mod yaml;
 
 pub use export::Exported;
-pub use import::{ImportRequest, Imported};
+pub use import::ImportRequest;
+pub use read::Imported;
 
-/// The version in the first line of an export.
+/// The version in the header of an export.
 const VERSION: u32 = 1;
+
+/// The formats that are both written and read.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum Format {
+    /// JSON Lines, with an object for each key. Only this format holds leased keys.
+    #[default]
+    Lines,
+    /// One map of keys to values.
+    Yaml,
+    Json,
+}

@@ -1,15 +1,27 @@
 //! Reads a text file as UTF-8, however it was saved, and counts its lines.
 
 use std::cell::Cell;
-use std::io::{self, BufReader, Cursor, Read};
+use std::fmt;
+use std::io::{self, BufReader, Chain, Cursor, Read};
 use std::iter::{self, Peekable};
 
+use serde_json::de::IoRead;
+
+use super::item::{NOT_UTF8, message};
+
+type JsonReader<'t, 'a> = serde_json::Deserializer<IoRead<Chain<&'t [u8], &'t mut Text<'a>>>>;
+
 type Source<'a> = Box<dyn Iterator<Item = io::Result<u8>> + 'a>;
+
+/// This many bytes are looked at to tell the format.
+const HEAD_BYTES: usize = 64 << 10;
 
 pub struct Text<'a> {
     bytes: Peekable<Source<'a>>,
     /// The line of the byte that was read last.
-    line: &'a Cell<u64>,
+    pub line: &'a Cell<u64>,
+    /// The first bytes, which are still to be read.
+    head: Vec<u8>,
     last: u8,
 }
 
@@ -45,18 +57,76 @@ impl<'a> Text<'a> {
         input.by_ref().take(4).read_to_end(&mut head)?;
         let bytes: Source =
             Box::new(BufReader::new(Cursor::new(head.clone()).chain(input)).bytes());
-        let bytes = match head[..] {
+        let mut bytes = match head[..] {
             [0x1f, 0x8b, ..] | [0x28, 0xb5, 0x2f, 0xfd] | [b'P', b'K', 3, 4] => {
                 return Err(invalid("the file is compressed: unpack it first"));
             }
             [_, _, 0, 0] | [0, 0, ..] => {
-                return Err(invalid("the file is binary or UTF-32, and has to be JSON in UTF-8"));
+                return Err(invalid("the file is binary or UTF-32, and has to be text in UTF-8"));
             }
             [0xff, 0xfe, ..] | [_, 0, ..] => from_utf16(bytes, u16::from_le_bytes),
             [0xfe, 0xff, ..] | [0, ..] => from_utf16(bytes, u16::from_be_bytes),
             _ => bytes,
         };
-        Ok(Text { bytes: bytes.peekable(), line, last: 0 })
+        // An error is kept for its place, so that it gets its line.
+        let (mut head, mut failure) = (Vec::new(), None);
+        for byte in bytes.by_ref().take(HEAD_BYTES) {
+            match byte {
+                Ok(byte) => head.push(byte),
+                Err(error) => {
+                    failure = Some(Err(error));
+                    break;
+                }
+            }
+        }
+        let is_whole = head.len() < HEAD_BYTES;
+        // A terminal would wait for a second end of its input.
+        let rest = (!is_whole).then_some(bytes).into_iter().flatten();
+        let bytes: Source = Box::new(head.clone().into_iter().map(Ok).chain(failure).chain(rest));
+        Ok(Text { bytes: bytes.peekable(), line, head, last: 0 })
+    }
+
+    /// The beginning of the file, without white space and byte-order marks.
+    pub fn head(&self) -> &[u8] {
+        let mut head = self.head.trim_ascii_start();
+        while let Some(rest) = head.strip_prefix("\u{feff}".as_bytes()) {
+            head = rest.trim_ascii_start();
+        }
+        head
+    }
+
+    pub fn next_char(&mut self) -> io::Result<Option<char>> {
+        let Some(first) = self.next_byte()? else { return Ok(None) };
+        let (mut bytes, len) = ([first, 0, 0, 0], first.leading_ones().clamp(1, 4) as usize);
+        for byte in &mut bytes[1..len] {
+            // Only a continuation byte is taken, so that a line end behind a bad byte is not counted.
+            let next = self.bytes.next_if(|it| it.as_ref().is_ok_and(|it| it.leading_ones() == 1));
+            *byte = next.transpose()?.unwrap_or(0);
+        }
+        let text = str::from_utf8(&bytes[..len]).map_err(|_| invalid(NOT_UTF8))?;
+        Ok(text.chars().next())
+    }
+
+    /// Reads a file that is one JSON text, which begins with `opening`.
+    pub fn whole_json(
+        mut self,
+        opening: u8,
+        read: impl FnOnce(&mut JsonReader<'_, 'a>) -> serde_json::Result<()>,
+    ) -> Result<(), String> {
+        let (line, opening) = (self.line, [opening]);
+        let placed = |why: &dyn fmt::Display| format!("line {}: {}", line.get(), message(&why));
+        if self.next_visible().map_err(|why| placed(&why))? != Some(opening[0]) {
+            return Err(placed(&format_args!(
+                "the file has to begin with '{}'",
+                opening.escape_ascii()
+            )));
+        }
+        let mut json = serde_json::Deserializer::from_reader(opening.chain(&mut self));
+        read(&mut json).map_err(|why| placed(&why))?;
+        match self.next_visible().map_err(|why| placed(&why))? {
+            Some(_) => Err(placed(&"the file goes on behind the end of its JSON text")),
+            None => Ok(()),
+        }
     }
 
     fn next_byte(&mut self) -> io::Result<Option<u8>> {

@@ -30,6 +30,14 @@ fn a_hundred_thousand_binary_keys_come_back_with_equal_bytes() {
             let out = user.ok(&format!("import {} --yes", file.path().display()));
             assert!(out.contains("99999 created, 1 updated"), "{out}");
             assert!(user.pairs().await == pairs);
+            for format in ["yaml", "json"] {
+                fs::write(&file, user.ok(&format!("export a --format {format}"))).unwrap();
+                let import =
+                    format!("import {} --prune --dry-run --exit-code", file.path().display());
+                assert!(
+                    user.ok(&import).contains("100000 keys: 0 to create, 0 to update, 0 to delete")
+                );
+            }
         }
     });
 }
@@ -52,6 +60,91 @@ fn an_import_checks_the_whole_file_moves_a_prefix_and_attaches_no_lease() {
             user.run(moved, &reply, 0);
             assert_eq!(user.dump().await, r"a/1=\xff a/2=leased b/1=\xff c/1=stays c/2=leased");
             assert_eq!(user.state(0).await[4].lease, 0);
+        }
+    });
+}
+
+#[test]
+fn a_prefix_becomes_equal_to_a_file_within_the_guards() {
+    with_own_cluster(async {
+        for cluster in both(Options::default()).await {
+            let user = User::of(&cluster);
+            for key in ["a/gone", "a/kept", "a/old", "ab"] {
+                user.put(key.as_bytes(), b"no").await;
+            }
+            user.put_leased("a/lock");
+            let (file, before) = ("a/kept: no\na/new: 007\na/old: 1.10\n", user.dump().await);
+            let prune = |flags: &str, file: &str, code| {
+                user.run(&format!("import - --prune {flags}"), file, code)
+            };
+            let plan = prune("--prefix a/ --dry-run --exit-code", file, 8).0;
+            assert!(plan.lines().next().unwrap().contains("a/gone"), "{plan}");
+            assert!(prune("-y", file, 3).1.contains("no prefix to prune"));
+            assert!(prune("-y --prefix a/", file, 3).1.contains("no end marker"));
+            assert!(
+                prune("-y --prefix a/ --max-deletes 1", &file[..11], 3)
+                    .1
+                    .contains("deletes 2 keys")
+            );
+            assert!(
+                prune("--prefix a --dry-run", file, 0).1.contains("every key that begins with a,")
+            );
+            assert!(
+                prune("-y --prefix=", r#"{"a/kept":"no"}"#, 3).1.contains("the prefix is empty")
+            );
+            assert_eq!(user.dump().await, before);
+
+            prune("-y --prefix a/ --max-deletes 1", file, 0);
+            let after = "a/kept=no a/lock=leased a/new=007 a/old=1.10 ab=no";
+            assert_eq!(user.dump().await, after);
+            prune("--prefix a/ --dry-run --exit-code", file, 0);
+            prune("-y --prefix a/", &format!("{file}a/lock: taken\n...\n"), 7);
+            for format in ["jsonl", "yaml", "json"] {
+                prune("-y", &user.ok(&format!("export a/ --format {format}")), 0);
+            }
+            assert_eq!(user.dump().await, after);
+            let errors = user.run("import - --dry-run --prefix a/ --dest-prefix b", file, 0).1;
+            assert!(errors.contains("a/x becomes bx"), "{errors}");
+        }
+    });
+}
+
+#[test]
+fn changes_since_an_export_are_conflicts_on_its_own_cluster() {
+    with_own_cluster(async {
+        let clusters = both(Options::default()).await;
+        let formats =
+            clusters.iter().flat_map(|it| ["jsonl", "yaml", "json"].map(|format| (it, format)));
+        for (cluster, format) in formats {
+            let user = User::of(cluster);
+            user.ok("del a/ --prefix");
+            for (key, value) in [("a/changed", "old"), ("a/deleted", "old"), ("a/edited", "typo")] {
+                user.put(key.as_bytes(), value.as_bytes()).await;
+            }
+            let file = user.ok(&format!("export a/ --format {format}")).replace("typo", "right");
+            user.put(b"a/changed", b"theirs").await;
+            user.ok("del a/deleted");
+            let revision = user.put(b"a/added", b"theirs").await;
+
+            let errors = user.run("import - --dry-run", &file, 0).1;
+            assert!(
+                errors.contains("later changes of 2 keys:\n  a/changed\n  a/deleted\n"),
+                "{errors}"
+            );
+            let foreign = file.replace(r#""cluster":""#, r#""cluster":"1","was":""#);
+            for (flags, file) in [("", &foreign), (" --dest-prefix b/", &file)] {
+                let plan = user.run(&format!("import - --dry-run --strict{flags}"), file, 0).0;
+                assert!(!plan.contains("conflict"), "{plan}");
+            }
+            for flag in ["--strict", "--prune"] {
+                user.run(&format!("import - -y {flag}"), &file, 7);
+                assert_eq!(user.dump().await, "a/added=theirs a/changed=theirs a/edited=right");
+            }
+            user.run("import - -y --prune --overwrite a/added", &file, 7);
+            assert_eq!(user.dump().await, "a/changed=theirs a/edited=right");
+            user.ok(&format!("compaction {revision}"));
+            assert!(user.run("import - -y", &file, 0).1.contains("no longer has revision"));
+            assert_eq!(user.dump().await, "a/changed=old a/deleted=old a/edited=right");
         }
     });
 }

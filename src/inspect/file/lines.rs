@@ -1,4 +1,4 @@
-//! Reads the keys of an export, or of the output of `etcdctl get -w json`, one by one.
+//! Reads the keys of JSON Lines, or of the output of `etcdctl get -w json`, one by one.
 //!
 //! Unknown fields are errors. Both formats have `key` and `value`, but only etcdctl's are base64,
 //! so a lenient reader would take a row of one for a row of the other.
@@ -9,33 +9,27 @@ use std::fmt;
 use std::io::Read;
 
 use bytes::Bytes;
-use quorate_proto::KeyValue;
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
-use super::VERSION;
+use super::item::{Base64, Item, Sink, message};
 use super::text::Text;
-use crate::json::{base64, base64_option};
+use crate::json::base64;
 
-pub enum Item {
-    /// An export of this prefix begins.
-    Start {
-        prefix: Bytes,
-        restricted: bool,
-    },
-    End,
-    Pair(KeyValue),
-    /// All keys of a reply of etcdctl lack values, as with `--keys-only`.
-    NoValues,
-    /// A reply of etcdctl ends at its `--limit`.
-    More,
-}
-
-/// Takes an item with its line, or says what is wrong with it.
-pub type Sink<'a> = dyn FnMut(Item, u64) -> Result<(), String> + 'a;
-
-#[derive(Deserialize)]
-struct Base64(#[serde(with = "base64")] Bytes);
+/// The fields with which an object of these formats can begin.
+pub const FIELDS: [&str; 11] = [
+    "key",
+    "key_base64",
+    "value",
+    "value_base64",
+    "lease",
+    "export",
+    "end",
+    "header",
+    "kvs",
+    "more",
+    "count",
+];
 
 /// Whether a key had a lease. Tools write its ID as a number, or as decimal or hexadecimal text.
 #[derive(Deserialize)]
@@ -55,16 +49,6 @@ impl Lease {
             Lease::Text(text) => text.parse().unwrap_or(-1),
         }
     }
-}
-
-#[derive(Deserialize)]
-struct Header {
-    version: u32,
-    #[serde(default)]
-    restricted: bool,
-    prefix: Option<String>,
-    #[serde(default, with = "base64_option")]
-    prefix_base64: Option<Bytes>,
 }
 
 /// An element of etcdctl's `kvs`. It leaves out empty fields.
@@ -94,20 +78,8 @@ impl Output<'_, '_> {
     }
 
     fn pair<E: Error>(&mut self, key: Bytes, value: Bytes, lease: Option<Lease>) -> Result<(), E> {
-        let lease = lease.map_or(0, Lease::id);
-        self.send(Item::Pair(KeyValue { key, value, lease, ..KeyValue::default() }))
+        self.send(Item::pair(key, value, lease.map_or(0, Lease::id)))
     }
-}
-
-/// Returns serde_json's message without its position, which counts from the start of an object.
-fn message(error: &impl fmt::Display) -> String {
-    let text = error.to_string();
-    let text = text.rsplit_once(" at line ").map_or(&*text, |(text, _)| text);
-    // It may quote the file, whose bytes must not steer a terminal.
-    let text: String =
-        text.chars().take(400).map(|it| if it.is_control() { '?' } else { it }).collect();
-    text.replace("invalid unicode code point", "the text is not UTF-8: save the file as UTF-8")
-        .replace("EOF while parsing", "the file is cut off within")
 }
 
 /// etcdctl's `kvs`. The whole list is one line, so it is passed on element by element.
@@ -143,19 +115,6 @@ impl<'de> Visitor<'de> for Rows<'_, '_, '_> {
     }
 }
 
-fn start<E: Error>(header: Header) -> Result<Item, E> {
-    let Header { version, restricted, prefix, prefix_base64 } = header;
-    if version != VERSION {
-        return Err(E::custom(format!(
-            "the export has version {version}, and this release reads {VERSION}"
-        )));
-    }
-    let prefix = prefix.map(Bytes::from).or(prefix_base64);
-    prefix
-        .map(|prefix| Item::Start { prefix, restricted })
-        .ok_or_else(|| E::missing_field("prefix"))
-}
-
 /// An object at the top level of the file.
 impl<'de> Visitor<'de> for Output<'_, '_> {
     type Value = ();
@@ -176,7 +135,7 @@ impl<'de> Visitor<'de> for Output<'_, '_> {
                 "value" => value = Some(map.next_value::<String>()?.into()),
                 "value_base64" => value = Some(map.next_value::<Base64>()?.0),
                 "lease" => lease = map.next_value()?,
-                "export" => self.send(start(map.next_value()?)?)?,
+                "export" => self.send(Item::Start(map.next_value()?))?,
                 "kvs" => map.next_value_seed(Rows(&mut self))?,
                 "end" | "more" => {
                     if map.next_value()? {
@@ -199,6 +158,7 @@ impl<'de> Visitor<'de> for Output<'_, '_> {
         match (key, value) {
             (Some(key), Some(value)) => self.pair(key, value, lease),
             (Some(_), None) => Err(A::Error::missing_field("value")),
+            (None, None) if seen.contains("kvs") => self.send(Item::Closed),
             (None, None) if is_frame => Ok(()),
             (None, _) => Err(A::Error::missing_field("key")),
         }
@@ -206,9 +166,8 @@ impl<'de> Visitor<'de> for Output<'_, '_> {
 }
 
 /// Passes the items of a file to `sink`. An error names its line.
-pub fn parse(input: impl Read, sink: &mut Sink<'_>) -> Result<(), String> {
-    let line = &Cell::new(1);
-    let mut text = Text::new(input, line).map_err(|error| error.to_string())?;
+pub fn parse(mut text: Text<'_>, sink: &mut Sink<'_>) -> Result<(), String> {
+    let line = text.line;
     while let Some(byte) =
         text.next_visible().map_err(|why| format!("line {}: {why}", line.get()))?
     {

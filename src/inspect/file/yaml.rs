@@ -1,0 +1,213 @@
+//! One YAML map of keys to values. Every scalar is the text that was typed, whatever type YAML
+//! would give it.
+//!
+//! The header of an export is a comment, and its end marker is YAML's end of a document.
+
+use std::cell::RefCell;
+use std::collections::{HashMap, VecDeque};
+use std::iter;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
+use granit_parser::{Event, Parser, ScalarStyle, Span, Tag};
+use quorate_proto::KeyValue;
+
+use super::export::as_text;
+use super::item::{Item, Sink, check_guess, message, nested};
+use super::text::Text;
+
+pub const HEADER: &str = "# quorate export: ";
+/// All aliases of a file together may repeat this many bytes.
+const ALIASED_BYTES_MAX: usize = 64 << 20;
+/// YAML needs a `?` before a key of more than 1,024 characters.
+const SIMPLE_KEY_BYTES_MAX: usize = 1000;
+
+/// Whether other programs read `text` as this text too, without quotes.
+fn is_plain(text: &str) -> bool {
+    let typed = ["y", "n", "yes", "no", "on", "off", "true", "false", "null"];
+    text.starts_with(|it: char| it.is_ascii_alphabetic() || it == '/')
+        && text.chars().all(|it| it.is_ascii_alphanumeric() || "/._-".contains(it))
+        && !typed.iter().any(|word| text.eq_ignore_ascii_case(word))
+}
+
+fn scalar(bytes: &[u8]) -> String {
+    match as_text(bytes).filter(|text| !text.contains(['\u{fffe}', '\u{ffff}'])) {
+        Some(text) if is_plain(text) => text.to_owned(),
+        Some(text) => serde_json::Value::from(text).to_string(),
+        None => format!("!!binary {}", BASE64_STANDARD.encode(bytes)),
+    }
+}
+
+/// Several lines as a block, which a diff shows line by line. It must not have white space that
+/// YAML or an editor would drop.
+fn block(bytes: &[u8]) -> Option<String> {
+    let text = as_text(bytes).filter(|it| !it.contains(['\r', '\u{fffe}', '\u{ffff}']))?;
+    let (body, start) = text.strip_suffix('\n').map_or((text, "|-"), |body| (body, "|"));
+    let is_safe = body.contains('\n')
+        && body.trim() == body
+        && body.split('\n').all(|line| line.trim_end() == line);
+    let indented = |line: &str| if line.is_empty() { "\n".into() } else { format!("\n  {line}") };
+    is_safe.then(|| start.to_owned() + &String::from_iter(body.split('\n').map(indented)))
+}
+
+/// Returns the lines of a key.
+pub fn entry(pair: &KeyValue) -> String {
+    let (key, value) =
+        (scalar(&pair.key), block(&pair.value).unwrap_or_else(|| scalar(&pair.value)));
+    match key.len() <= SIMPLE_KEY_BYTES_MAX {
+        true => format!("{key}: {value}\n"),
+        false => format!("? {key}\n: {value}\n"),
+    }
+}
+
+fn decoded(text: &str, tag: Option<&Tag>) -> Result<Bytes, String> {
+    match tag.map(|tag| tag.suffix_in_namespace("tag:yaml.org,2002:")) {
+        Some(Some(name)) if name == "binary" => {
+            let text = String::from_iter(text.split_ascii_whitespace());
+            let bytes = BASE64_STANDARD.decode(text).map_err(|_| "want base64 behind !!binary")?;
+            Ok(bytes.into())
+        }
+        None => Ok(text.to_owned().into()),
+        Some(Some(name)) if ["str", "int", "float", "bool", "null"].contains(&&*name) => {
+            Ok(text.to_owned().into())
+        }
+        Some(_) => Err("a tag has no meaning here: quote a text that begins with !".into()),
+    }
+}
+
+/// Turns the events of the parser into items. It keeps only the scalars that have an anchor.
+#[derive(Default)]
+struct Entries {
+    is_guess: bool,
+    is_in_map: bool,
+    /// The key whose value comes next, with its line.
+    key: Option<(Bytes, u64)>,
+    anchors: HashMap<usize, Bytes>,
+    aliased_bytes: usize,
+}
+
+impl Entries {
+    fn take(&mut self, event: Event<'_>, span: Span, sink: &mut Sink<'_>) -> Result<(), String> {
+        const NO_MAP: &str = "want one map of keys to values, in lines such as `/app/color: red`";
+        let line = span.start.line() as u64;
+        let bytes = match event {
+            Event::Scalar { style: ScalarStyle::Plain { implicit: true, .. }, .. } => {
+                return match &self.key {
+                    None if !self.is_in_map => Ok(()),
+                    None => Err("the key is empty".into()),
+                    Some((key, _)) => Err(format!(
+                        "\"{}\" has no value: write \"\" for an empty one, and quote one that begins with #",
+                        key.escape_ascii()
+                    )),
+                };
+            }
+            Event::MappingStart { .. } | Event::SequenceStart { .. } if self.is_in_map => {
+                let why = || "a key is a map or a list, and has to be text: quote it".to_owned();
+                return Err(self.key.as_ref().map_or_else(why, |(key, _)| nested(key)));
+            }
+            Event::Scalar { .. } | Event::SequenceStart { .. } if !self.is_in_map => {
+                return Err(NO_MAP.into());
+            }
+            Event::Scalar { value, anchor_id, tag, .. } => {
+                let bytes = decoded(&value, tag.as_deref())?;
+                if anchor_id != 0 {
+                    self.anchors.insert(anchor_id, bytes.clone());
+                }
+                bytes
+            }
+            Event::Alias { anchor_id, .. } => self.repeated(anchor_id)?,
+            Event::MappingStart { .. } | Event::MappingEnd { .. } => {
+                self.is_in_map = !self.is_in_map;
+                return Ok(());
+            }
+            // Only a written `...` has a length.
+            Event::DocumentEnd { .. } if !span.is_empty() => return sink(Item::End, line),
+            _ => return Ok(()),
+        };
+        if let Some((key, line)) = self.key.clone() {
+            sink(Item::pair(key, bytes, 0), line)?;
+            self.key = None;
+            return Ok(());
+        }
+        if self.is_guess {
+            check_guess(&bytes, "yaml")?;
+        }
+        self.key = Some((bytes, line));
+        Ok(())
+    }
+
+    fn repeated(&mut self, anchor: usize) -> Result<Bytes, String> {
+        let bytes =
+            self.anchors.get(&anchor).ok_or("an alias has to stand for text, not for a map")?;
+        self.aliased_bytes += bytes.len();
+        if self.aliased_bytes > ALIASED_BYTES_MAX {
+            return Err(format!("aliases repeat more than {} MiB", ALIASED_BYTES_MAX >> 20));
+        }
+        Ok(bytes.clone())
+    }
+}
+
+/// Finds the headers among the lines of a file, since the parser drops comments.
+#[derive(Default)]
+struct Headers {
+    /// The current line, as far as it may be a header.
+    text: String,
+    is_other: bool,
+    /// The JSON of each, with its line.
+    found: VecDeque<(u64, String)>,
+}
+
+impl Headers {
+    fn read(&mut self, letter: char, line: u64) {
+        if matches!(letter, '\n' | '\r') {
+            self.found.extend(self.text.strip_prefix(HEADER).map(|json| (line, json.to_owned())));
+            self.text.clear();
+            self.is_other = false;
+        } else if !self.is_other && letter != '\u{feff}' {
+            self.text.push(letter);
+            self.is_other = !HEADER.starts_with(&self.text) && !self.text.starts_with(HEADER);
+        }
+    }
+}
+
+/// `is_guess`: the user has not named the format.
+pub fn parse(mut text: Text<'_>, is_guess: bool, sink: &mut Sink<'_>) -> Result<(), String> {
+    let mut entries = Entries { is_guess, ..Entries::default() };
+    let (failure, headers) = (RefCell::new(None), RefCell::new(Headers::default()));
+    let letters = iter::from_fn(|| {
+        let why = match text.next_char() {
+            // A file that a crash has left unfinished may end in zeros.
+            Ok(Some('\0')) => "the file has a zero byte, and has to be text".to_owned(),
+            Ok(letter) => {
+                headers.borrow_mut().read(letter.unwrap_or('\n'), text.line.get());
+                return letter;
+            }
+            Err(error) => error.to_string(),
+        };
+        failure.replace(Some(format!("line {}: {why}", text.line.get())));
+        None
+    });
+    for event in Parser::new_from_iter(letters.fuse()) {
+        // The parser takes that for the end of the file.
+        failure.take().map_or(Ok(()), Err)?;
+        let (event, span) =
+            event.map_err(|it| format!("line {}: {}", it.marker().line(), message(&it.info())))?;
+        // The parser reads ahead, so a header waits for the first event behind it.
+        let is_passed = |(line, _): &mut (u64, String)| {
+            *line < span.start.line() as u64 || matches!(event, Event::StreamEnd { .. })
+        };
+        while let Some((line, json)) = headers.borrow_mut().found.pop_front_if(is_passed) {
+            let header =
+                serde_json::from_str(&json).map_err(|why| format!("the header: {}", message(&why)));
+            header
+                .and_then(|it| sink(Item::Start(it), line))
+                .map_err(|why| format!("line {line}: {why}"))?;
+            entries.is_guess = false;
+        }
+        entries.take(event, span, sink).map_err(|why| {
+            let line = entries.key.as_ref().map_or(span.start.line() as u64, |(_, line)| *line);
+            format!("line {line}: {why}")
+        })?;
+    }
+    Ok(())
+}
