@@ -8,6 +8,8 @@ import (
 	"log"
 	"os"
 	"os/exec"
+	"syscall"
+	"time"
 
 	"example/store"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -24,6 +26,10 @@ func report(ctx context.Context, session *concurrency.Session) error {
 
 	job := exec.CommandContext(ctx, os.Args[1], os.Args[2:]...)
 	job.Env = append(os.Environ(), fmt.Sprint("FENCING_TOKEN=", token))
+	// A lost lock has to end all that the command has started, so it gets a process group.
+	job.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	job.Cancel = func() error { return syscall.Kill(-job.Process.Pid, syscall.SIGKILL) }
+	job.WaitDelay = time.Second // A process that has left the group may keep the output open.
 	output, err := job.Output()
 	if err != nil {
 		return err

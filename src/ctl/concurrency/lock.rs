@@ -12,7 +12,7 @@ use super::{LeaseSession, queue};
 use crate::child;
 use crate::failure::{Exit, Failure};
 use crate::globals::Globals;
-use crate::output::Printer;
+use crate::output::{Printer, tell};
 use crate::signal::interrupted;
 use crate::values::{argument, bytes};
 
@@ -25,6 +25,9 @@ pub struct LockArgs {
     /// Seconds after which the lock is free if this process dies
     #[arg(long, value_name = "int", default_value_t = 10)]
     ttl: i64,
+    /// If the lock is lost, end the command's process group, and exit with 75
+    #[arg(long)]
+    kill_on_loss: bool,
 }
 
 pub async fn run(args: LockArgs, globals: &Globals) -> Result<(), Failure> {
@@ -35,7 +38,7 @@ pub async fn run(args: LockArgs, globals: &Globals) -> Result<(), Failure> {
     };
     let (session, printer) = globals.open_forever()?;
     let mut owner = LeaseSession::new(session, args.ttl).await?;
-    let done = hold(&mut owner, &bytes(name), command, printer).await;
+    let done = hold(&mut owner, &bytes(name), command, args.kill_on_loss, printer).await;
     // The lock is given up before this process ends, also after a failure.
     let left = owner.leave().await;
     done.and(left)
@@ -45,6 +48,7 @@ async fn hold(
     owner: &mut LeaseSession,
     name: &[u8],
     command: &[OsString],
+    kills: bool,
     printer: Printer,
 ) -> Result<(), Failure> {
     let mut signals = std::pin::pin!(interrupted());
@@ -56,12 +60,7 @@ async fn hold(
         }
     };
     if !command.is_empty() {
-        let variables = vec![
-            ("ETCD_LOCK_KEY", argument(key.into())),
-            ("ETCD_LOCK_REV", revision.to_string().into()),
-        ];
-        // Ctrl-C reaches the command as well, and the lock is held until it ends.
-        return ended(child::run(command, variables).await?);
+        return guard(owner, key, revision, command, kills).await;
     }
     let request = pb::RangeRequest { key, ..Default::default() };
     printer.show(&owner.session.call(methods::RANGE, &request).await?)?;
@@ -69,6 +68,40 @@ async fn hold(
         signal = signals => signal.map(drop),
         () = owner.lost() => Err(Failure::new(Exit::Error, "session expired")),
     }
+}
+
+/// Runs `command` while `owner` holds the lock `key`, which it has had at `revision`.
+async fn guard(
+    owner: &mut LeaseSession,
+    key: Bytes,
+    revision: i64,
+    command: &[OsString],
+    kills: bool,
+) -> Result<(), Failure> {
+    let variables = vec![
+        ("ETCD_LOCK_KEY", argument(key.clone().into())),
+        ("ETCD_LOCK_REV", revision.to_string().into()),
+    ];
+    let session = owner.session.clone();
+    let loss = async {
+        // The renewals also end without an answer, when no server could report the deletion.
+        tokio::select! {
+            () = owner.lost() => {}
+            () = queue::gone(&session, key, revision) => {}
+        }
+    };
+    if kills {
+        let status = child::group::run_until(command, variables, loss).await?;
+        let lost = || Failure::new(Exit::LockLost, "the lock is lost, so the command was ended");
+        return ended(status.ok_or_else(lost)?);
+    }
+    // Ctrl-C reaches the command as well, and the lock is held until it ends.
+    let mut running = std::pin::pin!(child::run(command, variables));
+    tokio::select! {
+        status = &mut running => return ended(status?),
+        () = loss => tell("Warning: the lock is lost, and the command goes on without it. --kill-on-loss would end it."),
+    }
+    ended(running.await?)
 }
 
 fn ended(status: ExitStatus) -> Result<(), Failure> {

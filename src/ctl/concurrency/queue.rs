@@ -1,5 +1,7 @@
 //! A queue: the keys below a name, the oldest first.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use quorate_client::methods;
 use quorate_proto::etcdserverpb as pb;
@@ -14,6 +16,8 @@ use crate::watch::stream::{Watch, WatchMessage};
 
 /// The end of a watch that a command relies on.
 const LOST: &str = "lost watcher waiting for delete";
+
+const WATCH_AGAIN: Duration = Duration::from_millis(500);
 
 /// The keys below `name`, the newest that is not newer than `max` alone, or the oldest alone.
 fn ends(name: &[u8], order: SortOrder, max: i64) -> pb::RangeRequest {
@@ -50,6 +54,20 @@ async fn deleted(session: &Session, key: Bytes, revision: i64) -> Result<(), Fai
                 return Err(Failure::new(Exit::Error, reason).hint(LOST));
             }
         }
+    }
+}
+
+/// Waits until `key`, which existed at `revision`, is gone.
+pub async fn gone(session: &Session, key: Bytes, mut revision: i64) {
+    let request = pb::RangeRequest { key: key.clone(), count_only: true, ..Default::default() };
+    // A compaction or an expired token ends a watch, and says nothing about the key.
+    while deleted(session, key.clone(), revision).await.is_err() {
+        match session.call(methods::RANGE, &request).await {
+            Ok(found) if found.count == 0 => return,
+            Ok(found) => revision = found.header.map_or(revision, |header| header.revision),
+            Err(_) => {}
+        }
+        tokio::time::sleep(WATCH_AGAIN).await;
     }
 }
 

@@ -132,6 +132,53 @@ async fn a_lock_needs_its_lease() {
     assert_eq!(ends[0], ends[1]);
 }
 
+/// The inner shell ignores SIGTERM, and holds the output open for as long as it lives.
+#[tokio::test]
+async fn work_ends_with_its_lock() {
+    let [ours, _] = &sides().await;
+    let script = r#"sh -c 'trap "" TERM; echo $ETCD_LOCK_KEY; sleep 1000'; echo done"#;
+    for loss in ["del", "revoke"] {
+        let mut holder = Running::start(ours.command(&[
+            "lock",
+            "--kill-on-loss",
+            "l",
+            "--",
+            "sh",
+            "-c",
+            script,
+        ]));
+        let key = holder.line();
+        let words =
+            if loss == "del" { vec!["del", &key] } else { vec!["lease", "revoke", &key[2..]] };
+        assert!(ours.run(&words, "").status.success());
+        let (lines, errors, code) = holder.end();
+        assert_eq!((lines, code), (vec![], Some(75)), "{errors}");
+    }
+    let script = r#"trap 'exit 3' TERM; (trap "" TERM; echo ready; sleep 1000) & wait"#;
+    let mut holder =
+        Running::start(ours.command(&["lock", "--kill-on-loss", "l", "--", "sh", "-c", script]));
+    holder.line();
+    holder.terminate();
+    assert_eq!(holder.end().2, Some(3));
+    until(ours, "l/", |lines| lines.is_empty()).await;
+}
+
+#[tokio::test]
+async fn a_command_that_goes_on_without_its_lock_is_warned_of() {
+    let [ours, _] = &sides().await;
+    let errors = tempfile::NamedTempFile::new().unwrap();
+    let script = r#"echo ready; until grep -q 'the lock is lost' "$0"; do sleep 0.1; done"#;
+    let lock = ours.command(&["lock", "l", "--", "sh", "-c", script]);
+    let mut shell = std::process::Command::new("bash");
+    shell.args(["-c", r#"exec -a etcdctl "$@" "$0" 2> "$0""#]).arg(errors.path());
+    shell.arg(lock.get_program()).args(lock.get_args());
+    shell.envs(lock.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    let mut holder = Running::start(shell);
+    holder.line();
+    assert!(ours.run(&["del", "--prefix", "l/"], "").status.success());
+    assert_eq!(holder.end().2, Some(0));
+}
+
 #[tokio::test]
 async fn elections_are_observed() {
     let sides = sides().await;
@@ -174,4 +221,23 @@ async fn a_mirror_follows_its_source() {
     assert!(source.run(&["txn"], txn).status.success());
     until(&destination, "", |lines| lines == ["q/2", "two", "q/3", "three"]).await;
     drop(mirror);
+
+    assert!(source.run(&["del", "p/2"], "").status.success());
+    put(&destination, "q/", "stale");
+    put(&destination, "r", "outside");
+    let granted = told(&destination, &destination.run(&["lease", "grant", "600"], "")).0;
+    let lease = granted.split(' ').nth(1).unwrap();
+    assert!(destination.run(&["put", "q/4", "leased", "--lease", lease], "").status.success());
+    let own = source.member.endpoint();
+    for (prefixes, to, words) in
+        [(["none/", "q/"], &endpoint, "would empty"), (["p/", "p"], &own, "same cluster")]
+    {
+        let args =
+            ["make-mirror", "--prune", "--prefix", prefixes[0], "--dest-prefix", prefixes[1], to];
+        let (_, errors, code) = Running::start(source.command(&args)).end();
+        assert!(code == Some(1) && errors.contains(words), "{errors}");
+    }
+    let _mirror = Running::start(source.command(&[&args[..], &["--prune"]].concat()));
+    until(&destination, "", |lines| lines == ["q/3", "three", "q/4", "leased", "r", "outside"])
+        .await;
 }

@@ -1,5 +1,7 @@
 //! `make-mirror`: copies the keys of a cluster to another, and then each change.
 
+mod prune;
+
 use std::ffi::OsString;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,7 +21,7 @@ use crate::globals::{Access, Globals, Server, file, login};
 use crate::kv::prefix_range;
 use crate::output;
 use crate::session::{Session, Wait};
-use crate::values::bytes;
+use crate::values::{bytes, warn_of_separators};
 use crate::watch::stream::{Watch, WatchMessage};
 
 /// Keys in a part of the first copy.
@@ -47,6 +49,9 @@ pub struct MirrorArgs {
     /// Put nothing in the place of --prefix
     #[arg(long)]
     no_dest_prefix: bool,
+    /// After the first copy, delete the keys of the destination's prefix that the source lacks; leased keys stay
+    #[arg(long)]
+    prune: bool,
     /// File with the client certificate for the destination (mTLS)
     #[arg(long, value_name = "string", value_parser = value_parser!(OsString))]
     dest_cert: Option<OsString>,
@@ -225,11 +230,17 @@ pub async fn run(args: MirrorArgs, globals: &Globals) -> Result<(), Failure> {
             "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one",
         ));
     }
+    if args.prune && args.rev > 1 {
+        return Err(Failure::arguments(
+            "--prune needs the first copy, which --rev leaves out: choose one",
+        ));
+    }
     let prefix = bytes(&args.prefix);
     let replacement = match bytes(&args.dest_prefix) {
         empty if empty.is_empty() && !args.no_dest_prefix => prefix.clone(),
         replacement => replacement,
     };
+    warn_of_separators(&prefix, &replacement);
     let renaming = PrefixRewrite { prefix, replacement };
     let wait = Wait::Reach(globals.command_timeout);
     let destination = Server::new(&destination.to_string_lossy())?;
@@ -243,10 +254,16 @@ pub async fn run(args: MirrorArgs, globals: &Globals) -> Result<(), Failure> {
     };
     let (source, _) = globals.open_forever()?;
     let mirror = async {
+        if args.prune {
+            prune::check(&source, &renaming, &batch.session).await?;
+        }
         let first = match args.rev {
             ..=1 => copy(&source, &renaming, &mut batch).await? + 1,
             revision => revision,
         };
+        if args.prune {
+            prune::run(&source, &renaming, &mut batch, first - 1).await?;
+        }
         follow(&source, &renaming, &mut batch, first).await
     };
     tokio::select! {

@@ -1,0 +1,80 @@
+//! A program in a process group of its own, so that it can be ended with all that it has started.
+
+use std::ffi::OsString;
+use std::future::poll_fn;
+use std::os::unix::process::CommandExt;
+use std::process::ExitStatus;
+use std::task::Poll;
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{Instant, sleep};
+
+use super::{Variables, prepared, started};
+use crate::failure::{Exit, Failure};
+
+/// A terminal or a supervisor sends these to this process's group, which the program has left.
+const FORWARDED: [Signal; 4] = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP, Signal::SIGQUIT];
+/// The time between SIGTERM and SIGKILL.
+const GRACE: Duration = Duration::from_secs(1);
+
+/// Whether this process was started to ignore `kind`, as by `nohup`. A handler would undo that.
+fn is_ignored(kind: Signal) -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    mask.is_some_and(|mask| mask >> (kind as u32 - 1) & 1 == 1)
+}
+
+async fn end(group: Pid) {
+    let deadline = Instant::now() + GRACE;
+    // Each call fails once the group is empty.
+    let mut sent = killpg(group, Signal::SIGTERM);
+    while sent.is_ok() && Instant::now() < deadline {
+        sleep(Duration::from_millis(10)).await;
+        sent = killpg(group, None);
+    }
+    if sent.is_ok() {
+        killpg(group, Signal::SIGKILL).ok();
+    }
+}
+
+/// Runs a program to its end. Returns `None` if `stop` comes first. In either case, no process of
+/// the group is left.
+pub async fn run_until(
+    command: &[OsString],
+    variables: Variables,
+    stop: impl Future<Output = ()>,
+) -> Result<Option<ExitStatus>, Failure> {
+    let unable = |error| Failure::new(Exit::Error, format!("cannot wait for signals: {error}"));
+    let listen =
+        |kind: Signal| Ok((kind, signal(SignalKind::from_raw(kind as i32)).map_err(unable)?));
+    let mut signals = FORWARDED
+        .into_iter()
+        .filter(|kind| !is_ignored(*kind))
+        .map(listen)
+        .collect::<Result<Vec<_>, Failure>>()?;
+    // A suspended holder would lose the lock while its program goes on.
+    let _ignored = listen(Signal::SIGTSTP)?;
+    let (id, exit) = started(prepared(command, variables)?.process_group(0))?;
+    let group = Pid::from_raw(id as i32);
+    let forward = poll_fn(|cx| {
+        for (kind, listener) in &mut signals {
+            while let Poll::Ready(Some(())) = listener.poll_recv(cx) {
+                killpg(group, *kind).ok();
+            }
+        }
+        Poll::Pending
+    });
+    let status = tokio::select! {
+        // A program that has ended at about the same time may have worked without the lock.
+        biased;
+        () = stop => None,
+        status = exit => Some(status),
+        () = forward => unreachable!("it never ends"),
+    };
+    end(group).await;
+    status.transpose()
+}
