@@ -39,7 +39,10 @@ function parseSpan(text: string): number | undefined {
   return rest === "" && span > 0 ? Math.round(span) : undefined;
 }
 
-/** Reads "10 min ago", "1h30m", "14:30" (today), or a date and time with an optional offset. Throws if it needs one. */
+const in24Hours = (_: string, hour: string, rest: string, half: string): string =>
+  `${(Number(hour) % 12) + (half === "p" ? 12 : 0)}${rest || ":00"}`;
+
+/** Reads "10 min ago", "1h30m", "14:30" or "2:30 PM" (today), or a date and time with an optional offset. Throws if it needs one. */
 export function parseTime(typed: string, now: number): number | undefined {
   // It may mean months.
   if (/\d\s*M(?![a-zA-Z])/.test(typed)) return undefined;
@@ -53,7 +56,7 @@ export function parseTime(typed: string, now: number): number | undefined {
   const span = parseSpan(text);
   if (span) return now - span;
   const parts = /^(?:(\d{4}-\d\d-\d\d)(?:t|\s+))?(\d\d?)(:\d\d(?::\d\d(?:\.\d+)?)?)\s*(z|utc|[+-]\d\d:\d\d)?$/.exec(
-    text,
+    text.replace(/(?<![\d:])(0?[1-9]|1[0-2])((?::\d\d){0,2})\s*([ap])\.?m\b\.?/, in24Hours),
   );
   if (!parts) return undefined;
   const [, date = today, hour = "", rest, zone = ""] = parts;

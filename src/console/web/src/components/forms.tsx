@@ -66,7 +66,13 @@ export function Toolbar(props: {
       setNote(chosen ? { hash: href(props.view, params), content } : null);
       navigate(props.view, params);
     } catch (error) {
-      setNote({ hash, content: <ErrorNotice error={Failure.from(error)} /> });
+      // What the view shows belongs to the fields as they were before, so the style sheet hides it.
+      const content = (
+        <div class="refused-input">
+          <ErrorNotice error={Failure.from(error)} />
+        </div>
+      );
+      setNote({ hash, content });
     }
   };
   // Fields follow the URL, also through the browser's history, and keep the focus meanwhile.

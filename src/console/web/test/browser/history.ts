@@ -84,6 +84,7 @@ export function history(check: Check): void {
     await tab.page.getByLabel("Up to").fill("teatime");
     await tab.button("Show").click();
     await tab.sees("neither a revision nor a time");
+    assert.equal(await tab.page.locator(".timeline").isVisible(), false);
     await tab.page.getByLabel("Up to").fill(between);
     await tab.button("Show").click();
     if (etcd) return tab.sees(/no revision is known/i);

@@ -17,6 +17,11 @@ test("a time is read as people write it, in the local zone", () => {
     "2026-12-24 09:00:00",
     "2026-12-24T08:00:00.000Z",
     "2026-12-24 10:00:00 +02:00",
+    "9:00 AM",
+    "today 9 a.m.",
+    "12:00 pm +04:00",
+    "2026-12-24 12:00:00am -08:00",
+    "6:00\u202fPM +10:00",
   ]) {
     assert.equal(parseTime(text, NOW), NOW - 600_000, text);
   }
@@ -32,7 +37,8 @@ test("what is no time is not guessed at", () => {
     "1h30",
     "1,5h",
     "25:00",
-    "9:00 pm",
+    "13:00 pm",
+    "0:30 am",
     "2026-02-30 09:00",
     "2026-13-01 09:00",
     "01/02/2026",
