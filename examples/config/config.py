@@ -14,26 +14,30 @@ PREFIX = b"/config/"
 
 class Settings:
     def __init__(self) -> None:
-        self.values: dict[str, str] = {}
+        self.values: dict[bytes, bytes] = {}
         self.revision = 0  # 0 while the keys have to be loaded
 
     def changed(self) -> None:
-        text = json.dumps(self.values, sort_keys=True, separators=(",", ":"))
-        print(text, flush=True)
+        # Keys and values are bytes, and need not be UTF-8.
+        shown = {
+            key.decode(errors="replace"): value.decode(errors="replace")
+            for key, value in self.values.items()
+        }
+        print(json.dumps(shown, sort_keys=True, separators=(",", ":")), flush=True)
 
     async def follow(self, client: aetcd.Client) -> None:
         if self.revision == 0:
             found = await client.get_prefix(PREFIX)
-            self.values = {kv.key.decode(): kv.value.decode() for kv in found}
+            self.values = {kv.key: kv.value for kv in found}
             self.revision = found.header.revision
             print("loaded revision", self.revision, file=sys.stderr)
             self.changed()
         watch = await client.watch_prefix(PREFIX, start_revision=self.revision + 1)
         async for event in watch:
             if event.kind == aetcd.EventKind.DELETE:
-                del self.values[event.kv.key.decode()]
+                del self.values[event.kv.key]
             else:
-                self.values[event.kv.key.decode()] = event.kv.value.decode()
+                self.values[event.kv.key] = event.kv.value
             self.revision = event.kv.mod_revision
             self.changed()
 

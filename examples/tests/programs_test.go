@@ -57,6 +57,31 @@ func TestConfig(t *testing.T) {
 	}
 }
 
+func TestConfigAfterALostQuorum(t *testing.T) {
+	t.Parallel()
+	for name, words := range map[string][]string{
+		"go":     {"config"},
+		"python": {os.Getenv("PYTHON"), "../config/config.py"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := newCluster(t, 3)
+			p := c.run(words...)
+			c.SetEndpoints(c.urls[2])
+			c.do(clientv3.OpPut("/config/db", "old"))
+			c.members[2].kill()
+			c.SetEndpoints(c.urls[0])
+			c.do(clientv3.OpPut("/config/binary", "\xff"))
+			c.do(clientv3.OpPut("/config/db", "lost"))
+			eventually(t, "the lost value", func() bool { return strings.Contains(p.lastLine(), "lost") })
+			c.members[0].kill()
+			c.members[1].kill()
+			c.startMember(2, c.urls[2], "--force-new-cluster", "--force-new-cluster-bump-amount=1000000000")
+			p.shows(`{"/config/db":"old"}`)
+		})
+	}
+}
+
 func TestCounterCountsEachRequestOnce(t *testing.T) {
 	t.Parallel()
 	const requests = 6
@@ -107,7 +132,9 @@ func TestLockFencesAFormerHolder(t *testing.T) {
 	token := func(p *process) int { return must(strconv.Atoi(p.shows("locked with token "))) }
 	a := c.run("lock", "sh", "-c", job, gates+"/a")
 	first := token(a)
-	b := c.run("lock", "sh", "-c", job, gates+"/b")
+	// This job runs in a child of the command. The first such child holds a file lock while it lives.
+	const parent = `[ -e "$1.held" ] || exec 9>"$1.held"; flock 9 && touch "$1.began"; sh -c "$0" "$1"; exit`
+	b := c.run("lock", "sh", "-c", parent, job, gates+"/b")
 	holder := c.queue("/locks/", 2).Kvs[0]
 	if b.lastLine() != "" {
 		t.Fatal("both hold the lock")
@@ -123,13 +150,18 @@ func TestLockFencesAFormerHolder(t *testing.T) {
 	}
 
 	// The loss of the lease ends a job that would never finish.
+	eventually(t, "the job", func() bool { _, err := os.Stat(gates + "/b.began"); return err == nil })
 	must(c.Revoke(c.ctx(), clientv3.LeaseID(c.queue("/locks/", 2).Kvs[0].Lease)))
 	b.logs("signal: killed")
+	c.run("flock", gates+"/b.held", "true").succeeds()
 	a.succeeds()
 	third, report := token(a), string(c.queue("/report", 1).Kvs[0].Value)
 	if first >= second || second >= third || report != fmt.Sprint(third) {
 		t.Fatalf("tokens %d, %d and %d, report %q", first, second, third, report)
 	}
+	// Its next job has a process group of its own, which the end of the test would miss.
+	must(os.Create(gates + "/b")).Close()
+	b.succeeds()
 }
 
 func TestElectionSkipsACandidateWithoutKey(t *testing.T) {

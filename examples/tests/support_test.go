@@ -184,12 +184,12 @@ func newCluster(t *testing.T, size int) *cluster {
 	return c
 }
 
-func (c *cluster) startMember(i int, url string) {
+func (c *cluster) startMember(i int, url string, flags ...string) {
 	name, peer, _ := strings.Cut(c.peers[i], "=")
-	c.members[i] = start(c.t, "quorate", "--name", name, "--data-dir", filepath.Join(c.dir, name),
+	c.members[i] = start(c.t, append([]string{"quorate", "--name", name, "--data-dir", filepath.Join(c.dir, name),
 		"--listen-client-urls", url, "--advertise-client-urls", url, "--log-level", "warn",
 		"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
-		"--initial-cluster", strings.Join(c.peers, ","))
+		"--initial-cluster", strings.Join(c.peers, ",")}, flags...)...)
 }
 
 func (c *cluster) run(words ...string) *process {

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use quorate_core::backup::choice::Span;
+use quorate_core::backup::clock::ClockRecord;
 use quorate_core::backup::layout::{
-    CHECKS, HistoryId, LOG, LogName, MERGED, Name, PARTS, SNAPSHOTS, SnapshotName,
+    CHECKS, CLOCKS, HistoryId, LOG, LogName, MERGED, Name, PARTS, SNAPSHOTS, SnapshotName,
 };
 use quorate_core::backup::upkeep::Inventory;
 use quorate_core::backup::{Head, Origin};
@@ -146,7 +147,7 @@ impl History<'_> {
     /// All objects. The order of the listings misses nothing that a member moves or adds meanwhile: a snapshot follows
     /// its parts and its log, and a merged object comes before its segments go.
     pub async fn list_all(self) -> Result<(Inventory, Vec<String>), StoreError> {
-        self.list(&["", CHECKS, SNAPSHOTS, PARTS, LOG, MERGED]).await
+        self.list(&["", CHECKS, CLOCKS, SNAPSHOTS, PARTS, LOG, MERGED]).await
     }
 
     async fn header(self, name: Name) -> Result<Content, BackupError> {
@@ -157,6 +158,13 @@ impl History<'_> {
         match self.header(Name::Origin).await? {
             Content::Origin(origin) => Ok(origin),
             _ => Err(misnamed(&Name::Origin.of(self.id)).into()),
+        }
+    }
+
+    pub async fn clock(self, number: u64) -> Result<ClockRecord, BackupError> {
+        match self.header(Name::Clock(number)).await? {
+            Content::Clock(record) => Ok(record),
+            _ => Err(misnamed(&Name::Clock(number).of(self.id)).into()),
         }
     }
 

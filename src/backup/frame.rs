@@ -9,6 +9,7 @@
 
 use bytes::{Buf, Bytes};
 use quorate_core::backup::check::CheckRecord;
+use quorate_core::backup::clock::ClockRecord;
 use quorate_core::backup::layout::{HistoryId, SnapshotName};
 use quorate_core::backup::{EntryId, Head, Origin, Point};
 use serde::{Deserialize, Serialize};
@@ -33,6 +34,7 @@ pub enum Content {
     Segment(Segment),
     Snapshot(Manifest),
     Check(CheckRecord),
+    Clock(ClockRecord),
     /// Rows of a table, or a piece of the v2 API's state. The frames of a snapshot are numbered from 0.
     Rows {
         snapshot: u32,

@@ -24,6 +24,8 @@ pub struct Extra {
     pub(crate) backup_check_interval_text: String,
     /// What the checks may download in a day to verify checksums.
     pub backup_check_bytes: u64,
+    /// How far `--force-new-cluster` raises the revision.
+    pub force_new_cluster_bump_amount: u64,
     /// Whether the cluster version stays as it is, so that etcd can take the data back.
     pub hold_cluster_version: bool,
     /// Log lines for which [`Notice`](crate::Notice) has no variant.
@@ -71,6 +73,7 @@ impl Default for Extra {
             backup_check_interval: Duration::from_hours(1),
             backup_check_interval_text: "1h".to_owned(),
             backup_check_bytes: 4 << 30,
+            force_new_cluster_bump_amount: 0,
             hold_cluster_version: false,
             warnings: Vec::new(),
             audit: Audit::default(),

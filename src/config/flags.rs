@@ -316,6 +316,7 @@ pub const FLAGS: &[Flag] = &[
     flag("downgrade-check-time", Group::Checks, Key::Same, |c| Slot::Duration(&mut c.cluster.downgrade_check_time), "Time between checks whether a downgrade is complete; 0 never checks."),
     flag("bootstrap-defrag-threshold-megabytes", Group::Checks, Key::Same, |c| Slot::Uint(&mut c.storage.bootstrap_defrag_threshold_mib), "Defragment at startup if this many MiB are free in the backend; 0 never does."),
     flag("force-new-cluster", Group::Checks, Key::Same, |c| Slot::Bool(&mut c.cluster.force_new), "Turn this member into a single-node cluster, and keep its data. Unsafe."),
+    flag("force-new-cluster-bump-amount", Group::Checks, Key::Same, |c| Slot::Uint(&mut c.extra_mut().force_new_cluster_bump_amount), "With --force-new-cluster, raise the revision by this much and mark all below as compacted, so that watchers list again. Use 1000000000; 0 keeps the revision."),
     flag("unsafe-no-fsync", Group::Checks, Key::Same, |c| Slot::Bool(&mut c.storage.unsafe_no_fsync), "Skip every fsync, also of the WAL. A crash of the machine loses acknowledged writes."),
     flag("config-file", Group::Process, Key::None, |c| Slot::Text(&mut c.given.config_file), "YAML file with all settings; every other flag and variable is then ignored."),
     flag("version", Group::Process, Key::None, |c| Slot::Bool(&mut c.given.version), "Print the version and exit."),
@@ -373,7 +374,8 @@ mod tests {
         let old = ["discovery", "discovery-proxy"];
         let is_old = |flag: &Flag| flag.group == Group::Proxy || old.contains(&flag.name);
         let etcd = FLAGS.iter().filter(|flag| flag.group != Group::Own && !is_old(flag));
-        assert_eq!(etcd.count(), 113);
+        // One more is that of OpenShift's etcd.
+        assert_eq!(etcd.count(), 113 + 1);
         let names: BTreeSet<_> = FLAGS.iter().map(|flag| flag.name).collect();
         assert_eq!(names.len(), FLAGS.len());
         let keys: BTreeSet<_> = FLAGS

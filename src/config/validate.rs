@@ -10,6 +10,7 @@ use quorate_client::Endpoint;
 use quorate_flags::value::{list, or_default};
 
 use quorate_core::admission::MemoryPlan;
+use quorate_core::repair::bump;
 
 use super::duration::GoDuration;
 use super::error::{ConfigError, Unlisted};
@@ -78,6 +79,13 @@ pub(super) fn validate(config: &mut Config, sources: &mut Sources) -> Result<(),
                 "want at least {} bytes, or 0 to let the member choose",
                 MemoryPlan::TOTAL_MIN
             ),
+        });
+    }
+    if config.extra().force_new_cluster_bump_amount > bump::AMOUNT_MAX {
+        return Err(ConfigError::FlagValue {
+            flag: "force-new-cluster-bump-amount",
+            value: config.extra().force_new_cluster_bump_amount.to_string(),
+            what: format!("want at most {}; {} is enough", bump::AMOUNT_MAX, bump::ADVISED_AMOUNT),
         });
     }
     let super::extra::Extra { apply_ahead_bytes, disk_reserve_bytes, .. } = *config.extra();

@@ -20,6 +20,7 @@ pub mod lock;
 pub mod offline;
 pub mod outgoing;
 pub mod page_cache;
+pub mod patched_view;
 pub mod repair;
 pub mod reserve_file;
 pub mod scrub;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quorate_core::repair::bump::PendingBump;
 use quorate_core::repair::lineage::Lineage;
 use quorate_core::repair::trust::Founding;
 use quorate_core::types::MemberId;
@@ -28,6 +29,8 @@ pub struct SavedLineage {
     pub awaits: Option<MemberId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub founding: Option<Founding>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bump: Option<PendingBump>,
 }
 
 impl From<Lineage> for SavedLineage {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use quorate_core::repair::DamageKind;
+use quorate_core::repair::bump::ADVISED_AMOUNT;
 use quorate_core::types::MemberId;
 use quorate_server::peer::client::Dialer;
 use quorate_server::repair::accept::{AcceptError, DIAL_TIMEOUT, StoppedCopy};
@@ -33,10 +34,10 @@ pub fn run(args: &AcceptRollbackArgs, json: bool, job: &Job<'_>) -> Result<(), U
     let copy = StoppedCopy::read(dir.clone())?;
     print(&describe(&copy, json))?;
     let Some(from) = &args.from else {
-        tell(
+        tell(format_args!(
             "Nothing was changed. The newest copy has the highest term, and among equal terms the highest index. Choose \
-             one, and run this command with --from and its ID on every member.",
-        );
+             one, and run this command with --from ID --force-new-cluster-bump-amount={ADVISED_AMOUNT} on every member."
+        ));
         return Ok(());
     };
     let source = find(&copy, from)?;
@@ -51,18 +52,26 @@ pub fn run(args: &AcceptRollbackArgs, json: bool, job: &Job<'_>) -> Result<(), U
     let _lock = DataDirLock::take(&OsDisk, data_dir, &wal_dir).map_err(OfflineError::from)?;
     if source == copy.id {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        copy.accept(now.as_millis() as u64, WalOptions::default())?;
+        let bump = args.force_new_cluster_bump_amount;
+        copy.accept(now.as_millis() as u64, bump, WalOptions::default())?;
         tell("The cluster continues from this copy. Writes that it lacks are lost.");
+        match bump {
+            0 => tell(format_args!(
+                "Warning: the revision is not raised, so clients that have seen later revisions keep wrong values. \
+                 Restart them, or run this command again with --force-new-cluster-bump-amount={ADVISED_AMOUNT}."
+            )),
+            _ => tell(format_args!(
+                "Its next start raises the revision by {bump}. If an earlier recovery has raised it since this copy was \
+                 made, run this command again with the sum of both amounts."
+            )),
+        }
     } else {
         copy.give_way(source)?;
         tell(format_args!(
             "This member will move its files aside, and take the copy of member {source}."
         ));
     }
-    tell(format_args!(
-        "Once every member has had --from {source}, start them in any order. Restart clients that have seen later \
-         revisions, such as Kubernetes."
-    ));
+    tell(format_args!("Once every member has had --from {source}, start them in any order."));
     Ok(())
 }
 

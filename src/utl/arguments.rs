@@ -197,6 +197,10 @@ pub struct AcceptRollbackArgs {
     /// Name or ID of the member whose copy the cluster continues from
     #[arg(long, value_name = "MEMBER")]
     pub from: Option<String>,
+    /// Raise the named copy's revision by this much at its next start, so that watchers list again; use 1000000000
+    #[arg(long, value_name = "REVISIONS", default_value_t = 0, alias = "bump-revision",
+        value_parser = clap::value_parser!(u64).range(..=quorate_core::repair::bump::AMOUNT_MAX))]
+    pub force_new_cluster_bump_amount: u64,
 }
 
 #[derive(Args, Debug)]

@@ -5,12 +5,13 @@
 
 const MARK: &str = "<!-- tested -->";
 
-const PAGES: [&str; 9] = [
+const PAGES: [&str; 10] = [
     include_str!("../../docs/backup.md"),
     include_str!("../../docs/operations/members.md"),
     include_str!("../../docs/operations/migration.md"),
     include_str!("../../docs/operations/network.md"),
     include_str!("../../docs/operations/recovery.md"),
+    include_str!("../../docs/operations/second-site.md"),
     include_str!("../../docs/operations/setup.md"),
     include_str!("../../docs/operations/snapshots.md"),
     include_str!("../../docs/operations/space.md"),
@@ -43,4 +44,9 @@ pub fn command(section: &str, words: &str, changes: &[(&str, &str)]) -> String {
         command = command.replace(example, real);
     }
     command
+}
+
+/// The flags with which a survivor of a lost quorum starts.
+pub fn forcing_flags() -> Vec<String> {
+    command("Lost quorum", "--force-new-cluster", &[]).split(' ').map(str::to_owned).collect()
 }

@@ -20,7 +20,7 @@ use crate::store::Failure;
 pub const RESTORED_FILE: &str = "backup-history.json";
 
 /// This many of the newest histories are looked at.
-const CANDIDATES_MAX: usize = 16;
+pub(super) const CANDIDATES_MAX: usize = 16;
 
 /// The history that a restored cluster begins.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -83,7 +83,7 @@ impl Shipper {
         self.with_head(id, origin).await
     }
 
-    async fn with_head(
+    pub(super) async fn with_head(
         &self,
         id: HistoryId,
         origin: Origin,
@@ -154,6 +154,7 @@ impl Shipper {
             tracing::info!(history = %id, revision = head.revision, "found this cluster's backup");
         }
         self.start_clock(head.time);
+        self.first_head.update(|first| first.or(Some(head.time)));
         self.attached.replace(Some(Attached {
             id: id.clone(),
             origin: origin.clone(),
@@ -315,6 +316,10 @@ impl Shipper {
         let may_be_own = |it: &&Candidate| {
             matches!(self.relation(&it.head), Relation::Same | Relation::Forgotten)
         };
+        // After a gap the longer history counts, but the one before a recovery may have entries that were given up.
+        let recovered = found.last().filter(|it| {
+            self.tap.has_past && self.tap.backlog().newest().is_bumped_since(&it.head)
+        });
         let (cause, parent) = match (self.attached(), &self.options.restored) {
             (Some(own), _) => match found.iter().find(|found| found.id == own.id) {
                 Some(taken) if !may_be_own(&taken) => (Cause::Conflict, Some(own.id)),
@@ -326,6 +331,9 @@ impl Shipper {
                     id = restored.history.clone();
                 }
                 (Cause::Restore, Some(restored.parent.clone()))
+            }
+            (None, None) if recovered.is_some() => {
+                (Cause::Restore, recovered.map(|it| it.id.clone()))
             }
             (None, None) => match (&unusable, found.last().filter(may_be_own)) {
                 (Some(Unusable { id, is_own: true, .. }), _) | (_, Some(Candidate { id, .. })) => {

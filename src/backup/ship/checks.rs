@@ -22,6 +22,8 @@ const SECOND_LOOK: Duration = Duration::from_millis(250);
 /// Bounds a record. A store that spoils every snapshot adds one an hour.
 const DAMAGED_MAX: usize = 256;
 const LOOKS_MAX: usize = 8;
+/// An alert fires after three hours without a check.
+const INTERVAL_MAX: Duration = Duration::from_hours(1);
 const RETRY: Duration = Duration::from_secs(60);
 
 /// Limits the traffic of checks and of healing, across histories and changes of leader.
@@ -77,7 +79,6 @@ impl Shipper {
         if let Some(&newest) = numbers.last()
             && let Some(record) = if_sound(check::record(history, newest).await)?
         {
-            self.resume_clock(&record);
             self.show_check(&record);
             (checks.snapshot, checks.flaws) = (Some(record.snapshot), record.flaws);
             checks.index = record.index;
@@ -101,9 +102,7 @@ impl Shipper {
         checks: &mut Checks,
         pace: &mut Pace,
     ) -> Result<bool, BackupError> {
-        // A check also saves retention's clock. A new leader counts the time since then only up to
-        // the expiry interval, so rarer checks would set that clock back at each leader change.
-        let interval = self.options.check_interval.min(self.expiry_interval().max(RETRY));
+        let interval = self.options.check_interval.min(INTERVAL_MAX);
         let began = Instant::now();
         checks.due = checks.due.max(pace.not_before);
         if began < checks.due {
@@ -188,12 +187,23 @@ impl Shipper {
         record: CheckRecord,
     ) -> Result<(), BackupError> {
         let numbers = checks.records.as_mut().expect("they are loaded before a check");
+        self.replace_record(history, numbers, Name::Check, Content::Check(record)).await
+    }
+
+    /// Adds the next of the numbered records `numbers`, and deletes old ones.
+    pub(super) async fn replace_record(
+        &self,
+        history: History<'_>,
+        numbers: &mut Vec<u64>,
+        name: fn(u64) -> Name,
+        content: Content,
+    ) -> Result<(), BackupError> {
         let number = numbers.last().map_or(0, |last| last.wrapping_add(1));
-        let object = self.encoder(history.id).header(Content::Check(record));
-        self.create(history.store, history.id, Name::Check(number), object).await?;
-        // The one before stays, for a tool that has just listed it.
+        let object = self.encoder(history.id).header(content);
+        self.create(history.store, history.id, name(number), object).await?;
+        // The one before stays, for a reader that has just listed it.
         let old = numbers.len().saturating_sub(1);
-        let names: Vec<Name> = numbers[..old].iter().copied().map(Name::Check).collect();
+        let names: Vec<Name> = numbers[..old].iter().copied().map(name).collect();
         numbers.push(number);
         self.delete(history.id, &names).await?;
         numbers.drain(..old);

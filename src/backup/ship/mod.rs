@@ -10,9 +10,10 @@
 //! | --- | --- |
 //! | `attach.rs` | finds this cluster's history, or begins one |
 //! | `segments.rs` | ships entries |
-//! | `upkeep.rs` | takes snapshots and merges, and runs the next two, beside the segments |
+//! | `upkeep.rs` | takes snapshots and merges, and runs the next three, beside the segments |
 //! | `checks.rs` | checks the backup, and has flaws healed |
 //! | `retention.rs` | deletes what has expired |
+//! | `rivals.rs` | warns of another cluster with the same past |
 //! | `encryption.rs` | refuses to continue an encrypted backup in clear |
 //! | `snapshot.rs` | turns an engine's rows into parts |
 //! | `tap.rs` | takes the entries from the applier |
@@ -21,6 +22,7 @@ mod attach;
 mod checks;
 mod encryption;
 mod retention;
+mod rivals;
 mod segments;
 mod snapshot;
 mod tap;
@@ -166,6 +168,9 @@ pub struct Shipper {
     is_encrypted: Cell<bool>,
     /// With the moment of its last advance.
     clock: Cell<Option<(RetentionClock, Instant)>>,
+    seen_heads: RefCell<Vec<upkeep::SeenHead>>,
+    /// The time of the head when this member first found its history.
+    first_head: Cell<Option<UnixMs>>,
     /// Signals each change of `attached`, `is_shipping` and `is_probed`.
     changed: watch::Sender<()>,
     /// Held for a round, because a stop makes rounds of its own.
@@ -207,6 +212,8 @@ impl Shipper {
             flawed_snapshot: Cell::new(None),
             is_encrypted: Cell::new(false),
             clock: Cell::new(None),
+            seen_heads: RefCell::default(),
+            first_head: Cell::new(None),
             changed: watch::Sender::new(()),
             round: Mutex::new(()),
         }
@@ -339,6 +346,7 @@ impl Shipper {
     fn set_shipping(&self, is_shipping: bool) {
         if self.is_shipping.replace(is_shipping) != is_shipping {
             self.metrics.backup_shipping.set(f64::from(u8::from(is_shipping)));
+            self.metrics.backup_rivals.set(0.0);
             self.update(|attached| (attached.confirmed, attached.may_upload) = (None, false));
         }
     }
@@ -364,6 +372,7 @@ impl Shipper {
     fn update(&self, change: impl FnOnce(&mut Attached)) {
         if let Some(attached) = &mut *self.attached.borrow_mut() {
             change(attached);
+            self.note_head(&attached.id, attached.head.entry.index);
             let mut backlog = self.tap.backlog();
             let oldest = backlog.oldest_write();
             let shipped = backlog.release(attached.head.entry.index);

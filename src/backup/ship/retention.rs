@@ -1,16 +1,16 @@
-//! Deletes what has expired, and logs it.
+//! Keeps the clock that retention goes by, deletes what has expired, and logs it.
 
 use quorate_core::backup::UnixMs;
-use quorate_core::backup::check::CheckRecord;
-use quorate_core::backup::clock::RetentionClock;
-use quorate_core::backup::layout::{Name, SnapshotName};
+use quorate_core::backup::clock::{ClockRecord, RetentionClock};
+use quorate_core::backup::layout::{CHECKS, CLOCKS, Name, SnapshotName};
 use quorate_core::backup::upkeep::{Inventory, expired_histories};
 use tokio::time::Instant;
 
 use super::{Shipper, if_permitted, millis};
 use crate::catalog::{self, History, if_sound};
-use crate::check::bad_part;
+use crate::check::{self, bad_part};
 use crate::error::BackupError;
+use crate::frame::Content;
 use crate::time::rfc3339;
 
 /// Restarts explain a smaller lag of retention's clock.
@@ -31,13 +31,36 @@ impl Shipper {
         clock
     }
 
-    /// Continues the clock of the last check. The times of entries will not do: a wrong clock may have written them.
-    pub(super) fn resume_clock(&self, record: &CheckRecord) {
-        let now = self.source.now();
-        let since = now.saturating_sub(record.time);
-        let is_plausible = (0..=millis(self.expiry_interval())).contains(&since);
-        let clock = record.clock.advanced(if is_plausible { since } else { 0 }, now);
-        self.clock.set(Some((clock, Instant::now())));
+    /// Continues the stored clock, and returns the numbers of its records. The times of entries will
+    /// not do: a wrong clock may have written them.
+    pub(super) async fn load_clock(&self, history: History<'_>) -> Result<Vec<u64>, BackupError> {
+        let Inventory { clocks, checks, .. } = history.list(&[CLOCKS, CHECKS]).await?.0;
+        let mut record = match clocks.last() {
+            Some(&newest) => if_sound(history.clock(newest).await)?,
+            None => None,
+        };
+        let interval = millis(self.expiry_interval());
+        // Release 0.4.0 stores the clock only with a check, also if it leads after a later release.
+        if let Some(&newest) = checks.last()
+            && let Some(check) = if_sound(check::record(history, newest).await)?
+            && record.is_none_or(|record| check.time.saturating_sub(record.time) > interval)
+        {
+            record = Some(ClockRecord { time: check.time, clock: check.clock });
+        }
+        if let Some(record) = record {
+            self.clock.set(Some((record.resumed(interval, self.source.now()), Instant::now())));
+        }
+        Ok(clocks)
+    }
+
+    pub(super) async fn save_clock(
+        &self,
+        history: History<'_>,
+        numbers: &mut Vec<u64>,
+    ) -> Result<(), BackupError> {
+        self.guard_encryption().await?;
+        let record = ClockRecord { time: self.source.now(), clock: self.retention_clock() };
+        self.replace_record(history, numbers, Name::Clock, Content::Clock(record)).await
     }
 
     /// The oldest moment that has to stay restorable.

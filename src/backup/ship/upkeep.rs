@@ -30,12 +30,21 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 /// A merge reads this many objects at once.
 const READS: usize = 4;
 
+pub(super) struct SeenHead {
+    id: HistoryId,
+    index: u64,
+    at: Instant,
+}
+
 /// What upkeep remembers about a history while this member ships it.
 struct Upkeep {
     id: HistoryId,
     /// Whether the newest snapshot was looked up. Another member may have taken it.
     knows_snapshot: bool,
     expire_at: Instant,
+    /// The numbers of the records of retention's clock. `None` until the newest is loaded.
+    clocks: Option<Vec<u64>>,
+    rivals_at: Instant,
     checks: Checks,
     /// The listings for merges begin after this entry.
     floor: Option<u64>,
@@ -78,6 +87,7 @@ impl Shipper {
             Failures::new("check the backup"),
             Failures::new("take a snapshot for the backup"),
             Failures::new("merge segments of the backup"),
+            Failures::new("look for other clusters in the backup"),
         ];
         let mut pace = Pace::new(self.options.check_bytes);
         let mut upkeep: Option<Upkeep> = None;
@@ -97,7 +107,10 @@ impl Shipper {
                 knows_snapshot: false,
                 checks: Checks::new(now),
                 floor: None,
-                expire_at: now + self.merge_interval().min(self.expiry_interval()),
+                // The next leader change may come before any interval is over.
+                expire_at: now,
+                clocks: None,
+                rivals_at: now,
                 merge_at: now + self.merge_interval(),
                 listed: 0,
                 settled: 0,
@@ -112,6 +125,7 @@ impl Shipper {
                 self.check_if_due(&upkeep.id, &mut upkeep.checks, &mut pace).await,
                 self.snapshot_if_due(upkeep).await,
                 self.merge_if_due(upkeep).await,
+                self.look_for_rivals(&upkeep.id, &mut upkeep.rivals_at).await,
             ];
             for (result, failures) in results.iter().zip(&mut failures) {
                 match result {
@@ -124,7 +138,7 @@ impl Shipper {
             let retry = Some(upkeep.snapshot_at).filter(|_| is_owed);
             let next =
                 retry.unwrap_or(upkeep.expire_at).min(upkeep.expire_at).min(upkeep.checks.due);
-            timeout_at(next, changed.changed()).await.ok();
+            timeout_at(next.min(upkeep.rivals_at), changed.changed()).await.ok();
         }
     }
 
@@ -132,6 +146,24 @@ impl Shipper {
     /// that it was first.
     pub(super) fn merge_interval(&self) -> Duration {
         self.options.interval * self.options.thresholds.merge_objects as u32 / 2
+    }
+
+    /// An entry that the history `id` had a merge interval ago. Followers look at the head too, so a
+    /// new leader knows one at once.
+    fn settled(&self, id: &HistoryId) -> u64 {
+        let seen = self.seen_heads.borrow();
+        let old = seen.iter().filter(|it| it.id == *id && it.at.elapsed() >= self.merge_interval());
+        old.map(|it| it.index).max().unwrap_or(0)
+    }
+
+    /// Keeps the last two heads that were seen a merge interval apart.
+    pub(super) fn note_head(&self, id: &HistoryId, index: u64) {
+        let mut seen = self.seen_heads.borrow_mut();
+        if seen.last().is_none_or(|last| last.at.elapsed() >= self.merge_interval()) {
+            let old = seen.len().saturating_sub(1);
+            seen.drain(..old);
+            seen.push(SeenHead { id: id.clone(), index, at: Instant::now() });
+        }
     }
 
     /// Each duty returns whether it has run.
@@ -357,7 +389,25 @@ impl Shipper {
             return Ok(false);
         }
         upkeep.expire_at = Instant::now() + self.expiry_interval();
-        let Some(retention) = self.retention_ms() else { return Ok(false) };
+        let history = History { store: &self.retrying, id: &upkeep.id };
+        let mut clocks = match upkeep.clocks.take() {
+            Some(clocks) => clocks,
+            None => self.load_clock(history).await?,
+        };
+        // The deletions come first, because the store may be full. The clock is saved even if they fail.
+        let expired = self.expire(upkeep).await;
+        let history = History { store: &self.retrying, id: &upkeep.id };
+        let saved = match self.shipping(&upkeep.id).is_some() && !matches!(expired, Ok(false)) {
+            true => self.save_clock(history, &mut clocks).await,
+            false => Ok(()),
+        };
+        upkeep.clocks = Some(clocks);
+        saved.and(expired)
+    }
+
+    /// Returns false if the history is gone.
+    async fn expire(&self, upkeep: &mut Upkeep) -> Result<bool, BackupError> {
+        let Some(retention) = self.retention_ms() else { return Ok(true) };
         let history = History { store: &self.retrying, id: &upkeep.id };
         self.load_record(history, &mut upkeep.checks).await?;
         let (mut inventory, _) = history.list_for_reading().await?;
@@ -369,8 +419,8 @@ impl Shipper {
         if !inventory.expired(cutoff).is_empty() {
             inventory = history.list_all().await?.0;
         }
-        self.expire_objects(history, inventory, cutoff, upkeep.settled, &upkeep.checks.damaged)
-            .await?;
+        let settled = upkeep.settled.max(self.settled(&upkeep.id));
+        self.expire_objects(history, inventory, cutoff, settled, &upkeep.checks.damaged).await?;
         // While a flaw is not healed, an earlier history may be all that can be restored.
         if self.shipping(&upkeep.id).is_some_and(|it| it.origin.cause == Cause::Gap)
             && self.flawed_snapshot.get().is_none()

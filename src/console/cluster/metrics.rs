@@ -94,6 +94,7 @@ pub(super) struct Signs {
     pub holds_version: bool,
     pub has_v2_keys: bool,
     pub would_found_alone: bool,
+    pub has_backup_rival: bool,
 }
 
 /// The file system of a member's data directory, in bytes.
@@ -259,6 +260,7 @@ impl Metrics {
                     .map(|version| Vec::from_iter(version.split('.').take(2)).join("."))
                     .max(),
                 holds_version: is_set("quorate_cluster_version_held"),
+                has_backup_rival: is_set("quorate_backup_rival_histories"),
                 has_v2_keys: is_set("quorate_v2_has_keys"),
                 would_found_alone: is_set("quorate_would_found_alone"),
             },

@@ -158,6 +158,13 @@ fn of_metrics(name: &str, metrics: &Metrics, now: f64, found: &mut Vec<Problem>)
             ),
         ));
     }
+    if metrics.signs.has_backup_rival {
+        found.push(warning(
+            "Another cluster with the same past ships to this backup",
+            "Clients may be split between the two, and `quorate utl backup list` shows both. Stop the \
+             one that they must not use, as docs/operations/second-site.md describes.",
+        ));
+    }
     if metrics.engine.as_deref() == Some("memory") {
         found.push(warning(
             format!("{name} runs the memory engine"),
@@ -257,6 +264,10 @@ mod tests {
             (
                 "quorate_quota_physical_bytes 10\nquorate_db_physical_bytes 9",
                 "The files of m1 are close to --quota-physical-bytes",
+            ),
+            (
+                "quorate_backup_rival_histories 1",
+                "Another cluster with the same past ships to this backup",
             ),
             ("quorate_tls_files_unusable 1", "m1 cannot read a changed TLS file"),
             ("quorate_engine_info{engine=\"memory\"} 1", "m1 runs the memory engine"),

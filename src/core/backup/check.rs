@@ -20,7 +20,7 @@ pub struct Reading {
 /// By the objects' names within their history.
 pub type Readings = BTreeMap<String, Reading>;
 
-/// A check that has found no flaw. It is stored, so that the rotation and the clock outlast a leader.
+/// A check that has found no flaw. It is stored, so that the rotation outlasts a leader.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CheckRecord {
     pub time: UnixMs,
@@ -33,6 +33,7 @@ pub struct CheckRecord {
     pub flaws: u64,
     /// The snapshots with a bad part, the newest first. Retention must not rely on them, and sizes need not show it.
     pub damaged: Vec<SnapshotName>,
+    /// Release 0.4.0 needs it, and has stored it only here.
     pub clock: RetentionClock,
     pub readings: Readings,
 }

@@ -6,7 +6,7 @@ use super::layout::HistoryId;
 use super::{Cause, Origin, Point, UnixMs};
 
 /// Histories that were written side by side and end closer together leave the choice to the operator.
-const RIVALS_WITHIN_MS: i64 = 3_600_000;
+pub(super) const RIVALS_WITHIN_MS: i64 = 3_600_000;
 /// No cluster makes more revisions in a millisecond.
 const REVISIONS_PER_MS: i64 = 1000;
 /// Allows for clocks that differ by a quarter of an hour.

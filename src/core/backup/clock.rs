@@ -36,6 +36,27 @@ impl RetentionClock {
     }
 }
 
+/// The clock as retention has stored it, so that it outlasts a leader.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ClockRecord {
+    /// By the system's clock of the member that has written it.
+    pub time: UnixMs,
+    pub clock: RetentionClock,
+}
+
+/// The time that a change of leaders may take.
+const HAND_OVER_MS: i64 = 60_000;
+
+impl ClockRecord {
+    /// The clock of a member that takes over at `now`, if a record is written every `interval_ms`. A
+    /// longer time since this one is a stop of the cluster, or a jump of the system's clock.
+    pub fn resumed(self, interval_ms: i64, now: UnixMs) -> RetentionClock {
+        let since = now.saturating_sub(self.time);
+        let is_plausible = (0..=interval_ms + HAND_OVER_MS).contains(&since);
+        self.clock.advanced(if is_plausible { since } else { 0 }, now)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

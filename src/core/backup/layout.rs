@@ -13,6 +13,7 @@ pub const MERGED: &str = "merged";
 pub const SNAPSHOTS: &str = "snapshots";
 pub const PARTS: &str = "parts";
 pub const CHECKS: &str = "checks";
+pub const CLOCKS: &str = "clocks";
 
 /// The name of a history, such as `20261224-170000-1a2b3c4d`: the time in UTC when it was named, and a random number.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -105,6 +106,7 @@ pub enum Name {
     Snapshot(SnapshotName),
     Part { index: u64, id: u32, number: u32 },
     Check(u64),
+    Clock(u64),
 }
 
 impl Name {
@@ -135,6 +137,7 @@ impl Name {
                 number: number.parse().ok()?,
             },
             (CHECKS, [number]) => Name::Check(number.parse().ok()?),
+            (CLOCKS, [number]) => Name::Clock(number.parse().ok()?),
             _ => return None,
         };
         let is_sound = !matches!(name, Name::Log(log) if !(1..=log.last).contains(&log.first));
@@ -146,6 +149,7 @@ impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Name::Origin => f.write_str("origin"),
+            Name::Clock(number) => write!(f, "{CLOCKS}/{number:020}"),
             Name::Check(number) => write!(f, "{CHECKS}/{number:020}"),
             Name::Log(LogName { first, level: 0, .. }) => write!(f, "{LOG}/{first:020}"),
             Name::Log(LogName { first, last, level }) => {
@@ -171,6 +175,7 @@ mod tests {
         let snapshot = SnapshotName { point, id: 0xab };
         for (name, text) in [
             (Name::Origin, "origin"),
+            (Name::Clock(4), "clocks/00000000000000000004"),
             (Name::Check(3), "checks/00000000000000000003"),
             (Name::Log(LogName::segment(7)), "log/00000000000000000007"),
             (

@@ -12,6 +12,7 @@
 //! | [`check`] | what a check of the backup remembers, and how much it may download |
 //! | [`choice`] | which history holds a moment, and how far a restore raises the revision |
 //! | [`times`] | which entry a time means, if a clock was wrong |
+//! | [`rivals`] | which other cluster runs on with the same past |
 //! | [`digest`] | what a replay is compared with |
 //! | [`redact`] | what must not leave the cluster |
 
@@ -22,6 +23,7 @@ pub mod clock;
 pub mod digest;
 pub mod layout;
 pub mod redact;
+pub mod rivals;
 pub mod times;
 pub mod upkeep;
 
@@ -67,6 +69,12 @@ impl Head {
     pub fn point(&self) -> Point {
         Point { index: self.entry.index, revision: self.revision, time: self.time }
     }
+
+    /// Whether the revision was bumped since `earlier`. An entry raises it by one at most.
+    pub fn is_bumped_since(&self, earlier: &Head) -> bool {
+        let entries = self.entry.index.saturating_sub(earlier.entry.index);
+        self.revision > earlier.revision.saturating_add_unsigned(entries)
+    }
 }
 
 /// Why a history began.
@@ -75,7 +83,7 @@ impl Head {
 pub enum Cause {
     /// The store had no history of this cluster.
     Founding,
-    /// The cluster was restored from the parent.
+    /// The cluster was restored from the parent, or recovered from it with a bump of the revision.
     Restore,
     /// The entries after the parent's end were no longer in memory.
     Gap,

@@ -61,6 +61,8 @@ pub struct Inventory {
     pub parts: Vec<(Name, u64)>,
     /// The numbers of the records of checks, in order.
     pub checks: Vec<u64>,
+    /// The same for the records of retention's clock.
+    pub clocks: Vec<u64>,
     pub has_origin: bool,
 }
 
@@ -81,9 +83,11 @@ impl Inventory {
                 Name::Snapshot(name) => all.snapshots.push(name),
                 Name::Part { .. } => all.parts.push((name, bytes)),
                 Name::Check(number) => all.checks.push(number),
+                Name::Clock(number) => all.clocks.push(number),
             }
         }
         all.checks.sort_unstable();
+        all.clocks.sort_unstable();
         all.parts.sort_by_key(|(name, _)| part_order(*name));
         all.snapshots.sort_by_key(SnapshotName::rank);
         log.sort_by_key(|(name, _)| (name.first, Reverse((name.last, name.level))));
@@ -177,6 +181,7 @@ impl Inventory {
         let snapshots = self.snapshots.iter().map(|name| Name::Snapshot(*name));
         let parts = self.parts.iter().map(|(name, _)| *name);
         let checks = self.checks.iter().copied().map(Name::Check);
+        let checks = checks.chain(self.clocks.iter().copied().map(Name::Clock));
         checks.chain(snapshots).chain(log.map(|name| Name::Log(*name))).chain(parts).collect()
     }
 }

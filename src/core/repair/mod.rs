@@ -19,6 +19,7 @@
 //! - To refuse a peer without a lineage as a former member: its member list still has the client
 //!   URLs, which a restore drops.
 
+pub mod bump;
 pub mod history;
 pub mod lineage;
 pub mod mounts;

@@ -132,7 +132,7 @@ pub enum Distrust {
     )]
     Reverted,
     #[error(
-        "the two members disagree about a rollback; stop all, and run `quorate utl accept-rollback` with the same --from on each"
+        "the two members disagree about a rollback; stop all, and run `quorate utl accept-rollback` with the same --from and --force-new-cluster-bump-amount=1000000000 on each"
     )]
     OtherRollback,
     #[error(

@@ -114,8 +114,7 @@ impl Store {
         }
     }
 
-    /// Turns the store into that of a restored cluster with these members. The index rises by `bump` and the events
-    /// go, so that a watcher of the old cluster is told to read again.
+    /// Turns the store into that of a restored cluster with these members. The index rises by `bump`.
     pub fn refound(&mut self, members: &Membership, bump: u64) {
         let top = Path::new("/0");
         let all = self.tree.subtree(&top).map(|(path, _)| path);
@@ -123,11 +122,16 @@ impl Store {
         for path in old {
             self.tree.take(&path);
         }
+        self.raise_index(bump);
+        self.correct_members(members);
+    }
+
+    /// Also drops the events, so that a watcher from before is told to read again.
+    pub fn raise_index(&mut self, bump: u64) {
         if bump > 0 {
             self.tree.index = self.tree.index.saturating_add(bump);
             self.history = History::default();
         }
-        self.correct_members(members);
     }
 
     /// Applies a change of members, unless it is refused. The members in the tree decide about that, because an engine

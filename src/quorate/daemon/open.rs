@@ -20,7 +20,7 @@ use quorate_server::runtime::read_ahead::read_ahead;
 use quorate_server::scheduler::Scheduler;
 use quorate_server::state::shared::{self, PublishedState, Shared};
 use quorate_storage::disk::SharedDisk;
-use quorate_storage::initial_log::{FOUNDING_TERM, InitialLog};
+use quorate_storage::initial_log::FOUNDING_TERM;
 use quorate_storage::lock::DataDirLock;
 use quorate_storage::snap_dir::SnapDir;
 use quorate_storage::wal::{self, WalOptions};
@@ -82,7 +82,10 @@ pub(super) async fn open(process: &mut Process) -> Result<OpenedMember, StartErr
     };
 
     let member_storage = member_storage(config, disk.clone(), &mut process.lock)?;
-    let mut found = read_directory(config, &member_storage, plan, initial_log.as_ref())?;
+    let mut found = assembly::recover_member(config, &member_storage, initial_log.as_ref())?;
+    if found.machine.members.removed().any(|id| id == found.member_id) {
+        return Err(StartError::Removed);
+    }
     defragment(config, &*found.engine)?;
     if plan == Plan::NewCluster {
         initial_member = InitialMember::of(&found.recovered);
@@ -179,29 +182,6 @@ fn member_storage(
         wal: wal_options(config),
         now: shared::system_time(),
     })
-}
-
-/// Reads the data directory, and makes this member the only one if `--force-new-cluster` asks for it.
-fn read_directory(
-    config: &Config,
-    member_storage: &MemberStorage,
-    plan: Plan,
-    initial_log: Option<&InitialLog>,
-) -> Result<RecoveredMember, StartError> {
-    let mut found = assembly::read_directory(config, member_storage, initial_log)?;
-    if config.cluster.force_new && plan == Plan::Restart {
-        let applied = found.machine.applied();
-        bootstrap::force_new_cluster::force(
-            &mut found.log,
-            &mut found.recovered,
-            &found.machine.members,
-            applied,
-        )?;
-    }
-    if found.machine.members.removed().any(|id| id == found.member_id) {
-        return Err(StartError::Removed);
-    }
-    Ok(found)
 }
 
 /// Gives space back before the member serves, if the configuration asks for it and there is enough to give.

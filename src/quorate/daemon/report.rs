@@ -5,6 +5,7 @@ use std::sync::Arc;
 use quorate_config::validate::initial_text;
 use quorate_config::{Config, Discovery, Gate, MetricsDetail, Url, url};
 use quorate_core::cluster::membership::ETCD_VERSION;
+use quorate_core::repair::bump::ADVISED_AMOUNT;
 use quorate_discovery::DiscoveryError;
 use quorate_server::member::Member;
 use quorate_server::peer::cluster_info;
@@ -177,7 +178,8 @@ pub(super) async fn peer_urls(member: Arc<Member>, configured: Vec<Url>) {
         "stored-peer-urls" = urls(&stored).value(),
         hint = format!(
             "if this member has moved, run `etcdctl member update {id} --peer-urls={}`. If most members have moved, start \
-             one with --force-new-cluster, update it, and add the others again",
+             one with --force-new-cluster --force-new-cluster-bump-amount={ADVISED_AMOUNT}, update it, and add the others \
+             again",
             url::join(&configured)
         ),
         "the configured peer URLs are not the stored ones, which the other members dial"

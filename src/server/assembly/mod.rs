@@ -1,6 +1,6 @@
 //! Builds a member: from the content of its directory to running actors.
 //!
-//! [`read_directory`] finds the member, [`restore_node`] and [`start`] let it run, and [`publish`] announces it to the
+//! [`recover_member`] finds the member, [`restore_node`] and [`start`] let it run, and [`publish`] announces it to the
 //! cluster. Sockets, signals and the process around the member are the daemon's. A simulator builds the same member
 //! over its own disk and threads.
 
@@ -9,6 +9,7 @@ mod directory;
 mod founder;
 mod paths;
 mod publish;
+mod recovery;
 mod start;
 
 pub use checks::{Checks, start_checks};
@@ -19,4 +20,5 @@ pub use directory::{
 pub use founder::check_founder;
 pub use paths::watch_paths;
 pub use publish::publish;
+pub use recovery::recover_member;
 pub use start::{Dependencies, PeerHandles, StartedMember, announcement, start};

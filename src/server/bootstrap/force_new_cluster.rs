@@ -1,9 +1,12 @@
 //! Makes a member the whole cluster, at its operator's request: for a cluster that has lost its quorum for good.
 
+use quorate_core::apply::StateMachine;
 use quorate_core::cluster::membership::{ChangeContext, MemberRecord, Membership};
 use quorate_core::raft::confchange;
+use quorate_core::repair::bump::PendingBump;
 use quorate_core::types::{Index, MemberId};
 use quorate_proto::raftpb;
+use quorate_storage::lineage_file::LineageFile;
 use quorate_storage::wal::{RecoveredWal, WalLog};
 
 use super::BootstrapError;
@@ -12,7 +15,7 @@ use super::BootstrapError;
 const UNKNOWN_PEER_URL: &str = "http://localhost:2380";
 
 /// `membership`, which is that at `applied`, with the changes among `entries` behind it.
-fn at_end(
+pub(crate) fn at_end(
     membership: &Membership,
     applied: Index,
     entries: &[raftpb::Entry],
@@ -124,16 +127,19 @@ pub fn rewrite(
 }
 
 /// [`rewrite`]s both the entries that were read and the WAL itself, so that a later start without
-/// force agrees.
+/// force agrees. The bump by `amount` is noted first, so that no crash leaves a forced WAL without it.
 pub fn force(
     log: &mut WalLog,
     recovered: &mut RecoveredWal,
-    membership: &Membership,
-    applied: Index,
+    machine: &StateMachine,
+    file: &LineageFile,
+    amount: u64,
 ) -> Result<(), BootstrapError> {
+    let (membership, applied) = (&machine.members, machine.applied());
     let own = MemberId(recovered.metadata.node_id());
     let before = recovered.hard_state.commit;
     let entries = rewrite(recovered, membership, applied, own)?;
+    file.update(|saved| saved.bump = PendingBump::new(amount, recovered.end()))?;
     log.append(&entries, Some(&recovered.hard_state))?;
     log.sync()?;
     tracing::info!(
@@ -324,7 +330,8 @@ mod tests {
         assert_eq!(
             forced(&mut log(0, 0, &[]), &learner, 0).unwrap_err(),
             "member 1 is a learner and holds no vote: --force-new-cluster needs a member that votes. If none is left, \
-             found a new cluster from this directory: quorate utl snapshot restore DIR --data-dir NEW"
+             found a new cluster from this directory: quorate utl snapshot restore DIR --data-dir NEW --bump-revision 1000000000 \
+             --mark-compacted"
         );
         let promotion = Some((Type::AddNode, 1, true));
         for commit in [0, 1] {

@@ -10,6 +10,7 @@ pub mod force_new_cluster;
 pub mod join;
 pub mod lone_founder;
 pub mod new_cluster;
+pub mod owner;
 pub mod prior_run;
 
 use std::net::{IpAddr, SocketAddr};
@@ -20,6 +21,7 @@ use quorate_config::duration::GoDuration;
 use quorate_config::{ClusterState, Config, ConfigError};
 use quorate_core::cluster::membership::Version;
 use quorate_core::raft::confchange::ConfChangeError;
+use quorate_core::repair::bump::ADVISED_AMOUNT;
 use quorate_core::repair::{DamageKind, Finding};
 use quorate_core::types::{ClusterId, Index, MemberId};
 use quorate_discovery::DiscoveryError;
@@ -74,13 +76,21 @@ pub enum BootstrapError {
     #[error(
         "this member has founded a cluster of its own in {dir}, but member {peer} of cluster {cluster} lists its peer \
          URL as a member that has run. It does not serve, and keeps the writes that it has acknowledged alone. If it \
-         is meant to be a cluster of its own, and that list is wrong, start it once with --force-new-cluster. \
+         is meant to be a cluster of its own, and that list is wrong, start it once with --force-new-cluster \
+         --force-new-cluster-bump-amount={ADVISED_AMOUNT}. \
          Otherwise check that its volume is mounted, and that --data-dir and --wal-dir are right. If its earlier data \
          is lost, move this directory and any --wal-dir away, and start it with --allow-new-cluster=false and \
          --auto-repair-empty=true, so that it gets the data of the others",
         dir = dir.display()
     )]
     Contested { dir: PathBuf, cluster: ClusterId, peer: MemberId },
+    #[error(
+        "{dir} belongs to member {owner}, but the settings are those of member {other}, whose peers would not reach it. \
+         Move each directory to the machine of its member, or restore it again with that machine's --name. If the \
+         member has moved here for good, start it with its own --name",
+        dir = dir.display()
+    )]
+    OtherMember { dir: PathBuf, owner: String, other: String },
     #[error(transparent)]
     File(#[from] FileError),
     #[error("cannot fetch cluster info from peer urls: {0}")]
@@ -97,7 +107,8 @@ pub enum BootstrapError {
     RemovedForGood(MemberId),
     #[error(
         "member {0} is a learner and holds no vote: --force-new-cluster needs a member that votes. If none is left, found a \
-         new cluster from this directory: quorate utl snapshot restore DIR --data-dir NEW"
+         new cluster from this directory: quorate utl snapshot restore DIR --data-dir NEW --bump-revision {ADVISED_AMOUNT} \
+         --mark-compacted"
     )]
     Learner(MemberId),
     #[error("log entry {index}: {source}")]

@@ -11,10 +11,11 @@ use http::Request;
 use quorate_config::Url;
 use quorate_config::url::Scheme;
 use quorate_core::cluster::membership::MemberRecord;
+use quorate_core::repair::bump::PendingBump;
 use quorate_core::repair::lineage::AcceptedRollback;
 use quorate_core::repair::witness::Position;
 use quorate_core::repair::{DamageKind, Finding};
-use quorate_core::types::{MemberId, Term};
+use quorate_core::types::{Index, MemberId, Term};
 use quorate_proto::raftpb;
 use quorate_storage::FileError;
 use quorate_storage::repair::DamagedDir;
@@ -98,7 +99,9 @@ impl StoppedCopy {
                 "an operator has accepted the copy of member {source}"
             )))?;
         }
-        self.dir.lineage_file().update(|saved| saved.awaits = Some(source))?;
+        self.dir
+            .lineage_file()
+            .update(|saved| (saved.awaits, saved.bump) = (Some(source), None))?;
         Ok(())
     }
 
@@ -118,7 +121,8 @@ impl StoppedCopy {
 
     /// Makes this the copy that the cluster continues from. All its entries count as committed,
     /// because clients may have their answers. After a crash in between, it has to be repeated.
-    pub fn accept(&self, unix_ms: u64, options: WalOptions) -> Result<(), AcceptError> {
+    /// The next start raises the revision by `bump`.
+    pub fn accept(&self, unix_ms: u64, bump: u64, options: WalOptions) -> Result<(), AcceptError> {
         self.prepare_source()?;
         let (marks, file) = (self.dir.marks(), self.dir.lineage_file());
         marks.record(&Finding::rollback("`quorate utl accept-rollback` was interrupted"))?;
@@ -136,7 +140,11 @@ impl StoppedCopy {
         log.append(&entries, Some(&raftpb::HardState { term, vote: self.id.0, commit: index }))?;
         log.close()?;
 
-        file.update(|saved| (saved.lineage.rollback, saved.awaits) = (Some(rollback), None))?;
+        file.update(|saved| {
+            (saved.lineage.rollback, saved.awaits) = (Some(rollback), None);
+            saved.bump =
+                PendingBump::new(bump, Position { term: rollback.term, index: Index(index) });
+        })?;
         Ok(marks.remove(DamageKind::Wal)?)
     }
 }

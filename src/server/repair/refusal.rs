@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use quorate_config::{Config, url};
+use quorate_core::repair::bump::ADVISED_AMOUNT;
 use quorate_core::repair::history::{REPAIRS_MAX, WINDOW_S};
 use quorate_core::repair::policy::Obstacle;
 use quorate_core::repair::{DamageKind, Finding};
@@ -56,8 +57,10 @@ pub(super) struct Remedies<'a> {
 impl Remedies<'_> {
     pub(super) fn of(&self, finding: &Finding, refusal: &Refusal) -> String {
         let (replace, restore) = (self.replace(), self.restore());
+        let forced =
+            format!("--force-new-cluster --force-new-cluster-bump-amount={ADVISED_AMOUNT}");
         let force = format!(
-            "restart the sound member with the newest data once with --force-new-cluster, which gives up the writes that \
+            "restart the sound member with the newest data once with {forced}, which gives up the writes that \
              it lacks. Then, for each other member as for this one, {}",
             self.add()
         );
@@ -104,14 +107,14 @@ impl Remedies<'_> {
         if finding.is_founded_apart() {
             format!(
                 "{remedy}. If it is meant to be an empty cluster of its own, run `rm {}`, and start it once with \
-                 --force-new-cluster",
+                 {forced}",
                 path(&mark)
             )
         } else if finding.kind != DamageKind::Engine && self.dir.disk.exists(&mark).unwrap_or(false)
         {
             format!(
                 "{remedy}. If its files are the best that are left, stop all other members, run `rm {}`, and \
-                 start it once with --force-new-cluster",
+                 start it once with {forced}",
                 path(&mark)
             )
         } else if finding.cause.contains(SYNC_MARK) {
@@ -145,7 +148,7 @@ impl Remedies<'_> {
         let wal = self.own_wal_dir().map(|dir| format!(" --wal-dir {}", path(dir)));
         format!(
             "{}If all members were put back to copies, such as VM snapshots, stop them all, and run \
-             `quorate utl accept-rollback {}{}` here, and likewise on the others. Otherwise: ",
+             `quorate utl accept-rollback {}{} --force-new-cluster-bump-amount={ADVISED_AMOUNT}` here, and likewise on the others. Otherwise: ",
             restored.unwrap_or_default(),
             path(&self.dir.data_dir),
             wal.unwrap_or_default()
@@ -183,7 +186,8 @@ impl Remedies<'_> {
             .map(|_| format!(" --engine {}", self.config.storage.engine.name()));
         format!(
             "restore a backup: {}, and run `quorate utl snapshot restore BACKUP --data-dir {}{}{} --name {} \
-             --initial-cluster {} --initial-advertise-peer-urls {} --initial-cluster-token restored-$(date +%s)`",
+             --initial-cluster {} --initial-advertise-peer-urls {} --initial-cluster-token restored-$(date +%s) \
+             --bump-revision {ADVISED_AMOUNT} --mark-compacted`",
             self.clear(),
             path(&self.dir.data_dir),
             wal.unwrap_or_default(),

@@ -508,6 +508,8 @@ catalogue! {
         "Attempts to ship, to take a snapshot, to merge, to check or to delete that have failed.";
     backup_flaws: Counter = "quorate_backup_flaws_total", [], NONE,
         "Times that this member has found an object of the backup missing, damaged or archived.";
+    backup_rivals: Gauge = "quorate_backup_rival_histories", [], NONE,
+        "Histories in the store that another cluster with the same past has written lately, as when an old site returns after a restore. Set on the member that ships.";
     backup_last_check: Gauge = "quorate_backup_last_check_timestamp_seconds", [], NONE,
         "Unix time of the last check that found all that a restore of the newest state reads; 0 if none is known. Current on the member that ships.";
     backup_checksums: Gauge = "quorate_backup_checksums_timestamp_seconds", [], NONE,

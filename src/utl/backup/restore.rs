@@ -89,7 +89,7 @@ pub fn run(
         let lenient = args.skip_hash_check.then(|| "--skip-hash-check".to_owned());
         flags.into_iter().chain(lenient).collect::<Vec<_>>()
     };
-    let (mut commands, mut reuses_ids) = (Vec::new(), false);
+    let (mut commands, mut names, mut reuses_ids) = (Vec::new(), Vec::new(), false);
     let (made, done) = match &args.snapshot_file {
         _ if args.dry_run => {
             ("restored nothing".to_owned(), backup.rehearse(history, moment, bump, job)?)
@@ -111,9 +111,13 @@ pub fn run(
             let renewal = Renewal { bump, history: new_history.clone() };
             let (restored, done) = backup.restore(history, moment, &plan, &renewal, job)?;
             if args.new_history.is_none() {
-                let others = restored.members.iter().filter(|it| it.id != restored.member.0);
+                let mut others = restored.members.clone();
+                others.retain(|it| it.id != restored.member.0);
+                others.sort_by_key(|it| position(&args.member.initial_cluster, &it.name));
                 let token = &own.initial_cluster_token;
-                commands = others.map(|it| command(args, &plan, token, it, pinned(done))).collect();
+                commands =
+                    others.iter().map(|it| command(args, &plan, token, it, pinned(done))).collect();
+                names = others.into_iter().map(|it| it.name).collect();
             }
             reuses_ids = restored.reuses_ids && restored.members.len() > 1;
             (restored.to_string(), done)
@@ -164,7 +168,19 @@ pub fn run(
              your own command there would make separate clusters:",
         );
     }
-    print(&commands.iter().map(|words| shell::line(words) + "\n").collect::<String>())
+    for (name, words) in names.iter().zip(&commands) {
+        // Standard output has only commands, for scripts.
+        tell(format_args!("\non {name}:"));
+        print(&(shell::line(words) + "\n"))?;
+    }
+    Ok(())
+}
+
+/// Where `--initial-cluster` first has this name.
+fn position(initial_cluster: &str, name: &str) -> Option<usize> {
+    initial_cluster
+        .split(',')
+        .position(|entry| entry.split('=').next().map(str::trim) == Some(name))
 }
 
 /// With the old token, the new members would have the old IDs. A new token also keeps out the members of an
@@ -208,7 +224,6 @@ fn command(
         ("engine-options", args.engine_options.clone()),
         ("initial-cluster", args.member.initial_cluster.clone()),
         ("initial-cluster-token", token.to_owned()),
-        ("name", member.name.clone()),
         ("initial-advertise-peer-urls", member.peer_urls.join(",")),
     ]);
     let own = &args.member.name;
@@ -217,7 +232,7 @@ fn command(
     );
     flags.retain(|(name, value)| !value.is_empty() || *name != "engine-options");
     let program = ["quorate", "utl", "backup", "restore"].map(str::to_owned).into();
-    [program, pinned, flag_words(flags)].concat()
+    [program, flag_words([("name", member.name.clone())]), pinned, flag_words(flags)].concat()
 }
 
 /// Without its flag, a directory is the default of each member.

@@ -1,4 +1,5 @@
-//! A real kube-apiserver runs on while its cluster is restored to the moment before a mistake.
+//! A real kube-apiserver runs on while its cluster is restored to the moment before a mistake, or is
+//! recovered from a member that lacks writes.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -105,5 +106,38 @@ fn a_deleted_config_map_is_back_and_a_running_watcher_keeps_nothing_stale() {
         let cached: Vec<_> = cached["items"].as_array().unwrap().iter().map(entry).collect();
         assert!(expected[1..].iter().all(|map| cached.contains(&entry(map))), "{cached:?}");
         assert!(cached.iter().all(|(name, _)| name != "later"), "{cached:?}");
+    });
+}
+
+#[test]
+fn after_a_lost_quorum_a_running_api_server_shows_the_surviving_data() {
+    needs::require!(Slow, KubeApiserver);
+    with_own_cluster(async {
+        let (deck, store) = (Deck::new(), Store::directory());
+        let Options { args, secure, .. } = deck.options();
+        let mut cluster = store.prepare(3, Options { args, secure, ..Options::default() });
+        start(&mut cluster).await;
+        cluster.let_lead(1).await;
+        let api = ApiServer::start(&cluster, &deck, &[]).await;
+        api.ok("POST", "/api/v1/namespaces", Some(&json!({"metadata": {"name": "test"}}))).await;
+        let mut informer = Informer::list(&api).await;
+        api.ok("POST", MAPS, Some(&map("changed", "blue"))).await;
+        cluster.client(0).revision().await.unwrap();
+        cluster.terminate(0).await;
+        api.ok("PUT", &format!("{MAPS}/changed"), Some(&map("changed", "lost"))).await;
+        api.ok("POST", MAPS, Some(&map("lost", "lost"))).await;
+        informer.follow_until(&api, "lost").await;
+        [1, 2].into_iter().for_each(|node| cluster.kill(node));
+
+        cluster.members[0].args.extend(crate::kit::manual::forcing_flags());
+        cluster.run(0);
+        cluster.wait_serving(0).await;
+        api.wait_for_status(&format!("{MAPS}/lost"), 404).await;
+        api.ok("POST", MAPS, Some(&map("afterwards", "green"))).await;
+        informer.follow_until(&api, "afterwards").await;
+        let expected = [map("afterwards", "green"), map("changed", "blue")];
+        assert_eq!(informer.cache, expected.iter().map(entry).collect());
+        let cached = api.wait_for_status(&format!("{MAPS}?resourceVersion=0"), 200).await;
+        assert!(!cached.to_string().contains("lost"), "{cached}");
     });
 }

@@ -25,7 +25,13 @@ fn readable(store: &Store) -> Vec<u8> {
         let history = name.split('/').next().unwrap().parse().unwrap();
         for frame in Frame::all(&history, &name, object.into()).unwrap() {
             match (&frame.content, frame.payload(&name, &[])) {
-                (Content::Origin(_) | Content::Snapshot(_) | Content::Check(_), _) => {}
+                (
+                    Content::Origin(_)
+                    | Content::Snapshot(_)
+                    | Content::Check(_)
+                    | Content::Clock(_),
+                    _,
+                ) => {}
                 (_, Ok(payload)) => all.extend_from_slice(&payload),
                 (_, Err(error)) => assert_has(&error.to_string(), &["is encrypted"]),
             }

@@ -217,7 +217,9 @@ async fn a_clock_that_is_ahead_expires_nothing_for_a_day_across_restarts() {
     for has_records in [true, false] {
         let mut member = Member::new();
         member.run_and_write(16, 6 * HOUR).await;
-        member.bucket.objects.0.lock().retain(|name, _| has_records || !name.contains("/checks/"));
+        member.bucket.objects.0.lock().retain(|name, _| {
+            has_records || !name.contains("/checks/") && !name.contains("/clocks/")
+        });
         let oldest = member.bucket.names("/snapshots/").remove(0);
         member.ahead_ms = 30 * DAY_MS;
         for hours in (4..=52).step_by(4) {
@@ -230,15 +232,24 @@ async fn a_clock_that_is_ahead_expires_nothing_for_a_day_across_restarts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_short_retention_goes_on_across_frequent_leader_changes() {
+async fn retention_of_any_period_goes_on_across_frequent_leader_changes() {
     needs::require!(Slow);
-    let mut member = Member::new();
-    member.options.retention = Some(10 * MINUTE);
-    for _ in 0..12 {
-        member.run_and_write(6, MINUTE).await;
+    for (retention, term) in
+        [(600, 360), (40, 25), (40, 5), (4, 25), (14_400, 4000), (86_400, 3000)]
+    {
+        let (mut member, [retention, term]) =
+            (Member::new(), [retention, term].map(Duration::from_secs));
+        member.options.retention = Some(retention);
+        let terms = (4 * retention.as_secs()).div_ceil(term.as_secs()).max(3);
+        for _ in 0..terms {
+            member.run_and_write(5, term / 5).await;
+            // As if no check had passed.
+            member.bucket.objects.0.lock().retain(|name, _| !name.contains("/checks/"));
+        }
+        let snapshots = member.bucket.names("/snapshots/");
+        // One is taken in each half of the period.
+        assert!((2..=5).contains(&snapshots.len()), "{retention:?}, {term:?}: {snapshots:?}");
     }
-    let snapshots = member.bucket.names("/snapshots/");
-    assert!((2..=5).contains(&snapshots.len()), "one for each 5 minutes: {snapshots:?}");
 }
 
 #[tokio::test(start_paused = true)]

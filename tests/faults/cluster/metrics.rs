@@ -58,6 +58,7 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("quorate_backup_uploaded_bytes_total", "tests/faults/backup/outage.rs"),
     ("quorate_backup_gaps_total", "tests/faults/backup/outage.rs"),
     ("quorate_backup_failures_total", "tests/faults/backup/outage.rs"),
+    ("quorate_backup_rival_histories", "tests/faults/backup/second_site.rs"),
     ("quorate_backup_flaws_total", "tests/faults/backup/checks.rs"),
     ("quorate_backup_last_check_timestamp_seconds", "tests/faults/backup/checks.rs"),
     ("quorate_backup_checksums_timestamp_seconds", "tests/faults/backup/checks.rs"),

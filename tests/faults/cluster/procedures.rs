@@ -190,13 +190,50 @@ fn a_member_alone_founds_the_cluster_anew() {
         let status = command(SECTION, "endpoint status", &[("--endpoints ...", "")]);
         assert!(run(&cluster, &status).unwrap().contains("RAFT INDEX"));
         cluster.terminate(0).await;
-        cluster.members[0].args.push(command(SECTION, "--force-new-cluster", &[]));
+        cluster.members[0].args = crate::kit::manual::forcing_flags();
         cluster.run(0);
         cluster.wait_serving(0).await;
         cluster.terminate(0).await;
-        cluster.members[0].args.pop();
+        cluster.members[0].args.clear();
         cluster.run(0);
         cluster.wait_serving(0).await;
+        let joined = add_member(&mut cluster).await;
+        assert_eq!(cluster.client(joined).revision().await.unwrap(), revision + 1_000_000_000);
+        all_hold_the_data(&cluster).await;
+    });
+}
+
+#[test]
+fn a_learner_at_a_second_site_founds_the_cluster_anew() {
+    needs::require!(Slow);
+    with_own_cluster(async {
+        const SECTION: &str = "From a learner";
+        let mut cluster = three().await;
+        let learner = cluster.place_joining(&[0, 1, 2]);
+        let (name, url) =
+            (cluster.members[learner].name.clone(), cluster.members[learner].peer_url.clone());
+        let place = [("b1", &*name), ("http://10.1.0.1:2380", &*url)];
+        let add = command(SECTION, "member add", &place);
+        wait_for("the learner", || async { run(&cluster, &add) }).await;
+        cluster.run(learner);
+        let revision = cluster.client(0).put("last", "").await.unwrap();
+        let copy = cluster.client(learner);
+        wait_for("its copy", || async {
+            let found = copy.local_revision().await;
+            found.as_ref().is_ok_and(|it| *it == revision).then_some(()).ok_or(format!("{found:?}"))
+        })
+        .await;
+        (0..3).for_each(|node| cluster.kill(node));
+        cluster.terminate(learner).await;
+        let data = cluster.members[learner].data.display().to_string();
+        let changes = [place[0], place[1], ("/var/lib/quorate", &data)];
+        for words in ["mv ", "snapshot restore"] {
+            run(&cluster, &command(SECTION, words, &changes[if words == "mv " { 2 } else { 0 }..]))
+                .unwrap();
+        }
+        cluster.run(learner);
+        cluster.wait_serving(learner).await;
+        assert_eq!(cluster.client(learner).revision().await.unwrap(), revision + 1_000_000_000);
         add_member(&mut cluster).await;
         all_hold_the_data(&cluster).await;
     });

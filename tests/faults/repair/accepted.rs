@@ -5,6 +5,8 @@ use super::*;
 use crate::kit::process::files;
 use crate::kit::scenario::with_own_cluster;
 
+const BUMP: &str = "--force-new-cluster-bump-amount=1000000000";
+
 /// A stopped cluster. The copy of member N has the keys up to `before-N`, and C knows that the others had more.
 async fn put_back() -> Cluster {
     let mut cluster = filled(3, direct("redb")).await;
@@ -43,8 +45,10 @@ fn the_refusal_names_the_command_which_waits_for_all_to_stop() {
         let mut cluster = put_back().await;
         cluster.heal();
         for node in [A, B] {
-            let command =
-                format!("`quorate utl accept-rollback {}`", cluster.members[node].data.display());
+            let command = format!(
+                "`quorate utl accept-rollback {} {BUMP}`",
+                cluster.members[node].data.display()
+            );
             cluster.wait_logged(node, 0, &command).await;
         }
         [A, B].into_iter().for_each(|node| cluster.kill(node));
@@ -69,6 +73,35 @@ fn the_refusal_names_the_command_which_waits_for_all_to_stop() {
         accept(&cluster, B, B).unwrap();
         cluster.heal();
         continues_from(&cluster, B).await;
+    });
+}
+
+#[test]
+fn only_the_named_copy_raises_the_revision_and_a_forgotten_one_follows() {
+    needs::require!(Slow);
+    with_own_cluster(async {
+        let mut cluster = put_back().await;
+        let from = cluster.members[A].name.clone();
+        for node in [A, B] {
+            let (code, said) =
+                utl(&cluster.members[node], &["accept-rollback", "--from", &from, BUMP]);
+            assert_eq!(
+                (code, said.contains("raises the revision")),
+                (Some(0), node == A),
+                "{said}"
+            );
+        }
+        for _restart in 0..2 {
+            cluster.heal();
+            continues_from(&cluster, A).await;
+            let client = cluster.client(C);
+            assert_eq!(client.revision().await.unwrap() / 1_000_000_000, 1);
+            assert_eq!(
+                client.compact(1_000_000_000).await.unwrap_err().code(),
+                tonic::Code::OutOfRange
+            );
+            [A, B, C].into_iter().for_each(|node| cluster.kill(node));
+        }
     });
 }
 

@@ -37,7 +37,7 @@ use quorate_storage::disk::SharedDisk;
 use quorate_storage::index_file::IndexFile;
 use quorate_storage::initial_log::{InitialLog, is_of_restore};
 use quorate_storage::install::{InstallError, Installer, OpenEngine};
-use quorate_storage::lineage_file::LineageFile;
+use quorate_storage::lineage_file::{LineageFile, SavedLineage};
 use quorate_storage::repair::is_read_error;
 use quorate_storage::snap_dir::{SnapDir, SnapError};
 use quorate_storage::snap_fallback::lost_snapshot_remedy;
@@ -295,7 +295,8 @@ fn identify_restore(
         error => Finding::new(DamageKind::Engine, error).into(),
     })?;
     tracing::info!("restore-id" = restore.0, "this member begins with a restore");
-    Ok(file.write(&Lineage { restore: Some(restore), rollback: None }.into())?)
+    let lineage = Lineage { restore: Some(restore), rollback: None };
+    Ok(file.write(&SavedLineage { bump: file.read()?.bump, ..lineage.into() })?)
 }
 
 /// An engine that this server may go on with.

@@ -264,8 +264,8 @@ fn check_log(
     report: &mut Report,
 ) -> Result<Option<walpb::Snapshot>, OfflineError> {
     let lost = format!(
-        "{}. Without a backup, `quorate utl snapshot restore {} --data-dir NEW` makes a new cluster from what the \
-         engine holds",
+        "{}. Without a backup, `quorate utl snapshot restore {} --data-dir NEW --bump-revision 1000000000 \
+         --mark-compacted` makes a new cluster from what the engine holds",
         repair_remedy(),
         dir.display()
     );

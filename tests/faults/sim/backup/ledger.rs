@@ -128,7 +128,7 @@ impl Ledger {
                     self.overtaken.insert(name.to_owned());
                 }
             }
-            Content::Rows { .. } => {}
+            Content::Rows { .. } | Content::Clock(_) => {}
             // Nothing here damages an object. Only the retention of another history can take one away.
             Content::Check(check) if check.flaws > 0 && self.histories() == 1 => {
                 return Err(format!("{name} reports a flaw in a sound backup"));

@@ -220,7 +220,7 @@ impl Start {
         };
         let (engines, now) = (self.engines.clone(), self.calendar.now());
         let storage = storage(self.pinned.clone(), engines, self.is_unchecked, self.wal, now)?;
-        let mut found = assembly::read_directory(config, &storage, initial_log.as_ref())?;
+        let mut found = assembly::recover_member(config, &storage, initial_log.as_ref())?;
         if found.machine.members.removed().any(|id| id == found.member_id) {
             return Ok(None);
         }

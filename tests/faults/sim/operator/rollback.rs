@@ -60,7 +60,7 @@ impl Operator {
             .await?;
         let named = self.machine(source);
         match at == source {
-            true => copy.accept(named.unix_ms(), named.wal_options()),
+            true => copy.accept(named.unix_ms(), 0, named.wal_options()),
             false => copy.give_way(named.id.expect("it has run")),
         }
     }

@@ -1,0 +1,291 @@
+//! Carries out an operator's recovery at a start: `--force-new-cluster`, and the bump of the revision.
+//!
+//! The raft log has no entry that raises the revision, and a replayed transaction may compare
+//! revisions. So the whole WAL is applied first. The bumped state then becomes a raft snapshot at
+//! the next index, exactly as if a leader had sent it:
+//!
+//! - One WAL record commits it. A crash leaves either the pending bump, or the snapshot, which
+//!   every start installs.
+//! - No entry has that index. So no start, new member or backup history can replay across it.
+
+use std::io::{BufWriter, Write};
+
+use bytes::Bytes;
+use engine_api::{Batch, Op, Table};
+use quorate_backup::read::Replayer;
+use quorate_config::Config;
+use quorate_core::bbolt::{ExportTarget, write_tables};
+use quorate_core::meta::CONSISTENT_INDEX;
+use quorate_core::repair::bump::ADVISED_AMOUNT;
+use quorate_core::types::Index;
+use quorate_proto::{raftpb, walpb};
+use quorate_storage::initial_log::InitialLog;
+use quorate_storage::lineage_file::LineageFile;
+use quorate_storage::offline::backend::NamedEngine;
+use quorate_storage::offline::error::OfflineError;
+use quorate_storage::offline::restore::raise_revision;
+use quorate_storage::patched_view::PatchedView;
+use quorate_telemetry::logging::with_causes;
+
+use super::{DirectoryError, MemberStorage, RecoveredMember, read_directory};
+use crate::bootstrap::{force_new_cluster, owner};
+
+/// The snapshot's database and the engine that is filled from it exist beside the old engine.
+const SPACE_FACTOR: u64 = 3;
+
+/// As [`read_directory`], and completes the recovery that an operator has asked for.
+///
+/// # Errors
+/// [`DirectoryError`]. The next start goes on with the recovery.
+pub fn recover_member(
+    config: &Config,
+    storage: &MemberStorage,
+    initial_log: Option<&InitialLog>,
+) -> Result<RecoveredMember, DirectoryError> {
+    let mut found = read_directory(config, storage, initial_log)?;
+    if initial_log.is_some() {
+        return Ok(found);
+    }
+    let file = LineageFile::new(storage.disk.clone(), &config.member.data_dir);
+    if config.cluster.force_new {
+        let amount = config.extra().force_new_cluster_bump_amount;
+        let RecoveredMember { log, recovered, machine, .. } = &mut found;
+        force_new_cluster::force(log, recovered, machine, &file, amount)?;
+        if amount == 0 {
+            tracing::warn!(
+                "the revision is not raised, so clients that have seen later revisions keep wrong values: restart \
+                 them, or start this member again with --force-new-cluster-bump-amount={ADVISED_AMOUNT} as well"
+            );
+        }
+    } else if let Ok(members) = force_new_cluster::at_end(
+        &found.machine.members,
+        found.machine.applied(),
+        &found.recovered.entries,
+    ) {
+        // The WAL counts, because a forced start may have removed the other member just before a crash.
+        owner::check(config, &members)?;
+    }
+    let Some(pending) = file.read()?.bump else { return Ok(found) };
+    if pending.is_due(found.recovered.end(), Index(found.recovered.hard_state.commit)) {
+        bump(config, storage, found, pending.amount)?;
+        found = read_directory(config, storage, None)?;
+    }
+    file.update(|saved| saved.bump = None)?;
+    Ok(found)
+}
+
+fn refused(why: impl std::fmt::Display) -> DirectoryError {
+    DirectoryError::Refused(format!(
+        "cannot raise the revision: {why}. The next start tries again. To go on without it, repeat the recovery \
+         without --force-new-cluster-bump-amount, and restart the clients"
+    ))
+}
+
+fn failed(error: OfflineError) -> DirectoryError {
+    match error {
+        OfflineError::Engine { source, .. } => source.into(),
+        error => refused(with_causes(&error)),
+    }
+}
+
+/// Applies all of `entries` to the engine.
+fn replay(replayer: &mut Replayer, entries: &[raftpb::Entry]) -> Result<(), DirectoryError> {
+    for entry in entries {
+        let applied = replayer.apply(entry, &mut |_, _| Ok(())).map_err(failed)?;
+        applied.map_err(|error| refused(with_causes(&error)))?;
+    }
+    replayer.commit().map_err(failed)
+}
+
+/// Writes the database of the snapshot at `index`. Returns its revision.
+fn write_database(
+    Replayer { engine, machine, .. }: &Replayer,
+    storage: &MemberStorage,
+    index: u64,
+    amount: u64,
+) -> Result<i64, DirectoryError> {
+    let needed = SPACE_FACTOR * engine.engine.size_in_use()?;
+    let dir = storage.snapshots.dir();
+    if let Some(space) = storage.disk.space(dir).filter(|space| space.free < needed) {
+        let (dir, free) = (dir.display(), space.free);
+        return Err(refused(format_args!(
+            "it needs {needed} free bytes in {dir}, which has {free}"
+        )));
+    }
+    let mut batch = Batch::default();
+    let revision =
+        raise_revision(&mut batch, machine.store.now().revision(), amount).map_err(failed)?;
+    batch.put(Table::Meta, CONSISTENT_INDEX, Bytes::copy_from_slice(&index.to_be_bytes()));
+    let rows = batch.ops.into_iter().map(|op| match op {
+        Op::Put { table, key, value } => ((table, key), value),
+        Op::Delete { .. } => unreachable!("a bump only puts rows"),
+    });
+    let view = PatchedView { view: &*engine.engine.view()?, rows: rows.collect() };
+    let mut database = storage.snapshots.receive_db(index)?;
+    let mut out = BufWriter::with_capacity(1 << 20, &mut database);
+    write_tables(&view, ExportTarget::Member, &mut out).map_err(|it| refused(with_causes(&it)))?;
+    out.flush().map_err(refused)?;
+    drop(out);
+    database.finish()?;
+    Ok(revision)
+}
+
+/// Leaves the directory closed, with a snapshot that the next reading installs.
+fn bump(
+    config: &Config,
+    storage: &MemberStorage,
+    found: RecoveredMember,
+    amount: u64,
+) -> Result<(), DirectoryError> {
+    let RecoveredMember { engine, mut log, recovered, mut machine, unfinished, .. } = found;
+    machine.now = storage.now;
+    let (name, dir) = (engine.name(), config.member.data_dir.clone());
+    let replayer =
+        Replayer::new(NamedEngine { engine, name, dir }, machine, unfinished, &mut |_, _| Ok(()));
+    let mut replayer = replayer.map_err(failed)?;
+    replay(&mut replayer, &recovered.entries)?;
+    let (index, term) = (replayer.machine.applied().0 + 1, replayer.machine.term().0);
+    let revision = write_database(&replayer, storage, index, amount)?;
+
+    let mut machine = replayer.machine;
+    if machine.v2.shown().has_begun() {
+        machine.v2.raise_index(amount);
+    }
+    let conf_state = Some(machine.members.conf_state());
+    let metadata = Some(raftpb::SnapshotMetadata { conf_state: conf_state.clone(), index, term });
+    storage
+        .snapshots
+        .save(&raftpb::Snapshot { data: machine.v2.freeze().to_json().into(), metadata })?;
+    log.replace(&walpb::Snapshot { index: Some(index), term: Some(term), conf_state })?;
+    log.close()?;
+    tracing::info!(
+        "old-revision" = machine.store.now().revision(),
+        revision,
+        "snapshot-index" = index,
+        "raised the revision, and marked all below it as compacted"
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use quorate_config::Url;
+    use quorate_core::command::{Command, LoggedCommand};
+    use quorate_core::v2::Timestamp;
+    use quorate_proto::etcdserverpb as pb;
+    use quorate_storage::disk::{Fault, MemDisk, SharedDisk};
+    use quorate_storage::initial_log::{founders, initial_log, own};
+    use quorate_storage::snap_dir::SnapDir;
+    use quorate_storage::wal::WalOptions;
+
+    use super::*;
+    use crate::actors::test_support::put;
+    use crate::assembly::installer;
+
+    const AMOUNT: i64 = 1000;
+
+    fn config(is_forced: bool) -> Config {
+        let mut config = Config::default();
+        (config.member.name, config.member.data_dir) = ("m1".into(), "/data".into());
+        config.storage.engine = engine_built_in::find("memory").unwrap();
+        config.cluster.force_new = is_forced;
+        config.extra_mut().force_new_cluster_bump_amount = AMOUNT as u64;
+        config
+    }
+
+    fn start(
+        disk: &MemDisk,
+        config: &Config,
+        first: Option<&InitialLog>,
+    ) -> Result<RecoveredMember, DirectoryError> {
+        let disk: SharedDisk = Arc::new(disk.clone());
+        let snapshots = SnapDir::open(disk.clone(), &config.member.snap_dir())?;
+        let installer = installer(config, &disk, &snapshots)?;
+        let wal = WalOptions {
+            segment_bytes: 1 << 14,
+            zero_ahead_bytes: 1 << 10,
+            prepare_ahead: false,
+            ..WalOptions::default()
+        };
+        recover_member(
+            config,
+            &MemberStorage { disk, snapshots, installer, wal, now: Timestamp(0) },
+            first,
+        )
+    }
+
+    /// One of three members. Its WAL ends with a put, and a transaction that compares that put's
+    /// revision. Neither is known to be committed.
+    fn survivor() -> MemDisk {
+        let url = |n| vec![Url::parse(&format!("http://10.0.0.{n}:2380")).unwrap()];
+        let members = founders(&(1..=3).map(|n| (format!("m{n}"), url(n))).collect(), "").unwrap();
+        let mut log = initial_log(&members, own(&members, "m1"));
+        let Command::Put(second) = put("b", "2") else { unreachable!() };
+        let compare = pb::Compare {
+            key: "a".into(),
+            target: pb::compare::CompareTarget::Mod.into(),
+            target_union: Some(pb::compare::TargetUnion::ModRevision(2)),
+            ..Default::default()
+        };
+        let success =
+            vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(second)) }];
+        let txn =
+            Command::Txn(pb::TxnRequest { compare: vec![compare], success, failure: Vec::new() });
+        for (index, command) in (4..).zip([put("a", "1"), txn]) {
+            let data = LoggedCommand::new(index, command).encode();
+            log.entries.push(raftpb::Entry { term: 2, index, data, ..Default::default() });
+        }
+        log.hard_state.term = 2;
+        let disk = MemDisk::new();
+        start(&disk, &config(false), Some(&log)).unwrap().log.close().unwrap();
+        disk
+    }
+
+    /// Whether the member is bumped. Otherwise it must not have left its cluster.
+    fn is_bumped(found: &RecoveredMember) -> bool {
+        let RecoveredMember { machine, recovered, .. } = found;
+        if recovered.start.index() == 0 {
+            assert!(recovered.hard_state.commit <= 5, "forced without the bump");
+            return false;
+        }
+        let now = machine.store.now();
+        assert_eq!((now.revision(), now.compact_revision()), (3 + AMOUNT, 3 + AMOUNT));
+        assert_eq!(now.keys_in(&[0], &[0]), 2);
+        assert_eq!(machine.members.conf_state().voters, [found.member_id.0]);
+        assert!(recovered.entries.is_empty() && recovered.start_entry.is_none());
+        true
+    }
+
+    #[test]
+    fn the_amount_alone_does_nothing() {
+        let disk = survivor();
+        assert!(!is_bumped(&start(&disk, &config(false), None).unwrap()));
+        assert!(is_bumped(&start(&disk, &config(true), None).unwrap()));
+        assert!(is_bumped(&start(&disk, &config(false), None).unwrap()));
+    }
+
+    #[test]
+    fn after_a_power_loss_at_any_step_the_member_is_bumped_once_or_not_forced() {
+        let (sound, mut outcomes) = (survivor(), [0, 0]);
+        for step in 0.. {
+            let disk = sound.crash(1);
+            disk.fail_from(disk.changes() + step, Fault::Io);
+            drop(start(&disk, &config(true), None));
+            for seed in 0..8 {
+                let after = disk.crash(seed);
+                let was_bumped = is_bumped(&start(&after, &config(false), None).unwrap());
+                outcomes[usize::from(was_bumped)] += 1;
+                assert!(
+                    is_bumped(&start(&after, &config(!was_bumped), None).unwrap()),
+                    "step {step}"
+                );
+            }
+            if !disk.has_failed() {
+                break;
+            }
+        }
+        assert!(outcomes.iter().all(|count| *count > 40), "{outcomes:?}");
+    }
+}
