@@ -127,13 +127,22 @@ impl ImportArgs {
                 Err(refused("the prefix is empty, so --prune covers all keys of the store".into())
                     .hint("nothing was written; if that is meant, add --max-deletes N"))
             }
-            None if is_unattended && !found.has_end => Err(refused(
-                "the file has no end marker, so it may be cut off".into(),
-            )
-            .hint(
-                "nothing was written; add --max-deletes N, or end the file with the line ... in \
-                     YAML, or {\"end\":true} in JSON Lines",
-            )),
+            // A key with a mistyped prefix would be left out, and the real one deleted.
+            None if is_unattended
+                && plan.summary.delete > 0
+                && let Some((key, line)) = &found.first_outside =>
+            {
+                Err(refused(format!(
+                    "line {line} has a key outside --prefix, \"{}\"",
+                    key.escape_ascii()
+                ))
+                .hint("nothing was written; correct it, or add --max-deletes N"))
+            }
+            None if is_unattended && !found.has_end => {
+                let hint = "nothing was written; add --max-deletes N, or end the file with the line ... \
+                            in YAML, or {\"end\":true} in JSON Lines";
+                Err(refused("the file has no end marker, so it may be cut off".into()).hint(hint))
+            }
             _ => Ok(()),
         }
     }

@@ -21,6 +21,8 @@ pub struct Imported {
     pub keys: u64,
     /// Further keys, which lack [`ImportRequest::prefix`].
     pub outside: u64,
+    /// The first of them, with its line.
+    pub first_outside: Option<(Bytes, u64)>,
     /// Whether etcdctl has left out keys because of its `--limit`.
     pub is_limited: bool,
     /// Whether the user who exported it could read only a part of the prefix.
@@ -107,6 +109,7 @@ impl Checker<'_> {
         found.has_end = false;
         if self.request.prefix.as_ref().is_some_and(|prefix| !pair.key.starts_with(prefix)) {
             found.outside += 1;
+            found.first_outside.get_or_insert((pair.key, line));
             return Ok(None);
         }
         let all_did = found.keys == 0 || found.looks_encoded;

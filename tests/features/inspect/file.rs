@@ -92,6 +92,8 @@ fn a_prefix_becomes_equal_to_a_file_within_the_guards() {
             assert!(
                 prune("-y --prefix=", r#"{"a/kept":"no"}"#, 3).1.contains("the prefix is empty")
             );
+            let mistyped = "a/kept: no\nA/old: no\n...\n";
+            assert!(prune("-y --prefix a/", mistyped, 3).1.contains("line 2 has a key outside"));
             assert_eq!(user.dump().await, before);
 
             prune("-y --prefix a/ --max-deletes 1", file, 0);

@@ -46,7 +46,8 @@ pub(super) fn step(call: &Call) -> &'static str {
             Name::Log(LogName { level: 1, .. }) => "fault: killed at a merge",
             Name::Log(_) => "fault: killed at a second merge",
             Name::Part { .. } => "fault: killed at a part",
-            Name::Check(_) | Name::Clock(_) => "fault: killed at a record",
+            Name::Check(_) => "fault: killed at the record of a check",
+            Name::Clock(_) => "fault: killed at the record of the clock",
             Name::Snapshot(_) => "fault: killed at a manifest",
         },
         Call::Delete(names) => match names.last().map(|name| parse(name).1) {

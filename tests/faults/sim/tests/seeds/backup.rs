@@ -4,7 +4,7 @@ use quorate_sim::backup::script::{self, AT_A_READ, Kill, REQUEST};
 
 use super::{live_all, number};
 
-const STEPS: [&str; 10] = [
+const STEPS: [&str; 11] = [
     "a deletion of segments",
     "a manifest",
     "a merge",
@@ -15,6 +15,7 @@ const STEPS: [&str; 10] = [
     "the expiry of a snapshot",
     "the expiry of parts",
     "the record of a check",
+    "the record of the clock",
 ];
 
 /// A life for each request to the store. A request that writes has two: it takes effect in one.
