@@ -21,6 +21,7 @@ pub mod event;
 pub mod header;
 pub mod integrity;
 pub mod lease;
+pub mod limits;
 pub mod meta;
 pub mod mvcc;
 pub mod policy;

@@ -1,0 +1,269 @@
+//! Counts the current keys and bytes of each storage limit, in slices.
+//!
+//! The key index holds no sizes, and the applier must not read old values for this. So the ledger
+//! scans each prefix once, and then follows the MVCC history. It looks the old size of a changed key
+//! up in the store, so it needs no memory for each key.
+//!
+//! **Invariant**: a tally has the exact sums of the keys below its cursor, after all changes below
+//! `next`. So the sums are lower bounds during a scan, and a refusal by them is always right.
+
+use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use prost::encoding::{WireType, decode_key, decode_varint};
+
+use super::{Measure, NAMES_MAX, Scope};
+use crate::admission::Cost;
+use crate::mvcc::{ReadError, Snapshot, ValueReader};
+use crate::types::Revision;
+
+/// The changes in one slice of history. Their values are not copied.
+const FOLLOW_SLICE: Cost = Cost { keys: 4096, bytes: 16 << 20 };
+/// The fields of `mvccpb.KeyValue`.
+const KEY_FIELD: u32 = 1;
+const VALUE_FIELD: u32 = 5;
+
+/// The key of an encoded `KeyValue`, and the bytes of key and value. Decoding would copy both.
+fn measured(mut stored: &[u8]) -> Option<(&[u8], u64)> {
+    let (mut key, mut bytes) = (&[][..], 0);
+    while !stored.is_empty() {
+        let (field, wire_type) = decode_key(&mut stored).ok()?;
+        let number = decode_varint(&mut stored).ok()?;
+        if wire_type == WireType::LengthDelimited {
+            let content = stored.split_off(..usize::try_from(number).ok()?)?;
+            key = if field == KEY_FIELD { content } else { key };
+            bytes += if matches!(field, KEY_FIELD | VALUE_FIELD) { number } else { 0 };
+        }
+    }
+    Some((key, bytes))
+}
+
+fn bytes_at(store: &Snapshot, values: &ValueReader<'_>, at: Revision) -> Result<u64, ReadError> {
+    let stored = store.value(values, at)?;
+    measured(&stored.0).map(|(_, bytes)| bytes).ok_or(ReadError::Damaged(at))
+}
+
+/// The bytes of `key` and its value at main revision `at`. `None` if it did not exist.
+pub fn stored_bytes(
+    store: &Snapshot,
+    values: &ValueReader<'_>,
+    key: &[u8],
+    at: i64,
+) -> Result<Option<u64>, ReadError> {
+    store.find(key, at).map(|found| bytes_at(store, values, found.modified)).transpose()
+}
+
+/// The sums of one scope. A clone shares its memory.
+#[derive(Clone, Debug)]
+pub struct Tally {
+    scope: Arc<Scope>,
+    sums: OrdMap<Arc<[u8]>, u64>,
+    /// The sum of the names for which there was no room. While it is not 0, no name is added,
+    /// because its earlier keys could be in here.
+    uncounted: u64,
+    /// The first key that is not scanned yet. `None` after the scan.
+    cursor: Option<Arc<[u8]>>,
+}
+
+impl Tally {
+    /// A tally that has counted nothing yet.
+    pub fn new(scope: Arc<Scope>) -> Self {
+        let cursor = Some(scope.prefix[..].into());
+        Tally { scope, sums: OrdMap::new(), uncounted: 0, cursor }
+    }
+
+    pub fn scope(&self) -> &Arc<Scope> {
+        &self.scope
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.cursor.is_none()
+    }
+
+    /// Whether it takes no further name.
+    pub fn is_full(&self) -> bool {
+        self.uncounted > 0 || self.sums.len() >= NAMES_MAX
+    }
+
+    /// Whether `name` has its own sum, or can get one.
+    pub fn counts(&self, name: &[u8]) -> bool {
+        !self.is_full() || self.sums.contains_key(name)
+    }
+
+    pub fn used(&self, name: &[u8]) -> u64 {
+        self.sums.get(name).copied().unwrap_or(0)
+    }
+
+    pub fn sums(&self) -> impl Iterator<Item = (&[u8], u64)> {
+        self.sums.iter().map(|(name, sum)| (&**name, *sum))
+    }
+
+    fn change(&mut self, name: &[u8], old: u64, new: u64) {
+        if old == new {
+            return;
+        }
+        let is_full = self.is_full();
+        match self.sums.get_mut(name) {
+            Some(sum) if *sum + new > old => *sum = *sum + new - old,
+            Some(_) => drop(self.sums.remove(name)),
+            None if is_full => self.uncounted = (self.uncounted + new).saturating_sub(old),
+            None => drop(self.sums.insert(name.into(), new)),
+        }
+    }
+
+    fn scanned_name<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
+        self.scope.name_of(key).filter(|_| self.cursor.as_deref().is_none_or(|cursor| key < cursor))
+    }
+
+    fn scan(&mut self, store: &Snapshot, values: &ValueReader<'_>) -> Result<(), ReadError> {
+        let Some(from) = self.cursor.clone() else { return Ok(()) };
+        let scope = self.scope.clone();
+        // A prefix is UTF-8, so its last byte has a successor.
+        let end = scope.prefix.split_last().map(|(last, rest)| [rest, &[last + 1]].concat());
+        let (mut read, mut stopped_at, mut failure) = (0, None, None);
+        let (from, keys) = (Bound::Included(&*from), Cost::SLICE.keys as usize);
+        let scan =
+            store.index().visit_live(from, end.as_deref(), store.revision(), keys, |key, found| {
+                if read >= Cost::SLICE.bytes {
+                    stopped_at = Some(key.to_vec());
+                    return false;
+                }
+                let Some(name) = scope.name_of(key) else { return true };
+                let amount = match scope.measure {
+                    Measure::Bytes => bytes_at(store, values, found.modified),
+                    _ => Ok(1),
+                };
+                match amount {
+                    Ok(amount) => {
+                        read += amount;
+                        self.change(name, 0, amount);
+                    }
+                    Err(error) => failure = Some(error),
+                }
+                failure.is_none()
+            });
+        self.cursor = stopped_at.or(scan.resume).map(Arc::from);
+        failure.map_or(Ok(()), Err)
+    }
+}
+
+/// The tallies of all storage limits.
+#[derive(Clone, Default, Debug)]
+pub struct Ledger {
+    /// The first change that is not counted yet.
+    next: Revision,
+    tallies: Vec<Tally>,
+}
+
+impl Ledger {
+    /// The main revision up to which all changes are counted. The history from it on has to stay.
+    pub fn revision(&self) -> i64 {
+        self.next.main - 1
+    }
+
+    pub fn tally(&self, scope: &Scope) -> Option<&Tally> {
+        self.tallies.iter().find(|tally| *tally.scope == *scope)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.tallies.is_empty()
+    }
+
+    /// Whether [`Ledger::step`] has nothing to do while the store is at `revision`.
+    pub fn is_current(&self, revision: i64) -> bool {
+        self.revision() >= revision && self.tallies.iter().all(Tally::is_complete)
+    }
+
+    /// Counts these scopes from now on. Those that were counted before keep their sums.
+    pub fn set_scopes(&mut self, scopes: impl Iterator<Item = Arc<Scope>>) {
+        let before = Ledger { tallies: std::mem::take(&mut self.tallies), next: self.next };
+        for scope in scopes {
+            if self.tally(&scope).is_none() {
+                self.tallies
+                    .push(before.tally(&scope).cloned().unwrap_or_else(|| Tally::new(scope)));
+            }
+        }
+    }
+
+    /// Forgets all sums, and begins again with a store that is at `revision`.
+    pub fn restart(&mut self, revision: i64) {
+        self.next = Revision::main(revision + 1);
+        self.tallies.iter_mut().for_each(|tally| *tally = Tally::new(tally.scope.clone()));
+    }
+
+    /// Counts a slice of the history, and then, if that has reached `store`, a slice of a scan.
+    ///
+    /// # Errors
+    /// If the store cannot be read. The ledger then needs a [`Ledger::restart`].
+    pub fn step(&mut self, store: &Snapshot, values: &ValueReader<'_>) -> Result<(), ReadError> {
+        if self.revision() < store.revision() {
+            self.follow(store, values)?;
+        }
+        if self.revision() != store.revision() {
+            return Ok(());
+        }
+        for tally in &mut self.tallies {
+            if tally.uncounted > 0 && tally.sums.len() < NAMES_MAX * 9 / 10 {
+                *tally = Tally::new(tally.scope.clone());
+            }
+        }
+        // Keys come first, because they are counted without reading values.
+        let unfinished = self.tallies.iter_mut().filter(|tally| !tally.is_complete());
+        let next = unfinished.min_by_key(|tally| tally.scope.measure != Measure::Keys);
+        next.map_or(Ok(()), |tally| tally.scan(store, values))
+    }
+
+    fn follow(&mut self, store: &Snapshot, values: &ValueReader<'_>) -> Result<(), ReadError> {
+        let (mut changes, mut cost, mut damaged) = (Vec::new(), Cost::default(), None);
+        let mut next = Revision::main(store.revision() + 1);
+        let mut visit = |revision, is_tombstone: bool, stored: &[u8]| {
+            if cost.exceeds(FOLLOW_SLICE) {
+                next = revision;
+                return ControlFlow::Break(());
+            }
+            cost += Cost { keys: 1, bytes: stored.len() as u64 };
+            let Some((key, bytes)) = measured(stored) else {
+                damaged = Some(revision);
+                return ControlFlow::Break(());
+            };
+            if self.tallies.iter().any(|tally| tally.scanned_name(key).is_some()) {
+                changes.push((revision, key.to_vec(), (!is_tombstone).then_some(bytes)));
+            }
+            ControlFlow::Continue(())
+        };
+        store.changes_from(values.view()?, self.next, store.revision(), &mut visit)?;
+        if let Some(revision) = damaged {
+            return Err(ReadError::Damaged(revision));
+        }
+        for (revision, key, bytes) in changes {
+            // A transaction can change a key twice. Only its last change counts.
+            if store.last_change(&key, revision.main).is_some_and(|(last, _)| last == revision) {
+                self.count(store, values, &key, revision.main, bytes)?;
+            }
+        }
+        self.next = next;
+        Ok(())
+    }
+
+    /// Counts that `key` has `new` bytes from revision `main` on.
+    fn count(
+        &mut self,
+        store: &Snapshot,
+        values: &ValueReader<'_>,
+        key: &[u8],
+        main: i64,
+        new: Option<u64>,
+    ) -> Result<(), ReadError> {
+        let previous = store.find(key, main - 1);
+        for tally in &mut self.tallies {
+            let Some(name) = tally.scanned_name(key) else { continue };
+            let old = match (&previous, tally.scope.measure) {
+                (Some(found), Measure::Bytes) => bytes_at(store, values, found.modified)?,
+                (found, _) => found.is_some().into(),
+            };
+            tally.change(name, old, tally.scope.amount(new));
+        }
+        Ok(())
+    }
+}

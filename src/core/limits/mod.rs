@@ -1,0 +1,44 @@
+//! Limits by prefix, user and address (docs/limits.md).
+//!
+//! A [`Rule`] selects requests, and bounds some [`Measure`]s of them. With [`Each`], it counts every
+//! directory, user or address under its own *name*. A rule has at most [`NAMES_MAX`] names.
+//!
+//! - `rule.rs` and `amount.rs` read rules as people write them.
+//! - `demand.rs` says what a request asks of a rule.
+//! - `rates.rs` has the token buckets.
+//! - `ledger.rs` counts stored keys and bytes, and `storage.rs` judges a write by these counts.
+//!
+//! Every verdict comes before the proposal, so members with different rules apply the same log.
+
+mod amount;
+mod demand;
+mod ledger;
+mod rates;
+mod refusal;
+mod rule;
+mod storage;
+#[cfg(test)]
+mod tests;
+
+pub use demand::{Action, Charge, Client, Operation, Operations, is_exempt, operations_of_txn};
+pub use ledger::{Ledger, Tally, stored_bytes};
+pub use rates::{Buckets, WAIT_MAX};
+pub use refusal::{Excess, Refusal};
+pub use rule::{Each, Measure, Rule, RuleError, digest};
+pub use storage::{Growth, Put, Reservations, Scope};
+
+/// The most rules in a file, and the most temporary rules.
+pub const RULES_MAX: usize = 100;
+/// The most directories, users or addresses that one rule counts at a time.
+pub const NAMES_MAX: usize = 10_000;
+/// The bytes of a user or a directory that tell it from others, without the rule's prefix.
+pub const NAME_BYTES_MAX: usize = 256;
+/// The longest life of a temporary rule.
+pub const DURATION_MAX: std::time::Duration = std::time::Duration::from_hours(30 * 24);
+/// From this share of a limit on, it needs attention.
+pub const NEARLY_FULL: f64 = 0.85;
+
+/// The share of `max` that `used` is. Any use of a limit of 0 fills it.
+pub fn share(used: f64, max: f64) -> f64 {
+    if max > 0.0 { used / max } else { f64::from(used > 0.0) }
+}

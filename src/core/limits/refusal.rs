@@ -1,0 +1,59 @@
+//! Why a rule refuses a request, in the words that the client gets.
+
+use std::fmt;
+
+use super::{Each, Measure, NAMES_MAX, Rule};
+
+/// The bound that a request would pass.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Excess {
+    Blocked,
+    Over(Measure),
+    /// The request needs a new name, and the rule has [`NAMES_MAX`].
+    TooManyNames,
+}
+
+/// A refusal, with all that its text needs.
+#[derive(Clone, Copy, Debug)]
+pub struct Refusal<'a> {
+    pub rule: &'a Rule,
+    /// The directory, user or address.
+    pub name: &'a [u8],
+    pub excess: Excess,
+}
+
+impl fmt::Display for Refusal<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Refusal { rule, name, excess } = self;
+        let name = name.escape_ascii();
+        write!(f, "refused by limit {}: ", rule.name)?;
+        let measure = match excess {
+            Excess::Over(measure) => *measure,
+            Excess::Blocked => {
+                let blocked = if rule.is_per_client() { "client" } else { "prefix" };
+                return write!(f, "this {blocked} is blocked; ask the cluster's operator");
+            }
+            Excess::TooManyNames => {
+                return write!(
+                    f,
+                    "it already counts {NAMES_MAX} names, and cannot add \"{name}\"; ask the \
+                     cluster's operator"
+                );
+            }
+        };
+        match (rule.each, &rule.prefix) {
+            (Some(Each::User), _) => write!(f, "user \"{name}\"")?,
+            (Some(Each::Address), _) => write!(f, "address \"{name}\"")?,
+            (_, Some(_)) => write!(f, "prefix \"{name}\"")?,
+            (_, None) if rule.is_per_client() => write!(f, "this client")?,
+            (_, None) => write!(f, "this member")?,
+        }
+        let advice = match measure {
+            Measure::Bytes | Measure::Keys => "delete keys there",
+            Measure::Watches => "cancel watches",
+            _ => "slow down",
+        };
+        let (key, max) = (measure.key(), rule.setting(measure.key()).unwrap_or_default());
+        write!(f, " would exceed {key} of {max}; {advice}, or have the limit raised")
+    }
+}
