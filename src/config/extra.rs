@@ -1,5 +1,6 @@
 //! The home of new settings.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::Audit;
@@ -28,6 +29,10 @@ pub struct Extra {
     pub force_new_cluster_bump_amount: u64,
     /// Whether the cluster version stays as it is, so that etcd can take the data back.
     pub hold_cluster_version: bool,
+    /// The file with the limits by prefix, user and address. Empty for none.
+    pub limits_file: PathBuf,
+    /// Whether a watch needs its user's permission for as long as it lasts.
+    pub recheck_watches: bool,
     /// Log lines for which [`Notice`](crate::Notice) has no variant.
     #[doc(hidden)]
     pub warnings: Vec<String>,
@@ -75,6 +80,8 @@ impl Default for Extra {
             backup_check_bytes: 4 << 30,
             force_new_cluster_bump_amount: 0,
             hold_cluster_version: false,
+            limits_file: PathBuf::new(),
+            recheck_watches: true,
             warnings: Vec::new(),
             audit: Audit::default(),
             wal_direct_io: true,

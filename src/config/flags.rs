@@ -361,6 +361,8 @@ pub const FLAGS: &[Flag] = &[
     flag("backup-check-interval", Group::Own, Key::Same, |c| Slot::Text(&mut c.extra_mut().backup_check_interval_text), "Time between two checks that the backup has all that a restore of the newest state reads, from 100ms to 1h."),
     flag("backup-check-bytes", Group::Own, Key::Same, |c| Slot::Uint(&mut c.extra_mut().backup_check_bytes), "Bytes a day that the checks download to verify the backup's checksums in rotation; 0 checks only names, sizes and the chain."),
     flag("allow-new-cluster", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().allow_new_cluster), "Let a member without a WAL found a cluster; false makes it act as with --initial-cluster-state=existing, whatever that flag says."),
+    flag("limits-file", Group::Own, Key::Same, |c| Slot::Path(&mut c.extra_mut().limits_file), "YAML file with limits on the storage, rates and watches of prefixes, users and addresses. It is read again when it changes. Empty: no limits."),
+    flag("recheck-watches", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().recheck_watches), "Send a watch no events once its user may no longer read its keys, and cancel it after 30s; false checks only new watches, as etcd does."),
 ];
 
 #[cfg(test)]

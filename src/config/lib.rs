@@ -23,6 +23,8 @@ pub mod flags;
 pub mod gates;
 pub mod help;
 mod hold;
+#[doc(hidden)]
+pub mod limits;
 pub mod load;
 pub mod notice;
 pub mod number;

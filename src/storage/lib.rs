@@ -15,6 +15,7 @@ pub mod export;
 pub mod index_file;
 pub mod initial_log;
 pub mod install;
+pub mod limits_file;
 pub mod lineage_file;
 pub mod lock;
 pub mod offline;

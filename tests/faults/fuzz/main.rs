@@ -60,6 +60,7 @@ targets! {
     http2 1000,
     install 1000,
     json 1000,
+    limits_file 1000,
     lmdb_head 1000,
     metrics_page 1000,
     peer_response 1000,

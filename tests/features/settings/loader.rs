@@ -296,6 +296,20 @@ fn direct_io_is_switched_off_by_flag_variable_or_key() {
 }
 
 #[test]
+fn limits_and_the_check_of_watches_are_set_by_flag_variable_or_key() {
+    let of = |config: Config| (config.extra().limits_file.clone(), config.extra().recheck_watches);
+    assert_eq!(of(flags(&[])), ("".into(), true));
+    let variables = [("QUORATE_LIMITS_FILE", "/l.yml"), ("QUORATE_RECHECK_WATCHES", "false")];
+    for config in [
+        flags(&["--limits-file=/l.yml", "--recheck-watches=false"]),
+        served(load(&[], &variables)).0,
+        served(file("quorate: {limits-file: /l.yml, recheck-watches: false}")).0,
+    ] {
+        assert_eq!(of(config), ("/l.yml".into(), false));
+    }
+}
+
+#[test]
 fn a_retention_that_may_mean_months_expires_nothing() {
     for (text, minutes) in
         [("6M", None), ("1y6m", None), ("6m", Some(6)), ("4w", Some(40_320)), ("1y", Some(525_600))]
@@ -542,7 +556,7 @@ fn a_file_with_wrong_values_is_refused_by_key() {
              leader-priority, apply-ahead-bytes, disk-reserve-bytes, auto-defrag, hold-cluster-version, backup-to, backup-interval, \
              backup-retention, backup-public-key, backup-backlog-bytes, memory-budget-bytes, auto-repair-empty, \
              auto-repair-unmounted, backup-allow-unencrypted, backup-check-interval, backup-check-bytes, \
-             allow-new-cluster)",
+             allow-new-cluster, limits-file, recheck-watches)",
         ),
         ("engine: redb\nquorate: {engine: redb}", "engine is set twice"),
         (
@@ -957,6 +971,10 @@ fn the_samples_hold() {
     let mut names = Vec::new();
     for entry in fs::read_dir(&directory).unwrap() {
         let path = entry.unwrap().path();
+        // These are limits files, which tests/features/limits reads.
+        if path.ends_with("limits") {
+            continue;
+        }
         let (_, notices) = served(load(&["--config-file", path.to_str().unwrap()], &[]));
         let unknown = notices.iter().find(|n| matches!(n, Notice::KeyUnknown { .. }));
         assert_eq!(unknown, None, "{}", path.display());

@@ -10,6 +10,7 @@ use nix::fcntl::{FcntlArg, fcntl};
 
 use crate::FileError;
 use crate::disk::OsDisk;
+use crate::limits_file::TEMPORARY_LIMITS;
 use crate::lineage_file::LINEAGE;
 use crate::lock::LockError;
 use crate::times_file::REVISION_TIMES;
@@ -120,7 +121,8 @@ impl Source {
         // A member makes the other files anew: unfinished segments and databases.
         tree.add(&self.wal, &to.join("wal"), Some(&wal::is_part))?;
         // What is known about the WAL holds for its copy too.
-        let of_member = ["snap.copy", LINEAGE, WITNESSED, REVISION_TIMES, "damaged.wal"];
+        let of_member =
+            ["snap.copy", LINEAGE, WITNESSED, REVISION_TIMES, TEMPORARY_LIMITS, "damaged.wal"];
         tree.add(&self.dir.join("member"), to, Some(&|name| of_member.contains(&name)))?;
         let of_snap = |name: &str| {
             let is_kept = [".snap", ".snap.db", ".broken"].iter().any(|end| name.ends_with(end));

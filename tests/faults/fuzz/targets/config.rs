@@ -11,6 +11,7 @@ use quorate_config::{
     Asked, AuthToken, CompactionMode, Config, Retention, Surroundings, Url, duration,
 };
 use quorate_core::cluster::membership::Version;
+use quorate_core::limits::Rule;
 use quorate_core::snap::{SnapName, db_name, parse_db_name};
 use quorate_core::wal::SegmentName;
 use tempfile::TempDir;
@@ -28,6 +29,17 @@ pub fn config_file(data: &[u8]) {
         fs::write(&path, data).unwrap();
         let path = path.to_str().expect("a path of our own").to_owned();
         bounded(data, 4096, || load(&["--config-file".to_owned(), path]));
+    });
+}
+
+/// A limits file. Each rule has to come back from its settings, as it does in a message and after a restart.
+pub fn limits_file(data: &[u8]) {
+    const QUOTA: Option<u64> = Some(2 << 30);
+    bounded(data, 4096, || {
+        for rule in quorate_config::limits::parse(data, QUOTA).unwrap_or_default() {
+            assert!(rule.limits().all(|(_, max)| max.is_finite() && max >= 0.0));
+            assert_eq!(Rule::parse(rule.settings(), QUOTA).as_ref(), Ok(&rule));
+        }
     });
 }
 

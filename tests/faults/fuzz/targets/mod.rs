@@ -33,7 +33,7 @@ pub use backup::{backup_frames, backup_time};
 pub use bbolt::{bbolt, bbolt_checksums, bbolt_engine, install};
 pub use certificate::certificate;
 pub use chain::chain;
-pub use config::{config_file, config_words};
+pub use config::{config_file, config_words, limits_file};
 pub use dns::dns_config;
 pub use grpc::{grpc_frames, grpc_response, grpc_timeout};
 pub use http::http2;
