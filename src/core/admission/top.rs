@@ -20,7 +20,7 @@ const WAYS: usize = 16;
 const INTERVAL_SECONDS: u64 = 30;
 /// Even an empty request takes about as much CPU as sending this many bytes. Without this, a flood
 /// of gets would not show.
-const REQUEST_WEIGHT: u64 = 4 << 10;
+pub const REQUEST_WEIGHT: u64 = 4 << 10;
 /// Longer names are truncated.
 const NAME_MAX: usize = 64;
 /// Path segments of a prefix. Two name a resource of Kubernetes, and all pages of a list have the same two.
@@ -93,6 +93,7 @@ pub struct Usage {
     pub bytes: u64,
     /// The sum of [`Cost::weight`], plus a fixed weight for each request.
     pub weight: u64,
+    pub lease_grants: u64,
 }
 
 impl Usage {
@@ -104,7 +105,7 @@ impl Usage {
 
     /// Work for a request that is counted already: its reply, or a message of its stream.
     pub fn more(cost: Cost) -> Self {
-        Usage { requests: 0, keys: cost.keys, bytes: cost.bytes, weight: cost.weight() }
+        Usage { keys: cost.keys, bytes: cost.bytes, weight: cost.weight(), ..Usage::default() }
     }
 }
 
@@ -114,6 +115,7 @@ impl AddAssign for Usage {
         self.keys += other.keys;
         self.bytes += other.bytes;
         self.weight += other.weight;
+        self.lease_grants += other.lease_grants;
     }
 }
 

@@ -57,10 +57,11 @@ impl Hub {
     /// The streams that need history below `revision`. This visits all watchers, unless all are synced.
     pub fn lagging_below(&self, revision: i64) -> BTreeMap<StreamId, Lag> {
         let mut lagging = BTreeMap::new();
-        if self.stats().slow_watchers == 0 {
+        if self.stats().slow_watchers == 0 && self.paused == 0 {
             return lagging;
         }
-        for watcher in self.watchers.iter().flatten().filter(|it| it.state != State::Synced) {
+        let lags = |state| !matches!(state, State::Synced | State::Paused { keeps_history: false });
+        for watcher in self.watchers.iter().flatten().filter(|it| lags(it.state)) {
             let needed = watcher.next - i64::from(watcher.prev_kv);
             if needed < revision {
                 let waits_for_client = !self.has_capacity(watcher.stream);

@@ -3,7 +3,8 @@
 //! **Guarantee.** A watcher is sent every change of its keys from its first revision on: in order of revision, each
 //! once, none left out. All changes of a revision are in the same response, or in fragments of it that follow one
 //! another. A progress notice of revision R comes after every change up to R. A watch ends with a cancel, and no change
-//! follows the cancel. It is cancelled on request, or because the history that it still needed was compacted.
+//! follows the cancel. It is cancelled on request, because the history that it still needed was compacted, or after a
+//! pause (`pause.rs`).
 //!
 //! A synced watcher gets a response for each revision, as from etcd. Programs rely on that: some read only the first
 //! event of a response, and some take the revision in its header for that of the event. But a response costs more than
@@ -33,6 +34,7 @@
 mod catch_up;
 mod encoder;
 mod index;
+mod pause;
 mod progress;
 mod publish;
 mod requests;
@@ -162,6 +164,8 @@ pub struct Hub {
     starved: BTreeSet<StreamId>,
     /// The number of watchers in scans.
     reading: usize,
+    /// The number of paused watchers.
+    paused: usize,
     /// The scan that the next scan waits for.
     scanning: Option<u64>,
     tail: Tail,
@@ -237,6 +241,10 @@ enum State {
     Reading(u64),
     /// The watcher is in its stream's `blocked`, under this turn.
     Blocked(u64),
+    /// The watcher is in no table, and is sent nothing.
+    Paused {
+        keeps_history: bool,
+    },
 }
 
 /// The kinds of changes that a watcher wants.
@@ -277,6 +285,7 @@ impl Hub {
             blocked: BTreeSet::new(),
             starved: BTreeSet::new(),
             reading: 0,
+            paused: 0,
             scanning: None,
             tail: Tail::after(revision),
             spare: usize::MAX,
@@ -345,18 +354,11 @@ impl Hub {
     fn remove(&mut self, stream: StreamId, id: i64) -> bool {
         let Some(from) = self.streams.get_mut(&stream) else { return false };
         let Some(slot) = from.watchers.remove(&id) else { return false };
+        self.unlist(slot);
         let watcher = self.watchers[slot as usize].take().expect("a stream's slot is in use");
         self.free.push(slot);
-        match watcher.state {
-            State::Synced => self.synced.remove(&watcher.keys, (watcher.stream, slot)),
-            State::Ready => drop(self.ready.remove(&(watcher.next, slot))),
-            State::Reading(_) => self.reading -= 1,
-            State::Blocked(turn) => {
-                from.blocked.remove(&(turn, slot));
-                self.blocked.remove(&(watcher.next, slot));
-            }
-        }
         if watcher.progress_notify {
+            let from = self.streams.get_mut(&stream).expect("just seen");
             from.notified -= 1;
             if from.notified == 0
                 && let Some(at) = from.timer.take()
@@ -365,6 +367,22 @@ impl Hub {
             }
         }
         true
+    }
+
+    /// Takes a watcher out of the table of its state. The caller gives it another state, or drops it.
+    fn unlist(&mut self, slot: Slot) {
+        let watcher = self.watchers[slot as usize].as_ref().expect("a listed slot is in use");
+        match watcher.state {
+            State::Synced => self.synced.remove(&watcher.keys, (watcher.stream, slot)),
+            State::Ready => drop(self.ready.remove(&(watcher.next, slot))),
+            State::Reading(_) => self.reading -= 1,
+            State::Blocked(turn) => {
+                let from = self.streams.get_mut(&watcher.stream).expect("its stream is open");
+                from.blocked.remove(&(turn, slot));
+                self.blocked.remove(&(watcher.next, slot));
+            }
+            State::Paused { .. } => self.paused -= 1,
+        }
     }
 
     fn response_bytes(&self) -> usize {

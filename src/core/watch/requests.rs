@@ -19,6 +19,7 @@ const REASON_DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the Watc
 impl Hub {
     /// A request of a stream. `permission` is the decision of access control on a create request, for the key and range
     /// end **as sent**. A request without content is ignored, and so is a request for a closed stream.
+    /// Returns the ID of the watcher that the request has created, if it has.
     pub fn request(
         &mut self,
         stream: StreamId,
@@ -26,13 +27,13 @@ impl Hub {
         permission: Result<(), CancelReason>,
         history: &dyn History,
         now: Uptime,
-    ) {
+    ) -> Option<i64> {
         if !self.streams.contains_key(&stream) {
-            return;
+            return None;
         }
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
-                self.create(stream, create, permission, history, now);
+                return self.create(stream, create, permission, history, now);
             }
             Some(RequestUnion::CancelRequest(cancel)) => {
                 self.cancel(stream, cancel.watch_id, history);
@@ -40,6 +41,7 @@ impl Hub {
             Some(RequestUnion::ProgressRequest(_)) => self.requested_progress(stream),
             None => {}
         }
+        None
     }
 
     fn cancel(&mut self, stream: StreamId, watch_id: i64, history: &dyn History) {
@@ -69,7 +71,7 @@ impl Hub {
         permission: Result<(), CancelReason>,
         history: &dyn History,
         now: Uptime,
-    ) {
+    ) -> Option<i64> {
         let current = self.current(history);
         let (start, chosen) = (create.start_revision, create.watch_id);
         let keys = keys(create.key, create.range_end);
@@ -82,7 +84,8 @@ impl Hub {
                 cancel_reason,
                 ..Default::default()
             };
-            return self.push(stream, response);
+            self.push(stream, response);
+            return None;
         }
         let id = self.new_id(stream, chosen);
         let response = WatchResponse {
@@ -95,7 +98,8 @@ impl Hub {
 
         let compacted = history.compact_revision();
         if 0 < start && start < compacted {
-            return self.cancel_compacted(stream, id, compacted);
+            self.cancel_compacted(stream, id, compacted);
+            return None;
         }
         let filtered = |filter: FilterType| create.filters.contains(&(filter as i32));
         let synced = start == 0 || start > current;
@@ -119,6 +123,7 @@ impl Hub {
         if create.progress_notify {
             self.start_notices(stream, now);
         }
+        Some(id)
     }
 
     /// Why a stream gets no watcher of `keys` from revision `start` on, with the ID that the client has chosen.

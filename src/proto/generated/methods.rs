@@ -14,6 +14,7 @@ services! {
     Inspect = "quoratepb.Inspect",
     Times = "quoratepb.Times",
     Monitor = "quoratepb.Monitor",
+    Limits = "quoratepb.Limits",
 }
 
 methods! {
@@ -76,6 +77,10 @@ methods! {
     Versions "/quoratepb.Inspect/Versions" [] Info { service: Service::Inspect, name: "Versions", call_type: CallType::Unary, read_only: true, idempotent: false, sensitive: false, waits: false };
     RevisionTimes "/quoratepb.Times/RevisionTimes" [] Info { service: Service::Times, name: "RevisionTimes", call_type: CallType::Unary, read_only: true, idempotent: false, sensitive: false, waits: false };
     Metrics "/quoratepb.Monitor/Metrics" [] Info { service: Service::Monitor, name: "Metrics", call_type: CallType::Unary, read_only: true, idempotent: false, sensitive: false, waits: false };
+    ListLimits "/quoratepb.Limits/ListLimits" [] Info { service: Service::Limits, name: "ListLimits", call_type: CallType::Unary, read_only: true, idempotent: false, sensitive: false, waits: false };
+    TryLimits "/quoratepb.Limits/TryLimits" [] Info { service: Service::Limits, name: "TryLimits", call_type: CallType::Unary, read_only: true, idempotent: false, sensitive: false, waits: true };
+    AddLimit "/quoratepb.Limits/AddLimit" [] Info { service: Service::Limits, name: "AddLimit", call_type: CallType::Unary, read_only: false, idempotent: true, sensitive: false, waits: false };
+    RemoveLimit "/quoratepb.Limits/RemoveLimit" [] Info { service: Service::Limits, name: "RemoveLimit", call_type: CallType::Unary, read_only: false, idempotent: true, sensitive: false, waits: false };
 }
 
 #[doc(hidden)]
@@ -142,6 +147,10 @@ macro_rules! with_methods {
             Versions Unary inspect $crate::quoratepb::inspect_server::Inspect::versions, VERSIONS($crate::quoratepb::VersionsRequest, $crate::quoratepb::VersionsResponse);
             RevisionTimes Unary times $crate::quoratepb::times_server::Times::revision_times, REVISION_TIMES($crate::quoratepb::RevisionTimesRequest, $crate::quoratepb::RevisionTimesResponse);
             Metrics Unary monitor $crate::quoratepb::monitor_server::Monitor::metrics, METRICS($crate::quoratepb::MetricsRequest, $crate::quoratepb::MetricsResponse);
+            ListLimits Unary limits $crate::quoratepb::limits_server::Limits::list_limits, LIST_LIMITS($crate::quoratepb::ListLimitsRequest, $crate::quoratepb::LimitsResponse);
+            TryLimits Unary limits $crate::quoratepb::limits_server::Limits::try_limits, TRY_LIMITS($crate::quoratepb::TryLimitsRequest, $crate::quoratepb::LimitsResponse);
+            AddLimit Unary limits $crate::quoratepb::limits_server::Limits::add_limit, ADD_LIMIT($crate::quoratepb::AddLimitRequest, $crate::quoratepb::ChangeLimitResponse);
+            RemoveLimit Unary limits $crate::quoratepb::limits_server::Limits::remove_limit, REMOVE_LIMIT($crate::quoratepb::RemoveLimitRequest, $crate::quoratepb::ChangeLimitResponse);
         }
     };
 }

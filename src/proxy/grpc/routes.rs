@@ -83,6 +83,7 @@ fn is_namespaced(service: Service) -> bool {
         | Service::Election
         | Service::Health
         | Service::Lease
+        | Service::Limits
         | Service::Lock
         | Service::Maintenance
         | Service::Monitor

@@ -6,7 +6,7 @@ use quorate_config::{Config, Url};
 use quorate_rehearse::{Daemon, Handshake};
 use quorate_server::bootstrap::Plan;
 use quorate_server::peer::client;
-use quorate_server::tls;
+use quorate_server::{assembly, tls};
 use quorate_telemetry::logging::with_causes;
 use quorate_telemetry::metrics::Metrics;
 
@@ -28,6 +28,7 @@ fn within(config: &Config, scratch: &Path) -> Config {
 
 fn check(config: &Config) -> Result<Vec<String>, StartError> {
     start::tokens(config)?;
+    assembly::limits_file(config).map_err(StartError::Refused)?;
     ports::check_certificates(config)?;
     tls::client_for_peers(config, Metrics::global())?;
     Ok(tls::faults(config, Metrics::global())?)

@@ -10,6 +10,7 @@ use quorate_core::watch::HubOptions;
 use quorate_server::access::Access;
 use quorate_server::actors::backup::Destination;
 use quorate_server::actors::lease::audit::AuditExpiries;
+use quorate_server::actors::limits::LimitsFile;
 use quorate_server::actors::peer_messages;
 use quorate_server::api::grpc;
 use quorate_server::api::grpc::maintenance::Maintenance;
@@ -48,6 +49,7 @@ pub(super) fn launch(
     opened: OpenedMember,
     tokens: Arc<Tokens>,
     backup: Option<Destination>,
+    limits: Option<LimitsFile>,
 ) -> Result<Daemon, StartError> {
     let OpenedMember { member_storage, mut found, node, shared, exits, peers, initial_member } =
         opened;
@@ -91,6 +93,7 @@ pub(super) fn launch(
         exit: exit.clone(),
         log_end,
     };
+    assembly::start_limits(config, limits, process.disk.clone(), &checks, &mut arbiters);
     let agreement = Agreement::new(access.member.clone(), dialer.clone());
     let deps = peer_deps(config, &shared, &actors, exit, dialer, snapshots, witness.clone());
     let peer_handler = connect_peers(config, deps, network, remotes, &raft_thread);

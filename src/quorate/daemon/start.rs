@@ -68,6 +68,7 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
     let config = prepare(&config)?;
     let tokens = tokens(&config)?;
     let backup = Destination::of(&config).map_err(StartError::Refused)?;
+    let limits = assembly::limits_file(&config).map_err(StartError::Refused)?;
     let mut finding = inherited.finding.take();
     let mut process = Process::new(config, inherited).await?;
     space::make_room(&process.config, &(process.disk.clone() as _));
@@ -82,7 +83,7 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
             process.repair(finding).await?;
         }
         finding = match open::open(&mut process).await {
-            Ok(opened) => return launch::launch(process, opened, tokens, backup),
+            Ok(opened) => return launch::launch(process, opened, tokens, backup, limits),
             Err(error) => Some(error.finding().ok_or(error)?),
         };
     }

@@ -97,6 +97,10 @@ permissions! {
     pb::MoveLeaderRequest => |_| AuthorizeAt::Ingress(AccessRequest::MoveLeader);
     pb::DowngradeRequest => |_| AuthorizeAt::Ingress(AccessRequest::Downgrade);
     quoratepb::TopRequest => |_| AuthorizeAt::Ingress(AccessRequest::Admin);
+    quoratepb::ListLimitsRequest => |_| AuthorizeAt::Ingress(AccessRequest::Admin);
+    quoratepb::TryLimitsRequest => |_| AuthorizeAt::Ingress(AccessRequest::Admin);
+    quoratepb::AddLimitRequest => |_| AuthorizeAt::Ingress(AccessRequest::Admin);
+    quoratepb::RemoveLimitRequest => |_| AuthorizeAt::Ingress(AccessRequest::Admin);
     quoratepb::ScopeRequest => |_| AuthorizeAt::Ingress(AccessRequest::Scope);
     quoratepb::ListRequest => |_| AuthorizeAt::Read;
     quoratepb::SizesRequest => |_| AuthorizeAt::Read;

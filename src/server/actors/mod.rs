@@ -31,6 +31,8 @@
 //! space       disk monitor ── SaveSpace ──► wal, snapshotter
 //!             disk monitor ── RecordSnapshot ──► applier      disk monitor ── Requests ──► raft
 //!             disk monitor ── QuotaExceeded ──► monitor
+//! limits      member ── AddRule, RemoveRule, BeginTrial, EndTrial ──► rule keeper ── RulesChanged ──► watch
+//!             member, rule keeper ── CatchUp ──► prefix counter
 //! repair      donor ── HoldLog ──► raft
 //! scrubs      scrubber ── GetExtent, CloseSegment ──► wal
 //!             snapshotter ◄── GetRecorded ── scrubber ── RecordSnapshot ──► applier
@@ -72,6 +74,7 @@ pub mod disk_monitor;
 pub mod downgrade;
 pub mod integrity;
 pub mod lease;
+pub mod limits;
 pub mod monitor;
 pub mod peer_messages;
 pub mod raft;

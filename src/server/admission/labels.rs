@@ -1,10 +1,11 @@
-//! Tells `quorate ctl top` and the audit log whom and which prefix a request belongs to.
+//! Tells `quorate ctl top`, the limits and the audit log whom and which prefix a request belongs to.
 
 use std::any::Any;
 use std::sync::Arc;
 
 use http::Extensions;
 use quorate_core::admission::top::{Labels, Name};
+use quorate_core::limits;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::{etcdserverpb as pb, quoratepb};
 
@@ -36,6 +37,16 @@ pub fn label_connection(
 pub fn client_of(extensions: &Extensions) -> Client {
     let of_account = extensions.get::<Arc<Account>>().and_then(|account| account.client.get());
     of_account.or_else(|| extensions.get()).cloned().unwrap_or_default()
+}
+
+/// The sender of a request as the limits see it. Unlike labels, it has whole names.
+pub fn limited_client<'a>(
+    account: Option<&'a Arc<Account>>,
+    user: Option<&'a str>,
+) -> limits::Client<'a> {
+    let certificate = || account?.client.get()?.certificate.as_deref();
+    let address = account.and_then(|account| account.remote()).map(|at| at.ip().to_canonical());
+    limits::Client { user: user.or_else(certificate).unwrap_or_default(), address }
 }
 
 /// The labels of a request for `key`, before its caller is authenticated.

@@ -7,6 +7,7 @@
 mod checks;
 mod directory;
 mod founder;
+mod limits;
 mod paths;
 mod publish;
 mod recovery;
@@ -18,6 +19,7 @@ pub use directory::{
     DirectoryError, MemberStorage, RecoveredMember, installer, read_directory, restore_node,
 };
 pub use founder::check_founder;
+pub use limits::{limits_file, start_limits};
 pub use paths::watch_paths;
 pub use publish::publish;
 pub use recovery::recover_member;

@@ -252,6 +252,7 @@ fn member(config: &Config, parts: &Dependencies, to: &Addresses) -> Arc<Member> 
         fast_failover: config.extra().fast_failover,
         fast_keep_alive: config.gates.enabled(Gate::FastLeaseKeepAlive),
         priority_revoke: config.gates.enabled(Gate::PriorityRequest),
+        recheck_watches: config.extra().recheck_watches,
         warning_unary: config.observe.warning_unary_request_duration,
         warning_apply: config.observe.warning_apply_duration,
     };

@@ -2,13 +2,15 @@
 //!
 //! `state.rs` reads the published state, `admit.rs` and `propose.rs` submit requests to raft,
 //! `lease.rs` renews leases, `reconfig.rs` changes the membership, `watch.rs` opens watch streams,
-//! `defragment.rs` releases disk space, and `refusal.rs` sends clients to other members.
+//! `limits.rs` applies the limits, `defragment.rs` releases disk space, and
+//! `refusal.rs` sends clients to other members.
 
 mod admit;
 mod auto_defrag;
 mod defragment;
 mod digest;
 mod lease;
+mod limits;
 mod peer_queries;
 mod propose;
 mod reconfig;
@@ -21,8 +23,8 @@ mod usage;
 mod v2;
 mod watch;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -34,6 +36,7 @@ use tokio::time::Instant;
 
 pub use self::digest::NoDigest;
 pub use self::lease::NotPrimary;
+pub use self::limits::LimitActors;
 pub use self::peer_queries::{Leader, LeaderFuture, NoAnswer, RETRY};
 pub use self::reconfig::{ChangeError, NOT_LEARNER, peer_urls};
 pub use self::refusal::refusable;
@@ -85,6 +88,8 @@ pub struct RequestLimits {
     pub fast_keep_alive: bool,
     /// Whether lease revokes are still accepted when the apply lag rejects other proposals.
     pub priority_revoke: bool,
+    /// Whether a watch needs its user's permission for as long as it lasts.
+    pub recheck_watches: bool,
     /// A unary call that takes longer is logged.
     pub warning_unary: Duration,
     /// A local read that takes longer is logged and counted.
@@ -121,6 +126,7 @@ pub struct Member {
     limits: RequestLimits,
     metrics: &'static Metrics,
     actors: Actors,
+    limit_actors: OnceLock<LimitActors>,
     transports: Transports,
     leader: Box<dyn Leader>,
     exit: Exit,
@@ -149,6 +155,7 @@ impl Member {
             limits,
             metrics,
             actors,
+            limit_actors: OnceLock::new(),
             leader,
             exit,
             stopping: tokio::sync::watch::Sender::new(false),

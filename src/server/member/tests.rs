@@ -122,6 +122,7 @@ pub fn silent_beside(
         fast_failover: true,
         fast_keep_alive: true,
         priority_revoke: true,
+        recheck_watches: true,
         warning_unary: Duration::from_secs(1),
         warning_apply: Duration::from_secs(1),
     };

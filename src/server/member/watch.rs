@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb::WatchRequest;
 use tokio::sync::oneshot;
 
 use super::Member;
-use crate::actors::watch::{Close, Outbox, StreamRequest, WatchHub};
+use crate::actors::watch::{Close, Outbox, Permit, StreamRequest, WatchHub};
 
 /// The handle of one client stream, which may carry many watchers.
 #[derive(Clone)]
@@ -35,11 +35,15 @@ impl WatchStream {
     pub async fn ask(
         &self,
         request: WatchRequest,
-        permission: Result<(), CancelReason>,
+        permission: Result<Option<Permit>, CancelReason>,
         flow: Option<Flow>,
     ) -> bool {
         let (room, has_capacity) = oneshot::channel();
-        let ask = StreamRequest { stream: self.id, request, permission, flow, room };
+        let (permission, permit) = match permission {
+            Ok(permit) => (Ok(()), permit),
+            Err(reason) => (Err(reason), None),
+        };
+        let ask = StreamRequest { stream: self.id, request, permission, permit, flow, room };
         self.hub.send(ask).await.is_ok() && has_capacity.await.is_ok()
     }
 

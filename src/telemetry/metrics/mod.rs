@@ -537,6 +537,20 @@ catalogue! {
     connections_closed_for_room: Counter = "quorate_connections_closed_for_room_total", [], NONE,
         "Client connections closed because they held up memory, calls or descriptors that others needed.";
 
+    ["Quorate: limits"]
+    limit_rules: GaugeVec = "quorate_limit_rules", ["origin"], NONE,
+        "Rules in force; origin is file or temporary.";
+    limit_digest: Gauge = "quorate_limit_rules_digest", [], NONE,
+        "A number that is equal on members with equal rules; 0 without any.";
+    limit_file_unusable: Gauge = "quorate_limit_file_unusable", [], NONE,
+        "1 if the limits file has changed and cannot be used; its earlier rules stay in force.";
+    limit_used: GaugeVec = "quorate_limit_used_ratio", ["rule", "limit"], NONE,
+        "Share of a limit that its fullest directory, user or address uses. A rate also counts refused requests, so it can pass 1.";
+    limit_requests: CounterVec = "quorate_limit_requests_total", ["rule", "result"], NONE,
+        "Requests that have exceeded a rule; result is refused, delayed, or warned for a rule that only warns.";
+    limit_last_refusal: GaugeVec = "quorate_limit_last_refusal_timestamp_seconds", ["rule"], NONE,
+        "Unix time at which a rule has last refused a request; 0 if it never has.";
+
     ["Quorate: TLS"]
     tls_certificate_expiry: GaugeVec = "quorate_tls_certificate_expiry_timestamp_seconds",
         ["side", "use"], NONE,

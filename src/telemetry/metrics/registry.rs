@@ -182,6 +182,12 @@ impl Family {
         Some(series.entry(key).or_insert_with(|| make(&self.bounds)).clone())
     }
 
+    fn remove(&self, values: &[&str]) {
+        let mut pairs: Vec<_> = self.labels.iter().copied().zip(values.iter().copied()).collect();
+        pairs.sort_unstable();
+        self.series.write().remove(&write_labels(&pairs));
+    }
+
     fn counter(&self, values: &[&str]) -> Counter {
         match self.cell(values, |_| Cell::Counter(Arc::default())) {
             Some(Cell::Counter(cell)) => Counter::from_arc(cell),
@@ -283,6 +289,11 @@ impl CounterVec {
     pub fn with(&self, values: &[&str]) -> Counter {
         self.0.counter(values)
     }
+
+    /// Takes the series with these label values off the page.
+    pub fn remove(&self, values: &[&str]) {
+        self.0.remove(values);
+    }
 }
 
 /// A family with labels whose series are gauges.
@@ -296,6 +307,11 @@ impl GaugeVec {
     /// If there are more or fewer values than labels.
     pub fn with(&self, values: &[&str]) -> Gauge {
         self.0.gauge(values)
+    }
+
+    /// Takes the series with these label values off the page.
+    pub fn remove(&self, values: &[&str]) {
+        self.0.remove(values);
     }
 }
 

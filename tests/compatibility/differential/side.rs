@@ -54,6 +54,8 @@ impl Side {
         if matches!(kind, Kind::Redb | Kind::Memory) {
             // After a crash, the member would lift alarms that etcd keeps.
             flags.push("--auto-disarm-nospace=false");
+            // etcd's watches go on when their user loses the right to read.
+            flags.push("--recheck-watches=false");
         }
         let member = Member::over(kind, dir, data_dir, &flags).await;
         let api = Api::new(member.channel());

@@ -124,7 +124,7 @@ pub enum AccessRequest<'a> {
     Snapshot,
     MoveLeader,
     Downgrade,
-    /// Any method of `quoratepb.Admin`.
+    /// Any method of `quoratepb.Admin` or `quoratepb.Limits`.
     Admin,
     /// What the caller may read and write.
     Scope,
@@ -395,6 +395,14 @@ impl AuthStore {
         }
         let permitted = self.check_user(caller)?;
         Ok((!permitted.everything).then(|| permitted.ranges(operation).spans()))
+    }
+
+    /// Whether `user` may read a range now, however old its credential is.
+    pub fn may_read(&self, user: &str, key: &[u8], range_end: &[u8]) -> bool {
+        let covers = |it: &RangePermissions| {
+            it.everything || it.ranges(Operation::Read).cover(key, range_end)
+        };
+        !self.enabled || self.permitted.get(user).is_some_and(|permitted| covers(permitted))
     }
 
     /// Ignores the revision.

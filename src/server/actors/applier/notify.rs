@@ -2,6 +2,7 @@
 
 use actix::prelude::*;
 use failpoint::failpoint;
+use quorate_core::admission::Cost;
 use quorate_core::apply::Effects;
 use quorate_core::types::{Index, Term};
 use quorate_proto::raftpb;
@@ -19,8 +20,11 @@ impl Applier {
     pub(super) fn notify_actors(&mut self, effects: Effects, new_term: Option<Term>) {
         let shared = &self.deps.shared;
         self.v2.deliver(&mut self.machine.v2, &shared.scheduler.watch);
-        if !effects.compactions.is_empty() || !effects.events.is_empty() {
+        // A change of users wakes the hub too, which then checks the rights of its watchers.
+        if !effects.compactions.is_empty() || !effects.events.is_empty() || effects.auth {
             let put_bytes = self.machine.store.take_put_bytes();
+            let written = Cost { keys: effects.events.len() as u64, bytes: put_bytes as u64 };
+            shared.limiter.note_written(written);
             let store = self.machine.store.now();
             self.applier_metrics.store(store, put_bytes);
             self.deps.watch.do_send(shared.hub_backlog.pack(

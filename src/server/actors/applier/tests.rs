@@ -59,7 +59,14 @@ async fn watch(rig: &Rig, start: i64) -> Outbox {
     };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let (room, has_capacity) = oneshot::channel();
-    rig.watch.do_send(StreamRequest { stream, request, permission: Ok(()), flow: None, room });
+    rig.watch.do_send(StreamRequest {
+        stream,
+        request,
+        permission: Ok(()),
+        permit: None,
+        flow: None,
+        room,
+    });
     has_capacity.await.expect("there is room");
     responses
 }

@@ -1,7 +1,7 @@
 //! The watch hub actor: receives events, and sends responses to the matching streams.
 //!
 //! - in: `Events` from the applier; `StreamRequest`, `Close`
-//!   from member/watch.rs; `Open`, `Delivered` from `outbox.rs`
+//!   from member/watch.rs; `Open`, `Delivered` from `outbox.rs`; `RulesChanged` from the rule keeper
 //! - out: responses to each stream's [`Outbox`]; history scans and large encodings to the reader
 //!   threads (`jobs.rs`)
 //!
@@ -22,10 +22,12 @@
 mod backlog;
 mod jobs;
 mod outbox;
+mod permits;
 mod retention;
 #[cfg(test)]
 pub(crate) mod tests;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,6 +41,7 @@ use tokio::sync::{mpsc, oneshot};
 use self::jobs::Jobs;
 pub use self::jobs::{Encoded, spare};
 pub use self::outbox::Outbox;
+pub use self::permits::{GRACE, Permit, RulesChanged, cancel_reason};
 use quorate_core::admission::{Cost, Flow};
 use quorate_core::event::EventBatch;
 use quorate_core::watch::{CancelReason, Hub, Job, Response, Scan, Step, StreamId};
@@ -81,6 +84,8 @@ pub struct StreamRequest {
     pub request: WatchRequest,
     /// For a create request: whether the client is authorized to watch the range.
     pub permission: Result<(), CancelReason>,
+    /// For an authorized create request: what the watcher is checked by from now on.
+    pub permit: Option<Permit>,
     /// The user and connection to charge the stream's work to from now on. Only a create request
     /// identifies the user.
     pub flow: Option<Flow>,
@@ -121,6 +126,8 @@ struct Stream {
     large_scan: Option<mpsc::Sender<()>>,
     /// Resumes the task that reads the client's requests. Set while it waits for capacity.
     reader: Option<oneshot::Sender<()>>,
+    /// By watcher ID.
+    permits: BTreeMap<i64, Permit>,
 }
 
 /// Owns all watchers.
@@ -131,6 +138,9 @@ pub struct WatchHub {
     retention: Retention,
     retention_due: bool,
     streams: FxHashMap<StreamId, Stream>,
+    checked: permits::Checked,
+    /// The streams whose last watcher has just lost its right.
+    denied: Vec<StreamId>,
     /// The memory reserved for [`Hub::overhead`].
     overhead: Reservation,
     tick_due: bool,
@@ -152,6 +162,8 @@ impl WatchHub {
             retention: Retention::new(shared.clone()),
             retention_due: false,
             streams: FxHashMap::default(),
+            checked: Default::default(),
+            denied: Vec::new(),
             overhead: shared.scheduler.watch.force(NO_FLOW, 0),
             shared,
             tick_due: false,
@@ -164,8 +176,9 @@ impl WatchHub {
         }
     }
 
-    /// Tells the hub what the streams have sent, and how much memory is free.
+    /// Tells the hub who may get events, what the streams have sent, and how much memory is free.
     fn before(&mut self, ctx: &mut Context<Self>) {
+        self.check_permits_if_changed(ctx);
         self.hub.set_spare(spare(&self.shared.scheduler.watch));
         let deliveries = std::mem::take(&mut *self.shared.watch_deliveries.lock());
         for id in deliveries {
@@ -183,6 +196,7 @@ impl WatchHub {
             self.begin_scan(ctx);
         }
         self.send_responses(None);
+        self.end_denied_streams();
         while let Some(id) = self.hub.pop_starved() {
             self.wait_for_room(id, ctx);
         }
@@ -200,7 +214,12 @@ impl WatchHub {
         let retaining = self.retention.is_active().then(|| self.jobs.until_dropped(true));
         let jobs = retaining.as_ref().unwrap_or(&self.jobs);
         for (id, Response { head, events, others }) in self.hub.drain() {
-            let Some(Stream { responses, flow, .. }) = self.streams.get(&id) else { continue };
+            let Some(Stream { responses, flow, permits, .. }) = self.streams.get_mut(&id) else {
+                continue;
+            };
+            if head.canceled && !head.created {
+                permits.remove(&head.watch_id);
+            }
             let prepared =
                 payloads.entry(events.id()).or_insert_with(|| jobs.prepare(events, *flow, scan));
             let events = self.jobs.encoding(prepared.clone(), *flow, scan);
@@ -388,8 +407,9 @@ impl Handler<Open> for WatchHub {
             self.retention.compacted(compacted, &mut self.hub);
         }
         self.hub.open(stream, self.shared.now());
-        self.streams
-            .insert(stream, Stream { responses, flow: NO_FLOW, large_scan: None, reader: None });
+        let permits = BTreeMap::new();
+        let open = Stream { responses, flow: NO_FLOW, large_scan: None, reader: None, permits };
+        self.streams.insert(stream, open);
         self.show_stats();
     }
 }
@@ -399,11 +419,20 @@ impl Handler<StreamRequest> for WatchHub {
 
     fn handle(&mut self, ask: StreamRequest, ctx: &mut Self::Context) {
         self.before(ctx);
+        // A cancellation has to take the old permit away before its ID can be used again.
+        self.send_responses(None);
         if let Some(open) = self.streams.get_mut(&ask.stream) {
             open.reader = Some(ask.room);
             open.flow = ask.flow.unwrap_or(open.flow);
             let history = SharedHistory::in_memory(&self.shared);
-            self.hub.request(ask.stream, ask.request, ask.permission, &history, self.shared.now());
+            let now = self.shared.now();
+            let created = self.hub.request(ask.stream, ask.request, ask.permission, &history, now);
+            drop(history);
+            if let Some((id, permit)) = created.zip(ask.permit) {
+                open.permits.insert(id, permit);
+                // Its right may have ended since it was authorized.
+                self.check_permit(ask.stream, id, ctx);
+            }
         }
         self.after(ctx);
         self.grant_capacity(ask.stream, ctx);

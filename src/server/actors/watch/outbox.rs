@@ -12,6 +12,7 @@ use actix::Addr;
 use futures_util::{FutureExt, Stream};
 use parking_lot::Mutex;
 use quorate_core::watch::{Response, StreamId};
+use tonic::Status;
 
 use super::jobs::{Encoded, Encoding};
 use super::{Delivered, Open, WatchHub};
@@ -29,6 +30,8 @@ struct State {
     delivered: usize,
     hub_waits: bool,
     is_closed: bool,
+    /// Why the hub has closed the stream.
+    error: Option<Status>,
 }
 
 impl State {
@@ -55,6 +58,11 @@ impl Sender {
         if let Some(waker) = waker {
             waker.wake();
         }
+    }
+
+    /// Closes the stream with an error, which follows the queued responses.
+    pub(super) fn end_with(self, error: Status) {
+        self.0.lock().error = Some(error);
     }
 
     /// The number of responses sent since the last call.
@@ -111,6 +119,11 @@ impl Outbox {
             fragments: VecDeque::new(),
             has_failed: false,
         }
+    }
+
+    /// The error with which the hub has closed the stream, if it has.
+    pub fn take_error(&self) -> Option<Status> {
+        self.state.lock().error.take()
     }
 
     fn poll_queue(&mut self, cx: &Context<'_>) -> Poll<Option<Response<Encoding>>> {

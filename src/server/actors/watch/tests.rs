@@ -6,6 +6,7 @@ use futures_util::{FutureExt, StreamExt};
 use quorate_core::admission::{Lane, MemoryPlan};
 use quorate_core::command::Command;
 use quorate_core::event::Event;
+use quorate_core::limits::Client;
 use quorate_core::watch::{HubOptions, WINDOW_MIN};
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
@@ -15,6 +16,7 @@ use quorate_proto::mvccpb;
 
 use super::*;
 use crate::scheduler::Scheduler;
+use crate::state::limiter::Holder;
 use crate::state::shared::tests::Bench;
 
 /// The memory for watches.
@@ -44,7 +46,14 @@ impl Rig {
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let (room, has_capacity) = oneshot::channel();
         let (flow, stream) = (Some(Flow { user: 0, connection: stream }), StreamId(stream));
-        self.hub.do_send(StreamRequest { stream, request, permission: Ok(()), flow, room });
+        self.hub.do_send(StreamRequest {
+            stream,
+            request,
+            permission: Ok(()),
+            permit: None,
+            flow,
+            room,
+        });
         has_capacity
     }
 
@@ -102,6 +111,78 @@ async fn keys(responses: &mut Outbox, count: usize) -> Vec<String> {
         keys.extend(pairs.map(|pair| pair.unwrap().key.escape_ascii().to_string()));
     }
     keys
+}
+
+impl Rig {
+    /// Turns authentication on, with a user `app` that may read everything.
+    async fn add_reader(&mut self) {
+        use quorate_proto::etcdserverpb as pb;
+        for name in ["root", "app"].map(str::to_owned) {
+            let options = Some(quorate_proto::authpb::UserAddOptions { no_password: true });
+            let add = pb::AuthUserAddRequest { name: name.clone(), options, ..Default::default() };
+            self.apply(Command::AuthUserAdd(add)).await;
+            let grant = pb::AuthUserGrantRoleRequest { user: name, role: "root".to_owned() };
+            self.apply(Command::AuthUserGrantRole(grant)).await;
+        }
+        self.apply(Command::AuthEnable(pb::AuthEnableRequest {})).await;
+    }
+
+    async fn watch_as_app(&self, stream: u64) -> Outbox {
+        let mut responses = self.open(stream);
+        let holder = Holder::new(Client { user: "app", address: None });
+        let ticket =
+            self.bench.shared.limiter.open_watch(holder.clone(), "k".into(), true).unwrap();
+        let request =
+            WatchRequest { request_union: Some(RequestUnion::CreateRequest(prefix("k"))) };
+        let (permit, room) = (Some(Permit::new(holder, true, ticket)), oneshot::channel().0);
+        let stream = StreamId(stream);
+        self.hub.do_send(StreamRequest {
+            stream,
+            request,
+            permission: Ok(()),
+            permit,
+            flow: None,
+            room,
+        });
+        assert!(events(&mut responses).await.is_empty(), "created");
+        responses
+    }
+}
+
+#[test]
+fn a_watcher_without_its_right_keeps_its_history_and_is_cancelled_after_the_grace_period() {
+    System::new().block_on(async {
+        tokio::time::pause();
+        let mut rig = Rig::new(HubOptions::default());
+        rig.add_reader().await;
+        let mut before = rig.watch_as_app(1).await;
+        let (seen, began) = (rig.bench.revision(), tokio::time::Instant::now());
+        let name = "app".to_owned();
+        rig.apply(Command::AuthUserDelete(quorate_proto::etcdserverpb::AuthUserDeleteRequest {
+            name,
+        }))
+        .await;
+        // This one was authorized just before the deletion.
+        let mut racing = rig.watch_as_app(2).await;
+        rig.put("k1", 1).await;
+        rig.put("k2", 1).await;
+        let compacted = rig.compact().await;
+        assert!(!rig.bench.shared.pins.try_release_below(compacted, false));
+
+        for responses in [&mut before, &mut racing] {
+            let end = responses.next().await.unwrap().0.message();
+            assert!(end.canceled && end.events.is_empty(), "{end:?}");
+            assert_eq!(
+                end.cancel_reason,
+                "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
+            );
+            assert_eq!(end.header.unwrap().revision, seen);
+            assert!(responses.next().await.is_none());
+            assert_eq!(responses.take_error().unwrap().code(), tonic::Code::PermissionDenied);
+        }
+        assert!((GRACE..GRACE + Duration::from_secs(2)).contains(&began.elapsed()));
+        rig.bench.shared.limiter.visit_watches(|client, _| panic!("{client:?} is still counted"));
+    });
 }
 
 #[test]

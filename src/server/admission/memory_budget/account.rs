@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use quorate_core::admission::top::Labels;
+use quorate_core::admission::top::{Labels, Name};
 use quorate_core::admission::{ConnectionLimits, Flow, HELD_LITTLE, Held};
 use tokio::sync::{Mutex, Notify, OwnedSemaphorePermit};
 
@@ -36,6 +36,8 @@ pub struct Account {
     id: u64,
     addresses: Option<Addresses>,
     pub(crate) labels: OnceLock<Labels>,
+    /// The first user that has authenticated on the connection.
+    user: OnceLock<Name>,
     pub(crate) client: OnceLock<Client>,
     /// Bytes of requests with which the connection is never refused.
     assured: usize,
@@ -67,6 +69,7 @@ impl Account {
             id,
             addresses,
             labels: OnceLock::new(),
+            user: OnceLock::new(),
             client: OnceLock::new(),
             assured,
             requests: BatchedCounter::default(),
@@ -95,6 +98,22 @@ impl Account {
     /// The address of this end, if it has any.
     pub fn local(&self) -> Option<SocketAddr> {
         self.addresses.map(|addresses| addresses.local)
+    }
+
+    /// Attributes the connection to `user`, unless it has one.
+    pub fn note_user(&self, user: Option<&str>) {
+        if let Some(user) = user {
+            self.user.get_or_init(|| Name::new(user.as_bytes()));
+        }
+    }
+
+    /// The user and the address of each connection that shares this one's budget.
+    pub fn all_connections(&self) -> Vec<Labels> {
+        let labels = |account: &Arc<Account>| {
+            let labels = *account.labels.get()?;
+            Some(Labels { user: account.user.get().copied().unwrap_or(labels.user), ..labels })
+        };
+        self.budget.staying().iter().filter_map(labels).collect()
     }
 
     /// Bytes that the connection holds outside the pools.

@@ -1,10 +1,13 @@
 //! `quoratepb.Admin`: Quorate's own calls for operators.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_core::admission::Lane;
-use quorate_core::admission::top::{Name, Row};
+use quorate_core::admission::top::{Name, REQUEST_WEIGHT, Row};
 use quorate_proto::quoratepb as pb;
 use quorate_telemetry::metrics::Method;
 use tonic::{Request, Response, Status};
@@ -12,21 +15,72 @@ use tonic::{Request, Response, Status};
 use super::call::{RequestContext, unary};
 use crate::access::Access;
 use crate::admission::flow_of;
+use crate::admission::memory_budget::Account;
 use crate::auth::identity::Principal;
 use crate::member::Member;
 
 #[derive(Clone)]
 pub struct Admin(pub Arc<Access>);
 
-fn top(member: &Member, limit: u32) -> pb::TopResponse {
-    let report = member.top(if limit == 0 { usize::MAX } else { limit as usize });
+/// The rows of one list by name.
+struct List(BTreeMap<Bytes, pb::Usage>);
+
+impl List {
+    fn of(rows: &[Row]) -> Self {
+        List(rows.iter().map(usage).map(|usage| (usage.name.clone(), usage)).collect())
+    }
+
+    fn row(&mut self, name: Name) -> &mut pb::Usage {
+        if !self.0.contains_key(name.as_bytes()) {
+            let name = Bytes::copy_from_slice(name.as_bytes());
+            self.0.insert(name.clone(), pb::Usage { name, ..Default::default() });
+        }
+        self.0.get_mut(name.as_bytes()).expect("just inserted")
+    }
+
+    /// The highest cost first. For the choice of rows, each connection and watcher counts as a
+    /// request, so that a client that only holds many is not left out.
+    fn highest(self, limit: usize) -> Vec<pb::Usage> {
+        let mut rows = Vec::from_iter(self.0.into_values());
+        rows.sort_by_key(|it| Reverse(it.cost + (it.connections + it.watchers) * REQUEST_WEIGHT));
+        rows.truncate(limit);
+        rows.sort_by_key(|row| Reverse(row.cost));
+        rows
+    }
+}
+
+/// The most rows in a list, also if the caller asks for all.
+const ROWS_MAX: usize = 10_000;
+
+fn top(member: &Member, account: Option<&Account>, limit: u32) -> pb::TopResponse {
+    let report = member.top(usize::MAX);
+    let mut total = usage(&Row { name: Name::default(), usage: report.total, error: 0 });
+    let [mut users, mut addresses, mut prefixes] =
+        [&report.users, &report.addresses, &report.prefixes].map(|rows| List::of(rows));
+    for labels in account.map(Account::all_connections).unwrap_or_default() {
+        total.connections += 1;
+        users.row(labels.user).connections += 1;
+        addresses.row(labels.address).connections += 1;
+    }
+    let mut by_address = BTreeMap::<Option<IpAddr>, u64>::new();
+    member.limiter().visit_watches(|client, key| {
+        total.watchers += 1;
+        users.row(Name::new(client.user.as_bytes())).watchers += 1;
+        prefixes.row(Name::prefix_of(key)).watchers += 1;
+        *by_address.entry(client.address).or_default() += 1;
+    });
+    for (address, watchers) in by_address {
+        let address = address.map(|address| address.to_string()).unwrap_or_default();
+        addresses.row(Name::new(address.as_bytes())).watchers = watchers;
+    }
+    let limit = if limit == 0 { ROWS_MAX } else { ROWS_MAX.min(limit as usize) };
     pb::TopResponse {
         header: member.current_header(),
         window_ms: report.window.as_millis() as u64,
-        total: Some(usage(&Row { name: Name::default(), usage: report.total, error: 0 })),
-        users: report.users.iter().map(usage).collect(),
-        addresses: report.addresses.iter().map(usage).collect(),
-        prefixes: report.prefixes.iter().map(usage).collect(),
+        total: Some(total),
+        users: users.highest(limit),
+        addresses: addresses.highest(limit),
+        prefixes: prefixes.highest(limit),
     }
 }
 
@@ -38,6 +92,9 @@ fn usage(row: &Row) -> pb::Usage {
         bytes: row.usage.bytes,
         cost: row.usage.weight,
         cost_error: row.error,
+        lease_grants: row.usage.lease_grants,
+        connections: 0,
+        watchers: 0,
     }
 }
 
@@ -52,7 +109,7 @@ impl pb::admin_server::Admin for Admin {
             let (member, flow) = (self.0.member.clone(), flow_of(&principal, account.as_deref()));
             // Use the small lane, because operators need this call most when the bulk lane is
             // overloaded.
-            let merge = move || top(&member, request.limit);
+            let merge = move || top(&member, account.as_deref(), request.limit);
             Ok(self.0.member.scheduler().read(Lane::Small, flow, merge).await)
         };
         unary(&self.0, Method::Top, |_| true, request, run).await

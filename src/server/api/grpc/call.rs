@@ -1,5 +1,5 @@
 //! The steps that every call runs around its handler: metrics, availability checks, authorization,
-//! the deadline, the audit record, and a log line if the call was slow or denied.
+//! limits, the deadline, the audit record, and a log line if the call was slow or denied.
 //!
 //! Every v3 call starts in [`begin_call`], whether it is unary or streaming, and whether it arrived
 //! as gRPC, JSON or WebSocket.
@@ -14,7 +14,7 @@ use http::HeaderName;
 use prost::Message;
 use quorate_core::admission::top::Usage;
 use quorate_core::admission::{Cost, Flow};
-use quorate_proto::etcdserverpb::PutResponse;
+use quorate_proto::etcdserverpb::{LeaseGrantResponse, PutResponse};
 use quorate_telemetry::metrics::{GrpcCall, Method};
 use quorate_telemetry::spans::{self, Trace};
 use tonic::metadata::MetadataMap;
@@ -23,12 +23,13 @@ use tonic::{Code, Extensions, Request, Response, Status};
 use super::audit::{Auditor, CallRecord};
 use super::deadline::{self, within};
 use super::read::Answer;
-use super::{failover, slow_log, traced};
+use super::{failover, limited, slow_log, traced};
 use crate::access::{Access, Authorize};
 use crate::admission::memory_budget::Account;
 use crate::admission::{first_key, flow_of, labels_of, metered_body};
 use crate::auth::identity::{Credentials, Principal};
 use crate::member::{Member, UsageGuard, refusable};
+use crate::state::limiter::Receipt;
 use crate::status;
 
 /// A response of at least this many bytes is charged to its connection even before it is encoded.
@@ -95,7 +96,7 @@ pub struct InternalCall;
 ///
 /// A policy for all calls belongs here: `origin` has the caller's credentials and connection, and
 /// nothing has been read or proposed yet. The inner calls of locks and elections also pass through
-/// here, marked as [`InternalCall`].
+/// here, marked as [`InternalCall`]. Limits need the user, so they follow the authorization.
 fn begin_call(
     member: &Member,
     method: Method,
@@ -271,6 +272,7 @@ struct UnaryCall<'c> {
     refusable: Option<failover::Refusable>,
     audit: Option<Box<CallRecord>>,
     used: UsageGuard<'c>,
+    receipt: Receipt,
     trace: Option<Arc<Trace>>,
     metrics: GrpcCall,
 }
@@ -307,6 +309,7 @@ impl<'c> UnaryCall<'c> {
             refusable: failover::Refusable::of(member, method, origin, key, request_bytes),
             audit,
             used: UsageGuard { member, labels, usage: Usage::request(request_bytes) },
+            receipt: Receipt::default(),
             trace,
             metrics,
         };
@@ -316,10 +319,18 @@ impl<'c> UnaryCall<'c> {
         }
     }
 
-    /// Identifies the caller, and checks the permissions that can be checked before the handler.
+    /// Identifies the caller, checks the permissions that can be checked before the handler, and
+    /// waits for its turn under the limits.
     async fn authorize(&mut self, request: &dyn AnyRequest) -> Result<Principal, Status> {
         let principal = self.access.let_in(self.credentials, request).await?;
         self.used.labels = self.used.labels.with_user(principal.user());
+        if let Some(account) = self.origin.account().filter(|_| !principal.is_nobody()) {
+            account.note_user(principal.user());
+        }
+        let turn = limited::take_turn(self.access, self.origin, &principal, request).await?;
+        // The wait was intended, so it must not make the call count as slow.
+        self.started += turn.wait;
+        self.receipt = turn.receipt;
         if let Some(record) = &mut self.audit {
             record.run(self.access, &principal);
         }
@@ -338,6 +349,8 @@ impl<'c> UnaryCall<'c> {
         let bytes = reply.length();
         self.metrics.sent(bytes);
         self.used.usage += Usage::more(reply.cost());
+        self.used.usage.lease_grants += u64::from(reply.message().is::<LeaseGrantResponse>());
+        self.access.member.charge_response(&self.receipt, bytes);
         self.metrics.finish(Code::Ok);
         if bytes < EARLY_CHARGE_MIN || reply.is_reserved() {
             return None;
@@ -381,14 +394,14 @@ impl<'c> UnaryCall<'c> {
     }
 }
 
-/// Begins a server-streaming call. Returns the authenticated caller, and the call's metrics guard,
-/// which has to live as long as the stream.
-pub async fn open_stream<Q: Authorize + 'static>(
+/// Begins a server-streaming call. Returns the call's metrics guard, which has to live as long as
+/// the stream, the authenticated caller, and the limits that its responses are charged to.
+pub async fn open_stream<Q: Authorize + Send + Sync + 'static>(
     access: &Access,
     method: Method,
     request: &Request<Q>,
     on_learner: bool,
-) -> Result<(GrpcCall, Principal), Status> {
+) -> Result<(GrpcCall, Principal, Receipt), Status> {
     let (origin, body) = (RequestContext::of(request), request.get_ref());
     let (mut call, trace, accepted) = begin_call(&access.member, method, origin, on_learner);
     let credentials = origin.credentials();
@@ -397,10 +410,12 @@ pub async fn open_stream<Q: Authorize + 'static>(
     let letting_in = async {
         accepted?;
         audited.as_mut().map_or(Ok(()), |record| record.check_writable())?;
-        access.let_in(credentials, body).await
+        let principal = access.let_in(credentials, body).await?;
+        let turn = limited::take_turn(access, origin, &principal, body).await?;
+        Ok((principal, turn.receipt))
     };
     match within(deadline::timeout(request.metadata()), letting_in).await {
-        Ok(principal) => {
+        Ok((principal, receipt)) => {
             if let Some(mut record) = audited {
                 record.run(access, &principal);
                 record.follow(access, &mut call);
@@ -408,7 +423,7 @@ pub async fn open_stream<Q: Authorize + 'static>(
             if let Some(trace) = trace {
                 trace.ask(traced::request(method, body));
             }
-            Ok((call, principal))
+            Ok((call, principal, receipt))
         }
         Err(status) => {
             if let Some(mut record) = audited {

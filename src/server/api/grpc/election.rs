@@ -217,7 +217,7 @@ impl election_server::Election for Election {
         &self,
         request: Request<election::LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
-        let (call, _) = open_stream(&self.0, Method::Observe, &request, false).await?;
+        let (call, ..) = open_stream(&self.0, Method::Observe, &request, false).await?;
         let end = stopped_or_leaderless(&self.0.member, request.metadata());
         let deadline = Deadline::of(request.metadata());
         let caller = Caller::of(&self.0, RequestContext::of(&request));

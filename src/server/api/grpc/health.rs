@@ -77,7 +77,7 @@ impl pb::health_server::Health for Health {
         &self,
         request: Request<pb::HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let (call, _) = open_stream(&self.access, Method::HealthWatch, &request, false).await?;
+        let (call, ..) = open_stream(&self.access, Method::HealthWatch, &request, false).await?;
         let deadline = Deadline::of(request.metadata());
         let request = request.into_inner();
         call.received(request.encoded_len());

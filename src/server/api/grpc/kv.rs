@@ -9,6 +9,7 @@ use prost::Message;
 use quorate_config::duration::GoDuration;
 use quorate_core::admission::{Cost, Flow};
 use quorate_core::apply::ApplyError;
+use quorate_core::auth::access::need_of_entry;
 use quorate_core::command::Command;
 use quorate_core::mvcc::query::Query;
 use quorate_core::mvcc::range::Cutoff;
@@ -28,10 +29,11 @@ use super::range_stream;
 use super::read::{Answer, Reader, reserve_whole};
 use super::response_stream::Responses;
 use super::unary::RESPONSE_MAX;
-use crate::access::{Access, Authorize};
+use crate::access::{Access, Authorize, check};
 use crate::actors::request::RequestError;
 use crate::auth::identity::Principal;
 use crate::scheduler::Reservation;
+use crate::state::limiter::StorageReservation;
 use crate::status;
 
 #[derive(Clone)]
@@ -109,6 +111,7 @@ impl Kv {
         member.check_quota(&command).await?;
         checked?;
         member.check_alarm(&command).await?;
+        let _room = self.reserve_storage(&command, &principal, origin).await?;
         let cost = write_cost(&command, &member.published().store);
         let _admitted = self.reserve_write(origin, origin.flow(&principal), cost).await?;
         Ok(complete(member, member.propose_reusing(&principal, command, memory).await?))
@@ -142,7 +145,24 @@ impl Kv {
             return Err(status::duplicate_key());
         }
         self.0.member.check_alarm(&command).await?;
+        let _room = self.reserve_storage(&command, &principal, origin).await?;
         self.write(command, principal, origin).await
+    }
+
+    /// Reserves room for a write under `max-bytes` and `max-keys`, or refuses it.
+    async fn reserve_storage(
+        &self,
+        command: &Command,
+        principal: &Principal,
+        origin: RequestContext<'_>,
+    ) -> Result<StorageReservation, Status> {
+        let member = &self.0.member;
+        if !member.limiter().policy().judges_storage() {
+            return Ok(StorageReservation::default());
+        }
+        let is_permitted =
+            || check(&member.published(), principal, &need_of_entry(command)).is_ok();
+        member.reserve_storage(command, origin.flow(principal), is_permitted).await
     }
 
     /// Reserves memory for a proposal, and waits until the connection has capacity for the

@@ -278,7 +278,8 @@ impl pb::maintenance_server::Maintenance for Maintenance {
         &self,
         request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let (call, principal) = open_stream(&self.access, Method::Snapshot, &request, true).await?;
+        let (call, principal, _) =
+            open_stream(&self.access, Method::Snapshot, &request, true).await?;
         let leaderless = leaderless(&self.access.member, request.metadata());
         let deadline = Deadline::of(request.metadata());
         call.received(request.get_ref().encoded_len());

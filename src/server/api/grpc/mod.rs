@@ -1,6 +1,7 @@
 //! The gRPC services, one file or folder each, and the code that they share:
 //!
 //! - `call.rs` wraps every handler with metrics, authorization, the deadline and auditing.
+//!   `limited.rs` adds the blocks and rates of docs/limits.md.
 //! - `unary.rs` is the fast path for frequent unary calls, which bypasses tonic.
 //!   `request_stream.rs` and `response_body.rs` do the same for watches and keep-alives.
 //! - `tonic_routes.rs` serves all other calls through tonic.
@@ -29,6 +30,8 @@ pub mod health;
 pub mod inspect;
 pub mod kv;
 pub mod lease;
+mod limited;
+pub mod limits;
 pub mod lock;
 pub mod maintenance;
 pub mod monitor;

@@ -22,6 +22,7 @@ use super::slow_log;
 use crate::access::{Authorize, AuthorizeAt};
 use crate::admission::labels_of;
 use crate::auth::identity::Principal;
+use crate::state::limiter::Receipt;
 use crate::status;
 
 /// The request of `RangeStream`. It has its own type because it is validated more strictly than
@@ -82,7 +83,8 @@ pub(super) async fn open(
     request: Request<pb::RangeRequest>,
 ) -> Result<Responses<Chunk>, Status> {
     let request = request.map(ChunkedRange);
-    let (call, principal) = open_stream(&kv.0, Method::RangeStream, &request, false).await?;
+    let (call, principal, receipt) =
+        open_stream(&kv.0, Method::RangeStream, &request, false).await?;
     let (metadata, extensions, request) = request.into_parts();
     let (leaderless, deadline) = (leaderless(&kv.0.member, &metadata), Deadline::of(&metadata));
     call.received(request.0.encoded_len());
@@ -107,6 +109,7 @@ pub(super) async fn open(
         kv: kv.clone(),
         principal,
         labels,
+        receipt,
         metadata,
         extensions,
         left: (request.limit > 0).then_some(request.limit),
@@ -128,6 +131,7 @@ struct Chunks {
     kv: Kv,
     principal: Principal,
     labels: Labels,
+    receipt: Receipt,
     metadata: MetadataMap,
     extensions: Extensions,
     request: pb::RangeRequest,
@@ -169,6 +173,7 @@ impl Chunks {
         let answer = self.read(Query::Range(request, cutoff)).await?;
         let cost = answer.cost();
         self.kv.0.member.record_usage(&self.labels, Usage::more(cost));
+        self.kv.0.member.charge_response(&self.receipt, AnyMessage::length(&answer));
         let (seen, reserved) = answer.into_whole().await?;
         if self.header.is_none() {
             self.header = seen.header;

@@ -23,8 +23,8 @@ use tower::service_fn;
 use super::response_stream::Responses;
 use super::unary::{RESPONSE_MAX, decoded, put_prefix};
 use super::{
-    admin, auth, cluster, election, health, inspect, kv, lease, lock, maintenance, monitor, times,
-    watch,
+    admin, auth, cluster, election, health, inspect, kv, lease, limits, lock, maintenance, monitor,
+    times, watch,
 };
 use crate::access::Access;
 use crate::admission::metered_body::PREFIX;
@@ -46,6 +46,7 @@ pub struct TonicRoutes {
     pub inspect: inspect::Inspect,
     pub times: times::Times,
     pub monitor: monitor::Monitor,
+    pub limits: limits::Limits,
     /// The maximum size of a request in bytes.
     pub receive_max: usize,
 }
@@ -75,6 +76,7 @@ impl TonicRoutes {
             inspect: inspect::Inspect(access.clone()),
             times: times::Times(access.clone()),
             monitor: monitor::Monitor(access.clone()),
+            limits: limits::Limits(access.clone()),
             receive_max,
         }
     }

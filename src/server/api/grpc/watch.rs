@@ -13,7 +13,7 @@ use futures_util::{Stream, StreamExt, TryStreamExt};
 use prost::Message as _;
 use quorate_core::admission::top::{Labels, Usage};
 use quorate_core::admission::{Cost, Flow, Lane};
-use quorate_core::watch::{self, CancelReason};
+use quorate_core::watch;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_telemetry::metrics::{Method, Metrics};
@@ -31,9 +31,9 @@ use super::request_stream::RequestStream;
 use super::response_body::StreamingBody;
 use super::response_stream::{MeteredStream, Responses, StreamItem, stopped_or_unchanging};
 use super::unary::{self, GrpcBody};
-use super::{failover, traced};
+use super::{failover, limited, traced};
 use crate::access::Access;
-use crate::actors::watch::{Encoded, Outbox};
+use crate::actors::watch::{Encoded, Outbox, cancel_reason};
 use crate::admission::metered_body::Reserved;
 use crate::admission::{flow_of, flow_of_user, labels_of};
 use crate::auth::identity::Principal;
@@ -271,7 +271,7 @@ impl Stream for ResponseStream {
                 failpoint!("beforeSendWatchResponse");
                 Poll::Ready(Some(Ok(Messages { length: response.encoded_len(), response, memory })))
             }
-            Poll::Ready(None) => Poll::Ready(None),
+            Poll::Ready(None) => Poll::Ready(self.responses.take_error().map(Err)),
             Poll::Pending => {
                 let status = ready!(self.end.as_mut().poll(cx));
                 self.ended = true;
@@ -288,12 +288,6 @@ impl Drop for ResponseStream {
         self.reader.abort();
         self.stream.close();
     }
-}
-
-/// Formats an error as a `cancel_reason`. The text must be etcd's, because clients compare it.
-fn cancel_reason(status: &Status) -> String {
-    // tonic's `Debug` names for these codes match Go's.
-    format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
 
 impl Watch {
@@ -362,7 +356,7 @@ impl Watch {
         let (access, member) = (self.0.clone(), self.0.member.clone());
         let origin = RequestContext::of(&request);
         let (call, credentials, trace) = open_session(&access, Method::Watch, origin, false)?;
-        let account = origin.account().cloned();
+        let (account, mut watchers) = (origin.account().cloned(), limited::Watchers::of(origin));
         let (remote, auditor) = (remote(request.extensions()), Auditor::of(&access, origin));
         let stopped = stopped_or_unchanging(&member, origin);
         let moves_on = failover::moves_on(&member, origin);
@@ -426,16 +420,27 @@ impl Watch {
                         }
                         flow =
                             permission.as_ref().ok().map(|user| flow_of(user, account.as_deref()));
-                        permission.map(|_| ()).inspect_err(|status| {
-                            let key = || format!("key:\"{}\"", create.key.escape_ascii());
-                            access.log_if_denied(status, credentials, Method::Watch, key, remote);
-                        })
+                        account.iter().for_each(|account| account.note_user(user));
+                        match permission {
+                            Ok(user) => watchers.admit(&access, &user, create).await.map(Some),
+                            Err(status) => {
+                                let key = || format!("key:\"{}\"", create.key.escape_ascii());
+                                access.log_if_denied(
+                                    &status,
+                                    credentials,
+                                    Method::Watch,
+                                    key,
+                                    remote,
+                                );
+                                Err(status)
+                            }
+                        }
                     }
                     // Other requests concern only this stream's own watchers, so they need no
                     // permission.
-                    _ => Ok(()),
+                    _ => Ok(None),
                 };
-                let permission = permission.map_err(|status| CancelReason(cancel_reason(&status)));
+                let permission = permission.map_err(|status| cancel_reason(&status));
                 // Backpressure: this waits while the stream's outbox is full, so a client that does
                 // not read cannot pile up responses by sending requests.
                 if !asking.ask(request, permission, flow).await {

@@ -21,6 +21,7 @@ use quorate_core::v2::{self, AuthMode, Code, Error, Listing, Path, Reply, Watch}
 use quorate_telemetry::metrics::Metrics;
 
 use super::form::Form;
+use super::limited::{self, Reader, WatchPermit};
 use super::listing;
 use super::metrics::MethodCounters;
 use super::params::{Call, Operation};
@@ -30,9 +31,10 @@ use crate::actors::applier::v2_watchers::Events;
 use crate::actors::request::RequestError;
 use crate::admission::memory_budget::Account;
 use crate::admission::request_charge::{RequestCharge, length_max};
-use crate::admission::{flow_of_user, labels_of};
+use crate::admission::{flow_of_user, labels_of, limited_client};
 use crate::audit::Notes;
 use crate::member::{Member, UsageGuard};
+use crate::state::limiter::Receipt;
 
 /// Go's limit on a form.
 const FORM_MAX: usize = 10 << 20;
@@ -82,7 +84,8 @@ async fn respond(
     if call.recursive {
         Notes::of(&head.extensions).add(|record| record.subject.flag("recursive", true));
     }
-    let user = if guard(member) == AuthMode::On {
+    let is_guarded = guard(member) == AuthMode::On;
+    let user = if is_guarded {
         let write = matches!(call.operation, Operation::Write(_));
         let needs = v2::RequiredPermission { key, write, recursive: call.recursive };
         let permitted = access.permit_v2(head, needs).await;
@@ -96,11 +99,17 @@ async fn respond(
         None
     };
     used.labels = used.labels.with_user(user.as_deref());
-    let flow =
-        flow_of_user(user.as_deref(), head.extensions.get::<Arc<Account>>().map(Arc::as_ref));
+    let account = head.extensions.get::<Arc<Account>>();
+    account.iter().for_each(|account| account.note_user(user.as_deref()));
+    let flow = flow_of_user(user.as_deref(), account.map(Arc::as_ref));
+    let client = limited_client(account, user.as_deref());
+    let receipt = match limited::take_turn(member, client, key, &call).await {
+        Ok(receipt) => receipt,
+        Err(status) => return Ok(limited::refusal(&status)),
+    };
 
     if !matches!(call.operation, Operation::Write(_))
-        && let Some(account) = head.extensions.get::<Arc<Account>>()
+        && let Some(account) = account
     {
         account.wait_for_capacity().await;
     }
@@ -108,10 +117,18 @@ async fn respond(
     let handled = MethodCounters::of(&head.method, &operation);
     match operation {
         Operation::Watch { since, is_stream } => {
-            watch(member, used.labels, Watch { path, recursive, stream: is_stream, since }).await
+            let anonymous = if is_guarded { Reader::Guest } else { Reader::Anyone };
+            let reader = user.clone().map_or(anonymous, Reader::User);
+            let asked = Watch { path, recursive, stream: is_stream, since };
+            match WatchPermit::new(member, client, reader, key, recursive) {
+                Ok(permit) => watch(member, used.labels, asked, permit).await,
+                Err(status) => Ok(limited::refusal(&status)),
+            }
         }
         Operation::Get { with_quorum } => {
-            handled.count(get(member, flow, &mut used, &path, recursive, with_quorum)).await
+            handled
+                .count(get(member, flow, &mut used, receipt, &path, recursive, with_quorum))
+                .await
         }
         Operation::Write(request) => {
             handled.count(write(member, flow, &mut used, request, is_short)).await
@@ -206,6 +223,7 @@ async fn get(
     member: &Arc<Member>,
     flow: Flow,
     used: &mut UsageGuard<'_>,
+    receipt: Receipt,
     path: &Path,
     recursive: bool,
     with_quorum: bool,
@@ -230,27 +248,37 @@ async fn get(
     Ok(match found? {
         GetResult::File(index, body) => {
             used.usage += node_usage(&body);
+            member.charge_response(&receipt, body.len());
             of_keys(member, StatusCode::OK, index, body)
         }
-        GetResult::Directory(found) => listing::respond(member, flow, used.labels, found),
+        GetResult::Directory(found) => listing::respond(member, flow, used.labels, receipt, found),
     })
 }
 
 /// Headers at once, then each event when it comes.
-async fn watch(member: &Arc<Member>, labels: Labels, watch: Watch) -> Result<Response, Error> {
+async fn watch(
+    member: &Arc<Member>,
+    labels: Labels,
+    watch: Watch,
+    permit: WatchPermit,
+) -> Result<Response, Error> {
     let is_stream = watch.stream;
     let watching = member.watch_v2(watch).await.map_err(of_request)?;
     let index = watching.index;
-    let state = Some((Some(watching.events), member.clone()));
+    let state = Some((Some(watching.events), member.clone(), permit));
     let body = stream::unfold(state, move |state| async move {
-        let (mut events, member) = state?;
+        let (mut events, member, permit) = state?;
+        let allowed = async {
+            let event = next(&mut events).await?;
+            permit.until_allowed(&member).await.then_some(event)
+        };
         let event = tokio::select! {
-            event = next(&mut events) => event?,
+            event = allowed => event?,
             () = member.stopped() => return None,
         };
         let event = Bytes::from(event.to_json());
         member.record_usage(&labels, node_usage(&event));
-        Some((Ok::<_, Infallible>(event), is_stream.then_some((events, member))))
+        Some((Ok::<_, Infallible>(event), is_stream.then_some((events, member, permit))))
     });
     Ok(of_keys(member, StatusCode::OK, index, Body::from_stream(body)))
 }

@@ -14,18 +14,26 @@ use quorate_core::v2::{Listing, ListingWriter};
 use super::reply::of_keys;
 use crate::admission::metered_body::Reserved;
 use crate::member::Member;
+use crate::state::limiter::Receipt;
 
-pub fn respond(member: &Arc<Member>, flow: Flow, labels: Labels, listing: Listing) -> Response {
+pub fn respond(
+    member: &Arc<Member>,
+    flow: Flow,
+    labels: Labels,
+    receipt: Receipt,
+    listing: Listing,
+) -> Response {
     let index = listing.index();
     let mut attempt = ListingWriter::new(listing.clone());
     let (whole, cost) = attempt.piece(Cost::SMALL);
     if attempt.is_done() {
         member.record_usage(&labels, Usage::more(cost));
+        member.charge_response(&receipt, whole.len());
         return of_keys(member, StatusCode::OK, index, whole);
     }
     // It begins again, so that it holds no memory while it waits for some.
-    let state = (ListingWriter::new(listing), member.clone());
-    let pieces = stream::unfold(state, move |(mut writer, member)| async move {
+    let state = (ListingWriter::new(listing), member.clone(), receipt);
+    let pieces = stream::unfold(state, move |(mut writer, member, receipt)| async move {
         if writer.is_done() {
             return None;
         }
@@ -38,7 +46,8 @@ pub fn respond(member: &Arc<Member>, flow: Flow, labels: Labels, listing: Listin
         };
         let (piece, cost, writer) = scheduler.read(Lane::Bulk, flow, write).await;
         member.record_usage(&labels, Usage::more(cost));
-        Some((Ok::<_, Infallible>(piece), (writer, member)))
+        member.charge_response(&receipt, piece.len());
+        Some((Ok::<_, Infallible>(piece), (writer, member, receipt)))
     });
     let mut response = of_keys(member, StatusCode::OK, index, Body::from_stream(pieces));
     response.extensions_mut().insert(Reserved);

@@ -10,6 +10,7 @@ mod audit;
 pub mod discovery;
 mod form;
 mod keys;
+mod limited;
 mod listing;
 mod members;
 mod metrics;

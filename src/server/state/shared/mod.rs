@@ -8,6 +8,7 @@
 //! | `published`, its value cache | applier; readers and committer | Reads use it directly |
 //! | `pins` | long reads, watch hub, applier, compactor | A read pins before it begins |
 //! | `scheduler`, auth tokens | transport, watch hub, applier | Each read is admitted by them |
+//! | `limiter` | rule keeper, prefix counter, applier, transport, watch hub | Each call is judged by it |
 //! | `sizes`, `measured` | committer, applier, monitor, defragmentation | Quota checks never wait |
 //! | `lifted_live` | applier, monitor | Quota checks never wait |
 //! | `disk` | disk monitor, applier, peer connections, exports | Their threads may hang on that disk |
@@ -58,6 +59,7 @@ use crate::runtime::exit::Exit;
 use crate::runtime::spawn::blocks_here;
 use crate::scheduler::Scheduler;
 use crate::state::hub_backlog::Backlog;
+use crate::state::limiter::Limiter;
 use crate::state::liveness::Liveness;
 
 pub use clock::system_time;
@@ -109,6 +111,8 @@ pub struct Shared {
     pub exit: Exit,
     /// The memory budget and the reader threads. Startup replaces the default.
     pub scheduler: Arc<Scheduler>,
+    /// The limits by prefix, user and address.
+    pub limiter: Arc<Limiter>,
     /// `None` unless calls are traced.
     pub tracer: Option<Tracer>,
     /// Locked while a defragmentation runs, and while a snapshot replaces the engine. Both work on
@@ -169,6 +173,7 @@ impl Shared {
             holds_version: false,
             exit: Exit::new().0,
             scheduler: Scheduler::new(MemoryPlan::default(), !blocks_here()),
+            limiter: Arc::default(),
             tracer: None,
             reclaiming: Mutex::new(()),
             hub_backlog: Backlog::default(),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use engine_api::{Durability, Engine};
 use engine_memory::Memory;
 use quorate_core::apply::{Effects, StateMachine};
+use quorate_core::auth::access::Caller;
 use quorate_core::cluster::membership::{Membership, Version};
 use quorate_core::command::{Command, LoggedCommand};
 use quorate_core::event::{Event, History, HistoryError};
@@ -45,10 +46,11 @@ impl Bench {
     }
 
     pub fn apply(&mut self, command: Command) -> Effects {
+        let Caller { username, revision: auth_revision } = Caller::root(&self.machine.auth);
         let entry = raftpb::Entry {
             term: 1,
             index: self.next,
-            data: LoggedCommand::new(self.next, command).encode(),
+            data: LoggedCommand { id: self.next, username, auth_revision, command }.encode(),
             ..Default::default()
         };
         self.next += 1;

@@ -175,6 +175,15 @@ fn of_cluster(it: &mut Subject, request: &dyn Any) {
             it.text("action", request.action().as_str_name());
             it.text("version", &request.version);
         },
+        quoratepb::AddLimitRequest => |request| {
+            let settings = request.rule.iter().flat_map(|rule| &rule.settings);
+            let settings = Vec::from_iter(settings.map(|it| format!("{}={}", it.key, it.value)));
+            it.list("rule", settings.iter().map(String::as_str));
+            it.number("ttl", (request.duration_ms / 1000) as i64);
+        },
+        quoratepb::RemoveLimitRequest => |request| {
+            it.list("rule", [format!("name={}", request.name).as_str()])
+        },
         else {}
     }
 }

@@ -1,0 +1,64 @@
+//! Keeps the gauges of the limits current, and drops the series of rules that are gone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_core::backup::UnixMs;
+use quorate_telemetry::metrics::Metrics;
+
+use crate::state::limiter::{Limiter, Origin, Outcome};
+
+pub(super) struct Gauges {
+    metrics: &'static Metrics,
+    /// The rules that have series, each with its refusals so far.
+    refusals: BTreeMap<String, u64>,
+    /// The labels of the series of `limit_used`.
+    limits: BTreeSet<(String, &'static str)>,
+}
+
+impl Gauges {
+    pub(super) fn new(metrics: &'static Metrics) -> Self {
+        Gauges { metrics, refusals: BTreeMap::new(), limits: BTreeSet::new() }
+    }
+
+    pub(super) fn show(&mut self, limiter: &Limiter, uptime: Duration, time: UnixMs) {
+        let (metrics, policy) = (self.metrics, limiter.policy());
+        let in_file = policy.in_force().filter(|active| active.origin == Origin::File).count();
+        metrics.limit_rules.with(&["file"]).set(in_file as f64);
+        metrics.limit_rules.with(&["temporary"]).set((policy.in_force().count() - in_file) as f64);
+        metrics.limit_digest.set(f64::from(policy.digest()));
+        metrics.limit_file_unusable.set(f64::from(policy.file_error.is_some()));
+
+        // A reloaded file can give a rule the name of a temporary one. They share their series.
+        let mut refusals = BTreeMap::<String, u64>::new();
+        let mut shares = BTreeMap::<(String, &'static str), f64>::new();
+        for active in policy.in_force() {
+            let name = &active.rule.name;
+            *refusals.entry(name.clone()).or_default() += active.count_of(Outcome::Refused);
+            for used in limiter.uses(&policy, active, uptime) {
+                let share = shares.entry((name.clone(), used.measure.key())).or_default();
+                *share = share.max(used.share());
+            }
+        }
+        for ((rule, limit), share) in &shares {
+            metrics.limit_used.with(&[rule, limit]).set(*share);
+        }
+        for (rule, count) in &refusals {
+            let last_refusal = metrics.limit_last_refusal.with(&[rule]);
+            if *count > 0 && self.refusals.get(rule) != Some(count) {
+                last_refusal.set((time / 1000) as f64);
+            }
+        }
+
+        for (rule, limit) in self.limits.iter().filter(|labels| !shares.contains_key(labels)) {
+            metrics.limit_used.remove(&[rule, limit]);
+        }
+        for rule in self.refusals.keys().filter(|rule| !refusals.contains_key(*rule)) {
+            metrics.limit_last_refusal.remove(&[rule]);
+            for outcome in Outcome::ALL {
+                metrics.limit_requests.remove(&[rule, outcome.label()]);
+            }
+        }
+        (self.refusals, self.limits) = (refusals, shares.into_keys().collect());
+    }
+}

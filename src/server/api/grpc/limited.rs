@@ -1,0 +1,170 @@
+//! Submits v3 calls to the blocks, the rates and `max-watches`.
+//!
+//! Only the requests that [`operations`] lists are limited. All others have to work in an emergency:
+//! keep-alives, revokes, unlocks, logins, compaction, health, and the calls of operators.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_core::auth::access::{self, KeyOperation, Keys, RequiredPermission};
+use quorate_core::limits::{Action, Operation, Operations, is_exempt, operations_of_txn};
+use quorate_proto::{etcdserverpb as pb, quoratepb, v3electionpb as election, v3lockpb as lock};
+use tonic::Status;
+
+use super::call::{InternalCall, RequestContext};
+use super::concurrency::Queue;
+use super::deadline;
+use super::range_stream::ChunkedRange;
+use crate::access::{Access, check};
+use crate::actors::watch::Permit;
+use crate::admission::limited_client;
+use crate::admission::memory_budget::Account;
+use crate::auth::identity::Principal;
+use crate::state::limiter::{Holder, Turn};
+
+pub type AnyRequest = dyn Any + Send + Sync;
+
+/// Waits until the limits let an authenticated call go on.
+#[inline]
+pub async fn take_turn(
+    access: &Access,
+    origin: RequestContext<'_>,
+    principal: &Principal,
+    request: &AnyRequest,
+) -> Result<Turn, Status> {
+    // The inner calls of a lock are part of its outer call, and its cleanup must not fail.
+    if !access.member.limiter().policy().judges_requests()
+        || origin.extensions.get::<InternalCall>().is_some()
+    {
+        return Ok(Turn::default());
+    }
+    // Boxed, so that limits do not enlarge every call's future.
+    Box::pin(judge(access, origin, principal, request)).await
+}
+
+async fn judge(
+    access: &Access,
+    origin: RequestContext<'_>,
+    principal: &Principal,
+    request: &AnyRequest,
+) -> Result<Turn, Status> {
+    let (queued, mut all) = (queued_key(request), Operations::new());
+    let mut principal = principal;
+    let of_lock;
+    match &queued {
+        Some((action, key)) => {
+            // Locks and elections leave it to their inner calls to identify the caller, and to fail.
+            let Ok(found) = access.principal(origin.credentials()).await else {
+                return Ok(Turn::default());
+            };
+            of_lock = found;
+            principal = &of_lock;
+            all.push(Operation { action: *action, ..Operation::read(key, b"") });
+        }
+        None => operations(request, &mut all),
+    }
+    if all.is_empty() {
+        return Ok(Turn::default());
+    }
+    if let Some(txn) = request.downcast_ref::<pb::TxnRequest>() {
+        // An invalid transaction could name a huge number of directories.
+        crate::access::Authorize::check(txn, access.member.limits().txn_ops_max)?;
+    }
+    let client = limited_client(origin.account(), principal.user());
+    let permitted = || is_permitted(access, principal, &all);
+    access.member.take_turn(client, &all, deadline::timeout(origin.metadata), permitted).await
+}
+
+fn operations<'a>(request: &'a AnyRequest, all: &mut Operations<'a>) {
+    let of_span = |span: &'a Option<quoratepb::Span>| {
+        span.as_ref().map(|span| Operation::read(&span.key, &span.range_end))
+    };
+    let chunked = || request.downcast_ref().map(|ChunkedRange(range)| range);
+    if let Some(txn) = request.downcast_ref() {
+        operations_of_txn(txn, all);
+        if all.is_empty() {
+            all.push(Operation::without_key(Action::Read));
+        }
+    } else if let Some(put) = request.downcast_ref::<pb::PutRequest>() {
+        all.push(Operation::put(&put.key, &put.value));
+    } else if let Some(range) = request.downcast_ref::<pb::RangeRequest>().or_else(chunked) {
+        all.push(Operation::read(&range.key, &range.range_end));
+    } else if let Some(delete) = request.downcast_ref::<pb::DeleteRangeRequest>() {
+        all.push(Operation::delete(&delete.key, &delete.range_end));
+    } else if request.is::<pb::LeaseGrantRequest>() {
+        all.push(Operation::without_key(Action::Put));
+    } else if request.is::<pb::LeaseTimeToLiveRequest>() || request.is::<pb::LeaseLeasesRequest>() {
+        all.push(Operation::without_key(Action::Read));
+    } else if let Some(list) = request.downcast_ref::<quoratepb::ListRequest>() {
+        all.extend(of_span(&list.span));
+    } else if let Some(sizes) = request.downcast_ref::<quoratepb::SizesRequest>() {
+        all.extend(of_span(&sizes.span));
+    } else if let Some(versions) = request.downcast_ref::<quoratepb::VersionsRequest>() {
+        all.push(Operation::read(&versions.key, b""));
+    }
+}
+
+/// What a call of a lock or an election does, and to which key.
+fn queued_key(request: &AnyRequest) -> Option<(Action, Bytes)> {
+    if let Some(lock) = request.downcast_ref::<lock::LockRequest>() {
+        Some((Action::Put, Queue::of(&lock.name).key(lock.lease)))
+    } else if let Some(campaign) = request.downcast_ref::<election::CampaignRequest>() {
+        Some((Action::Put, Queue::of(&campaign.name).key(campaign.lease)))
+    } else if let Some(proclaim) = request.downcast_ref::<election::ProclaimRequest>() {
+        Some((Action::Put, proclaim.leader.as_ref()?.key.clone()))
+    } else {
+        let leader = request.downcast_ref::<election::LeaderRequest>()?;
+        Some((Action::Read, Queue::of(&leader.name).prefix))
+    }
+}
+
+fn is_permitted(access: &Access, principal: &Principal, operations: &[Operation<'_>]) -> bool {
+    let now = access.member.published();
+    let needed = operations.iter().filter_map(|op| {
+        let is_read = op.action == Action::Read;
+        let operation = if is_read { access::Operation::Read } else { access::Operation::Write };
+        Some(KeyOperation {
+            operation,
+            keys: Keys::Range { key: op.key?, range_end: op.range_end },
+        })
+    });
+    !now.auth.enabled()
+        || check(&now, principal, &RequiredPermission::Keys(needed.collect())).is_ok()
+}
+
+/// Submits the new watchers of one stream to the limits.
+pub struct Watchers {
+    account: Option<Arc<Account>>,
+    is_internal: bool,
+    /// Its watchers share this.
+    holder: Option<Arc<Holder>>,
+}
+
+impl Watchers {
+    pub fn of(origin: RequestContext<'_>) -> Self {
+        let is_internal = origin.extensions.get::<InternalCall>().is_some();
+        Watchers { account: origin.account().cloned(), is_internal, holder: None }
+    }
+
+    /// Lets in a watcher that `principal` is authorized for. It counts as a read.
+    pub async fn admit(
+        &mut self,
+        access: &Access,
+        principal: &Principal,
+        create: &pb::WatchCreateRequest,
+    ) -> Result<Permit, Status> {
+        let member = &access.member;
+        let client = limited_client(self.account.as_ref(), principal.user());
+        let read = [Operation::read(&create.key, &create.range_end)];
+        let is_limited = !self.is_internal && !is_exempt(&read);
+        if is_limited && member.limiter().policy().judges_requests() {
+            Box::pin(member.take_turn(client, &read, None, || true)).await?;
+        }
+        self.holder.take_if(|holder| holder.client() != client);
+        let holder = self.holder.get_or_insert_with(|| Holder::new(client)).clone();
+        let ticket = member.limiter().open_watch(holder.clone(), create.key.clone(), is_limited)?;
+        let is_checked = member.limits().recheck_watches && !principal.is_nobody();
+        Ok(Permit::new(holder, is_checked, ticket))
+    }
+}

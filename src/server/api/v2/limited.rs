@@ -1,0 +1,110 @@
+//! Submits v2 requests for keys to the blocks, the rates and `max-watches`, and holds the events of
+//! a watch back while its client may not have them. Storage limits count only v3 keys.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::response::Response;
+use bytes::Bytes;
+use http::StatusCode;
+use quorate_core::limits::{Client, Operation};
+use quorate_core::v2::{Accounts, AuthMode, Code, Error, RequiredPermission};
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+
+use super::params;
+use super::reply::refused;
+use crate::actors::watch::GRACE;
+use crate::member::Member;
+use crate::state::limiter::{Holder, Receipt, WatchTicket};
+
+/// How often a held event is looked at again.
+const POLL: Duration = Duration::from_millis(100);
+
+/// The API has no code for this. That of an internal error makes clients try again later.
+pub fn refusal(status: &Status) -> Response {
+    let mut response = refused(&Error::of_request(Code::RaftInternal, status.message()));
+    *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
+    response
+}
+
+/// Waits until the limits let an authorized request go on.
+pub async fn take_turn(
+    member: &Member,
+    client: Client<'_>,
+    key: &[u8],
+    call: &params::Call,
+) -> Result<Receipt, Status> {
+    if !member.limiter().policy().judges_requests() {
+        return Ok(Receipt::default());
+    }
+    let operation = match &call.operation {
+        params::Operation::Write(write) if write.method == "DELETE" => Operation::delete(key, b""),
+        params::Operation::Write(write) => Operation::put(key, &write.value),
+        _ => Operation::read(key, b""),
+    };
+    Ok(Box::pin(member.take_turn(client, &[operation], None, || true)).await?.receipt)
+}
+
+/// Who a watch was authorized for.
+pub enum Reader {
+    /// Authentication was off.
+    Anyone,
+    Guest,
+    User(String),
+}
+
+/// An open watch.
+pub struct WatchPermit {
+    holder: Arc<Holder>,
+    reader: Reader,
+    key: Bytes,
+    recursive: bool,
+    _ticket: WatchTicket,
+}
+
+impl WatchPermit {
+    pub fn new(
+        member: &Member,
+        client: Client<'_>,
+        reader: Reader,
+        key: &[u8],
+        recursive: bool,
+    ) -> Result<Self, Status> {
+        let (holder, key) = (Holder::new(client), Bytes::copy_from_slice(key));
+        let ticket = member.limiter().open_watch(holder.clone(), key.clone(), true)?;
+        let reader = if member.limits().recheck_watches { reader } else { Reader::Anyone };
+        Ok(WatchPermit { holder, reader, key, recursive, _ticket: ticket })
+    }
+
+    fn may_read(&self, member: &Member) -> bool {
+        let now = member.published();
+        let accounts = Accounts(now.v2.tree());
+        let need = RequiredPermission { key: &self.key, write: false, recursive: self.recursive };
+        match &self.reader {
+            _ if now.v2.guard() != AuthMode::On => true,
+            Reader::Anyone => true,
+            Reader::Guest => accounts.permit(None, need),
+            Reader::User(name) => {
+                accounts.user(name).is_ok_and(|it| accounts.permit(Some(&it), need))
+            }
+        }
+    }
+
+    /// Waits until the client may have an event. Returns false if its right has ended for good.
+    pub async fn until_allowed(&self, member: &Member) -> bool {
+        let (client, watch) = (self.holder.client(), Operation::read(&self.key, b""));
+        let mut denied_since = None;
+        loop {
+            if self.may_read(member) {
+                denied_since = None;
+                if !member.limiter().policy().blocks_watch(client, watch) {
+                    return true;
+                }
+            } else if denied_since.get_or_insert_with(Instant::now).elapsed() >= GRACE {
+                return false;
+            }
+            sleep(POLL).await;
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Judges a write by `max-bytes` and `max-keys`.
+//!
+//! The ledger is a little behind the store, and a put does not know the size of the value that it
+//! replaces. Far from a limit, neither matters. Near it, the caller has to find out both first.
+
+use std::sync::Arc;
+
+use quorate_core::limits::{Growth, Measure, Put, Tally};
+use smallvec::SmallVec;
+use tonic::Status;
+
+use super::policy::StorageLimit;
+use super::{ActiveRule, Limiter, Policy};
+
+/// A write is near a limit with less room than this. Far from it, an overwrite reserves its whole
+/// size, and that must not make the limit refuse another write.
+const NEAR_BYTES: f64 = (16 << 20) as f64;
+
+struct Reserved {
+    active: Arc<ActiveRule>,
+    measure: Measure,
+    name: Box<[u8]>,
+    amount: u64,
+}
+
+/// The room that a write takes until it is applied or has failed.
+#[derive(Default)]
+pub struct StorageReservation(SmallVec<[Reserved; 1]>);
+
+impl StorageReservation {
+    fn add(&mut self, limit: &StorageLimit, Growth { name, amount, .. }: Growth<'_>) {
+        let (active, measure) = (limit.active.clone(), limit.scope.measure);
+        self.0.push(Reserved { active, measure, name: name.into(), amount });
+    }
+}
+
+impl Drop for StorageReservation {
+    fn drop(&mut self) {
+        for Reserved { active, measure, name, amount } in &self.0 {
+            active.reservations(*measure).lock().release(name, *amount);
+        }
+    }
+}
+
+impl Policy {
+    /// Whether a limit of `measure` counts `key`.
+    pub fn counts(&self, key: &[u8], measure: Measure) -> bool {
+        let mut scopes = self.storage.iter().map(|limit| &limit.scope);
+        scopes.any(|scope| scope.measure == measure && scope.name_of(key).is_some())
+    }
+}
+
+impl Limiter {
+    /// Whether the ledger has all limits of `policy`, and all changes up to `revision`.
+    pub fn has_counted(&self, policy: &Policy, revision: i64) -> bool {
+        let ledger = &self.counted.load().ledger;
+        ledger.revision() >= revision
+            && policy.storage.iter().all(|limit| ledger.tally(&limit.scope).is_some())
+    }
+
+    /// Reserves room for `puts` if they are far from all limits, even if every change that the
+    /// ledger lacks was one of their directory.
+    pub fn reserve_far(&self, policy: &Policy, puts: &[Put<'_>]) -> Option<StorageReservation> {
+        let (counted, written) = (self.counted.load(), self.written());
+        let mut reservation = StorageReservation::default();
+        for limit in &policy.storage {
+            let measure = limit.scope.measure;
+            let margin = match measure {
+                Measure::Bytes => (written.bytes - counted.written.bytes) as f64 + NEAR_BYTES,
+                _ => (written.keys - counted.written.keys) as f64,
+            };
+            for growth in limit.scope.growth(puts) {
+                let tally =
+                    counted.ledger.tally(&limit.scope).filter(|it| it.counts(growth.name))?;
+                let mut reservations = limit.active.reservations(measure).lock();
+                if reservations.use_after(tally, growth) + margin > limit.max {
+                    return None;
+                }
+                reservations.reserve(growth.name, growth.amount);
+                reservation.add(limit, growth);
+            }
+        }
+        Some(reservation)
+    }
+
+    /// Reserves room for `puts`, whose old sizes are known, or refuses them.
+    pub fn reserve_near(
+        &self,
+        policy: &Policy,
+        puts: &[Put<'_>],
+        is_txn: bool,
+    ) -> Result<StorageReservation, Status> {
+        let counted = self.counted.load();
+        let mut reservation = StorageReservation::default();
+        for limit in &policy.storage {
+            for growth in limit.scope.growth(puts) {
+                let tally = counted.ledger.tally(&limit.scope).cloned();
+                let tally = tally.unwrap_or_else(|| Tally::new(limit.scope.clone()));
+                let mut reservations = limit.active.reservations(limit.scope.measure).lock();
+                match reservations.judge(&tally, limit.max, growth, is_txn) {
+                    Ok(()) => {
+                        reservations.reserve(growth.name, growth.amount);
+                        reservation.add(limit, growth);
+                    }
+                    Err(excess) => {
+                        drop(reservations);
+                        limit.active.exceeded(growth.name, excess)?;
+                    }
+                }
+            }
+        }
+        Ok(reservation)
+    }
+}
