@@ -27,7 +27,7 @@ use hyper::body::Body;
 
 use api::Api;
 pub use backup::{Backup, Replay, Replayed};
-pub use cluster::{doctor, health};
+pub use cluster::{doctor, health, limits};
 pub use connections::{Connections, MetricsPage, Server};
 pub use error::ForeignSite;
 use error::{Code, Error};

@@ -24,7 +24,7 @@ use quorate_net::drain_body::DrainOnDrop;
 use tokio::net::TcpListener;
 
 use crate::api::user_of_jwt;
-use crate::cluster::{Cluster, doctor, leader, settled};
+use crate::cluster::{Cluster, doctor, leader, limits, settled};
 use crate::error::Code;
 use crate::{Backup, Connections, Console, Host, Mode, Peers, Response, Visitor, guard};
 
@@ -86,11 +86,23 @@ impl Target {
     /// If no endpoint lists the members.
     pub async fn survey(&self, patience: Duration, grace: Duration) -> Result<Cluster, NoSurvey> {
         let found = settled(&Visitor { patience, ..self.visitor(None) }, grace).await;
-        found.map(|(_, cluster)| cluster).map_err(|error| NoSurvey {
-            is_denied: matches!(error.code, Code::Login | Code::Denied),
-            message: error.message,
-            hint: error.hint,
-        })
+        found.map(|(_, cluster)| cluster).map_err(no_survey)
+    }
+
+    /// Makes a call at every member. The endpoints have `listing` to list the members, and each
+    /// member has `patience` for its answer.
+    ///
+    /// # Errors
+    /// If no endpoint lists the members.
+    pub async fn ask_all<Q: prost::Message, R: limits::FromMember>(
+        &self,
+        method: quorate_client::Method<Q, R>,
+        request: &Q,
+        listing: Duration,
+        patience: Duration,
+    ) -> Result<Vec<limits::Answer<R>>, NoSurvey> {
+        let visitor = Visitor { patience: listing, ..self.visitor(None) };
+        limits::list_and_ask(visitor, method, request, patience).await.map_err(no_survey)
     }
 
     /// Whether members answer, but have no leader. This needs no login.
@@ -121,6 +133,11 @@ impl Target {
             serializable: false,
         }
     }
+}
+
+fn no_survey(error: crate::error::Error) -> NoSurvey {
+    let is_denied = matches!(error.code, Code::Login | Code::Denied);
+    NoSurvey { is_denied, message: error.message, hint: error.hint }
 }
 
 /// The flags of a copied command. It may be pasted in any directory.

@@ -29,6 +29,7 @@ use crate::kv::get::GetArgs;
 use crate::kv::put::PutArgs;
 use crate::kv::txn::TxnArgs;
 use crate::lease::LeaseCommand;
+use crate::limit::LimitCommand;
 use crate::maintenance::ok_to_stop::OkToStopArgs;
 use crate::member::MemberCommand;
 use crate::mirror::MirrorArgs;
@@ -58,6 +59,7 @@ pub const GROUPS: [(&str, &[&str]); 6] = [
             "doctor",
             "downgrade",
             "endpoint",
+            "limit",
             "member",
             "move-leader",
             "ok-to-stop",
@@ -178,6 +180,11 @@ pub enum Command {
     Downgrade(DowngradeCommand),
     /// Show health, status and hash of servers
     Endpoint(EndpointArgs),
+    /// List, add and remove limits by prefix, user and address
+    ///
+    /// Only Quorate has this command. It asks every member. While authentication is on, it needs the role root.
+    #[command(subcommand)]
+    Limit(LimitCommand),
     /// List, add, change and remove members
     #[command(subcommand)]
     Member(MemberCommand),
@@ -197,6 +204,7 @@ pub enum Command {
     ///
     /// The figures cover the last 30 to 60 seconds. Cost weighs requests, visited keys, and bytes in both directions. While
     /// authentication is off, a user is the name in the client's certificate. A prefix is the first two directories of a key.
+    /// Connections and watchers are those that are open now.
     ///
     /// Only Quorate has this command. While authentication is on, it needs the role root.
     #[command(override_usage = "top [flags]")]

@@ -32,8 +32,10 @@ pub enum LeaseCommand {
     /// List the leases
     #[command(override_usage = "list [flags]")]
     List,
-    /// End a lease, and delete its keys
-    #[command(override_usage = "revoke [flags] <lease id>")]
+    /// End leases, and delete their keys
+    ///
+    /// A lease that does not exist is reported, and the others are still revoked.
+    #[command(override_usage = "revoke [flags] <lease id>...")]
     Revoke { id: Vec<OsString> },
     /// Print how long a lease still lives
     #[command(override_usage = "timetolive [flags] <lease id>")]
@@ -135,16 +137,7 @@ pub async fn run(command: LeaseCommand, globals: &Globals) -> Result<(), Failure
                 .map_err(|failure| failure.told(|why| format!("failed to grant lease ({why})")))?;
             printer.show(&granted)
         }
-        LeaseCommand::Revoke { id } => {
-            let id = lease_id(only(&id, "lease revoke command needs 1 argument")?)?;
-            let (session, printer) = globals.open()?;
-            let request = pb::LeaseRevokeRequest { id };
-            let reply = session
-                .call(methods::LEASE_REVOKE, &request)
-                .await
-                .map_err(|failure| failure.told(|why| format!("failed to revoke lease ({why})")))?;
-            printer.show(&Confirmation::new(format!("lease {id:016x} revoked"), reply))
-        }
+        LeaseCommand::Revoke { id } => revoke(&id, globals).await,
         LeaseCommand::Timetolive(args) => {
             let id =
                 lease_id(only(&args.id, "lease timetolive command needs lease ID as argument")?)?;
@@ -160,6 +153,40 @@ pub async fn run(command: LeaseCommand, globals: &Globals) -> Result<(), Failure
             printer.show(&reply.map_err(|failure| failure.exit(Exit::Connection))?)
         }
         LeaseCommand::KeepAlive(args) => keep_alive(&args, globals).await,
+    }
+}
+
+async fn revoke(ids: &[OsString], globals: &Globals) -> Result<(), Failure> {
+    if ids.is_empty() {
+        return Err(Failure::arguments("lease revoke command needs 1 argument"));
+    }
+    // All are read first, so that a slip in one revokes none.
+    let ids = ids.iter().map(|id| lease_id(id)).collect::<Result<Vec<_>, _>>()?;
+    let (session, printer) = globals.open()?;
+    let mut missing = 0;
+    for &id in &ids {
+        match session.call(methods::LEASE_REVOKE, &pb::LeaseRevokeRequest { id }).await {
+            Ok(reply) => {
+                printer.show(&Confirmation::new(format!("lease {id:016x} revoked"), reply))?
+            }
+            Err(failure) if ids.len() == 1 => {
+                return Err(failure.told(|why| format!("failed to revoke lease ({why})")));
+            }
+            Err(failure) if failure.message == NOT_FOUND => {
+                output::tell(format_args!("failed to revoke lease {id:016x} ({failure})"));
+                missing += 1;
+            }
+            Err(failure) => {
+                return Err(failure.told(|why| format!("failed to revoke lease {id:016x} ({why})")));
+            }
+        }
+    }
+    match missing {
+        0 => Ok(()),
+        _ => Err(Failure::new(
+            Exit::Error,
+            format!("{missing} of {} leases were not found", ids.len()),
+        )),
     }
 }
 

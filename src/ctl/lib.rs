@@ -22,6 +22,7 @@ mod help;
 mod inspect;
 mod kv;
 mod lease;
+mod limit;
 mod maintenance;
 mod member;
 mod mirror;
@@ -211,6 +212,7 @@ fn online(command: Command, globals: &Globals) -> Result<ExitCode, Failure> {
             Command::Compaction(args) => kv::compaction::run(args, globals).await,
             Command::Watch(args) => watch::run(args, globals).await,
             Command::Lease(command) => lease::run(command, globals).await,
+            Command::Limit(command) => limit::run(command, globals).await,
             Command::Member(command) => member::run(command, globals).await,
             Command::Endpoint(args) => endpoint::run(args, globals).await,
             Command::Alarm(command) => cluster::alarm(command, globals).await,

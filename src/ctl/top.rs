@@ -78,7 +78,20 @@ impl Reply for Reports {
                 [("user", &top.users), ("address", &top.addresses), ("prefix", &top.prefixes)]
             {
                 let rows: Vec<_> = rows.iter().map(|usage| row(usage, total.cost)).collect();
-                page.raw(drawn(&[title, "cost", "requests", "keys", "bytes"], &rows).as_bytes());
+                let heading = [
+                    title,
+                    "cost",
+                    "requests",
+                    "keys",
+                    "bytes",
+                    "watchers",
+                    "connections",
+                    "lease grants",
+                ];
+                // Connections and leases belong to no prefix.
+                let columns = if title == "prefix" { 6 } else { heading.len() };
+                let rows = Vec::from_iter(rows.iter().map(|row| row[..columns].to_vec()));
+                page.raw(drawn(&heading[..columns], &rows).as_bytes());
             }
         }
     }
@@ -111,6 +124,9 @@ fn row(usage: &Usage, total_cost: u64) -> Vec<String> {
         usage.requests.to_string(),
         usage.keys.to_string(),
         binary_size(usage.bytes),
+        usage.watchers.to_string(),
+        usage.connections.to_string(),
+        usage.lease_grants.to_string(),
     ]
 }
 
@@ -122,6 +138,9 @@ impl Members for Usage {
         object.always("bytes", self.bytes);
         object.always("cost", self.cost);
         object.always("cost_error", self.cost_error);
+        object.always("watchers", self.watchers);
+        object.always("connections", self.connections);
+        object.always("lease_grants", self.lease_grants);
     }
 }
 
@@ -132,8 +151,16 @@ mod tests {
     #[test]
     fn a_row_escapes_its_name_and_shows_an_uncertain_cost_as_a_range() {
         let name = b"\x1b[2J\n\xff\\".to_vec().into();
-        let usage = Usage { name, requests: 1, keys: 2, bytes: 3, cost: 250, cost_error: 4 };
-        assert_eq!(row(&usage, 1000), [r"\x1b[2J\n\xff\\", "25.0-25.4%", "1", "2", "3 B"]);
+        let usage = Usage {
+            name,
+            requests: 1,
+            keys: 2,
+            bytes: 3,
+            cost: 250,
+            cost_error: 4,
+            ..Usage::default()
+        };
+        assert_eq!(row(&usage, 1000)[..5], [r"\x1b[2J\n\xff\\", "25.0-25.4%", "1", "2", "3 B"]);
         assert_eq!(row(&Usage::default(), 0)[..2], ["(none)", "0.0%"]);
     }
 }

@@ -104,6 +104,7 @@ fn dispatch<'a>(
         "login" => run(body, |request| session::login(visitor, request)),
         "cluster" => run(body, |json::Empty {}| cluster::overview(visitor)),
         "top" => run(body, |request| cluster::top(visitor, request)),
+        "limits" => run(body, |json::Empty {}| cluster::limits::overview(visitor)),
         "ls" => run(body, |request| tree::ls(visitor, request)),
         "search" => run(body, |request| tree::search(visitor, request)),
         "du" => run(body, |request| tree::du(visitor, request)),

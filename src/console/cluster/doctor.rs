@@ -225,7 +225,7 @@ impl Report {
             self.skip(format!("the quota of {name}"), "it reports none");
         }
         let Some(metrics) = &member.metrics else {
-            let checks = "compaction, fsyncs, elections, version, certificates and backup";
+            let checks = "compaction, fsyncs, elections, version, certificates, limits and backup";
             return self.skip(format!("{checks} of {name}"), why);
         };
         if metrics.histograms.get("walFsync").is_none_or(|fsyncs| fsyncs.count < FSYNCS_MIN) {

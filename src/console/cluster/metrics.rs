@@ -95,6 +95,35 @@ pub(super) struct Signs {
     pub has_v2_keys: bool,
     pub would_found_alone: bool,
     pub has_backup_rival: bool,
+    pub limits: Limits,
+}
+
+/// The limits by prefix, user and address. etcd and 0.4.0 have none.
+#[derive(Default)]
+pub(super) struct Limits {
+    /// Equal for equal rules, and 0 for none.
+    pub digest: u32,
+    pub file_unusable: bool,
+    /// The share that is used of each limit, by its rule and its setting.
+    pub used: BTreeMap<(String, String), f64>,
+    /// The Unix time of the last refusal of each rule.
+    pub last_refusals: BTreeMap<String, f64>,
+}
+
+impl Limits {
+    fn read(page: &Page<'_>) -> Self {
+        let used = page.named("quorate_limit_used_ratio").iter().filter_map(|it| {
+            Some(((it.label("rule")?.to_owned(), it.label("limit")?.to_owned()), it.value))
+        });
+        let refusals = page.named("quorate_limit_last_refusal_timestamp_seconds").iter();
+        let refusals = refusals.filter_map(|it| Some((it.label("rule")?.to_owned(), it.value)));
+        Limits {
+            digest: page.sum("quorate_limit_rules_digest").unwrap_or(0.0) as u32,
+            file_unusable: page.sum("quorate_limit_file_unusable") == Some(1.0),
+            used: used.collect(),
+            last_refusals: refusals.collect(),
+        }
+    }
 }
 
 /// The file system of a member's data directory, in bytes.
@@ -261,6 +290,7 @@ impl Metrics {
                     .max(),
                 holds_version: is_set("quorate_cluster_version_held"),
                 has_backup_rival: is_set("quorate_backup_rival_histories"),
+                limits: Limits::read(&page),
                 has_v2_keys: is_set("quorate_v2_has_keys"),
                 would_found_alone: is_set("quorate_would_found_alone"),
             },

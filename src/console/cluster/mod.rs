@@ -6,6 +6,7 @@ pub mod doctor;
 mod exposition;
 pub mod health;
 pub mod leader;
+pub mod limits;
 mod metrics;
 mod problems;
 mod roster;

@@ -1,10 +1,12 @@
 //! What needs action although it refutes no claim of `health/`. Thresholds and advice follow
 //! docs/operations/alerts.md.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::Serialize;
 
 use super::metrics::{Certificate, InvalidCertificate, Signs};
-use super::{Cluster, Member, Metrics, trends};
+use super::{Cluster, Member, Metrics, limits, trends};
 use crate::json::Id;
 
 pub(super) const MIB: f64 = (1 << 20) as f64;
@@ -16,6 +18,8 @@ const UNSHIPPED_SECONDS: f64 = 60.0;
 const UNCHECKED_SECONDS: f64 = 3.0 * 3600.0;
 /// From here on, a strict audit log refuses requests.
 const AUDIT_PENDING_SECONDS: f64 = 5.0;
+const LIMIT_SHARE: f64 = 0.85;
+const REFUSAL_RECENT_SECONDS: f64 = 300.0;
 const REPAIR_RECENT_SECONDS: f64 = 3600.0;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
@@ -65,6 +69,7 @@ pub(super) fn critical(title: impl Into<String>, advice: impl Into<String>) -> P
 pub(super) fn of(cluster: &Cluster) -> Vec<Problem> {
     let mut found = Vec::from_iter(of_backup(cluster).into_iter().chain(of_versions(cluster)));
     found.extend(trends::of(cluster));
+    of_limits(cluster, &mut found);
     for member in &cluster.members {
         let Some(metrics) = &member.metrics else { continue };
         let (name, now, mut own) = (member.called(), cluster.time as f64 / 1000.0, Vec::new());
@@ -86,6 +91,41 @@ fn of_versions(cluster: &Cluster) -> Option<Problem> {
              one at a time.",
         )
     })
+}
+
+fn of_limits(cluster: &Cluster, found: &mut Vec<Problem>) {
+    let mut by_digest = BTreeMap::<u32, Vec<String>>::new();
+    let (mut fullest, mut refusing) = (BTreeMap::<_, f64>::new(), BTreeSet::new());
+    for member in &cluster.members {
+        let Some(own) = member.metrics.as_ref().map(|it| &it.signs.limits) else { continue };
+        by_digest.entry(own.digest).or_default().push(member.called());
+        for (limit, used) in own.used.iter().filter(|(_, used)| **used >= LIMIT_SHARE) {
+            let most = fullest.entry(limit).or_default();
+            *most = most.max(*used);
+        }
+        let since = cluster.time as f64 / 1000.0 - REFUSAL_RECENT_SECONDS;
+        refusing
+            .extend(own.last_refusals.iter().filter(|(_, at)| **at > since).map(|(rule, _)| rule));
+        if own.file_unusable {
+            let title = format!("{} cannot use its changed limits file", member.called());
+            let advice =
+                "Its earlier rules stay in force, but it would not start again. Correct the file.";
+            found.push(warning(title, advice).command("limit list").of(member));
+        }
+    }
+    if let Some(title) = limits::difference(&by_digest) {
+        let advice = "A client gets around a limit through a member that lacks it. Give all members \
+                      the same --limits-file, and repeat `limit add` for a new one. etcd enforces none.";
+        found.push(warning(title, advice).command("limit list"));
+    }
+    let full = fullest.iter().map(|((rule, limit), used)| {
+        format!("The rule {rule} is at {:.0} % of its {limit}", (100.0 * used).floor())
+    });
+    let refused = refusing
+        .iter()
+        .map(|rule| format!("The rule {rule} has refused requests in the last 5 minutes"));
+    let advice = "See which prefix or client it is. Stop that program or delete its keys, or else raise the limit.";
+    found.extend(full.chain(refused).map(|title| warning(title, advice).command("limit list")));
 }
 
 fn of_backup(cluster: &Cluster) -> Option<Problem> {
@@ -309,6 +349,27 @@ mod tests {
             ),
             (&format!("{expiry} 999999"), &format!("{certificate} has expired")),
             (&format!("{expiry} 1200000"), &format!("{certificate} expires within 3 days")),
+        ] {
+            assert_eq!(titles(metrics, |_| ()), [title]);
+        }
+    }
+
+    #[test]
+    fn limits_that_are_nearly_full_refuse_or_differ_are_problems() {
+        let used = "quorate_limit_used_ratio{limit=\"max-bytes\",rule=\"pods\"}";
+        let refusal = "quorate_limit_last_refusal_timestamp_seconds{rule=\"pods\"}";
+        assert!(titles(&format!("{used} 0.84\n{refusal} {}", NOW - 301), |_| ()).is_empty());
+        for (metrics, title) in [
+            (&*format!("{used} 0.85"), "The rule pods is at 85 % of its max-bytes"),
+            (
+                &format!("{refusal} {NOW}"),
+                "The rule pods has refused requests in the last 5 minutes",
+            ),
+            ("quorate_limit_file_unusable 1", "m1 cannot use its changed limits file"),
+            (
+                "quorate_limit_rules_digest 4.2e+09",
+                "The members enforce different limits: none on m2, m3; some rules on m1",
+            ),
         ] {
             assert_eq!(titles(metrics, |_| ()), [title]);
         }

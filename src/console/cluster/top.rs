@@ -57,5 +57,8 @@ fn usage(usage: &pb::Usage) -> Value {
         "keys": usage.keys,
         "bytes": usage.bytes,
         "cost": usage.cost,
+        "leaseGrants": usage.lease_grants,
+        "connections": usage.connections,
+        "watchers": usage.watchers,
     })
 }

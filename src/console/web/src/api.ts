@@ -42,6 +42,7 @@ export interface Routes {
   login: [{ user: string; password: string }, { token: string }];
   cluster: [Record<string, never>, Cluster];
   top: [{ limit?: number }, { members: Top[] }];
+  limits: [Record<string, never>, { rules: LimitRule[]; notes: string[] }];
   ls: [LsRequest, Listing];
   get: [{ key: Bytes; revision?: Revision }, { revision: Revision; entry: Entry | null }];
   search: [SearchRequest, Found];
@@ -260,6 +261,34 @@ export interface Usage {
   keys: number;
   bytes: number;
   cost: number;
+  leaseGrants: number;
+  /** What it holds now. */
+  connections: number;
+  watchers: number;
+}
+
+/** `limits` fails as `top` does. Its notes name the members that differ, or have not answered. */
+export interface LimitRule {
+  name: string;
+  /** As in a limits file. */
+  settings: Record<string, string>;
+  /** Null for a rule of the file. */
+  remainingMs: number | null;
+  members: string[];
+  /** Empty for a block. */
+  limits: LimitUse[];
+  refused: number;
+  delayed: number;
+  warned: number;
+}
+export interface LimitUse {
+  limit: string;
+  max: number;
+  /** The fullest first. */
+  names: { name: string; used: number }[];
+  /** The use is a lower bound. */
+  counting: boolean;
+  namesFull: boolean;
 }
 
 // ---- Keys

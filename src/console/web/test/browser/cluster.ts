@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { Cluster } from "../kit/cluster";
 import { Tab } from "../kit/page";
 import { launchBrowser, PATIENCE_MS, QUORATE, until } from "../kit/programs";
+import { runCopied } from "../kit/shell";
 import type { Check } from "../kit/suite";
 
 export function cluster(check: Check): void {
@@ -15,6 +16,18 @@ export function cluster(check: Check): void {
     await tab.sees(/expires in 300 days/);
     if (etcd) await tab.sees("Only Quorate members report this", ".card:has-text('Costliest clients')");
     else await tab.sees("root", ".ranking");
+  });
+
+  check("a costly client has a command that limits it, and the rule is shown", async (context) => {
+    const { tab, etcd } = context;
+    if (etcd) return;
+    await tab.sees("No limit is in force");
+    await tab.page.locator(".ranking:has-text('Users') > div:has-text('root') button").click();
+    await tab.sees("--client=root --block --for=1h", ".limit-commands");
+    // The rule only warns, because the other checks are root too.
+    const added = await runCopied(context, "--mode=warn --name=tried", ".limit-commands");
+    assert.match(added, /limit tried is in force/);
+    await tab.sees("writes-per-second", ".card:has-text('Applies to') tr:has-text('tried')");
   });
 
   check("an alarm and a lost member are problems with advice", async ({ tab, cluster }) => {

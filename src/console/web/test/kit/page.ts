@@ -68,9 +68,9 @@ export class Tab {
     await this.page.locator(within).getByText(text).filter({ visible: true }).first().waitFor();
   }
 
-  async copiedCommand(): Promise<string> {
+  async copiedCommand(within = "footer"): Promise<string> {
     await this.page.evaluate(() => navigator.clipboard.writeText(""));
-    await this.page.locator("footer").getByRole("button").click();
+    await this.page.locator(within).getByRole("button").first().click();
     return until("the copy", () => this.page.evaluate(() => navigator.clipboard.readText()));
   }
 }

@@ -7,8 +7,8 @@ import { QUORATE } from "./programs";
 import type { Context } from "./suite";
 
 /** Runs the view's command in bash, as a user would after pasting it. */
-export async function runCopied({ tab, cluster }: Context, flags = ""): Promise<string> {
-  const line = await tab.copiedCommand();
+export async function runCopied({ tab, cluster }: Context, flags = "", within = "footer"): Promise<string> {
+  const line = await tab.copiedCommand(within);
   assert.ok(!line.includes(PASSWORD), line);
   // As in the tutorial, variables are exported. A member knows no files of its visitor's.
   const env = {

@@ -1,6 +1,8 @@
 import type { JSX } from "preact";
+import { useState } from "preact/hooks";
 import type { Top } from "../../api";
-import { fromBase64 } from "../../bytes";
+import { type Binary, fromBase64, toText } from "../../bytes";
+import { Command } from "../../components/Command";
 import { Card } from "../../components/Page";
 import { Key, Meter } from "../../components/parts";
 import { Await } from "../../components/states";
@@ -12,36 +14,67 @@ import { leaderless } from "./samples";
 const SHOWN = 5;
 const ONLY_ROOT = "Only the root role may see this.";
 
-function Ranking({
-  title,
-  members,
-  by,
-}: {
+/** The members cut longer names, and a rule for the rest would apply to another client or to none. */
+const NAME_BYTES = 64;
+const FLAGS = { users: "--client", addresses: "--address", prefixes: "--prefix" };
+const FIGURES = ["cost", "requests", "bytes", "watchers", "connections"] as const;
+
+interface Target {
+  by: keyof typeof FLAGS;
+  name: Binary;
+}
+
+function Ranking(props: {
   title: string;
   members: Top[];
-  by: "users" | "addresses" | "prefixes";
+  by: Target["by"];
+  choose: (target: Target) => void;
 }): JSX.Element {
+  const { title, members, by, choose } = props;
   const total = members.reduce((sum, member) => sum + member.total.cost, 0);
-  const sums = new Map<string, { cost: number; requests: number; bytes: number }>();
-  for (const { name, cost, requests, bytes } of members.flatMap((member) => member[by])) {
-    const sum = sums.get(fromBase64(name)) ?? { cost: 0, requests: 0, bytes: 0 };
-    sums.set(fromBase64(name), { cost: sum.cost + cost, requests: sum.requests + requests, bytes: sum.bytes + bytes });
+  const sums = new Map<Binary, Record<(typeof FIGURES)[number], number>>();
+  for (const usage of members.flatMap((member) => member[by])) {
+    const sum = sums.get(fromBase64(usage.name)) ?? { cost: 0, requests: 0, bytes: 0, watchers: 0, connections: 0 };
+    for (const figure of FIGURES) sum[figure] += usage[figure];
+    sums.set(fromBase64(usage.name), sum);
   }
   const rows = [...sums].sort(([, a], [, b]) => b.cost - a.cost).slice(0, SHOWN);
   return (
     <div class="ranking">
       <h3>{title}</h3>
       {rows.length === 0 && <p class="muted">No requests.</p>}
-      {rows.map(([name, { cost, requests, bytes }]) => (
+      {rows.map(([name, { cost, requests, bytes, watchers, connections }]) => (
         <div key={name}>
           {name === "" ? <span class="muted">none</span> : <Key name={name} />}
           <span class="muted small">
             {plural(requests, "request")} · {size(bytes)}
+            {watchers > 0 && ` · ${plural(watchers, "watcher")}`}
+            {connections > 0 && ` · ${plural(connections, "connection")}`}
           </span>
           <strong>{percent(cost / (total || 1))}</strong>
           <Meter share={cost / (total || 1)} />
+          {name !== "" && name.length < NAME_BYTES && toText(name) !== null && (
+            <button type="button" class="button quiet" onClick={() => choose({ by, name })}>
+              Limit…
+            </button>
+          )}
         </div>
       ))}
+    </div>
+  );
+}
+
+/** The console changes no limit itself. */
+function LimitCommands({ by, name }: Target): JSX.Element {
+  const add = ["limit", "add", `${FLAGS[by]}=${name}`];
+  return (
+    <div class="padded limit-commands">
+      <p>
+        Slow <Key name={name} /> down for an hour:
+      </p>
+      <Command words={[...add, "--reads-per-second=10", "--writes-per-second=10", "--for=1h"]} />
+      <p>Or block it:</p>
+      <Command words={[...add, "--block", "--for=1h"]} />
     </div>
   );
 }
@@ -49,6 +82,7 @@ function Ranking({
 function Rankings(): JSX.Element {
   const top = useCall("top", { limit: 4 * SHOWN });
   useRefresh(top, 5000);
+  const [target, choose] = useState<Target | null>(null);
   const lacking = { unsupported: "Only Quorate members report this.", denied: ONLY_ROOT };
   const code = top.error?.code;
   return (
@@ -59,13 +93,14 @@ function Rankings(): JSX.Element {
         <Await loaded={top}>
           {({ members }) => (
             <div class="columns padded rankings">
-              <Ranking title="Users" members={members} by="users" />
-              <Ranking title="Addresses" members={members} by="addresses" />
-              <Ranking title="Prefixes" members={members} by="prefixes" />
+              <Ranking title="Users" members={members} by="users" choose={choose} />
+              <Ranking title="Addresses" members={members} by="addresses" choose={choose} />
+              <Ranking title="Prefixes" members={members} by="prefixes" choose={choose} />
             </div>
           )}
         </Await>
       )}
+      {target && <LimitCommands {...target} />}
     </Card>
   );
 }

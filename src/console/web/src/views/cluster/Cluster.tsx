@@ -9,6 +9,7 @@ import { ErrorNotice, Loading, Notice } from "../../components/states";
 import { clock, count, duration, latency, percent, plural, size } from "../../format";
 import { Charts } from "./Charts";
 import { Clients } from "./Clients";
+import { Limits } from "./Limits";
 import { Maintenance } from "./Maintenance";
 import { Proofs } from "./Proofs";
 import { health, nameOf, pollError, samples } from "./samples";
@@ -155,6 +156,7 @@ export function ClusterView(): JSX.Element {
           <Charts samples={samples.value} members={cluster.members} />
           <Maintenance cluster={cluster} />
           <Clients />
+          <Limits />
         </>
       )}
     </Page>

@@ -1,0 +1,243 @@
+//! The limits by prefix, user and address of all members, for `quorate ctl limit` and the page.
+//!
+//! Each member has its own rules, so each is asked. No call needs a quorum.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_client::{Method, methods};
+use quorate_proto::etcdserverpb::ResponseHeader;
+use quorate_proto::quoratepb as pb;
+use serde::Serialize;
+
+use super::roster::Roster;
+use crate::error::{Code, Error};
+use crate::host::Visitor;
+use crate::json::Id;
+
+/// What one member has answered.
+pub struct Answer<R> {
+    pub member: String,
+    pub reply: Result<R, Miss>,
+}
+
+/// Why a member has not answered a call about limits.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Miss {
+    /// It is etcd, or a release without limits.
+    NoLimits,
+    Denied(String),
+    Failed(String),
+}
+
+impl std::fmt::Display for Miss {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Miss::NoLimits => f.write_str("it is etcd or an older Quorate, and enforces no limits"),
+            Miss::Denied(why) => write!(f, "{why}; limits need the role root"),
+            Miss::Failed(why) => f.write_str(why),
+        }
+    }
+}
+
+impl From<Error> for Miss {
+    fn from(error: Error) -> Self {
+        match error.code {
+            Code::Unsupported if error.message.contains("unknown service") => Miss::NoLimits,
+            Code::Denied | Code::Login => Miss::Denied(error.message),
+            _ => Miss::Failed(error.message),
+        }
+    }
+}
+
+/// A response that says which member has sent it.
+pub trait FromMember: prost::Message + Default {
+    fn header(&self) -> Option<ResponseHeader>;
+}
+
+macro_rules! from_member {
+    ($($response:ty),*) => {
+        $(impl FromMember for $response {
+            fn header(&self) -> Option<ResponseHeader> {
+                self.header
+            }
+        })*
+    };
+}
+
+from_member!(pb::LimitsResponse, pb::ChangeLimitResponse, pb::TopResponse);
+
+/// Lists the members in the time that `visitor` has, and gives each `patience` for its answer.
+pub(crate) async fn list_and_ask<Q: prost::Message, R: FromMember>(
+    mut visitor: Visitor,
+    method: Method<Q, R>,
+    request: &Q,
+    patience: Duration,
+) -> Result<Vec<Answer<R>>, Error> {
+    let roster = Roster::read(&visitor).await?;
+    visitor.patience = patience;
+    Ok(ask_all(&visitor, &roster, method, request).await)
+}
+
+/// Makes a call at all members at once.
+async fn ask_all<Q: prost::Message, R: FromMember>(
+    visitor: &Visitor,
+    roster: &Roster,
+    method: Method<Q, R>,
+    request: &Q,
+) -> Vec<Answer<R>> {
+    let calls = roster.members.iter().map(|listed| async move {
+        let reply = listed.ask(visitor, |server| server.client.call(method, request), R::header);
+        let member = match listed.member.name.as_str() {
+            "" => format!("member {}", Id(listed.member.id)),
+            name => name.to_owned(),
+        };
+        Answer { member, reply: reply.await.map(|(reply, _)| reply).map_err(Miss::from) }
+    });
+    join_all(calls).await
+}
+
+/// The rules of all members together.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Overview {
+    pub rules: Vec<RuleRow>,
+    /// A sentence for each member that differs, has no limits, or has not answered.
+    pub notes: Vec<String>,
+}
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RuleRow {
+    pub name: String,
+    /// As they were typed, without the name.
+    pub settings: BTreeMap<String, String>,
+    /// `None` for a rule of the file.
+    pub remaining_ms: Option<u64>,
+    /// The members that have it.
+    pub members: Vec<String>,
+    pub limits: Vec<LimitRow>,
+    /// The sums of all members.
+    pub refused: u64,
+    pub delayed: u64,
+    pub warned: u64,
+}
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct LimitRow {
+    pub limit: String,
+    pub max: f64,
+    /// The fullest first, each with its highest use on any member.
+    pub names: Vec<NameRow>,
+    /// Whether a member has not counted all keys yet.
+    pub counting: bool,
+    /// Whether a member counts as many names as it can.
+    pub names_full: bool,
+}
+
+#[derive(Serialize)]
+pub struct NameRow {
+    /// With escapes for all that is not printable.
+    pub name: String,
+    pub used: f64,
+}
+
+impl LimitRow {
+    fn add(&mut self, used: &pb::LimitUse) {
+        self.counting |= used.counting;
+        self.names_full |= used.names_full;
+        for pb::limit_use::Name { name, used } in &used.names {
+            let name = String::from_utf8_lossy(name).escape_debug().to_string();
+            match self.names.iter_mut().find(|row| row.name == name) {
+                Some(row) => row.used = row.used.max(*used),
+                None => self.names.push(NameRow { name, used: *used }),
+            }
+        }
+        self.names.sort_by(|a, b| b.used.total_cmp(&a.used));
+    }
+}
+
+impl Overview {
+    pub fn of(answers: &[Answer<pb::LimitsResponse>]) -> Self {
+        let mut overview = Overview::default();
+        let mut by_digest = BTreeMap::<u32, Vec<&str>>::new();
+        for Answer { member, reply } in answers {
+            match reply {
+                Ok(reply) => {
+                    by_digest.entry(reply.digest).or_default().push(member);
+                    reply.rules.iter().for_each(|status| overview.add(member, status));
+                    if !reply.file_error.is_empty() {
+                        let error = &reply.file_error;
+                        overview.notes.push(format!("{member} keeps its earlier rules: {error}"));
+                    }
+                }
+                Err(miss @ Miss::NoLimits) => overview.notes.push(format!("{member}: {miss}")),
+                Err(miss) => overview.notes.push(format!("{member} has not answered: {miss}")),
+            }
+        }
+        overview.notes.extend(difference(&by_digest));
+        overview
+    }
+
+    fn add(&mut self, member: &str, status: &pb::LimitStatus) {
+        let settings = status.rule.iter().flat_map(|rule| &rule.settings);
+        let mut settings: BTreeMap<_, _> =
+            settings.map(|it| (it.key.clone(), it.value.clone())).collect();
+        let name = settings.remove("name").unwrap_or_default();
+        let remaining_ms = Some(status.remaining_ms).filter(|ms| *ms > 0);
+        let is_same = |row: &RuleRow| {
+            row.name == name
+                && row.settings == settings
+                && row.remaining_ms.is_some() == remaining_ms.is_some()
+                && row.limits.iter().map(|it| it.max).eq(status.uses.iter().map(|it| it.max))
+        };
+        let at = self.rules.iter().position(is_same).unwrap_or_else(|| {
+            let empty = |it: &pb::LimitUse| LimitRow {
+                limit: it.limit.clone(),
+                max: it.max,
+                ..Default::default()
+            };
+            let limits = status.uses.iter().map(empty).collect();
+            self.rules.push(RuleRow { name, settings, limits, ..Default::default() });
+            self.rules.len() - 1
+        });
+        let row = &mut self.rules[at];
+        row.members.push(member.to_owned());
+        row.remaining_ms = row.remaining_ms.max(remaining_ms);
+        row.refused += status.refused;
+        row.delayed += status.delayed;
+        row.warned += status.warned;
+        row.limits.iter_mut().zip(&status.uses).for_each(|(limit, used)| limit.add(used));
+    }
+}
+
+/// A sentence that names the members by the digests of their rules, if these differ.
+pub(super) fn difference<N: AsRef<str>>(by_digest: &BTreeMap<u32, Vec<N>>) -> Option<String> {
+    let names = |members: &Vec<N>| Vec::from_iter(members.iter().map(N::as_ref)).join(", ");
+    let with_rules = by_digest.iter().filter(|(digest, _)| **digest != 0);
+    let mut groups = Vec::from_iter(with_rules.map(|(_, members)| names(members)));
+    groups.sort();
+    let mut parts = Vec::from_iter(by_digest.get(&0).map(|it| format!("none on {}", names(it))));
+    for (at, members) in groups.iter().enumerate() {
+        parts.push(format!("{} on {members}", if at == 0 { "some rules" } else { "other rules" }));
+    }
+    (by_digest.len() > 1)
+        .then(|| format!("The members enforce different limits: {}", parts.join("; ")))
+}
+
+/// The route `limits` of the page.
+pub(crate) async fn overview(visitor: &Visitor) -> Result<Overview, Error> {
+    let roster = Roster::read(visitor).await?;
+    let answers = ask_all(visitor, &roster, methods::LIST_LIMITS, &pb::ListLimitsRequest {}).await;
+    let misses = answers.iter().map(|answer| answer.reply.as_ref().err());
+    let Some(misses) = misses.collect::<Option<Vec<_>>>() else {
+        return Ok(Overview::of(&answers));
+    };
+    match misses.iter().min_by_key(|miss| matches!(miss, Miss::Failed(_))) {
+        Some(Miss::NoLimits) => Err(Error::new(Code::Unsupported, "only Quorate has limits")),
+        Some(Miss::Denied(why)) => Err(Error::of_server(Code::Denied, why)),
+        _ => Ok(Overview::of(&answers)),
+    }
+}

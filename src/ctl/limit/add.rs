@@ -1,0 +1,253 @@
+//! `limit add`
+
+use std::time::Duration;
+
+use clap::Args;
+use quorate_client::methods;
+use quorate_console::limits::{Answer, Miss};
+use quorate_core::admission::top::Name;
+use quorate_core::limits::{DURATION_MAX, Measure, Rule};
+use quorate_flags::duration::GoDuration;
+use quorate_proto::quoratepb as pb;
+
+use super::{ANY_QUOTA, Members, message, report};
+use crate::failure::{Exit, Failure};
+use crate::globals::Globals;
+use crate::output::tell;
+use crate::program::wants_json;
+
+/// The first attempt waits only this long, so that a member that hangs does not delay the others.
+const QUICK: Duration = Duration::from_millis(300);
+/// A block of more than this share of all work needs --force.
+const SHARE_MAX: f64 = 0.5;
+
+#[derive(Args, Debug)]
+pub struct AddArgs {
+    /// How long the rule lasts, such as 30m, 1h or 7d; at most 30d
+    #[arg(long = "for", value_name = "string")]
+    duration: Option<String>,
+    /// Name of the rule, which replaces a temporary rule of that name; by default it is derived from the other flags
+    #[arg(long, value_name = "string")]
+    name: Option<String>,
+    /// Apply only to keys that begin with this
+    #[arg(long, value_name = "string")]
+    prefix: Option<String>,
+    /// Apply only to this user, or to this name in a client certificate; --user is the login, as always
+    #[arg(long, value_name = "string")]
+    client: Option<String>,
+    /// Apply only to this IP address or network
+    #[arg(long, value_name = "string")]
+    address: Option<String>,
+    /// Count each directory, user or address separately
+    #[arg(long, value_name = "string")]
+    each: Option<String>,
+    /// Refuse all reads and writes, and pause the watches
+    #[arg(long)]
+    block: bool,
+    /// Block even what causes more than half of all work
+    #[arg(long)]
+    force: bool,
+    /// enforce, or warn to count without refusing
+    #[arg(long, value_name = "string")]
+    mode: Option<String>,
+    /// Most bytes of current keys and values, such as 512Mi, or 25% of the quota
+    #[arg(long, value_name = "string")]
+    max_bytes: Option<String>,
+    /// Most current keys; 0 refuses all creations
+    #[arg(long, value_name = "string")]
+    max_keys: Option<String>,
+    /// Most reads a second on each member
+    #[arg(long, value_name = "string")]
+    reads_per_second: Option<String>,
+    /// Most writes a second on each member
+    #[arg(long, value_name = "string")]
+    writes_per_second: Option<String>,
+    /// Most bytes of responses a second on each member
+    #[arg(long, value_name = "string")]
+    read_bytes_per_second: Option<String>,
+    /// Most bytes of puts a second on each member
+    #[arg(long, value_name = "string")]
+    write_bytes_per_second: Option<String>,
+    /// Most open watches on each member
+    #[arg(long, value_name = "string")]
+    max_watches: Option<String>,
+}
+
+impl AddArgs {
+    fn rule(&self) -> Result<Rule, Failure> {
+        let block = self.block.then(|| "true".to_owned());
+        let given = [
+            ("prefix", &self.prefix),
+            ("user", &self.client),
+            ("address", &self.address),
+            ("each", &self.each),
+            ("mode", &self.mode),
+            ("block", &block),
+            (Measure::Bytes.key(), &self.max_bytes),
+            (Measure::Keys.key(), &self.max_keys),
+            (Measure::Reads.key(), &self.reads_per_second),
+            (Measure::Writes.key(), &self.writes_per_second),
+            (Measure::ReadBytes.key(), &self.read_bytes_per_second),
+            (Measure::WriteBytes.key(), &self.write_bytes_per_second),
+            (Measure::Watches.key(), &self.max_watches),
+        ];
+        let given = given.into_iter().filter_map(|(key, value)| Some((key, value.as_deref()?)));
+        let mut settings = Vec::from_iter(given);
+        let name = self.name.clone().unwrap_or_else(|| derived_name(&settings));
+        settings.insert(0, ("name", &name));
+        Rule::parse(&settings, ANY_QUOTA).map_err(|error| {
+            let failure = Failure::arguments(format!("invalid rule: {error}"));
+            match error.setting {
+                None if self.client.is_none() => {
+                    failure.hint("--client names the user to limit; --user is the login")
+                }
+                _ => failure,
+            }
+        })
+    }
+
+    fn duration(&self) -> Result<Duration, Failure> {
+        let advice = "--for has to say how long the rule lasts, from 1s to 30d, such as --for 1h";
+        let text = self.duration.as_deref().ok_or_else(|| Failure::arguments(advice))?;
+        let lasts =
+            duration(text).filter(|it| (Duration::from_secs(1)..=DURATION_MAX).contains(it));
+        lasts.ok_or_else(|| Failure::arguments(format!("{advice}, not {text:?}")))
+    }
+}
+
+/// A duration of Go, which may begin with days.
+fn duration(text: &str) -> Option<Duration> {
+    let text = text.trim().to_ascii_lowercase().replace(' ', "");
+    let go = |text: &str| quorate_flags::duration::parse(text).ok()?.to_std();
+    match text.split_once('d') {
+        None => go(&text),
+        Some((days, rest)) => {
+            let rest = if rest.is_empty() { Duration::ZERO } else { go(rest)? };
+            Some(go(&format!("{days}h"))? * 24 + rest)
+        }
+    }
+}
+
+/// Equal for commands that differ only in their amounts, so that the later one replaces the earlier.
+fn derived_name(settings: &[(&str, &str)]) -> String {
+    let is_target = |key: &str| ["prefix", "user", "address"].contains(&key);
+    let target = settings.iter().filter(|(key, _)| is_target(key));
+    let words =
+        target.flat_map(|(_, value)| value.split(|c: char| !c.is_ascii_alphanumeric() && c != '.'));
+    let kind = if settings.iter().any(|(key, _)| *key == "block") { "block" } else { "limit" };
+    let mut name =
+        Vec::from_iter([kind].into_iter().chain(words.filter(|it| !it.is_empty()))).join("-");
+    name.truncate(48);
+    let identity = settings.iter().map(|(key, value)| {
+        let is_amount = Measure::ALL.iter().any(|measure| measure.key() == *key);
+        format!("{key}={}\n", if is_amount { "" } else { value })
+    });
+    let identity = String::from_iter(identity);
+    let hash = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, identity.as_bytes());
+    let [a, b, c, ..] = *hash.as_ref() else { unreachable!("a SHA-256 has 32 bytes") };
+    format!("{name}-{a:02x}{b:02x}{c:02x}")
+}
+
+/// The share of the members' recent work that a block would have refused, as far as `top` tells.
+fn share(rule: &Rule, tops: &[&pb::TopResponse]) -> f64 {
+    let cost = |rows: fn(&pb::TopResponse) -> &[pb::Usage], is_hit: &dyn Fn(&[u8]) -> bool| {
+        tops.iter()
+            .flat_map(|top| rows(top))
+            .filter(|row| is_hit(&row.name))
+            .map(|row| row.cost)
+            .sum::<u64>()
+    };
+    let of_user = rule
+        .user
+        .as_ref()
+        .map(|user| cost(|top| &top.users, &|name| name == Name::new(user.as_bytes()).as_bytes()));
+    let of_address = rule.address.map(|network| {
+        let address = |name: &[u8]| str::from_utf8(name).ok()?.parse::<std::net::IpAddr>().ok();
+        cost(|top| &top.addresses, &|name| address(name).is_some_and(|it| network.contains(&it)))
+    });
+    let of_prefix = rule
+        .prefix
+        .as_ref()
+        .map(|prefix| cost(|top| &top.prefixes, &|name| name.starts_with(prefix.as_bytes())));
+    let total: u64 = tops.iter().filter_map(|top| top.total.as_ref()).map(|it| it.cost).sum();
+    let least = [of_user, of_address, of_prefix].into_iter().flatten().min().unwrap_or(0);
+    least as f64 / total.max(1) as f64
+}
+
+/// Clients behind a proxy share an address, and all of Kubernetes is one user.
+async fn check_share(members: &Members, rule: &Rule, force: bool) -> Result<(), Failure> {
+    let has_answer = |answers: &Vec<Answer<_>>| answers.iter().any(|it| it.reply.is_ok());
+    let request = pb::TopRequest { limit: 0 };
+    let answers = match members.ask(methods::TOP, &request, QUICK).await.ok().filter(has_answer) {
+        Some(answers) => answers,
+        None => members.ask(methods::TOP, &request, members.patience).await?,
+    };
+    let tops = Vec::from_iter(answers.iter().filter_map(|answer| answer.reply.as_ref().ok()));
+    if tops.is_empty() {
+        return Ok(());
+    }
+    let share = share(rule, &tops);
+    let text =
+        format!("the target of the block has caused {:.0}% of the recent work", 100.0 * share);
+    if share > SHARE_MAX && !force {
+        return Err(Failure::new(Exit::Error, text).hint(
+            "Nothing is blocked. If it is no proxy and no API server that others depend on, add --force.",
+        ));
+    }
+    tell(text);
+    Ok(())
+}
+
+pub async fn run(args: AddArgs, globals: &Globals) -> Result<(), Failure> {
+    let (rule, duration, is_json) = (args.rule()?, args.duration()?, wants_json(globals)?);
+    let members = Members::new(globals, globals.command_timeout)?;
+    if rule.blocks && !rule.warns {
+        check_share(&members, &rule, args.force).await?;
+    }
+    let request = pb::AddLimitRequest {
+        rule: Some(message(&rule)),
+        duration_ms: duration.as_millis() as u64,
+    };
+    let is_settled = |answers: &Vec<Answer<_>>| {
+        !answers.iter().any(|it| matches!(it.reply, Err(Miss::Failed(_))))
+    };
+    let answers =
+        match members.ask(methods::ADD_LIMIT, &request, QUICK).await.ok().filter(is_settled) {
+            Some(answers) => answers,
+            None => members.ask(methods::ADD_LIMIT, &request, members.patience).await?,
+        };
+    report(
+        &rule.name,
+        &format!("is in force for {} on", GoDuration::from(duration)),
+        &answers,
+        is_json,
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_duration_may_have_days() {
+        for (text, hours) in [("90m", 1.5), ("7d", 168.0), ("1d 12H", 36.0), ("0.5d", 12.0)] {
+            assert_eq!(duration(text), Some(Duration::from_secs_f64(hours * 3600.0)), "{text}");
+        }
+        for text in ["", "1", "-1h", "d", "1day", "1w"] {
+            assert_eq!(duration(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_derived_name_tells_rules_apart_but_not_amounts() {
+        let name = |prefix, key, value| derived_name(&[("prefix", prefix), (key, value)]);
+        assert!(name("/a/b/", "max-keys", "1").starts_with("limit-a-b-"));
+        assert_eq!(name("/a/b/", "max-keys", "1"), name("/a/b/", "max-keys", "2"));
+        assert_ne!(name("/a/b/", "max-keys", "1"), name("/a-b/", "max-keys", "1"));
+        assert_ne!(name("/a/b/", "max-keys", "1"), name("/a/b/", "max-bytes", "1"));
+        let long = "é/x".repeat(200);
+        let settings =
+            [("name", &*name(&long, "block", "true")), ("prefix", &long), ("block", "true")];
+        Rule::parse(&settings, None).unwrap();
+    }
+}

@@ -1,0 +1,138 @@
+//! `limit`: lists, adds and removes the limits by prefix, user and address. etcdctl has no such command.
+
+mod add;
+mod list;
+
+use std::time::Duration;
+
+use clap::Subcommand;
+use quorate_client::{Method, methods};
+use quorate_console::limits::{Answer, FromMember, Miss};
+use quorate_console::standalone::Target;
+use quorate_core::limits::Rule;
+use quorate_proto::quoratepb as pb;
+use serde_json::json;
+
+use crate::failure::{Exit, Failure};
+use crate::globals::Globals;
+use crate::output::{line, tell};
+use crate::program::wants_json;
+use crate::survey::{self, MetricsUrls};
+
+/// Each member knows its own quota, so a percentage is only checked here.
+const ANY_QUOTA: Option<u64> = Some(1 << 40);
+
+#[derive(Subcommand, Debug)]
+pub enum LimitCommand {
+    /// Add a temporary rule on every member
+    ///
+    /// The rule is in force at once, outlasts restarts, and ends after --for. It needs no quorum and no free space. The exit
+    /// code is 1 if a member has not taken it.
+    ///
+    ///   limit add --address 10.0.3.7 --block --for 1h
+    ///   limit add --client app --writes-per-second 50 --for 2d
+    ///   limit add --prefix /registry/reports.kyverno.io/ --max-keys 50000 --for 24h
+    #[command(override_usage = "add [flags] --for <duration>", verbatim_doc_comment)]
+    Add(Box<add::AddArgs>),
+    /// Show the rules of all members, and their use
+    ///
+    /// With --file, it shows what the rules of that file would refuse now. The members count the stored keys, and observe
+    /// the requests for a while. They refuse nothing by these rules.
+    #[command(override_usage = "list [flags]")]
+    List(list::ListArgs),
+    /// Remove a temporary rule from every member
+    #[command(override_usage = "remove [flags] <name>")]
+    Remove { name: Vec<String> },
+}
+
+pub async fn run(command: LimitCommand, globals: &Globals) -> Result<(), Failure> {
+    match command {
+        LimitCommand::Add(args) => add::run(*args, globals).await,
+        LimitCommand::List(args) => list::run(args, globals).await,
+        LimitCommand::Remove { name } => remove(&name, globals).await,
+    }
+}
+
+/// All members of the cluster.
+struct Members {
+    target: Target,
+    patience: Duration,
+}
+
+impl Members {
+    /// No call may take more than `longest`.
+    fn new(globals: &Globals, longest: Duration) -> Result<Self, Failure> {
+        let target =
+            survey::target(globals, MetricsUrls { metrics_urls: Vec::new() }, longest, None)?;
+        Ok(Members { target, patience: globals.command_timeout })
+    }
+
+    /// Makes a call at each member, which has `patience` for its answer.
+    async fn ask<Q: prost::Message, R: FromMember>(
+        &self,
+        method: Method<Q, R>,
+        request: &Q,
+        patience: Duration,
+    ) -> Result<Vec<Answer<R>>, Failure> {
+        let asked = self.target.ask_all(method, request, self.patience.min(patience), patience);
+        asked.await.map_err(|error| {
+            let failure =
+                Failure::new(Exit::Error, format!("cannot list the members: {}", error.message));
+            let hint = error.hint.filter(|_| !error.is_denied).unwrap_or_default();
+            let login =
+                "Limits need the role root. Without a quorum, only --cert and --key log in.";
+            failure.hint(format!("{hint} {login}").trim_start())
+        })
+    }
+}
+
+fn message(rule: &Rule) -> pb::LimitRule {
+    let setting = |(key, value): &(&str, String)| pb::limit_rule::Setting {
+        key: (*key).to_owned(),
+        value: value.clone(),
+    };
+    pb::LimitRule { settings: rule.settings().iter().map(setting).collect() }
+}
+
+/// Prints which members have made a change, and fails if one of them has not, or has not saved it.
+fn report(
+    name: &str,
+    done: &str,
+    answers: &[Answer<pb::ChangeLimitResponse>],
+    is_json: bool,
+) -> Result<(), Failure> {
+    let changed =
+        Vec::from_iter(answers.iter().filter(|it| it.reply.is_ok()).map(|it| &*it.member));
+    let error = |Answer { member, reply }: &Answer<pb::ChangeLimitResponse>| match reply {
+        Ok(reply) if reply.save_error.is_empty() => None,
+        Ok(reply) => Some(format!("{member} may undo this when it restarts: {}", reply.save_error)),
+        Err(miss) => Some(format!("{member} has not made the change: {miss}")),
+    };
+    let errors = Vec::from_iter(answers.iter().filter_map(error));
+    if is_json {
+        line(json!({ "name": name, "members": changed, "errors": errors }))?;
+    } else if !changed.is_empty() {
+        line(format_args!("limit {name} {done} {}", changed.join(", ")))?;
+    }
+    errors.iter().for_each(tell);
+    if errors.is_empty() { Ok(()) } else { Err(Failure::silent(Exit::Error as u8)) }
+}
+
+async fn remove(names: &[String], globals: &Globals) -> Result<(), Failure> {
+    let [name] = names else {
+        return Err(Failure::arguments("limit remove needs the name of one rule"));
+    };
+    let (is_json, members) =
+        (wants_json(globals)?, Members::new(globals, globals.command_timeout)?);
+    let request = pb::RemoveLimitRequest { name: name.clone() };
+    let mut answers = members.ask(methods::REMOVE_LIMIT, &request, members.patience).await?;
+    answers.retain(|answer| match &answer.reply {
+        Ok(reply) => reply.existed,
+        Err(miss) => *miss != Miss::NoLimits,
+    });
+    if answers.is_empty() {
+        let failure = Failure::new(Exit::Error, format!("no member has a temporary rule {name:?}"));
+        return Err(failure.hint("`limit list` shows the names"));
+    }
+    report(name, "is removed from", &answers, is_json)
+}
