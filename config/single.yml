@@ -516,3 +516,11 @@ quorate:
   # cgroup's limit or of RAM, at most 1 GiB. The index comes on top. When it is used up, requests wait (backpressure).
   # Risk: with little, lists and large writes wait longer.
   memory-budget-bytes: 0
+
+  # A file with limits by prefix, user and address, such as those in limits/. It is read again when it changes.
+  # Empty: none. Risk: without limits, one program can fill the store or slow all others.
+  limits-file: ""
+
+  # Send a watch no events once its user may no longer read its keys, and cancel it after 30 s.
+  # Risk: with false, as in etcd, the watches of a deleted user go on receiving new values.
+  recheck-watches: true

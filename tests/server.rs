@@ -46,6 +46,7 @@ mod features {
     pub mod http2;
     pub mod inspect;
     pub mod intermediaries;
+    pub mod limits;
     pub mod maintenance;
     pub mod members;
     pub mod metrics;

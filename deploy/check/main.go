@@ -65,7 +65,7 @@ func all() error {
 		return err
 	}
 	// The part of a pod that kubeadm merges into its own.
-	for _, file := range []string{"kubeadm/patches/etcd.yaml", "kubeadm/patches-existing/etcd.yaml"} {
+	for _, file := range []string{"kubeadm/patches/etcd.yaml", "kubeadm/patches-existing/etcd.yaml", "kubeadm/limits/etcd-limits.yaml"} {
 		patch, err := os.ReadFile("../" + file)
 		if err != nil {
 			return err

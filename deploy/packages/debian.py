@@ -50,8 +50,9 @@ def content(release, binary, manual):
     # Not compressed, because units, alerts and pages link to them.
     for path, text in documents():
         tree.file(f"{doc}/{path}", text)
-    for example in sorted((REPOSITORY / "config").glob("*.yml")):
-        tree.file(f"{doc}/examples/{example.name}", example.read_bytes())
+    for example in sorted((REPOSITORY / "config").rglob("*.yml")):
+        name = example.relative_to(REPOSITORY / "config")
+        tree.file(f"{doc}/examples/{name}", example.read_bytes())
     return tree
 
 

@@ -12,7 +12,7 @@ LINK = re.compile(r"\]\(([^)#: ]+)[)# ]")
 
 def documents():
     """Path and content of every page and example configuration, and of the files that the pages link to."""
-    patterns = ["README.md", "CHANGELOG.md", "docs/**/*.md", "deploy/README.md", "config/*.yml"]
+    patterns = ["README.md", "CHANGELOG.md", "docs/**/*.md", "deploy/README.md", "config/**/*.yml"]
     waiting = [file for pattern in patterns for file in REPOSITORY.glob(pattern)]
     found = {}
     while waiting:

@@ -280,3 +280,38 @@ groups:
       summary: "{{ $labels.instance }} cannot read a changed TLS file."
       description: "{{ $labels.instance }} has not been able to use the changed {{ $labels.file }} for the {{ $labels.side }} side for 5 minutes."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratetlsfilesnotread
+- name: quorate-limits
+  rules:
+  - alert: QuorateLimitNearlyReached
+    expr: quorate_limit_used_ratio >= 0.85
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "The rule {{ $labels.rule }} is nearly at its limit."
+      description: "On {{ $labels.instance }}, the fullest directory, user or address of the rule {{ $labels.rule }} uses {{ $value | humanizePercentage }} of its {{ $labels.limit }}."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratelimitnearlyreached
+  - alert: QuorateLimitRefuses
+    expr: increase(quorate_limit_requests_total{result="refused"}[5m]) > 0
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: "The rule {{ $labels.rule }} refuses requests."
+      description: "{{ $labels.instance }} has refused {{ $value | printf \"%.0f\" }} requests by the rule {{ $labels.rule }} in 5 minutes."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratelimitrefuses
+  - alert: QuorateLimitsFileUnusable
+    expr: quorate_limit_file_unusable == 1
+    for: 2m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }} cannot use its changed limits file."
+      description: "Its earlier rules stay in force, but it would not start again with this file."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratelimitsfileunusable
+  - alert: QuorateLimitsDiffer
+    # Each cluster needs its own job or namespace.
+    expr: min by (namespace, job) (quorate_limit_rules_digest) != max by (namespace, job) (quorate_limit_rules_digest)
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: "The members of {{ $labels.job }} enforce different limits."
+      description: "A client gets around a limit through a member that lacks it."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratelimitsdiffer

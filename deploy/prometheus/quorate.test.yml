@@ -63,6 +63,11 @@ tests:
   - {series: 'quorate_disk_room_bytes{instance="filling"}', values: '2000000000x40 900000000x30'}
   - {series: 'quorate_disk_size_bytes{instance="filling", dir="data"}', values: '16000000000x70'}
   - {series: 'quorate_members_differ{instance="differs"}', values: '0x40 1x30'}
+  - {series: 'quorate_limit_used_ratio{instance="near a limit"}', values: '0.5x40 0.85x30'}
+  - {series: 'quorate_limit_requests_total{instance="limited", result="refused"}', values: '0x50 1+1x10'}
+  - {series: 'quorate_limit_file_unusable{instance="bad limits"}', values: '0x40 1x30'}
+  - {series: 'quorate_limit_rules_digest{instance="limited"}', values: '7x70'}
+  - {series: 'quorate_limit_rules_digest{instance="bad limits"}', values: '7x40 9x30'}
   promql_expr_test:
   - expr: sum by (alertname, instance, server_id) (ALERTS{alertstate="firing"})
     eval_time: 60m
@@ -93,6 +98,10 @@ tests:
     - {labels: '{alertname="QuorateAuditLogFails", instance="audit hangs"}', value: 1}
     - {labels: '{alertname="QuorateAuditLogFails", instance="audit drops"}', value: 1}
     - {labels: '{alertname="QuorateAuditLogFails", instance="audit refuses"}', value: 1}
+    - {labels: '{alertname="QuorateLimitNearlyReached", instance="near a limit"}', value: 1}
+    - {labels: '{alertname="QuorateLimitRefuses", instance="limited"}', value: 1}
+    - {labels: '{alertname="QuorateLimitsFileUnusable", instance="bad limits"}', value: 1}
+    - {labels: '{alertname="QuorateLimitsDiffer"}', value: 1}
     - {labels: '{alertname="QuorateBackupBehind", instance="store away"}', value: 1}
     - {labels: '{alertname="QuorateBackupGap", instance="backup gap"}', value: 1}
     - {labels: '{alertname="QuorateBackupFails", instance="no deletes"}', value: 1}
@@ -150,6 +159,10 @@ tests:
   - {series: 'quorate_backup_last_check_timestamp_seconds{instance="well"}', values: '-3600+60x1440'}
   # A compaction waits five minutes for a list. Later, each scrape meets another compaction.
   - {series: 'quorate_compaction_pending_since_timestamp_seconds{instance="well"}', values: '0x99 5999x7 0x91 11999+60x1240'}
+  - {series: 'quorate_limit_used_ratio{instance="well"}', values: '0.84x1440'}
+  - {series: 'quorate_limit_requests_total{instance="well", result="delayed"}', values: '0+5x1440'}
+  - {series: 'quorate_limit_rules_digest{instance="well"}', values: '7x1440'}
+  - {series: 'quorate_limit_rules_digest{instance="also well"}', values: '7x1440'}
   # A scrape meets a write of the audit log.
   - {series: 'quorate_audit_pending_since_timestamp_seconds{instance="well"}', values: '0x99 5999 0x1339'}
   - {series: 'quorate_audit_lines_dropped_total{instance="well"}', values: '0x1440'}

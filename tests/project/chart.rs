@@ -365,6 +365,29 @@ fn the_initial_state_changes_without_a_rolling_update() {
 }
 
 #[test]
+fn limits_reach_the_members_and_change_without_a_rolling_update() {
+    needs::require!(Program("helm"));
+    let as_list =
+        Release::of(json!({"limits": [{"name": "a", "prefix": "/a/", "max-keys": 5_000_000}]}));
+    let as_file = Release::of(json!({"limits": "- name: a\n  prefix: /a/\n  max-keys: 5M\n"}));
+    assert_eq!(as_list.pod(), as_file.pod());
+    for release in [as_list, as_file] {
+        let named = |all: &Value| {
+            all.as_array().unwrap().iter().find(|it| it["name"] == "limits").unwrap().clone()
+        };
+        let name = &named(&release.pod()["spec"]["volumes"])["configMap"]["name"];
+        let map = release.0.iter().find(|object| object["metadata"]["name"] == *name).unwrap();
+        let folder = named(&release.container()["volumeMounts"])["mountPath"].clone();
+        let path = release.variable("QUORATE_LIMITS_FILE")["value"].as_str().unwrap();
+        let file = path.strip_prefix(folder.as_str().unwrap()).unwrap().trim_start_matches('/');
+        let rules =
+            quorate_config::limits::parse(map["data"][file].as_str().unwrap().as_bytes(), None);
+        assert_eq!(Vec::from_iter(rules.unwrap()[0].limits().map(|(_, max)| max)), [5e6]);
+    }
+    assert!(Release::of(json!({})).variable("QUORATE_LIMITS_FILE").is_null());
+}
+
+#[test]
 fn alerts_link_to_the_users_copy_of_the_runbook() {
     needs::require!(Program("helm"));
     let rule = json!({"enabled": true, "runbookUrl": "https://wiki.test/q"});

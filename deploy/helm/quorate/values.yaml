@@ -55,6 +55,11 @@ autoCompactionMode: ""
 autoCompactionRetention: ""
 logLevel: info
 
+# Limits by prefix, user and address: see docs/limits.md. A list of rules, or a whole file with --set-file limits=FILE.
+# The first rule restarts the pods. Later changes restart none, and reach them within about a minute.
+limits: []
+#  - {name: teams, prefix: /config/, each: directory, max-bytes: 64Mi}
+
 # Further settings, as variables: each flag --a-b is ETCD_A_B, and Quorate's own flags are QUORATE_A_B.
 # Values may use $(MY_POD_NAME), $(MY_POD_IP) and $(MY_STS_NAME).
 extraEnvVars: []

@@ -2,7 +2,7 @@
 //! rules, and requests beyond the limits.
 
 mod auth;
-mod http;
+pub mod http;
 mod limits;
 mod rules;
 mod socket;

@@ -7,6 +7,7 @@ mod disk;
 mod fault;
 mod journal;
 mod kubernetes;
+mod limits;
 mod markers;
 mod observer;
 mod outcome;

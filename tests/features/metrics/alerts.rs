@@ -55,6 +55,15 @@ const FAULTS: &[(&str, &[&str])] = &[
     ("etcd-late", &["QuorateLogDiskSlow"]),
     ("etcd-clients", &["QuorateWatchBacklog", "QuorateConnectionsClosed"]),
     ("etcd-audit", &["QuorateAuditLogFails"]),
+    (
+        "etcd-limits",
+        &[
+            "QuorateLimitNearlyReached",
+            "QuorateLimitRefuses",
+            "QuorateLimitsFileUnusable",
+            "QuorateLimitsDiffer",
+        ],
+    ),
     ("etcd-no-store", &["QuorateBackupBehind", "QuorateBackupFails", "QuorateBackupUnchecked"]),
     ("etcd-gap", &["QuorateBackupGap", "QuorateBackupFlawed"]),
     ("etcd-tls", &["QuorateCertificateExpires", "QuorateTlsFilesNotRead"]),
@@ -426,6 +435,13 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
         let no_store = member(&[&to("unmounted/backup")]).await;
         let gap = member(&[&to("backup"), "--backup-interval=10ms"]).await;
 
+        let limits =
+            crate::features::limits::Rules::new("- {name: one, prefix: \"\", max-keys: 1}");
+        let limited = member(&[&limits.flag()]).await;
+        limited.client(0).put("the only key", "").await.unwrap();
+        limits.write("- name: broken");
+        tokio::task::spawn_local(write(limited.client(0)));
+
         let jobs = BTreeMap::from([
             (HEALTHY, healthy.client_ports()),
             ("etcd-memory", memory.client_ports()),
@@ -439,6 +455,7 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
             ("etcd-late", late.client_ports()),
             ("etcd-clients", clients.client_ports()),
             ("etcd-audit", audit.client_ports()),
+            ("etcd-limits", [limited.client_ports(), audit.client_ports()].concat()),
             ("etcd-no-store", no_store.client_ports()),
             ("etcd-gap", gap.client_ports()),
             ("etcd-tls", vec![metrics.port()]),

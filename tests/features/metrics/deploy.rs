@@ -49,7 +49,10 @@ fn every_alert_is_tested_and_has_an_entry_in_the_runbook() {
     let alerts: Vec<_> = rules.lines().filter_map(|l| l.trim().strip_prefix("- alert: ")).collect();
     assert!(!alerts.is_empty());
     for alert in alerts {
-        assert!(tests.contains(&format!("alertname=\"{alert}\", ")), "{alert} is not tested");
+        assert!(
+            tests.contains(&format!("labels: '{{alertname=\"{alert}\"")),
+            "{alert} is not tested"
+        );
         assert!(RUNBOOK.contains(&format!("\n## {alert}\n")), "the runbook has no {alert}");
         let link = format!("operations/alerts.md#{}\n", alert.to_lowercase());
         assert!(rules.contains(&link), "{alert} has no link to its entry");

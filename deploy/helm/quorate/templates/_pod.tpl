@@ -101,6 +101,10 @@ env:
   - name: QUORATE_MEMORY_BUDGET_BYTES
     value: {{ quote . }}
   {{- end }}
+  {{- if .Values.limits }}
+  - name: QUORATE_LIMITS_FILE
+    value: /etc/quorate/limits/limits.yml
+  {{- end }}
   {{- with .Values.autoCompactionMode }}
   - name: ETCD_AUTO_COMPACTION_MODE
     value: {{ . }}

@@ -103,6 +103,9 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/quorate}
             {{- include "quorate.certificateMounts" $ | trim | nindent 12 }}
+            {{- if .Values.limits }}
+            - {name: limits, mountPath: /etc/quorate/limits, readOnly: true}
+            {{- end }}
             {{- if $jwt }}
             - {name: token-key, mountPath: /etc/quorate/token, readOnly: true}
             {{- end }}
@@ -116,6 +119,10 @@ spec:
           secret:
             secretName: {{ tpl $restore.privateKeySecret . }}
             defaultMode: 0400
+        {{- end }}
+        {{- if .Values.limits }}
+        - name: limits
+          configMap: {name: {{ include "quorate.fullname" . }}-limits}
         {{- end }}
         {{- if not .Values.persistence.enabled }}
         - name: data

@@ -1,0 +1,31 @@
+# Limits for a cluster that several teams share: quorate --limits-file shared-configuration.yml
+# Try them first: quorate ctl limit list --file shared-configuration.yml
+
+# Each team has a directory such as /config/billing/.
+- name: teams
+  prefix: /config/
+  each: directory
+  max-bytes: 64Mi
+  max-keys: 50000
+
+# A registration that never expires, or one for each request, fills only its own service.
+- name: services
+  prefix: /services/
+  each: directory
+  max-keys: 10000
+
+# Rates and watches are counted on each member. Without users and client certificates, all clients
+# are one user: write `each: address` then.
+- name: clients
+  each: user
+  writes-per-second: 200
+  write-bytes-per-second: 4Mi
+  reads-per-second: 5000
+  read-bytes-per-second: 50Mi
+  max-watches: 10000
+
+# This one only counts, and shows which machines are the busiest.
+- name: machines
+  each: address
+  reads-per-second: 1000
+  mode: warn

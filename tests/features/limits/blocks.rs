@@ -1,0 +1,160 @@
+//! Temporary rules: blocks on every API, and in an emergency.
+
+use futures_util::{SinkExt, StreamExt, stream};
+use http::Method;
+use http_body_util::Full;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::health::HealthCheckRequest;
+use quorate_proto::v3lockpb::lock_client::LockClient;
+use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
+
+use super::{Ctl, assert_refused, metric, wait_metric, watch_of};
+use crate::compatibility::gateway::http::{Open, post, request, send};
+use crate::kit::login::Session;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::program::Program;
+use crate::kit::rig::wait_for;
+use crate::kit::scenario::with_own_cluster;
+use crate::kit::server::{Kind, Member, get, kv, said};
+
+const BLOCK: &str = "limit add --name stop --address 127.0.0.1 --block --force --for";
+
+#[tokio::test]
+async fn a_block_refuses_on_every_api_and_spares_what_must_go_on() {
+    let member = Member::with_flags(Kind::Redb, &["--enable-v2"]).await;
+    let (ctl, mut api) = (Ctl::at(member.client_port), member.api());
+    let (anyone, mut locks) = (Session::nobody(member.api()), LockClient::new(member.channel()));
+    let lease = api.grant(600, 0).await.unwrap().id;
+    let lock = LockRequest { name: "lock".into(), lease };
+    let key = locks.lock(lock.clone()).await.unwrap().into_inner().key;
+    ctl.fails("limit add --address 127.0.0.1 --block --for 1h", "add --force").await;
+    let revision = api.put("k", "v").await;
+    assert_eq!(
+        ctl.ok(&format!("{BLOCK} 1h")).await,
+        "limit stop is in force for 1h0m0s on default\n"
+    );
+
+    let json = async {
+        let answer = post(&member, "/v3/kv/put", r#"{"key":"aw=="}"#).await;
+        assert!(answer.status == 429 && answer.body.contains("limit stop"), "{answer:?}");
+    };
+    let v2 = async |method| {
+        let asked = request(&member, method, "/v2/keys/k?value=v").body(Full::default());
+        let answer = send(&member, asked.unwrap()).await;
+        assert!(answer.status == 429 && answer.body.contains("limit stop"), "{answer:?}");
+    };
+    let socket = async {
+        let stream = tokio::net::TcpStream::connect(member.endpoint()).await.unwrap();
+        let url = format!("ws://{}/v3/watch", member.endpoint());
+        let (mut socket, _) = tokio_tungstenite::client_async(url, stream).await.unwrap();
+        socket.send(r#"{"create_request":{"key":"aw=="}}"#.into()).await.unwrap();
+        let reply = socket.next().await.unwrap().unwrap().to_string();
+        assert!(reply.contains(r#""canceled":true"#) && reply.contains("limit stop"), "{reply}");
+    };
+    let grpc = async {
+        assert_refused(anyone.put("k", "").await, "stop");
+        assert_refused(anyone.get("k").await, "stop");
+        assert_refused(member.api().grant(1, 0).await, "stop");
+        assert_refused(locks.lock(lock).await.map_err(said), "stop");
+    };
+    tokio::join!(json, v2(Method::PUT), v2(Method::GET), socket, grpc);
+
+    let renewals =
+        api.lease.lease_keep_alive(stream::iter([pb::LeaseKeepAliveRequest { id: lease }]));
+    assert_eq!(renewals.await.unwrap().into_inner().message().await.unwrap().unwrap().ttl, 600);
+    locks.unlock(UnlockRequest { key }).await.unwrap();
+    api.lease.lease_revoke(pb::LeaseRevokeRequest { id: lease }).await.unwrap();
+    api.put("compact_rev_key", "1").await;
+    api.compact(revision).await.unwrap();
+    api.range(get("/registry/health")).await.unwrap();
+    api.health.check(HealthCheckRequest::default()).await.unwrap();
+    ctl.ok("endpoint health").await;
+
+    assert_eq!(ctl.ok("limit remove stop").await, "limit stop is removed from default\n");
+    assert_eq!(anyone.get("k").await.unwrap().as_deref(), Some("v"));
+    ctl.fails("limit remove stop", "no member has a temporary rule").await;
+}
+
+#[tokio::test]
+async fn a_block_pauses_watches_which_then_go_on_without_a_gap() {
+    let member = Member::with_flags(Kind::Redb, &["--enable-v2"]).await;
+    let (ctl, mut api) = (Ctl::at(member.client_port), member.api());
+    let v2 = |method, path| {
+        request(&member, method, path).body(Full::<bytes::Bytes>::default()).unwrap()
+    };
+    api.put("/a/k", "").await;
+    send(&member, v2(Method::PUT, "/v2/keys/a/k?value=v")).await;
+    let mut old = Open::send(&member, v2(Method::GET, "/v2/keys/a/k?wait=true")).await;
+    let mut watching = api.watching();
+    watching.created(watch_of("/a/")).await;
+    watching.created(watch_of("/b/")).await;
+    ctl.ok("limit add --name stop --prefix /a/ --block --force --for 1h").await;
+
+    // Deletes pass every rule of a prefix.
+    api.delete("/a/k").await;
+    assert_eq!(send(&member, v2(Method::DELETE, "/v2/keys/a/k")).await.status, 200);
+    api.put("/b/k", "").await;
+    let next_key = |response: pb::WatchResponse| kv(response.events[0].kv.as_ref().unwrap()).key;
+    assert_eq!(next_key(watching.next().await), "/b/k");
+    tokio::select! {
+        biased;
+        event = old.next() => panic!("a blocked watch has got {event}"),
+        _ = ctl.ok("limit list") => {}
+    }
+    ctl.ok("limit remove stop").await;
+    assert_eq!(next_key(watching.next().await), "/a/k");
+    assert_eq!(old.next().await["action"], "delete");
+}
+
+#[test]
+fn a_block_needs_no_quorum_and_no_space_survives_a_kill_and_ends_on_time() {
+    needs::require!(Slow);
+    with_own_cluster(async {
+        let mut cluster = Cluster::start(
+            Program::Quorate,
+            3,
+            Options::default().with(&["--auto-disarm-nospace=false"]),
+        )
+        .await;
+        let (port, mut client) = (cluster.members[0].client_port, cluster.client(0));
+        let ctl = Ctl::at(port);
+        let alarm = pb::AlarmRequest {
+            action: pb::alarm_request::AlarmAction::Activate.into(),
+            member_id: cluster.id(0).await,
+            alarm: pb::AlarmType::Nospace.into(),
+        };
+        client.maintenance.alarm(alarm).await.unwrap();
+        let added = ctl.ok("limit add --name kept --client app --max-watches 1 --for 1d").await;
+        assert_eq!(added, "limit kept is in force for 24h0m0s on m0, m1, m2\n");
+
+        cluster.kill(1);
+        cluster.kill(2);
+        let read = async || {
+            let request = pb::RangeRequest { serializable: true, ..get("k") };
+            client.range(request).await.map_err(said)
+        };
+        ctl.fails(&format!("{BLOCK} 1h"), "m1 has not made the change").await;
+        assert_refused(read().await, "stop");
+
+        cluster.kill(0);
+        (0..3).for_each(|node| cluster.run(node));
+        wait_for("the block after the restart", || async {
+            let refusal = read().await.expect_err("no read gets through").1;
+            refusal.contains("limit stop").then_some(()).ok_or(refusal)
+        })
+        .await;
+        wait_for("the list of all members", || async {
+            let (code, list, _) = ctl.run("limit list").await;
+            (code == 0 && list.contains("only on m0")).then_some(()).ok_or(list)
+        })
+        .await;
+        assert_eq!(metric(port, "quorate_limit_rules", "temporary").await, 2.0);
+
+        let began = std::time::SystemTime::now();
+        ctl.ok(&format!("{BLOCK} 2s")).await;
+        wait_for("the block to end", || async { read().await.map_err(|(_, text)| text) }).await;
+        assert!(began.elapsed().unwrap().as_secs() >= 2, "it must not end early");
+        wait_metric(port, "quorate_limit_rules", "temporary", |rules| rules == 1.0).await;
+        cluster.wait_logged(0, 0, "a temporary limit has ended").await;
+    });
+}

@@ -1,0 +1,101 @@
+//! A client of a real kube-apiserver floods a custom resource, under the example's rules.
+
+use futures_util::future::join_all;
+use serde_json::json;
+
+use super::example;
+use crate::kit::apiserver::{ApiServer, version};
+use crate::kit::deck::Deck;
+use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::program::Program;
+use crate::kit::scenario::with_own_cluster;
+
+const REPORTS: &str = "/apis/example.com/v1/reports";
+const PODS: &str = "/api/v1/namespaces/test/pods";
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
+const QUOTA: usize = 16 << 20;
+const REPORT_BYTES: usize = 200_000;
+
+async fn define_reports(api: &ApiServer) {
+    let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+    let definition = json!({
+        "metadata": {"name": "reports.example.com"},
+        "spec": {
+            "group": "example.com",
+            "scope": "Cluster",
+            "names": {"plural": "reports", "kind": "Report"},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}],
+        },
+    });
+    let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    api.ok("POST", definitions, Some(&definition)).await;
+    api.wait_for_status(REPORTS, 200).await;
+}
+
+/// The error is the message of the API server.
+async fn create_report(api: &ApiServer, number: usize) -> Result<String, String> {
+    let name = format!("r{number}");
+    let metadata = json!({"name": name, "finalizers": ["example.com/keep"]});
+    let report = json!({
+        "apiVersion": "example.com/v1", "kind": "Report", "metadata": metadata,
+        "text": "x".repeat(REPORT_BYTES),
+    });
+    match api.request("POST", REPORTS, Some(&report)).await {
+        (201, _) => Ok(name),
+        (_, refusal) => Err(refusal["message"].to_string()),
+    }
+}
+
+#[test]
+fn a_flood_of_one_resource_stops_nothing_else_and_can_be_deleted() {
+    needs::require!(KubeApiserver);
+    with_own_cluster(async {
+        let deck = Deck::new();
+        let Options { args, secure, .. } = deck.options();
+        let options = Options { args, secure, is_direct: true, ..Options::default() }.with(&[
+            &format!("--quota-backend-bytes={QUOTA}"),
+            "--quota-physical-bytes=1000000000",
+            &format!("--limits-file={}", example("kubernetes.yml").display()),
+        ]);
+        let cluster = Cluster::start(Program::Quorate, 3, options).await;
+        let flags = ["--etcd-compaction-interval=1s", "--disable-admission-plugins=ServiceAccount"];
+        let api = ApiServer::start(&cluster, &deck, &flags).await;
+        api.ok("POST", "/api/v1/namespaces", Some(&json!({"metadata": {"name": "test"}}))).await;
+        define_reports(&api).await;
+
+        // Together they are larger than the quota.
+        let mut results = Vec::new();
+        for batch in 0..25 {
+            results.extend(join_all((0..4).map(|n| create_report(&api, 4 * batch + n))).await);
+        }
+        let (created, refused): (Vec<_>, Vec<_>) = results.into_iter().partition(Result::is_ok);
+        assert!(
+            created.len().abs_diff(QUOTA / 4 / REPORT_BYTES) <= 4,
+            "{} were created",
+            created.len()
+        );
+        for message in refused.into_iter().map(Result::unwrap_err) {
+            assert!(message.contains("refused by limit resources"), "{message}");
+        }
+
+        let pod = json!({"metadata": {"name": "web"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+        let pod = api.ok("POST", PODS, Some(&pod)).await;
+        api.wait_for_status("/api/v1/namespaces/kube-node-lease", 200).await;
+        let mut lease = api.ok("POST", LEASES, Some(&json!({"metadata": {"name": "node"}}))).await;
+        lease["spec"] = json!({"holderIdentity": "node"});
+        api.ok("PUT", &format!("{LEASES}/node"), Some(&lease)).await;
+        let past = format!("{PODS}?resourceVersion={}&resourceVersionMatch=Exact", version(&pod));
+        assert_eq!(api.wait_for_status(&past, 410).await["reason"], "Expired", "it is compacted");
+        assert!(create_report(&api, 1000).await.is_err());
+
+        for name in created.into_iter().map(Result::unwrap) {
+            let path = format!("{REPORTS}/{name}");
+            let mut marked = api.ok("DELETE", &path, None).await;
+            assert!(marked["metadata"]["deletionTimestamp"].is_string());
+            marked["metadata"]["finalizers"] = json!([]);
+            api.ok("PUT", &path, Some(&marked)).await;
+        }
+        create_report(&api, 1000).await.unwrap();
+        assert_eq!(cluster.client(0).alarms().await.unwrap(), []);
+    });
+}
