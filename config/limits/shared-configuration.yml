@@ -9,6 +9,7 @@
   max-keys: 50000
 
 # A registration that never expires, or one for each request, fills only its own service.
+# A program that creates 10,000 directories here keeps others from creating any.
 - name: services
   prefix: /services/
   each: directory

@@ -126,8 +126,8 @@ impl Rule {
         })
     }
 
-    /// The charges for a request. A delete is free under a rule with a prefix, with the reads in its
-    /// transaction, because deletes are the way out of a flood.
+    /// The charges for a request. A delete is free under a rule with a prefix, with the reads of
+    /// single keys in its transaction, because deletes are the way out of a flood.
     pub fn charges<'a>(
         &self,
         client: Client<'a>,
@@ -138,9 +138,12 @@ impl Rule {
         named.sort_by(|a, b| a.0.cmp(&b.0));
         let charge = |same: &[(Cow<'a, [u8]>, &Operation<'a>)]| {
             let action = same.iter().map(|(_, op)| op.action).max()?;
-            (action != Action::Delete || self.prefix.is_none()).then(|| Charge {
+            let is_free = action == Action::Delete && self.prefix.is_some();
+            let lists =
+                same.iter().any(|(_, op)| op.action == Action::Read && !op.range_end.is_empty());
+            (!is_free || lists).then(|| Charge {
                 name: same[0].0.clone(),
-                is_write: action != Action::Read,
+                is_write: action != Action::Read && !is_free,
                 written_bytes: same.iter().map(|(_, op)| op.bytes).sum(),
             })
         };

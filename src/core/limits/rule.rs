@@ -267,8 +267,17 @@ fn network(text: &str) -> Result<IpNet, String> {
     let one = bare.parse::<IpAddr>().map(|address| IpNet::from(address.to_canonical()));
     // ipnet reads `010` as ten, and other programs as eight.
     let is_plain = text.split('/').next().is_some_and(|host| host.parse::<IpAddr>().is_ok());
-    let many = || text.parse::<IpNet>().ok().filter(|_| is_plain).map(|network| network.trunc());
-    one.ok().or_else(many).ok_or_else(|| {
-        "it is one IP address without a port, or a network such as 10.0.3.0/24".to_owned()
-    })
+    let many = || text.parse::<IpNet>().ok().filter(|_| is_plain);
+    match one.ok().or_else(many) {
+        // `ip addr` prints a single host like this.
+        Some(network) if network != network.trunc() => Err(format!(
+            "write {} for the host, or {} for its network",
+            network.addr(),
+            network.trunc()
+        )),
+        Some(network) => Ok(network),
+        None => {
+            Err("it is one IP address without a port, or a network such as 10.0.3.0/24".to_owned())
+        }
+    }
 }

@@ -80,6 +80,7 @@ fn a_rule_that_could_not_work_is_refused() {
         ("prefix=“/a/”;max-keys=1", "straight quotes"),
         ("prefix=/a/\u{a0};max-keys=1", "invisible"),
         ("address=10.0.0.1:2379;block=true", "without a port"),
+        ("address=10.0.3.7/24;block=true", "10.0.3.7 for the host, or 10.0.3.0/24"),
         ("address=010.0.0.0/8;block=true", "without a port"),
         ("user=a;block=true;mode=audit", "enforce or warn"),
     ] {

@@ -165,10 +165,11 @@ fn share(rule: &Rule, tops: &[&pb::TopResponse]) -> f64 {
         let address = |name: &[u8]| str::from_utf8(name).ok()?.parse::<std::net::IpAddr>().ok();
         cost(|top| &top.addresses, &|name| address(name).is_some_and(|it| network.contains(&it)))
     });
-    let of_prefix = rule
-        .prefix
-        .as_ref()
-        .map(|prefix| cost(|top| &top.prefixes, &|name| name.starts_with(prefix.as_bytes())));
+    // The rows of `top` end at the second directory, so a longer prefix gets the cost of its row.
+    let of_prefix = rule.prefix.as_ref().map(|prefix| {
+        let holds = |name: &[u8]| name == Name::prefix_of(prefix.as_bytes()).as_bytes();
+        cost(|top| &top.prefixes, &|name| name.starts_with(prefix.as_bytes()) || holds(name))
+    });
     let total: u64 = tops.iter().filter_map(|top| top.total.as_ref()).map(|it| it.cost).sum();
     let least = [of_user, of_address, of_prefix].into_iter().flatten().min().unwrap_or(0);
     least as f64 / total.max(1) as f64
@@ -187,8 +188,10 @@ async fn check_share(members: &Members, rule: &Rule, force: bool) -> Result<(), 
         return Ok(());
     }
     let share = share(rule, &tops);
-    let text =
-        format!("the target of the block has caused {:.0}% of the recent work", 100.0 * share);
+    let text = format!(
+        "the target of the block has caused up to {:.0}% of the recent work",
+        100.0 * share
+    );
     if share > SHARE_MAX && !force {
         return Err(Failure::new(Exit::Error, text).hint(
             "Nothing is blocked. If it is no proxy and no API server that others depend on, add --force.",

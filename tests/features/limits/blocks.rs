@@ -101,9 +101,46 @@ async fn a_block_pauses_watches_which_then_go_on_without_a_gap() {
         event = old.next() => panic!("a blocked watch has got {event}"),
         _ = ctl.ok("limit list") => {}
     }
+    for (method, path) in
+        [(Method::POST, "/v2/keys/a?value=v"), (Method::GET, "/v2/keys/a?recursive=true")]
+    {
+        assert_eq!(send(&member, v2(method, path)).await.status, 429, "{path}");
+    }
+    // A client that reconnects gets its watcher back, and that is paused too.
+    let mut resumed = api.watching();
+    resumed.created(pb::WatchCreateRequest { start_revision: 1, ..watch_of("/a/") }).await;
+    resumed.created(watch_of("/b/")).await;
+    api.put("/b/k", "").await;
+    assert_eq!(next_key(resumed.next().await), "/b/k");
+    assert_eq!(next_key(watching.next().await), "/b/k");
+
     ctl.ok("limit remove stop").await;
+    assert_eq!(next_key(resumed.next().await), "/a/k");
     assert_eq!(next_key(watching.next().await), "/a/k");
     assert_eq!(old.next().await["action"], "delete");
+}
+
+#[tokio::test]
+async fn a_blocked_client_that_waits_for_a_lock_gets_it_in_its_turn() {
+    let member = Member::start(Kind::Redb).await;
+    let (ctl, mut api) = (Ctl::at(member.client_port), member.api());
+    let mut leases = Vec::new();
+    for _ in 0..2 {
+        leases.push(api.grant(600, 0).await.unwrap().id);
+    }
+    let lock = async |lease| {
+        let request = LockRequest { name: "lock".into(), lease };
+        LockClient::new(member.channel()).lock(request).await.unwrap().into_inner().key
+    };
+    let key = lock(leases[0]).await;
+    let hand_over = async {
+        wait_metric(member.client_port, "etcd_debugging_mvcc_watcher_total", "", |it| it > 0.0)
+            .await;
+        ctl.ok(&format!("{BLOCK} 1h")).await;
+        LockClient::new(member.channel()).unlock(UnlockRequest { key }).await.unwrap();
+    };
+    let both = async { tokio::join!(lock(leases[1]), hand_over) };
+    tokio::time::timeout(crate::kit::server::PATIENCE, both).await.expect("the waiter is told");
 }
 
 #[test]

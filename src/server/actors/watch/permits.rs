@@ -24,6 +24,9 @@ use crate::state::limiter::{Holder, Policy, WatchTicket};
 /// How long a watcher waits for its user's right to return.
 pub const GRACE: Duration = Duration::from_secs(30);
 
+/// One change of a role can pause thousands of watchers.
+const WARNING_INTERVAL_MS: u64 = 10_000;
+
 /// The rules in force have changed.
 #[derive(Message)]
 #[rtype(result = "()")]
@@ -34,14 +37,21 @@ pub struct Permit {
     holder: Arc<Holder>,
     /// Whether it needs its user's right to read. It does not if authentication was off.
     is_checked: bool,
+    /// Whether a block pauses it. The watcher of a waiting lock has to go on, or all behind it would wait.
+    is_limited: bool,
     /// When it is cancelled, unless that right returns.
     deadline: Option<Uptime>,
     _ticket: WatchTicket,
 }
 
 impl Permit {
-    pub fn new(holder: Arc<Holder>, is_checked: bool, ticket: WatchTicket) -> Self {
-        Permit { holder, is_checked, deadline: None, _ticket: ticket }
+    pub fn new(
+        holder: Arc<Holder>,
+        is_checked: bool,
+        is_limited: bool,
+        ticket: WatchTicket,
+    ) -> Self {
+        Permit { holder, is_checked, is_limited, deadline: None, _ticket: ticket }
     }
 }
 
@@ -51,6 +61,7 @@ pub(super) struct Checked {
     auth: Arc<AuthStore>,
     policy: Arc<Policy>,
     has_timer: bool,
+    next_warning: Option<Uptime>,
 }
 
 /// Formats an error as a `cancel_reason`. The text must be etcd's, because clients compare it.
@@ -94,7 +105,7 @@ impl WatchHub {
     }
 
     pub(super) fn check_permit(&mut self, stream: StreamId, id: i64, ctx: &mut Context<Self>) {
-        let Checked { auth, policy, has_timer } = &mut self.checked;
+        let Checked { auth, policy, has_timer, next_warning } = &mut self.checked;
         let Some(open) = self.streams.get_mut(&stream) else { return };
         let (Some(permit), Some((key, end))) =
             (open.permits.get_mut(&id), self.hub.range_of(stream, id))
@@ -105,13 +116,22 @@ impl WatchHub {
         permit.is_checked &= auth.enabled();
         if !permit.is_checked || auth.may_read(client.user, key, end) {
             permit.deadline = None;
-            return match policy.blocks_watch(client, Operation::read(key, end)) {
+            return match permit.is_limited && policy.blocks_watch(client, Operation::read(key, end))
+            {
                 // A block can last for days, and must not hold up compaction.
                 true => self.hub.pause(stream, id, false),
                 false => self.hub.resume(stream, id),
             };
         }
         let now = self.shared.now();
+        if permit.deadline.is_none() && next_warning.is_none_or(|at| at <= now) {
+            *next_warning = Some(now.plus_ms(WARNING_INTERVAL_MS));
+            tracing::warn!(
+                user = client.user,
+                key = %key.escape_ascii(),
+                "a watcher has lost its right to read; it gets no events, and ends unless the right returns within {GRACE:?}"
+            );
+        }
         let deadline = *permit.deadline.get_or_insert(now.plus_ms(GRACE.as_millis() as u64));
         self.hub.pause(stream, id, true);
         if deadline <= now {

@@ -53,14 +53,17 @@ async fn judge(
     let mut principal = principal;
     let of_lock;
     match &queued {
-        Some((action, key)) => {
+        Some((key, value)) => {
             // Locks and elections leave it to their inner calls to identify the caller, and to fail.
             let Ok(found) = access.principal(origin.credentials()).await else {
                 return Ok(Turn::default());
             };
             of_lock = found;
             principal = &of_lock;
-            all.push(Operation { action: *action, ..Operation::read(key, b"") });
+            all.push(match value {
+                Some(value) => Operation::put(key, value),
+                None => Operation::read(key, b""),
+            });
         }
         None => operations(request, &mut all),
     }
@@ -105,17 +108,17 @@ fn operations<'a>(request: &'a AnyRequest, all: &mut Operations<'a>) {
     }
 }
 
-/// What a call of a lock or an election does, and to which key.
-fn queued_key(request: &AnyRequest) -> Option<(Action, Bytes)> {
+/// The key of a call of a lock or an election, and the value if it writes one.
+fn queued_key(request: &AnyRequest) -> Option<(Bytes, Option<&[u8]>)> {
     if let Some(lock) = request.downcast_ref::<lock::LockRequest>() {
-        Some((Action::Put, Queue::of(&lock.name).key(lock.lease)))
+        Some((Queue::of(&lock.name).key(lock.lease), Some(b"")))
     } else if let Some(campaign) = request.downcast_ref::<election::CampaignRequest>() {
-        Some((Action::Put, Queue::of(&campaign.name).key(campaign.lease)))
+        Some((Queue::of(&campaign.name).key(campaign.lease), Some(&campaign.value)))
     } else if let Some(proclaim) = request.downcast_ref::<election::ProclaimRequest>() {
-        Some((Action::Put, proclaim.leader.as_ref()?.key.clone()))
+        Some((proclaim.leader.as_ref()?.key.clone(), Some(&proclaim.value)))
     } else {
         let leader = request.downcast_ref::<election::LeaderRequest>()?;
-        Some((Action::Read, Queue::of(&leader.name).prefix))
+        Some((Queue::of(&leader.name).prefix, None))
     }
 }
 
@@ -130,7 +133,8 @@ fn is_permitted(access: &Access, principal: &Principal, operations: &[Operation<
         })
     });
     !now.auth.enabled()
-        || check(&now, principal, &RequiredPermission::Keys(needed.collect())).is_ok()
+        || !principal.is_nobody()
+            && check(&now, principal, &RequiredPermission::Keys(needed.collect())).is_ok()
 }
 
 /// Submits the new watchers of one stream to the limits.
@@ -159,12 +163,17 @@ impl Watchers {
         let read = [Operation::read(&create.key, &create.range_end)];
         let is_limited = !self.is_internal && !is_exempt(&read);
         if is_limited && member.limiter().policy().judges_requests() {
-            Box::pin(member.take_turn(client, &read, None, || true)).await?;
+            let turn = Box::pin(member.take_turn(client, &read, None, || true)).await;
+            // A client that reconnects names its revision, and would never ask again after a
+            // refusal. The hub pauses its watcher while a block lasts.
+            if create.start_revision <= 0 {
+                turn?;
+            }
         }
         self.holder.take_if(|holder| holder.client() != client);
         let holder = self.holder.get_or_insert_with(|| Holder::new(client)).clone();
         let ticket = member.limiter().open_watch(holder.clone(), create.key.clone(), is_limited)?;
         let is_checked = member.limits().recheck_watches && !principal.is_nobody();
-        Ok(Permit::new(holder, is_checked, ticket))
+        Ok(Permit::new(holder, is_checked, is_limited, ticket))
     }
 }

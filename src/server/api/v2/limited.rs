@@ -28,6 +28,11 @@ pub fn refusal(status: &Status) -> Response {
     response
 }
 
+/// A call about the content of a directory falls under the rules for the keys in it.
+fn judged_key(key: &[u8], is_directory: bool) -> Vec<u8> {
+    [key, if is_directory && !key.ends_with(b"/") { b"/" } else { b"" }].concat()
+}
+
 /// Waits until the limits let an authorized request go on.
 pub async fn take_turn(
     member: &Member,
@@ -38,6 +43,9 @@ pub async fn take_turn(
     if !member.limiter().policy().judges_requests() {
         return Ok(Receipt::default());
     }
+    let is_post =
+        matches!(&call.operation, params::Operation::Write(write) if write.method == "POST");
+    let key = &judged_key(key, is_post || call.recursive);
     let operation = match &call.operation {
         params::Operation::Write(write) if write.method == "DELETE" => Operation::delete(key, b""),
         params::Operation::Write(write) => Operation::put(key, &write.value),

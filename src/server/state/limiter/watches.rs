@@ -11,6 +11,8 @@ use tonic::Status;
 
 use super::{ActiveRule, Limiter};
 
+const VISIT_CHUNK: usize = 1024;
+
 /// The client of a watch.
 #[derive(PartialEq, Eq, Debug)]
 pub struct Holder {
@@ -28,6 +30,7 @@ impl Holder {
     }
 }
 
+#[derive(Clone)]
 pub(super) struct OpenWatch {
     holder: Arc<Holder>,
     key: Bytes,
@@ -90,7 +93,16 @@ impl Limiter {
 
     /// Calls `visit` with the client and the first key of each open watch.
     pub fn visit_watches(&self, mut visit: impl FnMut(Client<'_>, &[u8])) {
-        self.watches.lock().iter().for_each(|(_, watch)| visit(watch.holder.client(), &watch.key));
+        // The watch hub takes this lock, so it is held only to copy a few at a time.
+        let slots = self.watches.lock().capacity();
+        for from in (0..slots).step_by(VISIT_CHUNK) {
+            let open = self.watches.lock();
+            let chunk = Vec::from_iter(
+                (from..from + VISIT_CHUNK).filter_map(|slot| open.get(slot).cloned()),
+            );
+            drop(open);
+            chunk.iter().for_each(|watch| visit(watch.holder.client(), &watch.key));
+        }
     }
 }
 
