@@ -14,6 +14,10 @@ use super::{Each, Excess, Measure, Rule, Tally};
 const OVERWRITE_SHARE: f64 = 1.25;
 /// More than Kubernetes adds to an object when it marks it for deletion.
 const MARK_BYTES: u64 = 256;
+/// More than the members of any usual cluster.
+const ROOM_PARTS: f64 = 8.0;
+/// Less would hold ordinary writes up near a limit.
+const WINDOW_BYTES_MIN: f64 = (2 << 20) as f64;
 
 /// The keys that one limit counts, and what it counts of them.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -105,6 +109,16 @@ impl Reservations {
     pub fn use_after(&self, tally: &Tally, growth: Growth<'_>) -> f64 {
         let in_flight = self.in_flight.get(growth.name).copied().unwrap_or(0);
         (tally.used(growth.name) + in_flight + growth.amount) as f64
+    }
+
+    /// Whether a further write to `name` should wait for those in flight.
+    ///
+    /// No member sees the writes in flight on another, and each could fill all the room that is left.
+    /// So each takes only a part of that room at a time.
+    pub fn is_busy(&self, tally: &Tally, max: f64, name: &[u8]) -> bool {
+        let window = ((max - tally.used(name) as f64) / ROOM_PARTS).max(WINDOW_BYTES_MIN);
+        tally.scope().measure == Measure::Bytes
+            && self.in_flight.get(name).is_some_and(|in_flight| *in_flight as f64 >= window)
     }
 
     /// Decides whether `growth` fits under `max`.

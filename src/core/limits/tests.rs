@@ -256,4 +256,13 @@ fn creations_end_at_the_limit_and_overwrites_a_quarter_later() {
     assert!(!fits(&mut room, 110, Some(10), true));
     room.release(b"/a/", 9901);
     assert!(fits(&mut room, 1000, None, false));
+
+    // The bytes in flight are bounded by a part of the room, but never below the least window.
+    let is_busy = |room: &Reservations, mebibytes: i32| {
+        room.is_busy(&tally, f64::from(mebibytes << 20), b"/a/")
+    };
+    room.reserve(b"/a/", 1 << 20);
+    assert!(!is_busy(&room, 1));
+    room.reserve(b"/a/", 7 << 20);
+    assert!(is_busy(&room, 64) && !is_busy(&room, 65));
 }

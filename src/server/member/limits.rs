@@ -26,6 +26,8 @@ use crate::status;
 const REFUSAL_PAUSE: Duration = Duration::from_millis(250);
 /// How long a write near a limit waits for the ledger, before it is judged by the older counts.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(250);
+/// The time between two looks at the bytes in flight under a limit, while they are too many.
+const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
 /// The actors of the limits. A simulated member has none.
 pub struct LimitActors {
@@ -153,7 +155,12 @@ impl Member {
             put.old_bytes = bytes;
         }
         if puts.iter().any(|put| put.old_bytes.is_none_or(|old| old < put.bytes)) {
+            let give_up = self.uptime() + WAIT_MAX;
             self.await_ledger(&policy).await;
+            while self.limiter().is_busy(&policy, &puts) && self.uptime() < give_up {
+                sleep(BUSY_PAUSE).await;
+                self.await_ledger(&policy).await;
+            }
         }
         self.limiter().reserve_near(&policy, &puts, is_txn)
     }

@@ -21,7 +21,10 @@ async fn the_p99_of_a_light_client_beside_a_flood_at_ten_times_its_limit() {
     const USERS: &[User] =
         &[("light", &[(Type::Write, "/", "0")]), ("flood", &[(Type::Write, "/", "0")])];
     const PHASE: Duration = Duration::from_secs(10);
-    let rules = Rules::new("- {name: users, user: flood, writes-per-second: 200}");
+    // A debug build needs a whole CPU for 2,000 calls a second, whatever it does with them.
+    const PER_TICK: usize = if cfg!(debug_assertions) { 1 } else { 10 };
+    let limit = 20 * PER_TICK;
+    let rules = Rules::new(&format!("- {{name: users, user: flood, writes-per-second: {limit}}}"));
     let (member, _root) = secured_with(Kind::Redb, &[&rules.flag()], USERS).await;
     let light = Session::of(member.api(), "light").await;
     let flood = std::sync::Arc::new(Session::of(member.api(), "flood").await);
@@ -36,7 +39,7 @@ async fn the_p99_of_a_light_client_beside_a_flood_at_ten_times_its_limit() {
             }
             loop {
                 ticks.tick().await;
-                for flood in std::iter::repeat_n(flood.clone(), 10) {
+                for flood in std::iter::repeat_n(flood.clone(), PER_TICK) {
                     puts.spawn(async move { flood.put("/flood", &"v".repeat(1000)).await });
                 }
                 while puts.try_join_next().is_some() {}

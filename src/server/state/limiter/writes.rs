@@ -73,7 +73,9 @@ impl Limiter {
                 let tally =
                     counted.ledger.tally(&limit.scope).filter(|it| it.counts(growth.name))?;
                 let mut reservations = limit.active.reservations(measure).lock();
-                if reservations.use_after(tally, growth) + margin > limit.max {
+                if reservations.use_after(tally, growth) + margin > limit.max
+                    || reservations.is_busy(tally, limit.max, growth.name)
+                {
                     return None;
                 }
                 reservations.reserve(growth.name, growth.amount);
@@ -81,6 +83,17 @@ impl Limiter {
             }
         }
         Some(reservation)
+    }
+
+    /// Whether `puts` should wait until fewer bytes are in flight under one of their limits.
+    pub fn is_busy(&self, policy: &Policy, puts: &[Put<'_>]) -> bool {
+        let counted = self.counted.load();
+        policy.storage.iter().filter(|limit| limit.active.enforces()).any(|limit| {
+            let Some(tally) = counted.ledger.tally(&limit.scope) else { return false };
+            let reservations = limit.active.reservations(limit.scope.measure).lock();
+            let growth = limit.scope.growth(puts);
+            growth.iter().any(|it| reservations.is_busy(tally, limit.max, it.name))
+        })
     }
 
     /// Reserves room for `puts`, whose old sizes are known, or refuses them.
