@@ -1,5 +1,6 @@
 //! `limit add`
 
+use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::Args;
@@ -23,6 +24,7 @@ const SHARE_MAX: f64 = 0.5;
 
 #[derive(Args, Debug)]
 pub struct AddArgs {
+    words: Vec<OsString>,
     /// How long the rule lasts, such as 30m, 1h or 7d; at most 30d
     #[arg(long = "for", value_name = "string")]
     duration: Option<String>,
@@ -31,20 +33,20 @@ pub struct AddArgs {
     name: Option<String>,
     /// Apply only to keys that begin with this
     #[arg(long, value_name = "string")]
-    prefix: Option<String>,
+    prefix: Vec<OsString>,
     /// Apply only to this user, or to this name in a client certificate; --user is the login, as always
     #[arg(long, value_name = "string")]
-    client: Option<String>,
+    client: Vec<OsString>,
     /// Apply only to this IP address or network
     #[arg(long, value_name = "string")]
-    address: Option<String>,
+    address: Vec<OsString>,
     /// Count each directory, user or address separately
     #[arg(long, value_name = "string")]
     each: Option<String>,
-    /// Refuse all reads and writes, and pause the watches
+    /// Refuse reads and writes, and pause the watches; with --prefix, deletes pass
     #[arg(long)]
     block: bool,
-    /// Block even what causes more than half of all work
+    /// Block even what causes more than half of all work, or limit all requests together
     #[arg(long)]
     force: bool,
     /// enforce, or warn to count without refusing
@@ -73,13 +75,38 @@ pub struct AddArgs {
     max_watches: Option<String>,
 }
 
+/// The value of a flag that selects requests. Unlike other flags, it keeps an empty value and takes
+/// no second one: an unset variable or a repetition must not change whom the rule hits.
+fn selector(flag: &str, values: &[OsString]) -> Result<Option<String>, Failure> {
+    match values {
+        [] => Ok(None),
+        [value] => value
+            .to_str()
+            .map(|text| Some(text.to_owned()))
+            .ok_or_else(|| Failure::arguments(format!("--{flag} has to be UTF-8"))),
+        _ => {
+            Err(Failure::arguments(format!("a rule takes one --{flag}"))
+                .hint("add a rule for each"))
+        }
+    }
+}
+
 impl AddArgs {
     fn rule(&self) -> Result<Rule, Failure> {
+        if let Some(word) = self.words.first() {
+            return Err(Failure::arguments(format!("limit add takes only flags, not {word:?}")));
+        }
+        let prefix = selector("prefix", &self.prefix)?;
+        let (client, address) =
+            (selector("client", &self.client)?, selector("address", &self.address)?);
+        let selects = prefix.as_ref().is_some_and(|it| !it.is_empty())
+            || client.is_some()
+            || address.is_some();
         let block = self.block.then(|| "true".to_owned());
         let given = [
-            ("prefix", &self.prefix),
-            ("user", &self.client),
-            ("address", &self.address),
+            ("prefix", &prefix),
+            ("user", &client),
+            ("address", &address),
             ("each", &self.each),
             ("mode", &self.mode),
             ("block", &block),
@@ -95,15 +122,21 @@ impl AddArgs {
         let mut settings = Vec::from_iter(given);
         let name = self.name.clone().unwrap_or_else(|| derived_name(&settings));
         settings.insert(0, ("name", &name));
-        Rule::parse(&settings, ANY_QUOTA).map_err(|error| {
+        let rule = Rule::parse(&settings, ANY_QUOTA).map_err(|error| {
             let failure = Failure::arguments(format!("invalid rule: {error}"));
             match error.setting {
-                None if self.client.is_none() => {
+                None if client.is_none() => {
                     failure.hint("--client names the user to limit; --user is the login")
                 }
                 _ => failure,
             }
-        })
+        })?;
+        if !selects && rule.each.is_none() && !rule.warns && !self.force {
+            return Err(Failure::arguments("the rule would limit all requests together").hint(
+                "name a --prefix, --client or --address; --user is the login. If all are meant, add --force",
+            ));
+        }
+        Ok(rule)
     }
 
     fn duration(&self) -> Result<Duration, Failure> {

@@ -80,6 +80,8 @@ fn measure(limit: &LimitRow) -> Option<Measure> {
 fn amount(limit: &LimitRow, amount: f64) -> String {
     match measure(limit) {
         Some(measure) if measure.is_bytes() => binary_size(amount as u64),
+        // 0 means that nothing is allowed, so a slow rate must not be rounded to it.
+        _ if amount > 0.0 && amount < 0.01 => format!("{amount:.1e}"),
         _ if amount < 10.0 => ((amount * 1000.0).round() / 1000.0).to_string(),
         _ => amount.round().to_string(),
     }

@@ -126,6 +126,12 @@ async fn remove(names: &[String], globals: &Globals) -> Result<(), Failure> {
         (wants_json(globals)?, Members::new(globals, globals.command_timeout)?);
     let request = pb::RemoveLimitRequest { name: name.clone() };
     let mut answers = members.ask(methods::REMOVE_LIMIT, &request, members.patience).await?;
+    for Answer { member, .. } in answers.iter().filter(|it| matches!(it.reply, Err(Miss::NoLimits)))
+    {
+        tell(format_args!(
+            "{member} enforces no limits. If it had this rule before a downgrade, an upgrade brings it back."
+        ));
+    }
     answers.retain(|answer| match &answer.reply {
         Ok(reply) => reply.existed,
         Err(miss) => *miss != Miss::NoLimits,

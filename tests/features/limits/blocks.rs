@@ -28,6 +28,15 @@ async fn a_block_refuses_on_every_api_and_spares_what_must_go_on() {
     let lock = LockRequest { name: "lock".into(), lease };
     let key = locks.lock(lock.clone()).await.unwrap().into_inner().key;
     ctl.fails("limit add --address 127.0.0.1 --block --for 1h", "add --force").await;
+    for (target, words) in [
+        ("--client=", "name a user"),
+        ("--address=", "one IP address"),
+        ("--prefix=", "all requests together"),
+        ("--prefix /a/ /b/", "takes only flags"),
+        ("--address 10.0.0.1 --address 10.0.0.2", "takes one --address"),
+    ] {
+        ctl.fails(&format!("limit add {target} --writes-per-second 0 --for 1h"), words).await;
+    }
     let revision = api.put("k", "v").await;
     assert_eq!(
         ctl.ok(&format!("{BLOCK} 1h")).await,

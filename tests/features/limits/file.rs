@@ -32,7 +32,8 @@ async fn a_changed_file_is_read_again_and_a_bad_one_changes_nothing() {
     let shown = Browser::on_member(port).ok("limits", serde_json::json!({})).await;
     assert_eq!(shown["rules"][0]["limits"][0]["names"][0]["used"], 1.0, "{shown}");
     ctl.fails("limit remove few", "is a rule of the limits file").await;
-    ctl.fails("limit add --name few --max-watches 1 --for 1h", "choose another name").await;
+    ctl.fails("limit add --name few --each user --max-watches 1 --for 1h", "choose another name")
+        .await;
 
     rules.write(&ONE_KEY.replace("max-keys", "max-key"));
     wait_metric(port, "quorate_limit_file_unusable", "", |is_set| is_set == 1.0).await;

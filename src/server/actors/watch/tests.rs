@@ -134,7 +134,7 @@ impl Rig {
             self.bench.shared.limiter.open_watch(holder.clone(), "k".into(), true).unwrap();
         let request =
             WatchRequest { request_union: Some(RequestUnion::CreateRequest(prefix("k"))) };
-        let (permit, room) = (Some(Permit::new(holder, true, ticket)), oneshot::channel().0);
+        let (permit, room) = (Some(Permit::new(holder, true, true, ticket)), oneshot::channel().0);
         let stream = StreamId(stream);
         self.hub.do_send(StreamRequest {
             stream,
