@@ -41,7 +41,15 @@ fn a_start_tells_whether_the_directory_belongs_to_the_cluster() {
         cluster.terminate(1).await;
         let own = cluster.members[2].data.clone();
         cluster.members[2].data = cluster.members[1].data.clone();
+        if cluster.program == Program::Quorate {
+            let (_, log) = cluster.refused(2).await;
+            assert!(log.contains(FATAL) && log.contains("belongs to member"), "{log}");
+        }
+        // Under that member's name, only its peers can tell.
+        let other = cluster.members[1].name.clone();
+        let name = std::mem::replace(&mut cluster.members[2].name, other);
         run_until(&mut cluster, OTHER_MEMBER).await;
+        cluster.members[2].name = name;
         cluster.run(1);
         cluster.wait_serving(1).await;
 

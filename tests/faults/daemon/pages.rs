@@ -289,7 +289,7 @@ fn http_and_grpc_can_have_ports_of_their_own() {
     daemon.stop();
 }
 
-/// Families of which a single member without v2 and without a proxy can have no series.
+/// Families of which a single member without v2, a proxy or limits can have no series.
 fn is_of_others(name: &str) -> bool {
     [
         "etcd_network_",
@@ -297,6 +297,9 @@ fn is_of_others(name: &str) -> bool {
         "etcd_debugging_store_",
         "etcd_http_",
         "quorate_peer_reconnectable",
+        "quorate_limit_used_ratio",
+        "quorate_limit_requests_total",
+        "quorate_limit_last_refusal_",
     ]
     .iter()
     .any(|prefix| name.starts_with(prefix))
