@@ -9,11 +9,11 @@ use serde_json::{Value, json};
 use crate::kit::ports::free_listener;
 use crate::kit::process::copy_dir;
 
-/// A further template, by which Helm itself converts the objects to JSON.
+/// A further template, by which Helm itself converts the objects of the `TEMPLATES` to JSON.
 const AS_JSON: &str = r#"
 {{- $objects := list }}
-{{- range list "statefulset" "services" "configmap" "pdb" "prometheus" "verify" }}
-{{- range include (printf "%s/%s.yaml" $.Template.BasePath .) $ | splitList "\n---\n" }}
+{{- range list TEMPLATES }}
+{{- range include (printf "%s/%s" $.Template.BasePath .) $ | splitList "\n---\n" }}
 {{- $objects = append $objects (fromYaml .) }}
 {{- end }}
 {{- end }}
@@ -29,7 +29,15 @@ impl Release {
         let dir = tempfile::tempdir().unwrap();
         let chart = dir.path().join("chart");
         copy_dir(&Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/helm/quorate"), &chart);
-        fs::write(chart.join("templates/json.yaml"), AS_JSON).unwrap();
+        let files = fs::read_dir(chart.join("templates")).unwrap();
+        let mut templates: Vec<String> = files
+            .map(|file| file.unwrap().file_name().into_string().unwrap())
+            .filter(|name| name.ends_with(".yaml"))
+            .map(|name| format!("{name:?}"))
+            .collect();
+        templates.sort();
+        let as_json = AS_JSON.replace("TEMPLATES", &templates.join(" "));
+        fs::write(chart.join("templates/json.yaml"), as_json).unwrap();
         fs::write(dir.path().join("values.json"), values.to_string()).unwrap();
         let mut helm = Command::new(needs::path("helm"));
         // Helm must not find the user's cluster.
