@@ -40,14 +40,15 @@ func TestGuideShowsEveryFileAsItIs(t *testing.T) {
 }
 
 func TestGuideQuotesErrorsThatExist(t *testing.T) {
-	statuses := read("../../src/server/status.rs")
+	statuses := read("../../src/server/status.rs") + read("../../src/core/limits/refusal.rs")
 	rows := regexp.MustCompile(`(?m)^\| (.*?) \| .* \| (?:no effect|\*\*unknown\*\*) \|`).FindAllStringSubmatch(read(guide), -1)
 	if len(rows) == 0 {
 		t.Fatal("the guide has no table of errors")
 	}
 	for _, row := range rows {
 		for _, text := range regexp.MustCompile("`(.*?)`").FindAllStringSubmatch(row[1], -1) {
-			if !strings.Contains(statuses, text[1]+`"`) {
+			// The quoted words end the error's text, or stand before the name of a rule.
+			if !strings.Contains(statuses, text[1]+`"`) && !strings.Contains(statuses, text[1]+` {}: "`) {
 				t.Error("the server has no error ", text[0])
 			}
 		}
