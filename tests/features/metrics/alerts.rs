@@ -205,11 +205,12 @@ async fn member(args: &[&str]) -> Cluster {
     Cluster::start(Program::Quorate, 1, Options::brisk().with(args)).await
 }
 
-/// Writes for ever, a key after the other. Errors are part of the faults.
+/// Writes for ever, and ignores errors, which are part of the faults. The rate is low, because
+/// thirty members share the CPUs, and each has to answer a scrape within half a second.
 async fn write(client: Client) {
     loop {
         let _ = client.put("key", "value").await;
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
