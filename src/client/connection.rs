@@ -1,7 +1,8 @@
 //! An HTTP/2 connection to an endpoint, which is replaced when it is lost.
 //!
-//! Many [`Channel`]s share a [`Connection`]. The first channel that finds the connection lost connects again; the first
-//! whose token is refused logs in again. The other channels wait for it and use the result.
+//! Many [`Channel`]s share a [`Connection`]. The first channel that finds the connection lost
+//! reconnects, and the first whose token is rejected logs in again. The other channels wait and use
+//! the result.
 
 use std::future::poll_fn;
 use std::io;
@@ -35,52 +36,56 @@ use super::methods;
 use super::security::{Security, Tls};
 use crate::task::spawn;
 
-/// The bytes that a server may send before somebody takes them.
+/// The HTTP/2 receive windows, in bytes.
 #[derive(Clone, Copy)]
 struct Windows {
-    /// For each stream.
+    /// The window of each stream.
     stream: u32,
-    /// For all streams of a connection. When they are used up, streams wait for each other.
+    /// The window that all streams of a connection share. When it is exhausted, streams block each
+    /// other.
     connection: u32,
 }
 
 /// A large range or a burst of events must never wait for a window update.
 const FAST: Windows = Windows { stream: 8 << 20, connection: 64 << 20 };
-/// A thousand streams can be full, and the others go on.
+/// A thousand streams can fill their windows without stalling the other streams.
 const SLOW: Windows = Windows { stream: 512 << 10, connection: 512 << 20 };
 
-/// Pause between two attempts to replace a lost connection.
+/// The delay between attempts to reconnect.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
-/// A token older than this is renewed before a stream begins: a stream cannot be repeated when its token is refused.
-/// By default, servers forget a token that is not used for 300 s.
+/// A token older than this is renewed before a stream is opened, because a stream cannot be retried
+/// when its token is rejected. By default, servers expire a token that is unused for 300 s.
 const TOKEN_FRESH: Duration = Duration::from_secs(60);
 
-/// The time limit in place of zero, as in gRPC.
+/// The timeout that replaces a configured timeout of zero, as in gRPC.
 const NO_LIMIT: Duration = Duration::from_secs(20);
 
-/// How servers are reached.
+/// Connection settings.
 #[derive(Clone, Debug)]
 pub struct Options {
     pub security: Security,
     pub credentials: Option<Credentials>,
-    /// Longest time to connect, TLS included, and then to log in. Zero stands for 20 s.
+    /// The timeout for connecting, including the TLS handshake, and separately for logging in. Zero
+    /// means 20 s.
     pub dial_timeout: Duration,
-    /// Longest time for a server's answer to a call that is no stream. The server gets this limit with the call.
+    /// The timeout of a unary call. It is also sent to the server with the call.
     pub call_timeout: Option<Duration>,
-    /// Pings that find a dead connection. `None`: calls and streams wait for as long as their connection stands.
+    /// Keepalive pings, which detect a dead connection. If `None`, calls and streams wait for as
+    /// long as their connection stays open.
     pub keep_alive: Option<KeepAlive>,
     /// Headers that are sent with every call, such as `hasleader: true`, or `token` with a token that was issued
     /// elsewhere.
     pub headers: HeaderMap,
 }
 
-/// Pings while a call or a stream is open, so that a server that hangs or has vanished is noticed.
+/// Settings for keepalive pings, which detect a hung or vanished server. Pings are sent only while
+/// a call or a stream is open.
 #[derive(Clone, Copy, Debug)]
 pub struct KeepAlive {
-    /// etcd ends connections that ping more often than every 5 s.
+    /// The ping interval. etcd closes connections that ping more often than every 5 s.
     pub every: Duration,
-    /// A connection without an answer for this long is given up. Zero stands for 20 s.
+    /// The connection is closed if a ping is not acknowledged within this time. Zero means 20 s.
     pub timeout: Duration,
 }
 
@@ -114,7 +119,7 @@ struct Inner {
 }
 
 impl Dialer {
-    /// Reads the files for TLS.
+    /// Creates a dialer and loads its TLS files.
     pub fn new(mut options: Options) -> Result<Self, TlsError> {
         let tls = Tls::new(&options.security, &["h2"])?;
         let pong = options.keep_alive.as_mut().map(|keep_alive| &mut keep_alive.timeout);
@@ -126,19 +131,21 @@ impl Dialer {
         Ok(Dialer(Arc::new(Inner { options, tls, windows: FAST, suspects: None, connector: None })))
     }
 
-    /// The same for streams that are handed on to others, who may stop reading. Such a stream does not hold up the
-    /// other streams of its connection, and ties up less memory.
+    /// Returns a dialer for streams that are relayed to clients that may stop reading. A stalled
+    /// stream then does not block the other streams of its connection, and buffers less data.
     pub fn for_slow_readers(&self) -> Self {
         Dialer(Arc::new(Inner { windows: SLOW, ..Inner::clone(&self.0) }))
     }
 
-    /// The same for long-lived [`Client`](crate::Client)s. When a server fails a call, or a caller gives up on it, all
-    /// these clients ask it last until it answers a read in the background.
+    /// Returns a dialer for long-lived [`Client`](crate::Client)s. When a server fails a call, or a
+    /// caller cancels one, all these clients try that server last until it answers a background
+    /// read.
     pub fn with_probes(&self) -> Self {
         Dialer(Arc::new(Inner { suspects: Some(Arc::default()), ..Inner::clone(&self.0) }))
     }
 
-    /// The same with a token that was issued elsewhere, in place of any credentials.
+    /// Returns a dialer that sends a token that was issued elsewhere, instead of logging in with
+    /// credentials.
     pub fn with_token(&self, token: HeaderValue) -> Self {
         let mut inner = Inner::clone(&self.0);
         inner.options.credentials = None;
@@ -146,7 +153,8 @@ impl Dialer {
         Dialer(Arc::new(inner))
     }
 
-    /// The same for a server in this process. Calls go there whatever their endpoint is, and without TLS.
+    /// Returns a dialer for a server in this process. All calls go to that server without TLS,
+    /// whatever their endpoint.
     pub fn in_process(&self, connector: Connector) -> Self {
         Dialer(Arc::new(Inner { connector: Some(connector), ..Inner::clone(&self.0) }))
     }
@@ -163,7 +171,8 @@ impl Dialer {
         self.0.tls.is_for(endpoint)
     }
 
-    /// Connects for another HTTP/2 client, with TLS if the endpoint asks for it. The caller sets the time limit.
+    /// Opens a byte stream for another HTTP/2 client, with TLS if the endpoint uses it. The caller
+    /// has to apply a timeout.
     pub async fn stream(self, endpoint: Endpoint) -> io::Result<impl AsyncRead + AsyncWrite> {
         let stream = reach(&endpoint).await?;
         if !self.speaks_tls(&endpoint) {
@@ -211,10 +220,10 @@ impl Dialer {
     }
 }
 
-/// A connection without TLS.
+/// A TCP or Unix socket, without TLS.
 type Socket = Either<TcpStream, UnixStream>;
 
-/// Connects to the first address of a host that answers, or to the socket of a file.
+/// Connects to the endpoint's Unix socket, or to the first of its host's addresses that responds.
 pub(super) async fn reach(endpoint: &Endpoint) -> io::Result<Socket> {
     if let Some(path) = &endpoint.socket {
         return Ok(Either::Right(UnixStream::connect(path).await?));
@@ -229,7 +238,8 @@ pub(super) async fn reach(endpoint: &Endpoint) -> io::Result<Socket> {
 #[derive(Clone)]
 pub(super) struct Http2Connection {
     pub(super) sender: SendRequest<Bytes>,
-    /// The driver holds a reference, and each stream another. So it can be seen whether there are streams.
+    /// The driver task and each open stream hold a strong reference, so the count shows whether any
+    /// stream is open.
     pub(super) streams: Weak<()>,
     /// The task that drives the connection, and ends with it.
     driver: AbortHandle,
@@ -237,8 +247,9 @@ pub(super) struct Http2Connection {
     certificate: Option<Arc<Vec<u8>>>,
 }
 
-/// Speaks HTTP/2 over `stream` from here on, and waits for the server's first message: the system also accepts the
-/// connections of a process that hangs, and a server may refuse a client's certificate after the handshake.
+/// Starts HTTP/2 over `stream` and waits for the server's SETTINGS frame. The wait is needed
+/// because the kernel also accepts connections for a hung process, and a server may reject a client
+/// certificate after the handshake.
 async fn begin<IO>(
     stream: IO,
     windows: Windows,
@@ -248,19 +259,20 @@ async fn begin<IO>(
 where
     IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    // h2 alone makes a system call for each request of 256 B or more.
+    // Without coalescing, h2 makes a system call for each request of 256 B or more.
     let (stream, flush_handle) = coalesce_writes(stream);
     let (sender, mut connection) = h2::client::Builder::new()
         .enable_push(false)
         .initial_window_size(windows.stream)
         .initial_connection_window_size(windows.connection)
-        // The windows bound what waits. By its own limit, h2 would end the connection of all streams if a few
-        // have many short messages that nobody reads.
+        // The windows already bound the buffered data. With its own budget, h2 would close the
+        // shared connection if a few streams had many short unread messages.
         .data_frame_budget(usize::MAX)
-        // A response that comes long after its call was cancelled counts as a stream error, and the count never falls.
+        // h2 counts a response that arrives long after its call was cancelled as a stream error,
+        // and never lowers the count.
         .max_local_error_reset_streams(None)
         .max_frame_size(1 << 20)
-        // The server's settings, which are its first message, replace this.
+        // The server's first SETTINGS frame replaces this limit.
         .initial_max_send_streams(0)
         .handshake::<_, Bytes>(stream)
         .await?;
@@ -284,7 +296,7 @@ where
     let pings = keep_alive.and_then(|every| Some((every, connection.ping_pong()?)));
     let driver = spawn(async move {
         let _own = own;
-        // The end of the connection, and the reason, reach all its streams.
+        // The result can be dropped, because h2 reports a connection's error to all its streams.
         if !has_ended {
             drop(flush_handle.sending(connection).await);
         }
@@ -292,13 +304,13 @@ where
     let open =
         Http2Connection { sender, streams, driver: driver.abort_handle(), certificate: None };
     if let Some((keep_alive, pings)) = pings {
-        // Not in the driver's task, which each call wakes.
+        // Pings get their own task, because every call wakes the driver task.
         spawn(ping(keep_alive, pings, open.streams.clone(), driver));
     }
     Ok(open)
 }
 
-/// Ends a connection whose server no longer answers.
+/// Sends keepalive pings, and closes the connection if the server stops acknowledging them.
 async fn ping(
     keep_alive: KeepAlive,
     mut pings: PingPong,
@@ -306,7 +318,7 @@ async fn ping(
     mut driver: JoinHandle<()>,
 ) {
     while timeout(keep_alive.every, &mut driver).await.is_err() {
-        // Servers take pings without a stream for an attack.
+        // Servers treat pings without an open stream as abuse.
         if streams.strong_count() > 1 {
             let pong = timeout(keep_alive.timeout, pings.ping(Ping::opaque())).await;
             if !matches!(pong, Ok(Ok(_))) {
@@ -316,16 +328,17 @@ async fn ping(
     }
 }
 
-/// The connection and token of the moment.
+/// The current connection and token.
 #[derive(Clone)]
 pub(super) struct ActiveConnection {
     pub(super) open: Http2Connection,
     pub(super) token: Option<Token>,
-    /// Counts connections and logins, so that a failure with an older generation causes no further login.
+    /// Incremented by each reconnect and login, so that a failure from an older generation does not
+    /// trigger another login.
     pub(super) generation: u64,
 }
 
-/// Proof of a login.
+/// An auth token, and when it was issued.
 #[derive(Clone)]
 pub(super) struct Token {
     pub(super) value: HeaderValue,
@@ -347,10 +360,10 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects and logs in. The runtime that this is called on drives the connection.
+    /// Connects and logs in. The calling runtime drives the connection.
     ///
     /// # Errors
-    /// If no address of the endpoint answers within the time for dialling, or the login is refused.
+    /// If no address of the endpoint responds within the dial timeout, or the login is refused.
     pub async fn open(dialer: &Dialer, endpoint: Endpoint) -> Result<Arc<Self>, ConnectError> {
         let open = dialer.dial(&endpoint).await?;
         let live = ActiveConnection { open, token: None, generation: 0 };
@@ -368,7 +381,8 @@ impl Connection {
         &self.endpoint
     }
 
-    /// The token of the last login. `None` without credentials, or while authentication is off.
+    /// Returns the token of the last login, or `None` if there are no credentials or authentication
+    /// is disabled.
     pub fn token(&self) -> Option<HeaderValue> {
         self.live().token.as_ref().map(|token| token.value.clone())
     }
@@ -381,18 +395,18 @@ impl Connection {
         self.live().open.certificate.as_deref().cloned()
     }
 
-    /// Whether the connection still stands, as far as this side knows.
+    /// Returns whether the connection is still open, as far as the client knows.
     pub(super) fn is_open(&self) -> bool {
         !self.live().open.driver.is_finished()
     }
 
-    /// Whether it stands, with the connection and token of this generation.
+    /// Returns whether the connection is open and `generation` is the latest.
     pub(super) fn is_current(&self, generation: u64) -> bool {
         let live = self.live();
         live.generation == generation && !live.open.driver.is_finished()
     }
 
-    /// A handle for a task.
+    /// Returns a new channel, for use by one task.
     pub fn channel(self: &Arc<Self>) -> Channel {
         Channel::new(self.clone(), self.live().clone())
     }
@@ -402,8 +416,8 @@ impl Connection {
         self.live.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Logs in over `live`, and has later calls use it with the new token. Without credentials, or while the server has
-    /// authentication off, there is no token.
+    /// Logs in over `live`, and makes it the current connection with the new token. There is no
+    /// token without credentials, or while the server has authentication disabled.
     async fn log_in(
         self: &Arc<Self>,
         mut live: ActiveConnection,
@@ -441,13 +455,15 @@ impl Connection {
         Ok(live)
     }
 
-    /// Connects again, unless another channel has done so since the generation `failed`. Tries for the dial timeout.
+    /// Reconnects, unless another channel has done so since the generation `failed`. Retries until
+    /// the dial timeout has passed.
     pub(super) async fn reconnect(
         self: &Arc<Self>,
         failed: u64,
     ) -> Result<ActiveConnection, ConnectError> {
         let _one_at_a_time = self.renewing.lock().await;
-        // A newer generation may be only a login, on the connection that is lost.
+        // A newer generation may stem from a mere login on the lost connection, so check that the
+        // connection is open.
         if let Some(newer) = self.newer_than(failed).filter(|_| self.is_open()) {
             return Ok(newer);
         }
@@ -456,7 +472,7 @@ impl Connection {
         loop {
             match self.dialer.dial(&self.endpoint).await {
                 Ok(open) => {
-                    // A server that was started again may know no older token.
+                    // A restarted server may no longer accept the old token.
                     return self.log_in(ActiveConnection { open, token: None, generation }).await;
                 }
                 Err(error) if Instant::now() >= give_up => return Err(error),
@@ -510,7 +526,7 @@ mod tests {
         }
     }
 
-    /// Sends requests at once over a socket with capacity for this many bytes, and checks that they
+    /// Sends concurrent requests over a socket that buffers `room` bytes, and checks that they
     /// arrive. Returns the number of writes that they took.
     async fn writes_for(requests: usize, bytes: usize, room: usize) -> usize {
         let (near, far) = duplex(room);
@@ -535,7 +551,7 @@ mod tests {
 
     #[tokio::test]
     async fn requests_that_are_ready_together_leave_in_one_write() {
-        // Where a socket takes no vectored writes, h2 itself joins bodies of less than 1 KiB.
+        // On a socket without vectored writes, h2 itself coalesces bodies of less than 1 KiB.
         assert_eq!(writes_for(20, 2000, 1 << 20).await, 1);
     }
 

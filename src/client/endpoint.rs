@@ -7,14 +7,15 @@ use http::Uri;
 use http::uri::Authority;
 use serde::{Serialize, Serializer};
 
-/// The address of a server: `host:port`, `http://host:port` or `https://host:port`. The file of a socket is
-/// `unix:///path`, and `unixs:///path` with TLS. Without its third slash, the path begins in the working directory.
+/// The address of a server: `host:port`, `http://host:port` or `https://host:port`. A Unix socket
+/// is `unix:///path`, or `unixs:///path` with TLS. Without the third slash, the path is relative to
+/// the working directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
-    /// `localhost` if the server listens on the socket of a file.
+    /// The host and port, or `localhost` for a Unix socket.
     pub(super) authority: Authority,
     pub(super) scheme: Scheme,
-    /// The file, if the server listens on its socket.
+    /// The path, if the server listens on a Unix socket.
     pub(super) socket: Option<String>,
 }
 
@@ -23,20 +24,20 @@ pub struct Endpoint {
 pub(super) enum Scheme {
     Http,
     Https,
-    /// Not said, as with `unix`: if the client has been given anything for TLS.
+    /// No scheme, or `unix`. TLS is used if the client has any TLS setting.
     Open,
 }
 
-/// A text that is no endpoint.
+/// A string that is not a valid endpoint.
 #[derive(thiserror::Error, Debug, PartialEq, Eq)]
 #[error("endpoint {0:?}: want host:port, http://host:port, https://host:port or unix:///path")]
 pub struct EndpointError(String);
 
 impl Endpoint {
-    /// The server of a URL. Without a port it is the usual port of the scheme.
+    /// Returns the endpoint of a URL. The port defaults to the scheme's standard port.
     ///
     /// # Errors
-    /// If the URL has no host, or neither scheme.
+    /// If the URL has no host, or its scheme is neither `http` nor `https`.
     pub fn of_url(url: &Uri) -> Result<Self, EndpointError> {
         let error = || EndpointError(url.to_string());
         let port = match url.scheme_str() {
@@ -60,24 +61,26 @@ impl Endpoint {
         host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
     }
 
-    /// The `:authority` of gRPC calls. As in etcd, a server on the socket of a file has the file's name there.
+    /// Returns the `:authority` for gRPC calls. As in etcd, that is the file name for a Unix
+    /// socket.
     pub(super) fn called(&self) -> Authority {
         let file = self.socket.as_deref().and_then(|path| path.rsplit('/').next());
-        // Not every name of a file is an authority.
+        // Not every file name is a valid authority.
         file.and_then(|name| name.parse().ok()).unwrap_or_else(|| self.authority.clone())
     }
 
-    /// The scheme and the authority of gRPC calls.
+    /// Returns the scheme and authority for gRPC calls.
     pub fn origin(&self) -> Uri {
         let scheme = if self.is_https() { "https" } else { "http" };
         let origin = Uri::builder().scheme(scheme).authority(self.called()).path_and_query("/");
         origin.build().expect("all parts are valid")
     }
 
-    /// The name that the server's certificate has to have.
+    /// Returns the name that the server's certificate must be valid for.
     pub(super) fn certified_name(&self) -> &str {
         let Some(path) = &self.socket else { return self.host() };
-        // As in etcd, a file with the name of a host stands for this host. A port may follow.
+        // As in etcd, the socket's file name is taken as the host name, ignoring any `:port`
+        // suffix.
         let file = path.rsplit('/').next().unwrap_or_default();
         file.split_once(':').map_or(file, |(host, _port)| host)
     }

@@ -1,4 +1,4 @@
-//! Why a call fails, by gRPC's codes.
+//! The errors of a call, and their gRPC status codes.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use quorate_proto::CODES;
 
 use super::frame::Malformed;
 
-/// gRPC's codes for failures that the client finds itself.
+/// The gRPC status codes for errors that the client detects itself.
 const UNKNOWN: u32 = 2;
 pub(super) const DEADLINE_EXCEEDED: u32 = 4;
 const INTERNAL: u32 = 13;
@@ -18,21 +18,23 @@ const UNAVAILABLE: u32 = 14;
 static STATUS: HeaderName = HeaderName::from_static("grpc-status");
 static MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 
-/// A server's answer to a login while authentication is off.
+/// The server's error for a login while authentication is disabled.
 const AUTH_OFF: &str = "etcdserver: authentication is not enabled";
 
-/// A server's answer to a call that was allowed before users or roles changed. It has not executed the request.
+/// The server's error for a call that was authorised before users or roles changed. The request was
+/// not executed.
 const OLDER_USERS: &str = "etcdserver: revision of auth store is old";
 
-/// A server's answers to an unknown or expired token. It has not executed the request.
+/// The server's errors for an unknown or expired token. The request was not executed.
 const TOKEN_REFUSED: [&str; 3] =
     ["etcdserver: invalid auth token", OLDER_USERS, "etcdserver: user name is empty"];
 
-/// The answer of a member that cannot serve to a client that moves on.
+/// The error with which a member that cannot serve refuses a client that can fail over.
 const EARLY_REFUSAL: &str = "there is no connection available";
 
-/// A server's answers to a request that it has not looked at: it is cut off or damaged, has no
-/// leader, is a learner, or does not know yet what the whole cluster can do.
+/// The errors with which a server refuses a request without processing it: the server is
+/// partitioned or damaged, has no leader, is a learner, or does not know the cluster's capabilities
+/// yet.
 const UNREAD: [&str; 4] = [
     EARLY_REFUSAL,
     "etcdserver: no leader",
@@ -40,32 +42,33 @@ const UNREAD: [&str; 4] = [
     "etcdserver: not capable",
 ];
 
-/// Whether a server refuses a request with this message before it looks at it. Another server can be asked, also to
-/// write.
+/// Returns whether `message` means that the server refused the request without processing it. Even
+/// a write can then be retried on another server.
 pub fn is_unread(message: &str) -> bool {
     UNREAD.contains(&message)
 }
 
-/// No connection to a server.
+/// A failure to connect or to log in to a server.
 #[derive(thiserror::Error, Debug, Clone)]
 #[error("cannot connect to {endpoint}: {reason}")]
 pub struct ConnectError {
     pub endpoint: String,
     pub reason: String,
-    /// The server's answer to a login that it refused.
+    /// The server's error message, if it refused the login.
     pub login: Option<String>,
 }
 
 /// Why a call failed.
 #[derive(thiserror::Error, Debug)]
 pub enum CallError {
-    /// The server's own answer.
+    /// The server returned an error status.
     #[error("{}: {message}", code_name(*.code))]
     Status { code: u32, message: String },
     /// The connection broke, or the stream was reset; the request may or may not have been executed.
     #[error("connection: {0}")]
     Transport(h2::Error),
-    /// The connection broke before the request was sent, or the server says that it has not looked at the request.
+    /// The connection broke before the request was sent, or the server reports that it has not
+    /// processed the stream.
     #[error("the server has not taken the request: {0}")]
     NotTaken(h2::Error),
     #[error("answered with HTTP status {0}, not by a gRPC server")]
@@ -82,7 +85,8 @@ pub enum CallError {
 
 impl From<h2::Error> for CallError {
     fn from(error: h2::Error) -> Self {
-        // A server that ends its connection names the last stream that it takes. Only later streams fail with its GOAWAY.
+        // A GOAWAY names the last stream that the server accepts. Only later streams fail with this
+        // error, so they were not processed.
         let is_refused = error.is_go_away() || error.reason() == Some(Reason::REFUSED_STREAM);
         match error.is_remote() && is_refused {
             true => CallError::NotTaken(error),
@@ -92,7 +96,8 @@ impl From<h2::Error> for CallError {
 }
 
 impl CallError {
-    /// The gRPC code: the server's, or the code that gRPC clients give to such a failure.
+    /// Returns the server's status code, or the code that gRPC clients use for this kind of
+    /// failure.
     pub fn code(&self) -> u32 {
         match self {
             CallError::Status { code, .. } => *code,
@@ -104,7 +109,7 @@ impl CallError {
         }
     }
 
-    /// The server's message, or the failure in words.
+    /// Returns the server's error message, or else a description of the failure.
     pub fn message(&self) -> String {
         match self {
             CallError::Status { message, .. } => message.clone(),
@@ -112,12 +117,12 @@ impl CallError {
         }
     }
 
-    /// Whether the whole connection is gone, not this call alone.
+    /// Returns whether the connection was lost, rather than just this stream.
     pub fn connection_lost(&self) -> bool {
         matches!(self, CallError::Transport(error) | CallError::NotTaken(error) if !error.is_reset())
     }
 
-    /// The failure that the head of a response already tells.
+    /// Returns the error that a response's HTTP status or headers already report, if any.
     pub fn of_head<B>(response: &Response<B>) -> Option<Self> {
         let headers = response.headers();
         match response.status() {
@@ -127,7 +132,7 @@ impl CallError {
         }
     }
 
-    /// Whether another server is likely to do better.
+    /// Returns whether the endpoint is at fault, so that another server is likely to succeed.
     pub fn is_of_endpoint(&self) -> bool {
         matches!(self, CallError::Late(_)) || self.code() == UNAVAILABLE || self.is_unread()
     }
@@ -137,18 +142,19 @@ impl CallError {
         self.is_unsent() || self.is_unread()
     }
 
-    /// Whether the connection has kept the request from the server.
+    /// Returns whether a connection failure kept the request from reaching the server.
     pub(super) fn is_unsent(&self) -> bool {
         matches!(self, CallError::NotTaken(_) | CallError::Connect(_))
     }
 
-    /// Whether the server cannot serve, and asks the client to try another one.
+    /// Returns whether the server cannot serve, and refused the call so that the client fails over.
     pub fn is_early_refusal(&self) -> bool {
         matches!(self, CallError::Status { code: UNAVAILABLE, message } if message == EARLY_REFUSAL)
     }
 
     fn is_unread(&self) -> bool {
-        // The code Unknown comes from locks and elections: a step of the call has failed, and others are done.
+        // Locks and elections return the code `Unknown` when one step of the call has failed.
+        // Earlier steps may have been executed.
         matches!(self, CallError::Status { code, message } if *code != UNKNOWN && is_unread(message))
     }
 
@@ -160,7 +166,8 @@ impl CallError {
         matches!(self, CallError::Status { message, .. } if message == OLDER_USERS)
     }
 
-    /// Whether the server has refused the client's certificate. With TLS 1.3, the client learns of it with its first call.
+    /// Returns whether the server rejected the client's certificate. With TLS 1.3, the client only
+    /// finds out on its first call.
     pub fn is_certificate_refused(&self) -> bool {
         let (CallError::Transport(error) | CallError::NotTaken(error)) = self else { return false };
         error.get_io().is_some_and(|error| error.kind() == std::io::ErrorKind::InvalidData)
@@ -171,12 +178,12 @@ impl CallError {
     }
 }
 
-/// gRPC's names of its status codes.
+/// Returns gRPC's name for a status code.
 fn code_name(code: u32) -> &'static str {
     CODES.get(code as usize).copied().unwrap_or("Unknown")
 }
 
-/// Reads the status that ends a call.
+/// Checks the status in a call's trailers.
 pub(super) fn check_status(trailers: &HeaderMap) -> Result<(), CallError> {
     let Some(status) = trailers.get(&STATUS) else {
         return Err(Malformed("no grpc-status").into());
@@ -192,7 +199,7 @@ pub(super) fn check_status(trailers: &HeaderMap) -> Result<(), CallError> {
     })
 }
 
-/// gRPC sends a status message with all but printable ASCII as `%` and two hex digits.
+/// Decodes a status message, in which gRPC percent-encodes everything but printable ASCII.
 fn percent_decoded(text: &[u8]) -> String {
     let digit = |byte: Option<&u8>| byte.and_then(|&byte| char::from(byte).to_digit(16));
     let mut decoded = Vec::with_capacity(text.len());

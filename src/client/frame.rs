@@ -1,20 +1,22 @@
-//! gRPC's frames: a byte "compressed", four bytes length (big endian), the message.
+//! gRPC message framing: a one-byte compression flag, a four-byte big-endian length, and the
+//! message.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 
-/// A fault in the form of a reply.
+/// A response that violates the protocol.
 #[derive(thiserror::Error, Debug, PartialEq, Eq, Clone, Copy)]
 #[error("malformed reply: {0}")]
 pub struct Malformed(pub &'static str);
 
-/// Bytes before a message in a gRPC stream.
+/// The length of a frame header.
 pub const HEADER: usize = 5;
 
-/// A reply beyond this is refused: no etcd setting allows a unary reply or an event list of that size.
+/// Larger responses are rejected. No etcd setting allows a unary response or an event list of this
+/// size.
 pub(super) const REPLY_BYTES_MAX: usize = 512 << 20;
 
-/// Appends a frame whose message `write` appends.
+/// Appends a frame to `buf`. `write` appends the message.
 pub fn frame(buf: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) {
     let start = buf.len();
     buf.put_bytes(0, HEADER);
@@ -24,7 +26,7 @@ pub fn frame(buf: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) {
     buf[start + 1..start + HEADER].copy_from_slice(&len.to_be_bytes());
 }
 
-/// `request` in a frame of its own.
+/// Encodes `request` as a frame.
 pub fn encoded(request: &impl Message) -> Bytes {
     let mut buf = BytesMut::with_capacity(HEADER + request.encoded_len());
     frame(&mut buf, |buf| request.encode(buf).expect("the buffer grows"));
@@ -36,7 +38,8 @@ pub fn decoded<R: Message + Default>(message: Bytes) -> Result<R, Malformed> {
     R::decode(message).map_err(|_| Malformed("not the message expected"))
 }
 
-/// The length of the first frame in `buf`, header included. `None` if more bytes are needed.
+/// Returns the length of the first frame in `buf`, including its header, or `None` if the frame is
+/// incomplete.
 pub fn split(buf: &[u8]) -> Result<Option<usize>, Malformed> {
     let Some(header) = buf.first_chunk::<HEADER>() else { return Ok(None) };
     let [compressed, len @ ..] = *header;

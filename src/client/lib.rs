@@ -1,14 +1,14 @@
-//! Talks to servers of etcd's v3 API: HTTP/2 frames straight from `h2`, over TCP or TLS, logged in or not.
+//! A client for etcd's v3 API, built directly on `h2`, with optional TLS and authentication.
 //!
-//! Two ways lead to a server, both for the same [`Method`]s and messages:
+//! There are two interfaces, which use the same [`Method`]s and messages:
 //!
-//! - A [`Client`] has several endpoints. It spreads its calls over them, leaves out an endpoint that has failed, and
-//!   tries it again later.
-//! - A [`Connection`] has one endpoint, and a [`Channel`] for each task. Channels share no lock while calls succeed, and
-//!   hand out replies without a copy.
+//! - A [`Client`] has several endpoints. It balances its calls over them, skips an endpoint that
+//!   has failed, and retries that endpoint later.
+//! - A [`Connection`] has one endpoint, and a [`Channel`] for each task. Channels share no lock
+//!   while calls succeed, and return responses without copying them.
 //!
-//! Both are made by a [`Dialer`], which has read the files for TLS and knows user and time limits. [`v2`] has the client
-//! of the old v2 API.
+//! Both are created from a [`Dialer`], which holds the TLS configuration, credentials and timeouts.
+//! [`v2`] has the client for the old v2 API.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -54,6 +54,6 @@ pub use security::Security;
 pub use stream::Stream;
 pub use task::spawn;
 
-/// A future whose code is compiled with the function that boxes it. The code of an `async fn` is compiled in each crate
-/// that awaits it, with all that it calls: here that is hyper.
+/// A boxed future, whose code is compiled once, in this crate. An `async fn` is compiled in each
+/// crate that awaits it, along with everything that it calls, which here includes hyper.
 type BoxFuture<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;

@@ -1,4 +1,4 @@
-//! The user as whom a client logs in.
+//! The credentials with which a client logs in.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,14 +11,14 @@ use serde::{Serialize, Serializer};
 
 use super::frame::encoded;
 
-/// A user and its password, as text `name:password`.
+/// A user name and password, parsed from `name:password`.
 #[derive(Clone)]
 pub struct Credentials {
     name: String,
     password: String,
 }
 
-/// A text that is no user with a password.
+/// A string that is not of the form `name:password`.
 #[derive(thiserror::Error, Debug, PartialEq, Eq)]
 #[error("want name:password")]
 pub struct CredentialsError;
@@ -26,7 +26,7 @@ pub struct CredentialsError;
 impl FromStr for Credentials {
     type Err = CredentialsError;
 
-    /// The password is all behind the first colon; it is in no error's text.
+    /// The password is everything after the first colon. It never appears in an error message.
     fn from_str(text: &str) -> Result<Self, CredentialsError> {
         match text.split_once(':') {
             Some((name, password)) if !name.is_empty() => Ok(Credentials::new(name, password)),
@@ -35,7 +35,7 @@ impl FromStr for Credentials {
     }
 }
 
-/// Without the password. [`Serialize`] leaves it out of reports as well.
+/// Omits the password. [`Serialize`] omits it from reports as well.
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Credentials").field("name", &self.name).finish_non_exhaustive()
@@ -57,7 +57,7 @@ impl Credentials {
         &self.name
     }
 
-    /// The header that logs in by HTTP Basic.
+    /// Returns the header value for HTTP Basic authentication.
     pub(super) fn basic(&self) -> HeaderValue {
         let code = BASE64_STANDARD.encode(format!("{}:{}", self.name, self.password));
         let mut value = HeaderValue::from_str(&format!("Basic {code}")).expect("base64 is ASCII");
@@ -65,7 +65,7 @@ impl Credentials {
         value
     }
 
-    /// The request that logs in, in a frame.
+    /// Returns the framed `AuthenticateRequest`.
     pub fn frame(&self) -> Bytes {
         let Credentials { name, password } = self.clone();
         encoded(&AuthenticateRequest { name, password })

@@ -4,10 +4,10 @@ use std::marker::PhantomData;
 
 use quorate_proto::methods as table;
 
-/// A method of a service that takes `Q` and returns `R`, once or as streams.
+/// A gRPC method, unary or streaming, with request type `Q` and response type `R`.
 pub struct Method<Q, R> {
     pub(super) path: &'static str,
-    /// Whether a second execution changes nothing, so that another server can be asked after a failure.
+    /// Whether the method is idempotent, so that a failed call can be retried on another server.
     pub(super) repeatable: bool,
     messages: PhantomData<fn(Q) -> R>,
 }

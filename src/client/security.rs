@@ -1,4 +1,4 @@
-//! TLS as the flags of etcdctl describe it.
+//! The client's TLS settings, which mirror etcdctl's flags.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,20 +9,21 @@ use quorate_net::tls::{
 
 use super::endpoint::{Endpoint, Scheme};
 
-/// Settings for TLS. `https` and `unixs` endpoints always speak it and `http` endpoints never do. `unix` endpoints and
-/// those without a scheme speak it if any field here differs from its default.
+/// TLS settings. `https` and `unixs` endpoints always use TLS, and `http` endpoints never do.
+/// `unix` endpoints and those without a scheme use TLS if any field here differs from its default.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Security {
-    /// `--cacert`: the CAs that vouch for servers. Empty: the CAs of the system.
+    /// `--cacert`: the CAs that verify server certificates. If empty, the system's CAs are used.
     pub cacert: PathBuf,
-    /// `--cert` and `--key`: the certificate for servers that ask for a certificate. Set both, or leave both empty.
+    /// `--cert` and `--key`: the client certificate for mTLS. Set both, or leave both empty.
     pub cert: PathBuf,
     pub key: PathBuf,
     /// `--insecure-skip-tls-verify`: every server is trusted. An attacker on the network can then read and change everything.
     pub insecure_skip_tls_verify: bool,
     /// `--insecure-transport`.
     pub insecure_transport: bool,
-    /// The name that a server's certificate must have. `None`: the host of its endpoint.
+    /// The name that a server's certificate must be valid for. If `None`, the endpoint's host is
+    /// used.
     pub server_name: Option<String>,
 }
 
@@ -40,13 +41,13 @@ impl Default for Security {
 }
 
 impl Security {
-    /// The user that the client's certificate names.
+    /// Returns the common name of the client certificate, which is the user name.
     pub fn common_name(&self) -> Option<String> {
         Pair { flag: "--cert", certificate: self.cert.clone(), key: self.key.clone() }.common_name()
     }
 }
 
-/// [`Security`] with its files read.
+/// The TLS configuration that was loaded from a [`Security`].
 #[derive(Clone)]
 pub(super) struct Tls {
     pub(super) client: Client,
@@ -56,7 +57,7 @@ pub(super) struct Tls {
 }
 
 impl Tls {
-    /// `protocols` has the names of the protocols for ALPN.
+    /// Loads the TLS files. `protocols` are the ALPN protocol names.
     pub(super) fn new(
         security: &Security,
         protocols: &'static [&'static str],
@@ -91,7 +92,7 @@ impl Tls {
         }
     }
 
-    /// The name that the server's certificate must have.
+    /// Returns the name that the server's certificate must be valid for.
     pub(super) fn name_of(&self, endpoint: &Endpoint) -> Result<ServerName<'static>, String> {
         let name = self.server_name.as_deref().unwrap_or_else(|| endpoint.certified_name());
         ServerName::try_from(name.to_owned())

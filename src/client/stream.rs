@@ -1,4 +1,4 @@
-//! A stream of messages each way.
+//! A bidirectional gRPC stream.
 
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -12,19 +12,19 @@ use prost::Message;
 use super::error::{CallError, check_status};
 use super::frame::{HEADER, decoded, encoded, split};
 
-/// A stream that carries `Q` to the server and `R` back. To drop it ends both directions.
+/// A stream that sends `Q` to the server and receives `R`. Dropping it closes both directions.
 pub struct Stream<Q, R> {
     send: SendStream<Bytes>,
     receive: RecvState,
-    /// Bytes that were received and not yet taken.
+    /// Bytes that were received but not yet returned as a message.
     buffer: BytesMut,
-    /// Tells the connection that a stream is open.
+    /// Counts as an open stream of the connection.
     _open: Option<Arc<()>>,
     messages: PhantomData<fn(Q) -> R>,
 }
 
 enum RecvState {
-    /// A gRPC server may send its headers only with the first message.
+    /// The response headers have not arrived. A gRPC server may delay them until its first message.
     Waiting(ResponseFuture),
     Open {
         body: RecvStream,
@@ -51,18 +51,19 @@ impl<Q, R> Stream<Q, R> {
         Ok(self.send.send_data(frame, false)?)
     }
 
-    /// Ends the direction to the server.
+    /// Closes the sending side.
     pub fn finish(&mut self) {
         self.end_with(Bytes::new());
     }
 
-    /// A server may send its whole answer and close the stream without waiting for this frame. So a
-    /// failure here says nothing about the call, whose outcome [`Stream::next`] returns.
+    /// Sends the last frame and ignores errors, because a server may send its complete response and
+    /// close the stream without waiting for this frame. [`Stream::next`] returns the outcome of the
+    /// call.
     fn end_with(&mut self, frame: Bytes) {
         self.send.send_data(frame, true).ok();
     }
 
-    /// The bytes of the next message.
+    /// Returns the next message, still encoded.
     ///
     /// # Errors
     /// The status with which the server ended the stream ([`CallError::Ended`] for OK), or the failure that broke it.
@@ -79,7 +80,8 @@ impl<Q, R> Stream<Q, R> {
                         Ok(response) => response,
                         Err(error) => return Err(self.failed(error.into())),
                     };
-                    // A server that refuses a stream may reset it at once. The body would tell only the reset.
+                    // A server that refuses a stream may reset it at once. Reading the body would
+                    // then report the reset instead of the status.
                     if let Some(refusal) = CallError::of_head(&response) {
                         return Err(self.failed(refusal));
                     }
@@ -106,7 +108,7 @@ impl<Q, R> Stream<Q, R> {
         }
     }
 
-    /// Remembers that nothing more will come: a finished response must not be polled again.
+    /// Marks the stream as ended, because a finished response must not be polled again.
     fn failed(&mut self, error: CallError) -> CallError {
         self.receive = RecvState::Failed;
         error
@@ -114,20 +116,20 @@ impl<Q, R> Stream<Q, R> {
 }
 
 impl<Q: Message, R: Message + Default> Stream<Q, R> {
-    /// [`Stream::send`] with a message of the generated type.
+    /// Like [`Stream::send`], but encodes the message.
     pub fn send_message(&mut self, message: &Q) -> Result<(), CallError> {
         self.send(encoded(message))
     }
 
-    /// Sends the only request of a call whose response is a stream.
+    /// Sends the single request of a server-streaming call.
     pub fn send_only(&mut self, message: &Q) {
         self.end_with(encoded(message));
     }
 
-    /// The next message; `None` when the server has ended the stream with the status OK.
+    /// Returns the next message, or `None` if the server has ended the stream with the status OK.
     ///
     /// # Errors
-    /// As [`Stream::next`], or if the message is not an `R`.
+    /// As for [`Stream::next`], or if the message does not decode as an `R`.
     pub async fn message(&mut self) -> Result<Option<R>, CallError> {
         match self.next().await {
             Ok(message) => Ok(Some(decoded(message)?)),

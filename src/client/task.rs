@@ -4,8 +4,8 @@ use std::pin::Pin;
 
 use tokio::task::JoinHandle;
 
-/// Runs `work` in a task of its own. It is boxed, so that the runtime's code for tasks is compiled once and not for each
-/// caller.
+/// Spawns `work` as a task. The future is boxed, so that the runtime's task code is compiled once
+/// rather than for each caller.
 pub fn spawn(work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     spawn_boxed(Box::pin(work))
 }

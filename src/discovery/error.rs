@@ -1,11 +1,12 @@
-//! Why a registry does not lead to a cluster.
+//! The errors of discovery through a registry.
 
 use quorate_client::{CallError, TlsError, v2};
 
-/// Why a registry does not lead to a cluster. Each text begins with etcd's.
+/// Why discovery through a registry failed. Each message starts with etcd's message.
 #[derive(thiserror::Error, Debug)]
 pub enum DiscoveryError {
-    /// Enough others have registered. `cluster` has them, as `--initial-cluster` would.
+    /// Enough other members have already registered. `cluster` lists them in the format of
+    /// `--initial-cluster`.
     #[error("discovery: cluster is full")]
     Full { cluster: String },
     #[error("discovery: size key not found: {key} has to hold the number of members")]
@@ -30,15 +31,15 @@ pub enum DiscoveryError {
     Endpoint(#[from] quorate_client::EndpointError),
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// The answer of the registry's v2 API.
+    /// An error from the registry's v2 API.
     #[error(transparent)]
     V2(v2::Error),
-    /// The answer of the registry's v3 API.
+    /// An error from the registry's v3 API.
     #[error("{endpoints}: {error}")]
     V3 { endpoints: String, error: CallError },
     #[error("message of {bytes} bytes is larger than discovery-config.client.{key}={limit}")]
     TooLarge { key: &'static str, bytes: usize, limit: usize },
-    /// The records cannot be a cluster. `why` says what is wrong.
+    /// The records do not form a valid cluster. `why` gives the reason.
     #[error("discovery: invalid URL in {cluster}: {why}")]
     BadCluster { cluster: String, why: String },
 }

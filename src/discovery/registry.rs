@@ -19,7 +19,7 @@ pub enum Location {
     V3(Box<v3::Settings>),
 }
 
-/// A place in another cluster where the members of a new cluster register.
+/// The keys in another cluster under which the members of a new cluster register.
 ///
 /// An unreachable registry is not an error: calls retry for ever.
 pub struct Registry(Protocol);

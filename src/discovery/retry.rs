@@ -1,14 +1,14 @@
-//! The pauses between attempts to reach a registry.
+//! The backoff between attempts to reach a registry.
 
 use std::time::Duration;
 
 use tokio::time::sleep;
 
-/// Tests do not wait for long.
+/// The unit of the backoff, which is shorter in tests.
 const UNIT: Duration = if cfg!(test) { Duration::from_millis(1) } else { Duration::from_secs(1) };
 const DOUBLINGS_MAX: u32 = 8;
 
-/// Waits 2, 4, 8 ... 256 s, and then always 256 s, until something succeeds.
+/// Exponential backoff of 2, 4, 8 ... up to 256 s. A success resets it.
 #[derive(Default)]
 pub(crate) struct Retry {
     failures: u32,

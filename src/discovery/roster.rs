@@ -22,7 +22,7 @@ pub struct Registration {
     pub since: u64,
 }
 
-/// Why a record does not count. The texts are etcd's.
+/// Why a record is ignored. The messages match etcd's.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SkipReason {
     #[error("found duplicate peer from discovery service")]
@@ -31,18 +31,18 @@ pub enum SkipReason {
     Malformed,
 }
 
-/// The next step of a member.
+/// Whether the cluster is complete, and whether the caller belongs to it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RosterStatus {
     /// This many members are missing.
     Wait(usize),
-    /// The members, as `--initial-cluster` has them.
+    /// The cluster is complete. Lists its members in the format of `--initial-cluster`.
     Found(String),
-    /// As `Found`, but the member that asks does not belong to them.
+    /// Like `Found`, but the caller is not one of the members.
     Full(String),
 }
 
-/// Reads the number of members that an operator has set.
+/// Parses the cluster size that an operator has set.
 pub fn size(text: &str) -> Option<usize> {
     text.trim().parse().ok().filter(|size| *size > 0)
 }
@@ -61,7 +61,7 @@ impl Roster {
         self.members.len()
     }
 
-    /// Takes a record in.
+    /// Adds a record, unless it is malformed or a duplicate.
     pub fn add(&mut self, member: Registration) -> Result<(), SkipReason> {
         if !member.urls.contains('=') {
             return Err(SkipReason::Malformed);
@@ -74,7 +74,8 @@ impl Roster {
         Ok(())
     }
 
-    /// The result for the member `own`. `None` stands for a proxy, which only reads.
+    /// Returns the status for the member with the ID `own`. A proxy, which only reads the registry,
+    /// passes `None`.
     pub fn status(&self, own: Option<&str>) -> RosterStatus {
         let missing = self.size.saturating_sub(self.members.len());
         if missing > 0 {
@@ -92,7 +93,7 @@ impl Roster {
     }
 }
 
-/// The cluster, if it has `size` names.
+/// Returns `cluster` if it has exactly `size` distinct member names.
 pub fn named(cluster: String, size: usize) -> Result<String, DiscoveryError> {
     let names = cluster.split(',').map(|item| item.split('=').next().unwrap_or_default());
     match names.collect::<BTreeSet<_>>().len() == size {
@@ -115,7 +116,7 @@ mod tests {
         assert_eq!(roster.status(Some("a")), RosterStatus::Wait(2));
         roster.add(registered("b", 9)).unwrap();
         assert_eq!(roster.status(Some("a")), RosterStatus::Wait(1));
-        // Listed later, and created earlier.
+        // This record is listed later, but was created earlier.
         roster.add(registered("a", 5)).unwrap();
         roster.add(registered("c", 7)).unwrap();
         let both = "a=http://a:1,c=http://c:1".to_owned();

@@ -1,4 +1,4 @@
-//! The servers of a DNS domain, by its SRV records.
+//! Finds the servers of a DNS domain by its SRV records.
 //!
 //! | for | records | scheme |
 //! | --- | --- | --- |
@@ -10,11 +10,11 @@ use std::net::SocketAddr;
 
 use quorate_net::dns::{self, Srv};
 
-/// A domain, and the suffix to the names of its services (`--discovery-srv`, `--discovery-srv-name`).
+/// A domain, and the suffix of its service names (`--discovery-srv`, `--discovery-srv-name`).
 #[derive(Clone, Copy, Debug)]
 pub struct Domain<'a> {
     pub name: &'a str,
-    /// Empty: none.
+    /// Empty if there is no suffix.
     pub suffix: &'a str,
 }
 
@@ -53,7 +53,7 @@ pub struct AdvertisedUrl {
     pub port: u16,
 }
 
-/// Why a domain has no members.
+/// Why SRV discovery failed.
 #[derive(thiserror::Error, Debug)]
 pub enum SrvError {
     #[error("error querying DNS SRV records for _{service} {source}")]
@@ -68,11 +68,12 @@ pub enum SrvError {
     Both(Vec<SrvError>),
 }
 
-/// The members of a domain as `name=url`, for `--initial-cluster`. The records that lead to a URL of `own` get the name
-/// `name`; the others are numbered, as their names are not known yet.
+/// Returns the members of a domain as `name=url`, for `--initial-cluster`. Records that resolve to
+/// the address of a URL in `own` get the name `name`. The others are numbered, because their names
+/// are not known yet.
 ///
 /// # Errors
-/// If neither scheme has a record that leads to an address.
+/// If neither scheme has a record that resolves to an address.
 pub async fn members(
     domain: Domain<'_>,
     name: &str,
@@ -117,8 +118,8 @@ pub async fn members(
     if members.is_empty() { Err(SrvError::Both(failures)) } else { Ok(members) }
 }
 
-/// The records of a scheme as `name=url`. Records without an address are left out, and so are records for an own address
-/// with another scheme than the own URL.
+/// Formats the records of one scheme as `name=url`. Skips records that do not resolve, and records
+/// that resolve to this member's address but differ from its URL in the scheme.
 fn entries(
     scheme: &str,
     service: &str,
@@ -130,7 +131,8 @@ fn entries(
     let mut why = String::new();
     let mut number = 0;
     for (record, address) in records {
-        // A member's ID is made from its URLs, which it advertises without the final dot.
+        // Strip the trailing dot, because a member's ID is derived from its URLs, which it
+        // advertises without the dot.
         let url = format!("{scheme}://{}:{}", record.target.trim_end_matches('.'), record.port);
         let address = match address {
             Ok(address) => address,
@@ -163,12 +165,12 @@ fn entries(
 async fn address(host: &str, port: u16) -> Result<SocketAddr, String> {
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let found = dns::lookup(host, port).await.map_err(|error| error.to_string())?;
-    // IPv4 first, as Go's programs have it.
+    // Prefer IPv4, as Go programs do.
     let first = found.iter().find(|address| address.is_ipv4()).or(found.first());
     first.copied().ok_or_else(|| format!("lookup {host}: no such host"))
 }
 
-/// A server for clients.
+/// A client endpoint from an SRV record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClientServer {
     /// `https://host:port` or `http://host:port`.
@@ -176,7 +178,7 @@ pub struct ClientServer {
     pub record: Srv,
 }
 
-/// The servers of a domain for clients, those with https first.
+/// Returns the client endpoints of a domain, those with https first.
 ///
 /// # Errors
 /// If neither scheme has a record.

@@ -17,25 +17,26 @@ use super::error::DiscoveryError;
 use super::retry::Retry;
 use super::roster::{self, Registration, Roster, RosterStatus};
 
-/// gRPC's codes for a server that may do better later: deadline exceeded, resource exhausted, aborted, unavailable.
+/// The gRPC codes of transient errors: `DeadlineExceeded`, `ResourceExhausted`, `Aborted` and
+/// `Unavailable`.
 const PASSING: [u32; 4] = [4, 8, 10, 14];
-/// A server's answer to a login while authentication is off.
+/// The server's error for a login while authentication is disabled.
 const AUTH_OFF: &str = "etcdserver: authentication is not enabled";
 
-/// How the registry is reached.
+/// The settings for connecting to the registry.
 pub struct Settings {
     pub token: String,
-    /// At least one.
+    /// Must not be empty.
     pub endpoints: Vec<String>,
     pub options: Options,
-    /// A user and its password. `options` have none.
+    /// The user name and password. `options` carries no credentials.
     pub login: Option<(String, String)>,
-    /// Bytes that a request may have, and that an answer may have; 0: any.
+    /// The size limits for a request and for a response, in bytes. 0 means no limit.
     pub max_request_bytes: usize,
     pub max_recv_bytes: usize,
 }
 
-/// The keys of a token, below which the members of a new cluster register.
+/// The key prefix of a discovery token, under which the members of a new cluster register.
 pub(crate) struct Registry {
     client: Client,
     dir: String,
@@ -45,10 +46,10 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    /// Logs in, if there is a user.
+    /// Creates the client, and logs in if the settings have credentials.
     ///
     /// # Errors
-    /// `Endpoint`, `Tls`; `V3` if the login is refused.
+    /// `Endpoint` or `Tls` for invalid settings, and `V3` if the login is refused.
     pub(crate) async fn connect(settings: Settings) -> Result<Self, DiscoveryError> {
         let Settings { token, endpoints, mut options, login, max_request_bytes, max_recv_bytes } =
             settings;
@@ -106,7 +107,8 @@ impl Registry {
         DiscoveryError::V3 { endpoints: self.endpoints.clone(), error }
     }
 
-    /// Adds the records from `revision` on, until there are enough. The outer error is an error of the watch.
+    /// Watches from `revision` and adds records until the cluster is complete. The outer error
+    /// means that the watch failed.
     async fn watch(
         &self,
         roster: &mut Roster,
@@ -126,7 +128,8 @@ impl Registry {
         loop {
             let response: WatchResponse = match stream.message().await? {
                 Some(response) if !response.canceled => response,
-                // Such as after a compaction: the list is read again.
+                // The watch has ended, for example after a compaction. The caller lists the members
+                // again.
                 _ => return Err(CallError::Ended),
             };
             for record in response.events.iter().filter_map(|event| event.kv.as_ref()) {
@@ -138,13 +141,13 @@ impl Registry {
         }
     }
 
-    /// The keys of all members: the first, and the end of the range.
+    /// Returns the `key` and `range_end` that cover all member records.
     fn members(&self) -> (String, String) {
         // '0' follows '/'.
         (format!("{}/members/", self.dir), format!("{}/members0", self.dir))
     }
 
-    /// The members that have registered, and the revision at which they were listed.
+    /// Returns the registered members, and the revision at which they were listed.
     pub(crate) async fn read(&self, retry: &mut Retry) -> Result<(Roster, i64), DiscoveryError> {
         loop {
             match self.try_read().await {
@@ -165,7 +168,8 @@ impl Registry {
         }
     }
 
-    /// The outer error is a failed call, and the inner error a fault of the keys.
+    /// Reads the roster once. The outer error means that a call failed, and the inner error that
+    /// the registry's contents are unusable.
     async fn try_read(&self) -> Result<Result<(Roster, i64), DiscoveryError>, CallError> {
         let key = format!("{}/_config/size", self.dir);
         let size = self.range(RangeRequest { key: key.clone().into(), ..Default::default() });
@@ -195,9 +199,9 @@ impl Registry {
         self.client.call(methods::RANGE, &request).await.map_err(|failed| failed.error)
     }
 
-    /// Takes a record into the roster, and logs it.
+    /// Adds a record to the roster, and logs it.
     fn add(&self, roster: &mut Roster, record: &KeyValueBytes) {
-        // The record of a deletion has no value, and does not count.
+        // A delete event has no value, so the roster rejects it.
         let record = record.parse().unwrap_or_default();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
         let (key, urls) = (text(&record.key), text(&record.value));
@@ -213,7 +217,7 @@ impl Registry {
         }
     }
 
-    /// Writes the own record. A second write changes nothing.
+    /// Writes this member's record. The write is idempotent.
     pub(crate) async fn register(
         &self,
         id: &str,
@@ -254,7 +258,7 @@ impl Registry {
     }
 }
 
-/// Checks a message against a limit of the configuration; 0: none.
+/// Checks a message's size against a configured limit. A limit of 0 means no limit.
 fn fits(key: &'static str, bytes: usize, limit: usize) -> Result<(), DiscoveryError> {
     match limit != 0 && bytes > limit {
         true => Err(DiscoveryError::TooLarge { key, bytes, limit }),
@@ -262,7 +266,7 @@ fn fits(key: &'static str, bytes: usize, limit: usize) -> Result<(), DiscoveryEr
     }
 }
 
-/// The end of the wait; `None` while members are missing.
+/// Returns the result of discovery, or `None` while members are missing.
 fn outcome(roster: &Roster, own: Option<&str>) -> Option<Result<String, DiscoveryError>> {
     match roster.status(own) {
         RosterStatus::Wait(_) => None,
@@ -278,7 +282,7 @@ fn outcome(roster: &Roster, own: Option<&str>) -> Option<Result<String, Discover
     }
 }
 
-/// Whether a further attempt would fail as well.
+/// Returns whether the error is permanent, so that a retry would fail too.
 fn is_final(error: &CallError) -> bool {
     matches!(error, CallError::Status { code, .. } if !PASSING.contains(code))
 }

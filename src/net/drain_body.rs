@@ -9,24 +9,27 @@ use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, SizeHint};
 use tokio::runtime::Handle;
 
-/// Most bytes that are read of a request after its service has dropped it, and how long the client may be silent.
+/// The limits for draining a dropped request body: the total bytes, and how long the client may be
+/// idle.
 const DRAIN_MAX: usize = 64 << 20;
 const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The body of a request. What its service leaves of it is read and dropped.
+/// A request body whose unread remainder is read and discarded when its service drops it.
 ///
-/// Otherwise hyper would end the connection, or the stream, right behind the answer. A client that still sends
-/// would report the lost connection, and not the reason for which it was refused. And h2 would count a short DATA frame
-/// that crosses the reset against the connection for good.
+/// Otherwise hyper would close the connection, or reset the stream, right after the response. A
+/// client that is still sending would report the lost connection instead of the reason why its
+/// request was refused. h2 would also permanently charge a short DATA frame that crosses the reset
+/// to the connection's budget.
 pub struct DrainOnDrop<B: Body<Data = Bytes> + Send + Unpin + 'static> {
-    /// `None` while this is dropped.
+    /// `None` only during `drop`.
     inner: Option<B>,
-    /// Whether a rest is expected, and is to be drained.
+    /// Whether more data is expected and should be drained.
     comes: bool,
 }
 
 impl<B: Body<Data = Bytes> + Send + Unpin + 'static> DrainOnDrop<B> {
-    /// `waits`: the client sends nothing before the body is read (`Expect: 100-continue`).
+    /// Wraps `inner`. `waits` means that the client sends nothing until the body is read
+    /// (`Expect: 100-continue`).
     pub fn new(inner: B, waits: bool) -> Self {
         DrainOnDrop { inner: Some(inner), comes: !waits }
     }
@@ -65,14 +68,14 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> Body for DrainOnDrop<B> {
 impl<B: Body<Data = Bytes> + Send + Unpin + 'static> Drop for DrainOnDrop<B> {
     fn drop(&mut self) {
         let rest = self.inner.take().filter(|inner| self.comes && !inner.is_end_stream());
-        // A thread that ends has no runtime any more, and no connections.
+        // An exiting thread has no runtime left, and so no connections to drain.
         if let (Some(rest), Ok(runtime)) = (rest, Handle::try_current()) {
             runtime.spawn(drain(rest));
         }
     }
 }
 
-/// Reads a body to its end. A client that sends too much, or nothing, is disconnected.
+/// Reads a body to its end. A client that sends too much, or stalls, is disconnected.
 async fn drain<B: Body<Data = Bytes> + Unpin>(mut rest: B) {
     let mut left = DRAIN_MAX;
     while left > 0
@@ -94,7 +97,7 @@ mod tests {
 
     type Parts = mpsc::Sender<&'static str>;
 
-    /// A request, and the client that sends it.
+    /// Returns the client's sending end and the request body that it feeds.
     fn request(waits: bool) -> (Parts, impl Body + Unpin) {
         let (client, parts) = mpsc::channel(1);
         let parts = stream::unfold(parts, |mut parts: mpsc::Receiver<&'static str>| async move {

@@ -1,4 +1,4 @@
-//! The value of the header `grpc-timeout`.
+//! Parses and formats the `grpc-timeout` header.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ const LENGTH_MAX: usize = 9;
 /// Reads the value of the header.
 ///
 /// # Errors
-/// With the text of grpc-go.
+/// If the value is malformed. The messages match grpc-go's.
 pub fn parse(value: &[u8]) -> Result<Duration, String> {
     let text = || format!("\"{}\"", value.escape_ascii());
     let (digits, unit) = match value {
@@ -39,7 +39,8 @@ pub fn parse(value: &[u8]) -> Result<Duration, String> {
     })
 }
 
-/// The header's value for a timeout that [`parse`] has read, or a shorter one. It is rounded up.
+/// Formats a timeout as a header value, rounding up. The timeout must not exceed what [`parse`] can
+/// return.
 pub fn encode(timeout: Duration) -> HeaderValue {
     let units = [('u', 1), ('m', 1_000), ('S', 1_000_000), ('H', 3_600_000_000)];
     let text = |(unit, micros)| format!("{}{unit}", timeout.as_micros().div_ceil(micros));

@@ -1,7 +1,8 @@
 //! Connects to a host with several addresses (Happy Eyeballs).
 //!
-//! Some addresses of a host may be dead, and only waiting shows that an address is dead. So after a moment the next
-//! address is tried at the same time, and the first address that answers wins. IPv4 and IPv6 take turns.
+//! Some addresses of a host may be dead, which only a timeout would reveal. So after a short delay
+//! the next address is tried in parallel, and the first connection wins. Attempts alternate between
+//! IPv4 and IPv6.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,7 +14,7 @@ use tokio::net::TcpStream;
 
 use crate::dns;
 
-/// Time before the next address is tried too, as in Go.
+/// The delay before the next address is tried in parallel, as in Go.
 pub const HEAD_START: Duration = Duration::from_millis(300);
 
 /// Connects to the first address of a host that answers.
@@ -21,7 +22,7 @@ pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     first_of(dns::lookup(host, port).await?, HEAD_START, TcpStream::connect).await
 }
 
-/// The addresses in their order, with the families taking turns.
+/// Interleaves the IPv4 and IPv6 addresses, keeping the order within each family.
 fn by_turns(found: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let is_v6 = found.first().is_some_and(SocketAddr::is_ipv6);
     let (first, other): (Vec<_>, Vec<_>) =
@@ -38,11 +39,11 @@ fn by_turns(found: Vec<SocketAddr>) -> Vec<SocketAddr> {
     }
 }
 
-/// The connection to the first of these addresses that answers. The next address is tried `head_start` after the last,
-/// or as soon as the last has failed.
+/// Returns the first successful connection to one of the addresses. Each attempt starts
+/// `head_start` after the previous one, or as soon as the previous one fails.
 ///
 /// # Errors
-/// That of the first address that has failed; `NotFound` without an address.
+/// The first error if all attempts fail, or `NotFound` if there is no address.
 pub async fn first_of<T, F: Future<Output = io::Result<T>>>(
     found: Vec<SocketAddr>,
     head_start: Duration,
@@ -59,7 +60,7 @@ pub async fn first_of<T, F: Future<Output = io::Result<T>>>(
         };
         match ended {
             Some(Ok(connected)) => return Ok(connected),
-            // The first error says most, because its address is the preferred address.
+            // Keep the first error, because it belongs to the preferred address.
             Some(Err(error)) => {
                 failure.get_or_insert(error);
             }
@@ -107,7 +108,7 @@ mod tests {
         let (soon, never) = (Duration::from_millis(1), Duration::from_secs(3600));
         assert_eq!(reach(&["1.1.1.1:3", "1.1.1.1:4"], never).await, Ok(3));
         assert_eq!(reach(&["1.1.1.1:1", "1.1.1.1:1", "1.1.1.1:4"], soon).await, Ok(4));
-        // An address that refuses costs no time.
+        // A refused connection starts the next attempt without delay.
         assert_eq!(reach(&["1.1.1.1:2", "1.1.1.1:4"], never).await, Ok(4));
         let refused = Err(io::ErrorKind::ConnectionRefused);
         assert_eq!(reach(&["1.1.1.1:2", "1.1.1.1:2"], never).await, refused);
@@ -118,7 +119,7 @@ mod tests {
     async fn a_host_is_reached_though_one_of_its_addresses_is_silent() {
         let silent = TcpSocket::new_v4().unwrap();
         silent.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
-        // Linux leaves connections without an answer when this many wait to be accepted.
+        // Linux does not respond to new connections while the accept queue is full.
         let silent = silent.listen(0).unwrap();
         let address = silent.local_addr().unwrap();
         let Ok(alive) = TcpListener::bind((Ipv6Addr::LOCALHOST, address.port())).await else {

@@ -15,7 +15,7 @@ pub const PING: u8 = 6;
 pub const GOAWAY: u8 = 7;
 pub const WINDOW_UPDATE: u8 = 8;
 pub const CONTINUATION: u8 = 9;
-/// A flag of DATA and HEADERS. The same bit marks the answer to PING and SETTINGS.
+/// A flag of DATA and HEADERS. On PING and SETTINGS, the same bit means ACK.
 pub const END_STREAM: u8 = 1;
 pub const ACK: u8 = 1;
 pub const END_HEADERS: u8 = 4;
@@ -37,13 +37,13 @@ impl Frame {
         (Frame { kind, flags, stream }, u32::from_be_bytes([0, l0, l1, l2]))
     }
 
-    /// Whether only CONTINUATION may follow.
+    /// Returns whether the header block is unfinished, so that only CONTINUATION may follow.
     pub fn leaves_block_open(self) -> bool {
         matches!(self.kind, HEADERS | CONTINUATION) && self.flags & END_HEADERS == 0
     }
 }
 
-/// Finds the frames in one direction of a connection, in whichever pieces their bytes come.
+/// Tracks the frame boundaries in one direction of a connection, however the bytes are split.
 #[derive(Clone, Default)]
 pub struct Frames {
     header: [u8; 9],
@@ -60,13 +60,13 @@ impl Frames {
         self.filled == 0 && self.payload == 0
     }
 
-    /// Bytes that surely belong to the current frame.
+    /// Returns the bytes left in the current payload, or else in the current frame header.
     pub fn rest(&self) -> usize {
         if self.payload > 0 { self.payload as usize } else { 9 - usize::from(self.filled) }
     }
 
-    /// Takes bytes up to the next frame's payload; returns how many these are, and the frame. Takes
-    /// all if there is no such frame in them.
+    /// Consumes bytes up to the end of the next frame header, and returns their count and the
+    /// frame. If `bytes` complete no header, consumes them all and returns no frame.
     pub fn next(&mut self, bytes: &[u8]) -> (usize, Option<Frame>) {
         let mut at = 0;
         while at < bytes.len() {
@@ -93,7 +93,8 @@ impl Frames {
         (at, None)
     }
 
-    /// Calls `frame` for each frame header in `bytes`, with as much of the payload as they hold.
+    /// Calls `frame` for each frame header in `bytes`, with the part of its payload that `bytes`
+    /// contain.
     pub fn feed(&mut self, mut bytes: &[u8], mut frame: impl FnMut(Frame, &[u8])) {
         while let (taken, Some(found)) = self.next(bytes) {
             bytes = &bytes[taken..];
@@ -104,14 +105,15 @@ impl Frames {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Protocol {
-    /// The number of bytes of the HTTP/2 preface that have come.
+    /// Not known yet. Holds the number of bytes of the HTTP/2 preface received so far.
     Unknown(usize),
     Http1,
     Http2,
 }
 
 impl Protocol {
-    /// Takes the client's next bytes. Returns how many of them were compared with the preface.
+    /// Updates the detected protocol from the client's next bytes. Returns how many of them were
+    /// compared with the preface.
     pub fn detect(&mut self, bytes: &[u8]) -> usize {
         let Protocol::Unknown(seen) = *self else { return 0 };
         let expected = &PREFACE[seen..];
@@ -133,7 +135,7 @@ pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
-/// Reads the increment of a WINDOW_UPDATE frame, in whichever pieces it comes.
+/// Reads the increment of a WINDOW_UPDATE frame, even if it is split across reads or writes.
 #[derive(Default)]
 pub struct Increment {
     value: u32,
@@ -141,13 +143,14 @@ pub struct Increment {
 }
 
 impl Increment {
-    /// `bytes` follow the frame's header. Returns the increment if it is complete.
+    /// Starts reading from `bytes`, which follow the frame's header. Returns the increment if it is
+    /// complete.
     pub fn begin(&mut self, bytes: &[u8]) -> Option<u32> {
         self.missing = size_of::<u32>();
         self.resume(bytes)
     }
 
-    /// `bytes` are the next piece of the connection. Returns an increment that they complete.
+    /// Continues with the connection's next `bytes`. Returns the increment if they complete one.
     pub fn resume(&mut self, bytes: &[u8]) -> Option<u32> {
         let bytes = &bytes[..bytes.len().min(self.missing)];
         self.value = bytes.iter().fold(self.value, |value, &byte| (value << 8) | u32::from(byte));

@@ -18,8 +18,9 @@
 //!   crossed the reset. This needs h2 0.4.21. An ignored short frame stays charged to the budget
 //!   until larger frames make up for it.
 //!
-//! h2 reads all that a socket holds before a service runs. The [`Guard`](crate::connection_guard::Guard) makes it yield, so that a
-//! burst alone reaches no limit.
+//! h2 reads everything available on a socket before any service runs. The
+//! [`Guard`](crate::connection_guard::Guard) makes h2 yield, so that a burst alone does not hit a
+//! limit.
 
 use std::error::Error;
 use std::io;
@@ -27,22 +28,23 @@ use std::net::SocketAddr;
 
 use hyper_util::server::conn::auto;
 
-/// Open streams of a connection if the configuration has etcd's default, which is no bound: even a silent stream costs
-/// memory.
+/// The limit on open streams per connection when the configuration has etcd's default, which is
+/// unlimited. A limit is needed because even an idle stream costs memory.
 pub const STREAMS_MAX: u32 = 1 << 14;
-/// Header list of a request, in bytes. etcd allows 16 MiB for each call, of which clients use a small fraction.
+/// The maximum size of a request's header list, in bytes. etcd allows 16 MiB per call, of which
+/// clients use a small fraction.
 pub const HEADER_LIST_MAX: u32 = 512 << 10;
-/// Bytes of a stream that the client has sent and no service has read.
+/// The stream window, which bounds the bytes that the client has sent and no service has read.
 const STREAM_WINDOW: u32 = 1 << 20;
 /// The most that h2 charges for a short DATA frame.
 const SHORT_FRAME_COST: u32 = 256;
-/// Unread bytes of a connection: 8 MiB, so that each stream may have a short message unread.
+/// The connection window: 8 MiB, so that every stream may have one short unread message.
 const CONNECTION_WINDOW: u32 = 2 * SHORT_FRAME_COST * STREAMS_MAX;
 /// Bytes of a response that h2 buffers for a client that does not read.
 const SEND_BUFFER: usize = 400 << 10;
 
-/// Sets the HTTP/2 limits of a server. Timer and keepalive are left to the caller. A member sets other windows,
-/// which follow from its admission of requests.
+/// Sets the HTTP/2 limits of a server. The caller sets the timer and keepalive. A member overrides
+/// the windows to suit its admission control.
 ///
 /// `max_concurrent_streams` is the value of the flag, where `u32::MAX` stands for [`STREAMS_MAX`].
 pub fn configure<E>(builder: &mut auto::Builder<E>, max_concurrent_streams: u32) {
@@ -63,8 +65,9 @@ pub fn configure<E>(builder: &mut auto::Builder<E>, max_concurrent_streams: u32)
         .max_send_buf_size(SEND_BUFFER);
 }
 
-/// Logs the error with which hyper has ended a connection. It is a warning if h2 has closed the connection, for a limit
-/// or a protocol error. Clients that merely vanish are logged at debug level.
+/// Logs the error with which hyper ended a connection. The level is warning if h2 closed the
+/// connection for an exceeded limit or a protocol error, and debug if the client merely
+/// disconnected.
 pub fn log_connection_error(remote: Option<SocketAddr>, error: &(dyn Error + 'static)) {
     let remote = remote.map_or_else(String::new, |remote| remote.to_string());
     match std::iter::successors(Some(error), |&error| error.source())
@@ -79,7 +82,8 @@ pub fn log_connection_error(remote: Option<SocketAddr>, error: &(dyn Error + 'st
     }
 }
 
-/// The error for a GOAWAY frame that names a limit in its debug data. h2 leaves the name out of its own error.
+/// Returns an error for a GOAWAY frame whose debug data names a limit. h2 omits that name from its
+/// own error.
 pub(crate) fn exceeded_limit(goaway_payload: &[u8]) -> Option<io::Error> {
     let name = goaway_payload.get(8..).filter(|name| !name.is_empty())?;
     Some(io::Error::new(io::ErrorKind::QuotaExceeded, String::from_utf8_lossy(name)))

@@ -1,11 +1,13 @@
-//! Sends together what hyper writes piece by piece.
+//! Coalesces hyper's small writes into fewer system calls.
 //!
-//! hyper writes and flushes each part of a message by itself. A system call for each part would cost more than the
-//! request. So [`CoalescingIo`] lies between hyper and the socket, and keeps the bytes. After each poll of the
-//! connection, [`FlushHandle::send`] hands them to the socket at once. Over TLS they fill few records.
+//! hyper writes and flushes each part of a message separately, and a system call for each part
+//! would cost more than the request itself. So [`CoalescingIo`] sits between hyper and the socket
+//! and buffers the bytes. After each poll of the connection, [`FlushHandle::send`] writes them to
+//! the socket together. Over TLS, this also means fewer records.
 //!
-//! If the socket does not take everything, hyper has to wait for the socket, as it would without this layer. So a
-//! slow reader ties up at most `BUFFERED_MAX` bytes here, and no other connection waits for it.
+//! If the socket does not accept everything, hyper gets backpressure as it would without this
+//! layer. So a slow reader ties up at most `BUFFERED_MAX` bytes here, and does not delay other
+//! connections.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -17,27 +19,27 @@ use std::task::{Context, Poll, ready};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Bytes that a connection gathers before it sends them in the middle of a poll.
+/// The buffer size at which a connection sends its bytes without waiting for the end of the poll.
 const BUFFERED_MAX: usize = 64 << 10;
-/// A write of this many bytes goes to the socket at once if no bytes wait before it. To gather it
-/// would only copy it: who writes this much at a time has mostly gathered it already.
+/// A write of at least this size bypasses the buffer if the buffer is empty. Such a write is
+/// usually coalesced already, so buffering would only add a copy.
 const DIRECT_MIN: usize = 4 << 10;
 
 thread_local! {
-    /// The buffer for the next connection that writes. Bytes wait only within a poll as a rule, so the connections of a
-    /// thread share a single buffer, and silent connections have none.
+    /// A spare buffer for the next connection that writes. Bytes are normally buffered only during
+    /// a poll, so the connections of a thread share one buffer, and idle connections have none.
     static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// The way from hyper to the socket.
+/// The socket and the bytes that are buffered for it.
 struct WriteBuffer<IO> {
     io: IO,
     buffered: Vec<u8>,
-    /// How many of the gathered bytes the socket has taken.
+    /// How many of the buffered bytes the socket has accepted.
     sent: usize,
-    /// The socket was given bytes and has not taken all of them.
+    /// Whether a write to the socket is still unfinished.
     is_blocked: bool,
-    /// A flush sends the bytes, because the [`FlushHandle`] is gone.
+    /// Whether a flush sends the buffer, which it does once the [`FlushHandle`] is dropped.
     sends_on_flush: bool,
 }
 
@@ -71,7 +73,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> WriteBuffer<IO> {
             ready!(self.poll_send(cx))?;
         }
         if is_first && bytes.len() >= DIRECT_MIN {
-            // TLS may keep a part of them, which the next flush sends.
+            // TLS may buffer some of these bytes, which the next flush then sends.
             self.is_blocked = true;
             return Pin::new(&mut self.io).poll_write(cx, bytes);
         }
@@ -87,7 +89,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> WriteBuffer<IO> {
         if self.is_blocked || self.sends_on_flush {
             self.poll_send(cx)
         } else if self.buffered.is_empty() {
-            // TLS may have an answer of its own to send.
+            // TLS may have a message of its own to send.
             Pin::new(&mut self.io).poll_flush(cx)
         } else {
             Poll::Ready(Ok(()))
@@ -95,15 +97,16 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> WriteBuffer<IO> {
     }
 }
 
-/// A connection for hyper, which keeps the bytes that are written to it.
+/// A connection for hyper that buffers its writes.
 pub struct CoalescingIo<IO>(Arc<Mutex<WriteBuffer<IO>>>);
 
-/// The other handle of a [`CoalescingIo`] connection, for the task that polls hyper.
+/// The handle with which the task that polls hyper sends the buffer of a [`CoalescingIo`].
 ///
-/// When this is dropped, a flush of the connection sends its bytes: a WebSocket goes on without hyper.
+/// Once this handle is dropped, flushing the connection sends the buffer. A WebSocket needs that,
+/// because it outlives hyper's connection.
 pub struct FlushHandle<IO>(Arc<Mutex<WriteBuffer<IO>>>);
 
-/// Puts the layer over a connection.
+/// Wraps a connection, and returns it with the handle that sends its buffer.
 pub fn coalesce_writes<IO>(io: IO) -> (CoalescingIo<IO>, FlushHandle<IO>) {
     let (buffered, sent) = (Vec::new(), 0);
     let buffer = WriteBuffer { io, buffered, sent, is_blocked: false, sends_on_flush: false };
@@ -112,18 +115,18 @@ pub fn coalesce_writes<IO>(io: IO) -> (CoalescingIo<IO>, FlushHandle<IO>) {
 }
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> FlushHandle<IO> {
-    /// Hands everything that was written to the socket. Returns the number of bytes that the socket
-    /// has not taken. The task is woken when the socket can take them.
+    /// Writes the buffer to the socket, and returns the number of bytes that the socket did not
+    /// accept. The task is woken when the socket is writable again.
     pub fn send(&self, cx: &mut Context<'_>) -> usize {
         let mut buffer = self.0.lock();
         if let Poll::Ready(Err(_)) = buffer.poll_send(cx) {
-            // hyper gets the same error when it next uses the connection, which it does at once.
+            // Wake the task, so that hyper uses the connection again and gets the same error.
             cx.waker().wake_by_ref();
         }
         buffer.buffered.len() - buffer.sent
     }
 
-    /// Does `work`, which polls hyper, and sends what was written after each poll.
+    /// Runs `work`, which polls hyper, and sends the buffer after each poll.
     pub async fn sending<F: Future>(&self, work: F) -> F::Output {
         let mut work = pin!(work);
         poll_fn(|cx| {
@@ -149,8 +152,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for CoalescingIo<IO> {
     ) -> Poll<io::Result<()>> {
         let mut buffer = self.0.lock();
         let read = Pin::new(&mut buffer.io).poll_read(cx, buf);
-        // A connection that only reads still has to learn of a failed write. It first gets what has arrived, which may be
-        // the last answers of the other side.
+        // A connection that only reads still has to learn of a failed write. Data that has already
+        // arrived is returned first, because it may hold the peer's last responses.
         if read.is_pending()
             && buffer.is_blocked
             && let Poll::Ready(Err(error)) = buffer.poll_send(cx)
@@ -187,8 +190,7 @@ mod tests {
 
     use super::*;
 
-    /// A socket that notes the bytes of each write, and takes only as many bytes as it has capacity
-    /// for.
+    /// A mock socket that records each write, and accepts at most `room` bytes.
     #[derive(Default)]
     struct Socket {
         room: usize,
@@ -239,8 +241,8 @@ mod tests {
         }
     }
 
-    /// Writes like hyper, which flushes after each part. Returns whether the connection took all of
-    /// it.
+    /// Writes and then flushes, as hyper does for each part. Returns whether both completed without
+    /// blocking.
     fn write(connection: &mut CoalescingIo<Socket>, mut bytes: &[u8]) -> bool {
         let cx = &mut Context::from_waker(Waker::noop());
         while !bytes.is_empty() {

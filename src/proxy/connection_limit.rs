@@ -1,41 +1,42 @@
-//! Accepts only as many connections as the limit of open files allows.
+//! Limits the accepted connections to what the open-file limit allows.
 //!
-//! Beyond the limit, members could not be dialled any more, and would be taken for dead.
+//! Without free file descriptors, the proxy could not dial members and would treat them as down.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Files that are neither connections of clients nor connections to members: sockets to listen on, what the threads need, the
-/// cluster file, and logs.
+/// The file descriptors that are reserved for other uses than client and member connections:
+/// listeners, the threads' runtimes, the cluster file and logs.
 const OTHER_FILES: u64 = 100;
-/// Members that a proxy has connections to, if it does not know their number. While they are replaced, it has connections to the old
-/// and the new ones.
+/// The number of members to reserve descriptors for if the real number is unknown. While members
+/// are replaced, a proxy is connected to both the old and the new ones.
 const MEMBERS: usize = 7;
 
-/// Places for connections; a handle that is cheap to clone.
+/// A semaphore of connection slots. It is a handle that is cheap to clone.
 #[derive(Clone)]
 pub(crate) struct ConnectionLimit {
     places: Arc<Semaphore>,
     connections: usize,
     /// The limit of open files, if that is what bounds the connections.
     files: Option<u64>,
-    /// The log has said that there is no capacity.
+    /// Whether the warning that the limit was reached has been logged.
     is_told: Arc<AtomicBool>,
 }
 
-/// Held as long as the connection.
+/// Held for as long as the connection is open.
 type ConnectionPermit = Option<OwnedSemaphorePermit>;
 
-/// Files for the connections of these threads: two to each member, because streams have their own.
+/// Returns the file descriptors needed for upstream connections. Each thread has two connections to
+/// each member, because streams use a separate one.
 pub(crate) fn upstream_files(threads: usize, members: usize) -> u64 {
     (2 * threads * members.max(MEMBERS)) as u64
 }
 
 impl ConnectionLimit {
-    /// The capacity of a process that may open this many files, if a connection takes `each`.
-    /// Clients leave `reserve` files free, but never more than a quarter of all.
+    /// Derives the limit from `files`, the open-file limit, when a connection uses `each`
+    /// descriptors. `reserve` descriptors are kept free, but at most a quarter of `files`.
     pub(crate) fn new(files: u64, each: u64, reserve: u64) -> Self {
         let kept = OTHER_FILES + reserve.min(files / 4);
         let connections = (files.saturating_sub(kept) / each).max(1);
@@ -43,14 +44,15 @@ impl ConnectionLimit {
         ConnectionLimit { files: Some(files), ..ConnectionLimit::of(connections) }
     }
 
-    /// Capacity for this many connections. Their files are in the reserve of the others.
+    /// Creates a fixed limit. The descriptors of these connections come out of the main limit's
+    /// reserve.
     pub(crate) fn of(connections: usize) -> Self {
         let connections = connections.min(Semaphore::MAX_PERMITS);
         let places = Arc::new(Semaphore::new(connections));
         ConnectionLimit { places, connections, files: None, is_told: Arc::default() }
     }
 
-    /// Waits for the place of a connection.
+    /// Waits for a free connection slot.
     pub(crate) async fn place(&self) -> ConnectionPermit {
         if let Ok(place) = self.places.clone().try_acquire_owned() {
             return Some(place);
@@ -69,7 +71,7 @@ impl ConnectionLimit {
                 ),
             }
         }
-        // Nobody closes the semaphore.
+        // This cannot fail, because the semaphore is never closed.
         self.places.clone().acquire_owned().await.ok()
     }
 }

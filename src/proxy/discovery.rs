@@ -1,4 +1,4 @@
-//! Members that DNS names: `--discovery-srv`.
+//! Finds the members by their DNS SRV records (`--discovery-srv`).
 
 use std::fmt;
 
@@ -51,7 +51,7 @@ impl fmt::Display for Record {
     }
 }
 
-/// Why there are no records.
+/// Why SRV discovery failed.
 #[derive(thiserror::Error, Debug)]
 pub enum SrvError {
     #[error(transparent)]
@@ -60,10 +60,10 @@ pub enum SrvError {
     Insecure(String),
 }
 
-/// The servers that DNS names for clients; none if no domain is given.
+/// Returns the client endpoints in the domain's SRV records, or an empty list if no domain is set.
 ///
 /// # Errors
-/// If the records cannot be looked up, or lead to no server that is accepted.
+/// If the lookup fails, or none of the servers is acceptable.
 pub async fn find(flags: &Srv) -> Result<Vec<Record>, SrvError> {
     if flags.domain.is_empty() {
         return Ok(Vec::new());

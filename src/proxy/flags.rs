@@ -7,18 +7,19 @@ use clap::Parser;
 use clap::error::ErrorKind;
 use quorate_flags::command::{parse, with_rules};
 
-/// A command line that starts no program.
+/// A command line that is invalid or requests help, so that no proxy starts.
 #[derive(Debug, PartialEq, Eq)]
 pub struct UsageError {
     pub text: String,
-    /// Help that was asked for goes to standard output, and is no failure.
+    /// Whether `text` is help that the user requested, which goes to standard output and is not a
+    /// failure.
     pub is_help: bool,
 }
 
-/// Reads `words`, which begin with the program's name.
+/// Parses the arguments in `words`, the first of which is the program's name.
 ///
 /// # Errors
-/// The help, or what is wrong with a word.
+/// If an argument is invalid, or help was requested.
 pub(crate) fn read<T: Parser>(words: &[String]) -> Result<T, UsageError> {
     parse(with_rules(T::command()), words.get(1..).unwrap_or_default()).map_err(|error| {
         let is_help = matches!(
@@ -31,7 +32,7 @@ pub(crate) fn read<T: Parser>(words: &[String]) -> Result<T, UsageError> {
     })
 }
 
-/// A path, which may be empty: then it is not given.
+/// Parses a path. An empty path is allowed, and means that the flag is not set.
 pub(crate) fn path(text: &str) -> Result<PathBuf, Infallible> {
     Ok(PathBuf::from(text))
 }

@@ -1,8 +1,8 @@
-//! The programs that stand between clients and members.
+//! The proxies that run between clients and members.
 //!
 //! - [`gateway`]: `quorate gateway start` forwards TCP connections.
 //! - [`grpc`]: `quorate grpc-proxy start` serves the v3 API, and shares watches.
-//! - [`forward`]: `quorate --proxy on` forwards HTTP and gRPC, and follows its cluster.
+//! - [`forward`]: `quorate --proxy on` forwards HTTP and gRPC, and tracks its cluster's membership.
 
 #![forbid(unsafe_code)]
 
@@ -56,26 +56,26 @@ struct Cli {
     program: Program,
 }
 
-/// The commands and their flags.
+/// Returns the definition of the commands and their flags.
 pub fn command() -> clap::Command {
     quorate_flags::command::with_rules(Cli::command())
 }
 
 impl Program {
-    /// Reads a command line, which begins with the binary's own name.
+    /// Parses a command line, which starts with the binary's name.
     ///
     /// # Errors
-    /// The help, or what is wrong.
+    /// If an argument is invalid, or help was requested.
     pub fn parse(args: &[String]) -> Result<Program, UsageError> {
         flags::read::<Cli>(&start_first(args)).map(|cli| cli.program)
     }
 
-    /// Whether it is asked to log more than usual.
+    /// Returns whether `--debug` is set.
     pub fn is_verbose(&self) -> bool {
         matches!(self, Program::GrpcProxy(GrpcProxyCommand::Start(options)) if options.debug)
     }
 
-    /// Where clients find it.
+    /// Returns the address that the program listens on.
     pub fn address(&self) -> &str {
         match self {
             Program::Gateway(GatewayCommand::Start(options)) => &options.listen_addr,
@@ -83,7 +83,7 @@ impl Program {
         }
     }
 
-    /// Runs it until its process ends. Calls `ready` when it serves.
+    /// Runs the program until its process ends. Calls `ready` when it accepts connections.
     pub fn run(self, ready: fn()) -> ExitCode {
         match self {
             Program::Gateway(GatewayCommand::Start(options)) => block_on(options.run(ready)),
@@ -92,7 +92,8 @@ impl Program {
     }
 }
 
-/// The arguments with `start` before the flags. etcd takes it behind them too: `etcd gateway --endpoints=a:2379 start`.
+/// Moves `start` in front of the flags, because etcd also accepts it after them:
+/// `etcd gateway --endpoints=a:2379 start`.
 fn start_first(args: &[String]) -> Vec<String> {
     let mut args = args.to_vec();
     if args.get(2).is_some_and(|arg| arg.starts_with('-'))
@@ -103,12 +104,12 @@ fn start_first(args: &[String]) -> Vec<String> {
     args
 }
 
-/// Runs a program, and says why it ends.
+/// Runs a program, and prints the error with which it ends.
 fn block_on<E: Display>(program: impl Future<Output = Result<Infallible, E>>) -> ExitCode {
     let reason = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => {
             let ended = runtime.block_on(program);
-            // Dropping it would wait for the lookups of names that are under way.
+            // Dropping the runtime would wait for DNS lookups in flight.
             runtime.shutdown_background();
             match ended {
                 Ok(never) => match never {},
@@ -117,7 +118,7 @@ fn block_on<E: Display>(program: impl Future<Output = Result<Infallible, E>>) ->
         }
         Err(error) => format!("cannot start: {error}"),
     };
-    // A reader that has gone needs no answer.
+    // Ignore the error if standard error is closed.
     let _ = writeln!(std::io::stderr(), "{reason}");
     ExitCode::FAILURE
 }

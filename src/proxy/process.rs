@@ -2,14 +2,14 @@
 
 use std::fmt::Write;
 
-/// Memory, CPU time and open files, as every program tells Prometheus.
+/// Renders the standard Prometheus process metrics for memory, CPU time and open files.
 pub(crate) fn page() -> String {
     let mut page = String::new();
     let mut add = |name: &str, kind: &str, help: &str, value: f64| {
         let _ = writeln!(page, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}");
     };
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // The name of the program, in parentheses, may have spaces.
+    // Skip past the program's name, which is in parentheses and may contain spaces.
     let fields: Vec<f64> = stat
         .rsplit(')')
         .next()
@@ -18,7 +18,7 @@ pub(crate) fn page() -> String {
         .map(|field| field.parse().unwrap_or(0.0))
         .collect();
     if let [_, _, _, _, _, _, _, _, _, _, _, user, system, ..] = fields[..] {
-        // Linux tells hundredths of a second.
+        // Linux reports these times in hundredths of a second.
         let seconds = (user + system) / 100.0;
         add(
             "process_cpu_seconds_total",

@@ -9,11 +9,12 @@ pub(crate) use quorate_net::tcp_listener::resolve;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 
-/// How often a silent connection is probed, so that a machine that has vanished is noticed.
+/// The interval of TCP keepalive probes, which detect a vanished machine.
 const PROBE: Duration = Duration::from_secs(15);
-/// The longest time that the machine of a member may leave data unconfirmed. A silent connection is probed as long.
+/// How long a member's machine may leave data unacknowledged (`TCP_USER_TIMEOUT`). An idle
+/// connection is probed for just as long.
 const VANISHED: Duration = Duration::from_secs(150);
-/// Pause after a connection could not be accepted, mostly because too many files are open.
+/// The delay after a failed `accept`, which usually means that too many files are open.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Listens on the first of `addresses` that this machine has.
@@ -21,7 +22,8 @@ pub(crate) fn listen(addresses: &[SocketAddr]) -> io::Result<TcpListener> {
     TcpListener::from_std(quorate_net::tcp_listener::bind(addresses, false)?)
 }
 
-/// The next connection, for a thread of its own. Waits out failures: they pass when others end their connections.
+/// Accepts the next connection, as a std socket that can move to another thread. Retries after
+/// errors, which clear when other connections close.
 pub(crate) async fn accept(listener: &TcpListener) -> std::net::TcpStream {
     let mut told = false;
     loop {
@@ -41,7 +43,7 @@ pub(crate) async fn accept(listener: &TcpListener) -> std::net::TcpStream {
     }
 }
 
-/// Sends small messages at once, and finds out if the other machine has vanished.
+/// Sets `TCP_NODELAY` and enables TCP keepalive.
 pub(crate) fn prepare(stream: &TcpStream) {
     let socket = SockRef::from(stream);
     let keepalive = TcpKeepalive::new().with_time(PROBE).with_interval(PROBE);
@@ -52,8 +54,9 @@ pub(crate) fn prepare(stream: &TcpStream) {
     }
 }
 
-/// [`prepare`] for a connection to a member. The system alone would go on sending to a vanished machine for some 15
-/// minutes. Clients have no such limit, because it also ends the connection of a client that does not read.
+/// Like [`prepare`], but for a connection to a member, which also gets `TCP_USER_TIMEOUT`. By
+/// default the kernel would retransmit to a vanished machine for about 15 minutes. Client
+/// connections get no such timeout, because it would also disconnect a client that stops reading.
 pub(crate) fn prepare_dialled(stream: &TcpStream) {
     prepare(stream);
     if let Err(error) = SockRef::from(stream).set_tcp_user_timeout(Some(VANISHED)) {

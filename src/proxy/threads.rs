@@ -6,10 +6,11 @@ use std::{io, thread};
 
 use tokio::runtime::{Builder, Handle};
 
-/// More threads do not help: the members behind a proxy are busy first.
+/// More threads do not help, because the members behind a proxy saturate first.
 const THREADS_MAX: usize = 8;
 
-/// Threads with a runtime each. A connection stays on its thread, so that its messages wake no other.
+/// A pool of threads, each with its own runtime. A connection stays on one thread, so that its
+/// messages wake no other thread.
 #[derive(Clone)]
 pub(crate) struct Threads(Arc<Inner>);
 
@@ -27,7 +28,8 @@ impl Threads {
                 let runtime = Builder::new_current_thread().enable_all().build()?;
                 let handle = runtime.handle().clone();
                 thread::Builder::new().name(format!("proxy-{number}")).spawn(move || {
-                    // Members and clients on the same machine do the same, and would go first each time.
+                    // Members and clients on the same machine make the same scheduling request, and
+                    // would otherwise always run first.
                     quorate_priority::prompt();
                     runtime.block_on(std::future::pending::<()>());
                 })?;
@@ -37,7 +39,7 @@ impl Threads {
         Ok(Threads(Arc::new(Inner { runtimes, next: AtomicUsize::new(0) })))
     }
 
-    /// The number of the thread whose turn it is, and its runtime.
+    /// Returns the index and runtime of the next thread, round-robin.
     pub(crate) fn next(&self) -> (usize, &Handle) {
         let Inner { runtimes, next } = &*self.0;
         let at = next.fetch_add(1, Ordering::Relaxed) % runtimes.len();
@@ -49,7 +51,7 @@ impl Threads {
     }
 }
 
-/// Raises the limit of open files to the most that this process may have, and returns the limit.
+/// Raises the soft limit on open files to the hard limit, and returns the resulting limit.
 pub(crate) fn allow_many_files() -> u64 {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
     let raised = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(soft, hard)| {

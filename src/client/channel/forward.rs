@@ -1,4 +1,4 @@
-//! Calls whose headers come from somebody else: a proxy makes them for its clients.
+//! Calls that a proxy forwards on behalf of its clients, with their headers.
 
 use std::sync::Arc;
 
@@ -10,19 +10,19 @@ use http::HeaderMap;
 use super::{Channel, exchange};
 use crate::error::CallError;
 
-/// A call that has begun: both directions are open.
+/// A call that has started, with both directions open.
 pub struct RawCall {
     pub send: SendStream<Bytes>,
     pub response: ResponseFuture,
-    /// Tells the connection that a stream is open. Keep it as long as the call.
+    /// Counts as an open stream of the connection. Keep this guard for as long as the call lasts.
     pub open: Option<Arc<()>>,
 }
 
 impl Channel {
-    /// Opens a call with `headers` beside the channel's own.
+    /// Opens a call with `headers` in addition to the channel's own headers.
     ///
     /// # Errors
-    /// If the connection is lost. The server has not taken the call.
+    /// If the connection is lost. The server has not accepted the call.
     pub(crate) async fn begin(
         &mut self,
         path: &'static str,
@@ -32,11 +32,11 @@ impl Channel {
         Ok(RawCall { send, response, open: self.hold() })
     }
 
-    /// Makes a call with `headers` beside the channel's own, and a request in a frame. Returns the
-    /// frame of the reply.
+    /// Makes a unary call with a framed request, and with `headers` in addition to the channel's
+    /// own headers. Returns the framed response.
     ///
     /// # Errors
-    /// Every outcome except a single message followed by the status OK.
+    /// Unless the server sends a single message followed by the status OK.
     pub(crate) async fn forward(
         &mut self,
         path: &'static str,

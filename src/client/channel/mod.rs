@@ -1,4 +1,4 @@
-//! The handle with which a task calls a server.
+//! A per-task handle for calls over a shared connection.
 
 mod forward;
 
@@ -22,7 +22,7 @@ use super::stream::Stream;
 
 pub use forward::RawCall;
 
-/// Headers that belong to a connection, or that a channel sets itself.
+/// Headers that are not forwarded, because they are hop-by-hop or the channel sets them itself.
 const OWN: [HeaderName; 5] = [
     header::CONTENT_LENGTH,
     header::CONTENT_TYPE,
@@ -32,24 +32,26 @@ const OWN: [HeaderName; 5] = [
 ];
 
 /// The header with which etcd's Go client marks its calls. A member that cannot serve refuses
-/// marked calls early, and holds all others.
+/// marked calls at once, so that the client fails over, and keeps all other calls waiting.
 const CLIENT_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 
-/// How often a call is repeated because users or roles have changed. etcd's client has the same limit.
+/// The maximum number of retries of a call that fails because the auth revision has changed. etcd's
+/// client has the same limit.
 const REFUSED_MAX: usize = 100;
-/// The pause before each such attempt but the first.
+/// The delay before each of these retries except the first.
 const REFUSED_PAUSE: Duration = Duration::from_millis(25);
 
-/// The handle with which a task calls a server: a call at a time, and any number of streams.
+/// A per-task handle for calls to a server. It carries one unary call at a time, and any number of
+/// streams.
 ///
 /// While calls succeed, tasks share nothing but the HTTP/2 connection.
 pub struct Channel {
     connection: Arc<Connection>,
     live: ActiveConnection,
-    /// Requests without their bodies, by path and time limit, with the token of the last login. A caller has only a few
-    /// different requests.
+    /// Cached request heads, by path and timeout, with the token of the last login. A caller uses
+    /// only a few distinct ones.
     requests: Vec<(&'static str, Option<Duration>, Request<()>)>,
-    /// Whether the caller has another server to try, should this one refuse the next call.
+    /// Whether the caller can fail over to another server if this server refuses the next call.
     pub(super) moves_on: bool,
 }
 
@@ -66,15 +68,16 @@ impl Channel {
         &self.connection
     }
 
-    /// Whether the connection stands, and nobody has logged in since this channel has got its token.
+    /// Returns whether the connection is open and the channel's token is from the latest login.
     pub(super) fn is_current(&self) -> bool {
         self.connection.is_current(self.live.generation)
     }
 
-    /// Continues after a transport error on a new connection, which this caller or another caller has made.
+    /// Switches to a new connection after a transport error. Connects unless another caller has
+    /// already done so.
     ///
     /// # Errors
-    /// If the server could not be reached again for the dial timeout: the caller had better stop.
+    /// If the server stays unreachable for the dial timeout. The caller should then give up.
     pub async fn reconnect(&mut self) -> Result<(), ConnectError> {
         let live = self.connection.reconnect(self.live.generation).await?;
         self.adopt(live);
@@ -92,7 +95,7 @@ impl Channel {
         self.requests.clear();
     }
 
-    /// The request for a method, without its body. `limit` is the time that the server has for an answer.
+    /// Returns the request head for a method. `limit` is the timeout that is sent to the server.
     fn request(&mut self, path: &'static str, limit: Option<Duration>) -> Request<()> {
         let mut ready = self.requests.iter();
         if let Some((.., request)) = ready.find(|known| (known.0, known.1) == (path, limit)) {
@@ -107,7 +110,7 @@ impl Channel {
         let dialer = self.connection.dialer();
         let endpoint = self.connection.endpoint();
         let own = &dialer.options().headers;
-        // Two headers are always there, and two more may be.
+        // Reserve room for two fixed headers and two optional ones.
         let mut headers = HeaderMap::with_capacity(4 + own.len());
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
@@ -130,10 +133,10 @@ impl Channel {
         request
     }
 
-    /// Opens a call with `headers` beside the channel's own.
+    /// Opens a call with `headers` in addition to the channel's own headers.
     ///
     /// # Errors
-    /// If the connection is lost. The server has not taken the call.
+    /// If the connection is lost. The server has not accepted the call.
     async fn start(
         &mut self,
         path: &'static str,
@@ -152,11 +155,12 @@ impl Channel {
         self.live.open.sender.send_request(request, false).map_err(CallError::NotTaken)
     }
 
-    /// Makes a call; `frame` is the request as [`frame`](super::frame::frame) makes it. Returns the
-    /// reply's message. If the server refuses the token, the channel logs in and repeats the call.
+    /// Makes a unary call and returns the response message. `frame` is the request as
+    /// [`frame`](super::frame::frame) builds it. If the server rejects the token, the channel logs
+    /// in and retries the call.
     ///
     /// # Errors
-    /// Every outcome except a single message followed by the status OK.
+    /// Unless the server sends a single message followed by the status OK.
     pub async fn unary<Q, R>(
         &mut self,
         method: Method<Q, R>,
@@ -165,7 +169,8 @@ impl Channel {
         self.ask(method.path, frame).await
     }
 
-    /// [`Channel::unary`] without the types of the messages, so that it is compiled once.
+    /// Like [`Channel::unary`], but not generic over the message types, so that it is compiled
+    /// once.
     pub(super) async fn ask(
         &mut self,
         path: &'static str,
@@ -174,15 +179,17 @@ impl Channel {
         let again = frame.clone();
         match self.within_limit(path, frame).await {
             Err(error) if error.is_token_refused() => {
-                // Boxed, because it is rare and would make each caller's future large.
+                // The future is boxed, because this path is rare and would enlarge every caller's
+                // future.
                 Box::pin(self.ask_again(path, again, error)).await
             }
             done => done,
         }
     }
 
-    /// Repeats a call that was refused with `error`. Who has no token, but a certificate, can only be refused because users
-    /// or roles have changed meanwhile.
+    /// Retries a call that failed with the token error `error`. With credentials, it logs in again
+    /// first. A client that authenticates by certificate has no token, so it retries only if the
+    /// auth revision has changed.
     async fn ask_again(
         &mut self,
         path: &'static str,
@@ -218,7 +225,7 @@ impl Channel {
         }
     }
 
-    /// [`Channel::unary`] without a time limit and without a new login.
+    /// Like [`Channel::unary`], but does not enforce the timeout or log in again.
     pub(super) async fn attempt(
         &mut self,
         path: &'static str,
@@ -229,15 +236,15 @@ impl Channel {
         // A server is only pinged while a stream is open.
         let _open = keep_alive.and_then(|_| self.live.open.streams.upgrade());
         let reply = exchange(response, send, frame).await?;
-        // Refuses a compressed message.
+        // This rejects a compressed message.
         split(&reply)?;
         Ok(reply.slice(HEADER..))
     }
 
-    /// Makes a call with messages of the generated types.
+    /// Makes a unary call with the generated message types.
     ///
     /// # Errors
-    /// As [`Channel::unary`], or if the reply is not an `R`.
+    /// As for [`Channel::unary`], or if the response does not decode as an `R`.
     pub async fn call<Q: Message, R: Message + Default>(
         &mut self,
         method: Method<Q, R>,
@@ -247,7 +254,7 @@ impl Channel {
         Ok(decoded(reply)?)
     }
 
-    /// Opens a stream in both directions. It has no time limit.
+    /// Opens a bidirectional stream, which has no timeout.
     ///
     /// # Errors
     /// If the connection is lost.
@@ -259,15 +266,16 @@ impl Channel {
         Ok(Stream::new(send, response, self.hold()))
     }
 
-    /// What a stream that has just begun keeps as long as it is open.
+    /// Returns the guard that a new stream keeps for as long as it is open.
     fn hold(&mut self) -> Option<Arc<()>> {
-        // When a server allows no further stream, the sender refers to the last one, which would then outlive its handle.
+        // At the server's stream limit, h2's sender keeps a reference to the last stream, which
+        // would then outlive its handle. A clone has no such reference.
         self.live.open.sender = self.live.open.sender.clone();
         self.live.open.streams.upgrade()
     }
 }
 
-/// A time limit as gRPC writes it: at most eight digits, and a unit.
+/// Formats a `grpc-timeout` value: at most eight digits, and a unit.
 fn timeout_value(limit: Duration) -> HeaderValue {
     const MAX: u128 = 99_999_999;
     let text = match (limit.as_micros(), limit.as_millis()) {
@@ -278,14 +286,15 @@ fn timeout_value(limit: Duration) -> HeaderValue {
     HeaderValue::try_from(text).expect("digits and a letter")
 }
 
-/// Sends the request of a call that has begun. Returns the frame of the reply, which may be
+/// Sends the request message of a call that has started. Returns the framed response, which may be
 /// compressed.
 async fn exchange(
     response: ResponseFuture,
     mut send: SendStream<Bytes>,
     frame: Bytes,
 ) -> Result<Bytes, CallError> {
-    // A server executes no call without its request.
+    // A failure here is safe to retry, because a server cannot execute a call without its request
+    // message.
     send.send_data(frame, true).map_err(CallError::NotTaken)?;
     let response = response.await?;
     if response.status() != StatusCode::OK {
@@ -295,7 +304,7 @@ async fn exchange(
     let reply = collect(&mut body).await?;
     match body.trailers().await? {
         Some(trailers) => check_status(&trailers)?,
-        // A failure may come as one header block that ends the stream.
+        // An error may come as a trailers-only response.
         None => check_status(&parts.headers)?,
     }
     if reply.is_empty() {
@@ -309,7 +318,7 @@ async fn exchange(
     }
 }
 
-/// All data of a body; the first chunk itself, uncopied, when it is the only one.
+/// Returns all data of a body. A body of a single chunk is not copied.
 async fn collect(body: &mut RecvStream) -> Result<Bytes, CallError> {
     let Some(first) = body.data().await else { return Ok(Bytes::new()) };
     let first = first?;

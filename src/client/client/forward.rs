@@ -1,4 +1,4 @@
-//! Calls for the clients of a proxy, with their headers.
+//! Calls that a proxy forwards on behalf of its clients, with their headers.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use crate::error::CallError;
 use crate::methods::Method;
 use crate::stream::Stream;
 
-/// A method without the types of its messages.
+/// A gRPC method without its message types.
 #[derive(Clone, Copy, Debug)]
 pub struct Route {
     pub path: &'static str,
-    /// Whether a second execution changes nothing, so that another server can be asked after a failure.
+    /// Whether the method is idempotent, so that a failed call can be retried on another server.
     pub repeatable: bool,
 }
 
@@ -27,8 +27,8 @@ impl<Q, R> From<Method<Q, R>> for Route {
 }
 
 impl Client {
-    /// Makes a call for somebody else: `headers` go along, and `frame` is the request as it came.
-    /// Returns the frame of the reply.
+    /// Forwards a unary call with the original `headers` and the framed request as it was received.
+    /// Returns the framed response.
     pub async fn forward(
         &self,
         route: Route,
@@ -45,7 +45,8 @@ impl Client {
         }
     }
 
-    /// [`Client::forward`] for a call that a server answers soon, or not at all. Each server has `limit` for its answer.
+    /// Like [`Client::forward`], but each attempt times out after `limit`. Meant for calls that a
+    /// server answers either quickly or never.
     pub async fn forward_within(
         &self,
         limit: Duration,
@@ -64,7 +65,7 @@ impl Client {
         }
     }
 
-    /// Opens a call for somebody else, both directions still to be filled.
+    /// Opens a forwarded call. The caller then relays the messages in both directions.
     ///
     /// # Errors
     /// If no server can be reached.
@@ -79,7 +80,7 @@ impl Client {
         }
     }
 
-    /// [`Client::stream`] with the headers of somebody else.
+    /// Like [`Client::stream`], but forwards `headers`.
     ///
     /// # Errors
     /// If no server can be reached.

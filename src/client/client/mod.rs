@@ -1,4 +1,4 @@
-//! Calls to a cluster: any of several servers may answer.
+//! A cluster client that balances calls over several servers and fails over between them.
 
 mod forward;
 mod probe;
@@ -23,56 +23,61 @@ use super::stream::Stream;
 pub use forward::Route;
 pub(crate) use probe::EndpointHealth;
 
-/// How long an endpoint is left out after its first failure. The time doubles with each further failure in a row.
+/// The backoff for an endpoint after its first failure. It doubles with each consecutive failure.
 const PAUSE_FIRST: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// Channels of a server that are kept for later calls.
+/// The maximum number of idle channels that are kept per server.
 const IDLE_MAX: usize = 64;
 
-/// Talks to several servers, the members of a cluster. A client is a handle that is cheap to clone.
+/// A client for the members of a cluster. It is a handle that is cheap to clone.
 ///
-/// Calls go to the endpoints by turns. An endpoint that cannot be reached, breaks its connection, gives no answer in
-/// time or answers `Unavailable` is left out for a while, unless all have failed.
+/// Calls go to the endpoints round-robin. An endpoint that is unreachable, breaks its connection,
+/// times out or returns `Unavailable` is skipped for a backoff period, unless all endpoints have
+/// failed.
 ///
-/// A request that the server has certainly not taken is sent again: on a new connection, and then to the next endpoint.
-/// If the server has refused to look at it, it goes to the next endpoint at once. A request that may have been executed
-/// is sent again only if it reads.
+/// A request that the server has certainly not accepted is retried, first on a new connection and
+/// then on the next endpoint. A request that the server has refused without processing it goes to
+/// the next endpoint at once. A request that may have been executed is retried only if it is a
+/// read.
 ///
-/// A call is marked as one that moves on, except at its last server. If all servers refuse it, the
-/// first one is asked again, and then holds it as etcd would.
+/// Every attempt except the last carries a header that lets a member that cannot serve refuse the
+/// call at once. If all servers refuse, the first one is tried again without the header, and then
+/// keeps the call waiting as etcd would.
 #[derive(Clone)]
 pub struct Client(Arc<Inner>);
 
 struct Inner {
     dialer: Dialer,
     servers: Vec<Server>,
-    /// Counts the calls. The count decides which server is asked first.
+    /// Counts the calls, to pick the first server round-robin.
     next: AtomicUsize,
 }
 
 struct Server {
     endpoint: Endpoint,
     link: Mutex<Subchannel>,
-    /// The last failure to connect, and its time. Locked while a connection is made, so that concurrent calls share it, or
-    /// its failure.
+    /// The time and error of the last failed connection attempt. The lock is held while connecting,
+    /// so that concurrent calls share one attempt and its result.
     connecting: tokio::sync::Mutex<Option<(Instant, ConnectError)>>,
     failures: Mutex<Failures>,
-    /// Set until the server answers a probe. `None`: there are no probes, see [`Dialer::with_probes`].
+    /// Set from a failure until the server answers a probe. `None` if probes are disabled, see
+    /// [`Dialer::with_probes`].
     suspect: Option<Arc<AtomicBool>>,
 }
 
-/// The way to a server.
+/// The connection to a server, and its pool of channels.
 #[derive(Default)]
 struct Subchannel {
     connection: Option<Arc<Connection>>,
-    /// Channels of this connection that no call uses. They have their requests ready.
+    /// Channels of this connection that no call is using. They keep their cached request heads.
     idle: Vec<Channel>,
 }
 
 impl Subchannel {
-    /// `None` if there is no connection, or if it has ended.
+    /// Returns an idle or a new channel, or `None` if there is no open connection.
     fn channel(&mut self) -> Option<Channel> {
-        // While a channel was idle, another may have logged in. The older token may be refused, and so may the next.
+        // Another channel may have logged in while this one was idle. The server may reject the
+        // older token, and also the one that the channel would adopt next.
         if let Some(idle) = self.idle.pop().filter(Channel::is_current) {
             return Some(idle);
         }
@@ -85,15 +90,15 @@ impl Subchannel {
     }
 }
 
-/// Failures in a row.
+/// A server's consecutive failures.
 #[derive(Clone, Copy, Default)]
 struct Failures {
     count: u32,
-    /// The end of the pause. `None`: the server is not left out.
+    /// The end of the backoff. `None` if the server is not being skipped.
     until: Option<Instant>,
 }
 
-/// A call that has failed, and where.
+/// The error of a failed call, with its endpoint.
 #[derive(Debug)]
 pub struct ClientError {
     pub endpoint: Endpoint,
@@ -130,7 +135,8 @@ impl Server {
         let found = self.link().channel();
         match found {
             Some(channel) => Ok(channel),
-            // Boxed, because it is rare and would make each caller's future large.
+            // The future is boxed, because this path is rare and would enlarge every caller's
+            // future.
             None => Box::pin(self.connect(dialer)).await,
         }
     }
@@ -145,7 +151,7 @@ impl Server {
         if let Some((at, error)) = &*failure
             && *at > asked
         {
-            // Another call has tried while this call waited.
+            // Another call failed to connect while this call waited for the lock.
             return Err(error.clone().into());
         }
         match Connection::open(dialer, self.endpoint.clone()).await {
@@ -169,7 +175,8 @@ impl Server {
         }
     }
 
-    /// Has the next call make a new connection, unless another call has done so.
+    /// Drops the connection of `used`, so that the next call reconnects. Does nothing if another
+    /// call has already replaced the connection.
     fn leave(&self, used: &Channel) {
         let mut link = self.link();
         if link.has_made(used) {
@@ -177,13 +184,13 @@ impl Server {
         }
     }
 
-    /// Remembers how a call has ended.
+    /// Updates the server's backoff with the outcome of a call.
     fn note(&self, error: Option<&CallError>) {
         let mut failures = self.failures();
         if error.is_some_and(CallError::is_of_endpoint) {
             let now = Instant::now();
             if failures.until.is_some_and(|until| until > now) {
-                // Calls that fail together are a single failure.
+                // Concurrent failures count as one.
                 return;
             }
             let pause = PAUSE_FIRST.saturating_mul(1 << failures.count.min(16)).min(PAUSE_MAX);
@@ -195,22 +202,22 @@ impl Server {
     }
 }
 
-/// The attempts at a call.
+/// The retry state of one call.
 struct RetryState<'a> {
     client: &'a Arc<Inner>,
-    /// The number of the server whose turn it was.
+    /// The index of the server that round-robin picked.
     turn: usize,
-    /// The server that is asked now.
+    /// The server of the current attempt.
     server: &'a Server,
-    /// The servers to ask after it. `None` until there is need for them.
+    /// The servers left to try. `None` until the list is needed.
     rest: Option<VecDeque<&'a Server>>,
-    /// Whether a call that may have been executed can be made again.
+    /// Whether the call is idempotent, so that it can be retried even if it may have been executed.
     repeatable: bool,
-    /// Whether `server` has got a second connection for this call.
+    /// Whether this call has already reconnected to `server`.
     is_renewed: bool,
-    /// Whether `rest` has got back a server that lost its connection.
+    /// Whether a server that lost its connection has been requeued in `rest`.
     has_returned: bool,
-    /// Whether `rest` has got back a server that refused the call because of its mark.
+    /// Whether a server that refused the call early has been requeued in `rest`.
     was_refused: bool,
     /// Whether the call has its result.
     is_done: bool,
@@ -218,7 +225,7 @@ struct RetryState<'a> {
 
 impl Drop for RetryState<'_> {
     fn drop(&mut self) {
-        // The caller has given up. That is the only sign of a server that hangs.
+        // The caller has cancelled the call, which is the only sign of a hung server.
         if !self.is_done {
             probe::suspect(self.client, self.server);
         }
@@ -226,7 +233,7 @@ impl Drop for RetryState<'_> {
 }
 
 impl RetryState<'_> {
-    /// The channel for the next attempt.
+    /// Returns the channel for the next attempt.
     async fn channel(&mut self) -> Result<Channel, ClientError> {
         loop {
             match self.server.channel(&self.client.dialer).await {
@@ -247,7 +254,8 @@ impl RetryState<'_> {
         self.rest.as_ref().map_or(self.client.servers.len() > 1, |rest| !rest.is_empty())
     }
 
-    /// The result of the call, after an attempt over `used`. `None` if there is to be another attempt.
+    /// Handles the result of an attempt over `used`. Returns the result of the call, or `None` if
+    /// the call should be retried.
     fn outcome<T>(
         &mut self,
         used: Channel,
@@ -263,7 +271,7 @@ impl RetryState<'_> {
             Err(error) => error,
         };
         if error.is_unsent() && !self.is_renewed {
-            // The server has ended the connection of earlier calls, or is about to.
+            // The server has closed the connection that earlier calls used, or is about to.
             self.is_renewed = true;
             self.server.leave(&used);
             return None;
@@ -271,8 +279,8 @@ impl RetryState<'_> {
         self.go_on(error).map(Err)
     }
 
-    /// Turns to the next server. Returns the call's failure if there is none, or the call could be
-    /// executed twice.
+    /// Fails over to the next server. Returns the error instead if no server is left, or if a retry
+    /// could execute the call twice.
     fn go_on(&mut self, error: CallError) -> Option<ClientError> {
         let RetryState { client, turn, server, .. } = *self;
         server.note(Some(&error));
@@ -285,7 +293,7 @@ impl RetryState<'_> {
             others
         });
         if self.repeatable && error.connection_lost() && !self.has_returned {
-            // After the other servers, it is asked once more, on a new connection.
+            // Try this server once more on a new connection, after the other servers.
             self.has_returned = true;
             rest.push_back(server);
         }
@@ -308,8 +316,8 @@ impl RetryState<'_> {
 }
 
 impl Inner {
-    /// All servers, the next in turn first. Servers that are left out come last, ordered by the end of their pause,
-    /// and suspects behind them.
+    /// Returns all servers in round-robin order from `turn`. Servers in backoff are moved to the
+    /// back, ordered by the end of their backoff, and suspect servers come last.
     fn order(&self, turn: usize) -> VecDeque<&Server> {
         let (before, rest) = self.servers.split_at(turn);
         let mut order: Vec<&Server> = rest.iter().chain(before).collect();
@@ -322,13 +330,13 @@ impl Inner {
 }
 
 impl Client {
-    /// Connects at the first call.
+    /// Creates a client, which connects on its first call.
     ///
     /// # Panics
     /// If there is no endpoint.
     pub fn new(dialer: Dialer, endpoints: Vec<Endpoint>) -> Self {
         assert!(!endpoints.is_empty(), "a client needs an endpoint");
-        // A single server gets all calls in any case.
+        // Probes are pointless with a single server, which gets all calls anyway.
         let suspects = dialer.suspects().filter(|_| endpoints.len() > 1);
         let server = |endpoint| Server {
             suspect: suspects.map(|suspects| suspects.flag(&endpoint)),
@@ -345,12 +353,13 @@ impl Client {
         self.0.servers.iter().map(|server| &server.endpoint)
     }
 
-    /// The certificate, as DER, of the first server that the client has reached over TLS.
+    /// Returns the DER certificate of the first server that the client has reached over TLS.
     pub fn certificate(&self) -> Option<Vec<u8>> {
         self.0.servers.iter().find_map(|server| server.link().connection.as_ref()?.certificate())
     }
 
-    /// Begins with the server whose turn it is, unless it is left out.
+    /// Starts a call at the next server in round-robin order, unless that server is in backoff or
+    /// suspect.
     fn tries(&self, repeatable: bool) -> RetryState<'_> {
         let client = &self.0;
         let turn = client.next.fetch_add(1, Ordering::Relaxed) % client.servers.len();
@@ -374,7 +383,7 @@ impl Client {
         }
     }
 
-    /// The bytes of a reply's message, and the server that it comes from.
+    /// Makes a unary call. Returns the encoded response message and the server that sent it.
     async fn ask(&self, route: Route, frame: Bytes) -> Result<(Bytes, &Server), ClientError> {
         let mut tries = self.tries(route.repeatable);
         loop {
@@ -386,18 +395,18 @@ impl Client {
         }
     }
 
-    /// Makes a call with a request in a frame; returns the bytes of the reply's message.
+    /// Makes a unary call with a framed request, and returns the encoded response message.
     ///
     /// # Errors
-    /// The last failure, and its endpoint.
+    /// The error of the last attempt, with its endpoint.
     pub async fn unary(&self, route: Route, frame: Bytes) -> Result<Bytes, ClientError> {
         Ok(self.ask(route, frame).await?.0)
     }
 
-    /// Makes a call.
+    /// Makes a unary call with the generated message types.
     ///
     /// # Errors
-    /// As [`Client::unary`], or if the reply is not an `R`.
+    /// As for [`Client::unary`], or if the response does not decode as an `R`.
     pub async fn call<Q: Message, R: Message + Default>(
         &self,
         method: Method<Q, R>,
@@ -408,7 +417,7 @@ impl Client {
             .map_err(|error| ClientError { endpoint: server.endpoint.clone(), error: error.into() })
     }
 
-    /// Opens a stream to a server that can be reached. The stream breaks with its connection.
+    /// Opens a stream to a reachable server. The stream fails if its connection is lost.
     ///
     /// # Errors
     /// If no server can be reached.

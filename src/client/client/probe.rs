@@ -1,6 +1,7 @@
-//! Keeps calls away from a server that hangs, until it answers a probe.
+//! Keeps calls away from a hung server until it answers a probe.
 //!
-//! A pause alone does not do: after each pause, a call would have to time out to show that the server still hangs.
+//! Backoff alone is not enough: after each backoff, a call would have to time out to show that the
+//! server still hangs.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -19,7 +20,8 @@ use crate::{Dialer, Endpoint, methods, spawn};
 const TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Whether each endpoint is suspect. The clients of a dialer share this, so that only one of them loses a call.
+/// Whether each endpoint is suspect. The clients of a dialer share these flags, so that only one
+/// client loses a call to a hung server.
 #[derive(Default)]
 pub(crate) struct EndpointHealth(Mutex<Vec<(Endpoint, Arc<AtomicBool>)>>);
 
@@ -36,10 +38,11 @@ impl EndpointHealth {
     }
 }
 
-/// Has `server` come last until it answers a probe. A wrong suspicion ends after one round trip.
+/// Marks `server` as suspect, so that it is tried last until it answers a probe. A false alarm is
+/// cleared after one round trip.
 pub(super) fn suspect(client: &Arc<Inner>, server: &Server) {
     let Some(flag) = &server.suspect else { return };
-    // A call may be dropped after its runtime.
+    // A call may be dropped after its runtime has shut down, when no task can be spawned.
     if Handle::try_current().is_err() || flag.swap(true, Ordering::Relaxed) {
         return;
     }
@@ -52,16 +55,18 @@ pub(super) fn suspect(client: &Arc<Inner>, server: &Server) {
     });
 }
 
-/// `None` if the client is gone.
+/// Probes the endpoint and returns whether it still fails, or `None` if the client has been
+/// dropped.
 async fn still_fails(client: &Weak<Inner>, endpoint: &Endpoint) -> Option<bool> {
     let client = client.upgrade()?;
     let server = client.servers.iter().find(|server| server.endpoint == *endpoint)?;
     let answer = timeout(TIMEOUT, probe(server, &client.dialer)).await;
-    // The refusal of a reader without a login is an answer.
+    // An auth error for the unauthenticated probe still shows that the server responds.
     Some(answer.unwrap_or(Err(CallError::Late(TIMEOUT))).is_err_and(|error| error.is_of_endpoint()))
 }
 
-/// A linearizable read, which also fails at a server that is cut off from its cluster.
+/// Makes a linearizable read, so that the probe also fails on a server that is partitioned from its
+/// cluster.
 async fn probe(server: &Server, dialer: &Dialer) -> Result<(), CallError> {
     let request = RangeRequest { key: "health".into(), count_only: true, ..Default::default() };
     let mut headers = HeaderMap::new();

@@ -1,19 +1,19 @@
-//! Servers that end their connection. A call is made again if this can do no harm.
+//! Tests with servers that close their connection. A call is retried only if that is safe.
 
 use http::HeaderValue;
 use tokio::io::AsyncReadExt;
 
 use super::*;
 
-/// GOAWAY in order. The server has taken no stream.
+/// A graceful GOAWAY that reports that no stream was accepted.
 const GOAWAY: &[u8] = &[0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 /// RST_STREAM with the code REFUSED_STREAM, for the first stream.
 const REFUSED: &[u8] = &[0, 0, 4, 3, 0, 0, 0, 0, 1, 0, 0, 0, 7];
 
 const KEY: &str = "a key that is looked for";
 
-/// A server that answers the first call with `end`, or breaks the connection if this is empty. It answers the calls of
-/// later connections.
+/// Starts a server that responds to the first call with the bytes `end`, or drops the connection if
+/// `end` is empty. It serves later connections normally.
 async fn ending(end: &'static [u8]) -> Server {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -32,7 +32,7 @@ async fn ending(end: &'static [u8]) -> Server {
     Server { port, task }
 }
 
-/// Makes a call with a new client in both ways: with the client's own headers, and with those of somebody else.
+/// Makes a call twice, each time with a new client: once directly, and once as a forwarded call.
 async fn ask<Q, R>(method: Method<Q, R>, end: &'static [u8]) -> [Result<Bytes, ClientError>; 2] {
     // A put and a range have the key in the same field.
     let request = frame::encoded(&pb::RangeRequest { key: KEY.into(), ..Default::default() });
@@ -61,7 +61,8 @@ async fn a_read_is_sent_again_when_the_connection_breaks() {
     }
 }
 
-/// Handles puts. Ends each connection in order when a watch opens, which keeps the connection.
+/// Serves puts. When a watch opens, it starts a graceful shutdown of the connection, which the
+/// watch then keeps open.
 async fn serve_watches(listener: TcpListener, connections: Arc<AtomicU32>) {
     while let Ok((socket, _)) = listener.accept().await {
         connections.fetch_add(1, Ordering::Relaxed);
@@ -111,7 +112,7 @@ async fn an_answer_counts_although_the_server_closed_the_stream_before_the_reque
     tokio::spawn(serve_watches(listener, Arc::default()));
     let client = Client::new(Dialer::new(Options::default()).unwrap(), vec![endpoint]);
     let mut stream = client.stream(methods::SNAPSHOT).await.unwrap();
-    // The answers to two later calls show that the stream's reset has arrived.
+    // The responses to two later calls prove that the stream's reset has arrived.
     for _ in 0..2 {
         client.call(methods::PUT, &put()).await.unwrap();
     }

@@ -1,4 +1,4 @@
-//! The client against a small server. Each test decides the server's answers.
+//! Tests of the client against a mock server. Each test scripts the server's responses.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -21,7 +21,7 @@ mod unread;
 
 use pki::{Authority, Leaf, replace};
 
-/// A request as it came.
+/// A request as the server received it.
 struct Asked {
     path: String,
     headers: HeaderMap,
@@ -69,7 +69,7 @@ impl Server {
     ) -> Server {
         let port = listener.local_addr().unwrap().port();
         let task = tokio::spawn(async move {
-            // Ends every connection when it is dropped.
+            // Dropping the set closes every connection.
             let mut connections = tokio::task::JoinSet::new();
             while let Ok((socket, _)) = listener.accept().await {
                 let (tls, handler) = (tls.clone(), handler.clone());
@@ -141,10 +141,10 @@ async fn answer(
     }
 }
 
-/// The first message of a server.
+/// An empty SETTINGS frame, which is a server's first frame.
 const SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];
 
-/// A server that begins connections, and then says nothing more.
+/// Starts a server that sends its SETTINGS frame and then hangs.
 async fn hanging() -> Endpoint {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = listener.local_addr().unwrap().to_string().parse().unwrap();
@@ -186,7 +186,7 @@ async fn calls_of_many_tasks_carry_messages_limits_and_headers() {
     let mut calls = tokio::task::JoinSet::new();
     for lease in 0..50 {
         let client = client.clone();
-        // Such tasks may run on any thread.
+        // Spawning also checks that the call's future is `Send`.
         calls.spawn(async move {
             let reply = client.call(methods::PUT, &pb::PutRequest { lease, ..put() }).await;
             assert_eq!(reply.unwrap().header.unwrap().revision, lease);
@@ -264,7 +264,7 @@ async fn a_call_to_a_server_that_hangs_fails() {
 
 #[tokio::test]
 async fn a_server_that_only_accepts_connections_gets_no_call() {
-    // The system accepts the connection, and nobody reads from it.
+    // The kernel accepts the connection, but nothing reads from it.
     let hangs = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let able = Server::start(None, |_| message(&pb::PutResponse::default())).await;
     let hanging = hangs.local_addr().unwrap().to_string().parse().unwrap();
@@ -285,7 +285,7 @@ async fn zero_is_no_time_limit() {
     let dialer = Dialer::new(options).unwrap();
     assert!(!dialer.options().keep_alive.unwrap().timeout.is_zero());
     let client = Client::new(dialer, vec![endpoint]);
-    // The system accepts the connection, and the server answers later.
+    // The kernel accepts the connection, and the server starts responding later.
     let late = async {
         tokio::time::sleep(Duration::from_millis(50)).await;
         Server::on(listener, None, Arc::new(|_: &Asked| message(&pb::PutResponse::default())))
@@ -305,7 +305,7 @@ async fn a_stream_ends_with_its_handle_also_if_the_server_allows_no_other() {
         let mut builder = h2::server::Builder::new();
         let begun = builder.max_concurrent_streams(1).handshake::<_, Bytes>(socket).await;
         let mut connection = begun.unwrap();
-        // The client knows the limit when it has an answer.
+        // Once the client has received a response, it has also received the stream limit.
         let (_, mut respond) = connection.accept().await.unwrap().unwrap();
         respond.send_response(Response::new(()), true).unwrap();
         drop(respond);
@@ -375,7 +375,7 @@ async fn a_call_is_repeated_when_users_have_changed_meanwhile() {
     .await;
     let client = client(Options::default(), &[&server]);
     client.call(methods::PUT, &put()).await.unwrap();
-    // Without a login, there is no other token.
+    // Without credentials, the client cannot get a new token.
     client.call(methods::PUT, &put()).await.unwrap_err();
 }
 
@@ -401,7 +401,7 @@ async fn calls_that_wait_for_a_connection_share_its_failure() {
     assert!(second.is_err(), "they have connected one after the other");
 }
 
-/// Names itself, by the number in its replies.
+/// Starts a server that identifies itself by `number` in its responses.
 async fn numbered(number: i64) -> Server {
     Server::start(None, move |_| {
         message(&pb::StatusResponse { db_size: number, ..Default::default() })
@@ -422,7 +422,7 @@ async fn calls_are_spread_and_a_failed_endpoint_is_left_out_until_it_is_back() {
     for _ in 0..4 {
         assert_eq!(ask().await, 1);
     }
-    // On the same port again, another server answers.
+    // Start another server on the same port.
     let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
     let handler = |_: &Asked| message(&pb::StatusResponse { db_size: 3, ..Default::default() });
     let _back = Server::on(listener, None, Arc::new(handler));
@@ -439,14 +439,14 @@ async fn a_write_after_a_restart_of_the_server_has_a_new_connection() {
     let server = Server::start(None, answer).await;
     let client = client(Options::default(), &[&server]);
     client.call(methods::PUT, &put()).await.unwrap();
-    // The old connection is not kept by a stream that has broken with it.
+    // A stream that broke with the old connection must not keep that connection in use.
     let _watch = client.stream(methods::WATCH).await.unwrap();
     let mut other = client.stream(methods::WATCH).await.unwrap();
     let port = server.port;
     server.stop().await;
     let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
     let _again = Server::on(listener, None, Arc::new(answer));
-    // The client's side of the old connection ends a moment later, and tells its streams.
+    // The client notices the closed connection a moment later, and fails its streams.
     assert!(other.next().await.is_err());
     client.call(methods::PUT, &put()).await.unwrap();
 }
@@ -531,7 +531,8 @@ async fn a_call_is_marked_only_while_there_is_another_server_to_ask() {
     }
 }
 
-/// TLS of a server that demands certificates of `ca`, which is written to `ca.crt`.
+/// Returns a server's TLS configuration that requires client certificates from `ca`. Writes `ca` to
+/// `ca.crt`.
 fn demanding(ca: &Authority, dir: &Path) -> quorate_net::tls::Server {
     let own = ca.issue(&Leaf::named("server")).write(dir, "server");
     let path = dir.join("ca.crt");
@@ -576,7 +577,8 @@ async fn tls_proves_both_sides() {
     let refused = ask(renamed).await.unwrap_err();
     assert!(refused.contains("not elsewhere"), "{refused}");
     let nobody = Security { cert: Default::default(), key: Default::default(), ..good };
-    // The server refuses it after the handshake, before it takes any request.
+    // The server rejects a client without a certificate after the handshake, before it accepts any
+    // request.
     let client = client(Options { security: nobody, ..Options::default() }, &[&server]);
     let refused = client.call(methods::PUT, &put()).await.unwrap_err();
     assert!(matches!(refused.error, CallError::Connect(_)), "{refused}");

@@ -1,4 +1,4 @@
-//! Streams that nobody reads.
+//! Tests with streams that the caller does not read.
 
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -7,7 +7,7 @@ use super::*;
 
 const KEY: &str = "a key that is looked for";
 
-/// Reads until `wanted` has come.
+/// Reads until `wanted` has been received.
 async fn read_until(socket: &mut TcpStream, wanted: &[u8]) {
     let mut read = Vec::new();
     while !read.windows(wanted.len()).any(|part| part == wanted) {
@@ -17,7 +17,7 @@ async fn read_until(socket: &mut TcpStream, wanted: &[u8]) {
 
 #[tokio::test]
 async fn streams_for_slow_readers_do_not_hold_up_each_other() {
-    // Eight of them fill a connection that is for fast readers.
+    // Eight such messages would exhaust the connection window that is meant for fast readers.
     let long = pb::SnapshotResponse { blob: vec![0; 9 << 20].into(), ..Default::default() };
     let long = frame::encoded(&long);
     let server = Server::start(None, move |_| Answer::Messages(vec![long.clone()])).await;
@@ -28,7 +28,7 @@ async fn streams_for_slow_readers_do_not_hold_up_each_other() {
         let begun = client.pass(methods::SNAPSHOT.into(), &HeaderMap::new()).await.unwrap();
         let RawCall { mut send, response, open } = begun;
         send.send_data(frame::encoded(&pb::SnapshotRequest {}), true).unwrap();
-        // When the head comes, the server is sending the message already.
+        // Once the response headers arrive, the server is already sending the message.
         unread.push((response.await.unwrap(), open));
     }
     let mut stream = client.stream(methods::SNAPSHOT).await.unwrap();
@@ -46,9 +46,9 @@ async fn many_short_messages_can_wait() {
         let (mut socket, _) = listener.accept().await.unwrap();
         socket.write_all(SETTINGS).await.unwrap();
         read_until(&mut socket, KEY.as_bytes()).await;
-        // The client's window is small until its settings are confirmed.
+        // The client's window stays small until its SETTINGS are acknowledged.
         let mut bytes = b"\0\0\0\x04\x01\0\0\0\0".to_vec();
-        // The status 200, messages without content, and a ping.
+        // Send the status 200, many empty messages, and a ping.
         bytes.extend(b"\0\0\x01\x01\x04\0\0\0\x01\x88");
         for _ in 0..200_000 {
             bytes.extend(b"\0\0\x05\0\0\0\0\0\x01\0\0\0\0\0");

@@ -1,4 +1,4 @@
-//! Requests to a cluster: any of several servers may answer.
+//! A v2 cluster client that fails over between several servers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,10 +12,10 @@ use super::exchange::{HttpClient, Options, Reply};
 use super::request::Request;
 use crate::Endpoint;
 
-/// Talks to several servers, the members of one cluster; a handle that is cheap to clone.
+/// A client for the members of one cluster. It is a handle that is cheap to clone.
 ///
-/// All requests go to the same server until it fails. Then the next server gets them: also the request that finds this
-/// out, if it has not been executed, or may be executed twice.
+/// All requests go to the same server until it fails, and then to the next server. The failed
+/// request is retried there if it was not executed or is idempotent.
 #[derive(Clone, Debug)]
 pub struct Client(Arc<Inner>);
 
@@ -23,18 +23,18 @@ pub struct Client(Arc<Inner>);
 struct Inner {
     exchange: Arc<HttpClient>,
     endpoints: Vec<Endpoint>,
-    /// The server that gets the requests.
+    /// The index of the server that gets the requests.
     current: AtomicUsize,
 }
 
-/// The answer to a failed request for members, users, roles or statistics.
+/// The error body of a request for members, users, roles or statistics.
 #[derive(Deserialize)]
 struct Message {
     message: String,
 }
 
 impl Client {
-    /// Reads the files for TLS. It connects at the first request.
+    /// Creates a client and loads its TLS files. The client connects on its first request.
     ///
     /// # Panics
     /// If there is no endpoint.
@@ -47,7 +47,7 @@ impl Client {
         Client(Arc::new(Inner { exchange, endpoints, current: AtomicUsize::new(0) }))
     }
 
-    /// A client of other servers with the same options.
+    /// Returns a client with the same options for other endpoints.
     ///
     /// # Panics
     /// If there is no endpoint.
@@ -61,7 +61,7 @@ impl Client {
         self.0.endpoints.iter().map(|endpoint| self.0.exchange.url(endpoint)).collect()
     }
 
-    /// Sends a request to the first server that answers with a status below 500.
+    /// Tries the servers in turn, and returns the first response with a status below 500.
     pub async fn send(&self, request: &Request) -> Result<Reply, Error> {
         let Inner { exchange, endpoints, current } = &*self.0;
         let first = current.load(Ordering::Relaxed);
@@ -86,10 +86,10 @@ impl Client {
         Err(Error::Unavailable(failures))
     }
 
-    /// Sends a request, and reads the JSON of its answer.
+    /// Sends a request and decodes the JSON response.
     ///
     /// # Errors
-    /// `Unavailable`; `Status` for a status from 300 on; `NotJson`.
+    /// `Unavailable` if no server responds, `Status` for a status of 300 or above, or `NotJson`.
     pub async fn call<R: DeserializeOwned>(&self, request: &Request) -> Result<R, Error> {
         let reply = self.send(request).await?.accepted()?;
         serde_json::from_slice(&reply.body).map_err(|_| Error::NotJson)
@@ -97,10 +97,10 @@ impl Client {
 }
 
 impl Reply {
-    /// The reply, if the server has accepted the request.
+    /// Returns the response if its status is a success.
     ///
     /// # Errors
-    /// `Status`, with the message of the server if there is a message.
+    /// `Status`, with the server's message if there is one.
     pub fn accepted(self) -> Result<Self, Error> {
         if self.status.is_success() {
             return Ok(self);
@@ -113,7 +113,7 @@ impl Reply {
     }
 }
 
-/// The failure that a reply with a status from 500 on is. Servers without a leader answer 500 or 503.
+/// Converts a 5xx response to a failure. Servers without a leader return 500 or 503.
 fn failure_of(url: String, reply: &Reply) -> Failure {
     match reply.status.as_u16() {
         500 | 503 => {

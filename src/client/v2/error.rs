@@ -7,16 +7,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::ConnectError;
 
-/// The failure of a request. The texts are etcd's.
+/// The error of a request. The messages match etcd's.
 #[derive(thiserror::Error, Debug, Clone)]
 pub enum Error {
     /// All endpoints have failed. The errors are in the order of the attempts.
     #[error("client: etcd cluster is unavailable or misconfigured{}", listed(.0))]
     Unavailable(Vec<Failure>),
-    /// The server's own answer about a key.
+    /// The server returned an error for a key request.
     #[error(transparent)]
     Refused(#[from] KeyError),
-    /// The server's own answer about members, users, roles or statistics.
+    /// The server returned an error for a request for members, users, roles or statistics.
     #[error("{message}")]
     Status { status: StatusCode, message: String },
     #[error(
@@ -28,7 +28,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// etcd's code, if the server has given a code, such as 100 for a missing key.
+    /// Returns etcd's error code if the server sent one, such as 100 for a missing key.
     pub fn code(&self) -> Option<u32> {
         match self {
             Error::Refused(refused) => Some(refused.code),
@@ -42,7 +42,7 @@ fn listed(failures: &[Failure]) -> String {
     numbered.map(|(n, failure)| format!("; error #{n}: {failure}\n")).collect()
 }
 
-/// An error of the tree of keys, as the server sends it.
+/// An error of the v2 keys API, as the server sends it.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyError {
     #[serde(rename = "errorCode")]
@@ -52,7 +52,7 @@ pub struct KeyError {
     /// The subject of the message, such as the missing key.
     #[serde(default)]
     pub cause: String,
-    /// The index of the tree at that time.
+    /// The store's index at the time of the error.
     #[serde(default)]
     pub index: u64,
 }
@@ -60,7 +60,7 @@ pub struct KeyError {
 impl KeyError {
     pub const KEY_NOT_FOUND: u32 = 100;
     pub const KEY_EXISTS: u32 = 105;
-    /// The history does not reach back to the index from which a watch wants to begin.
+    /// The watch's start index is older than the event history.
     pub const INDEX_CLEARED: u32 = 401;
 }
 
@@ -71,7 +71,7 @@ impl fmt::Display for KeyError {
     }
 }
 
-/// The fault of an endpoint.
+/// The failure of one endpoint.
 #[derive(thiserror::Error, Debug, Clone)]
 pub enum Failure {
     #[error(transparent)]

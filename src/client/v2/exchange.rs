@@ -1,4 +1,5 @@
-//! Requests to a single server, redirects included. Each request has a connection of its own: they are rare.
+//! Sends requests to a single server and follows redirects. Requests are rare, so each has its own
+//! connection.
 
 use std::fmt;
 use std::io;
@@ -26,22 +27,23 @@ use crate::task::spawn;
 use crate::{BoxFuture, ConnectError, Credentials, Endpoint, Security};
 
 const REDIRECTS_MAX: usize = 10;
-/// The system asks after a silent server this often.
+/// The idle time before, and the interval between, TCP keepalive probes.
 const PROBE_PAUSE: Duration = Duration::from_secs(30);
 
-/// How servers are reached.
+/// Connection settings.
 #[derive(Clone, Debug)]
 pub struct Options {
     pub security: Security,
-    /// Sent with each request, by HTTP Basic.
+    /// Sent with each request, by HTTP Basic authentication.
     pub credentials: Option<Credentials>,
-    /// Longest time to connect, TLS included.
+    /// The timeout for connecting, including the TLS handshake.
     pub dial_timeout: Duration,
-    /// Longest time for a server's whole answer, connecting included. It does not hold for watches.
+    /// The timeout for a complete response, including the time to connect. It does not apply to
+    /// watches.
     pub call_timeout: Option<Duration>,
     /// Requests go through this proxy.
     pub proxy: Option<Proxy>,
-    /// Told of each request before it is sent, such as for a log.
+    /// Called before each request is sent, for example to log it.
     pub observer: Option<fn(&SentRequest<'_>)>,
 }
 
@@ -58,14 +60,14 @@ impl Default for Options {
     }
 }
 
-/// A request as a server gets it.
+/// A request as it is sent to a server.
 pub struct SentRequest<'a> {
     pub method: &'a http::Method,
     pub url: String,
     pub body: &'a [u8],
 }
 
-/// A server's answer.
+/// A server's response.
 #[derive(Clone, Debug)]
 pub struct Reply {
     pub status: StatusCode,
@@ -73,7 +75,7 @@ pub struct Reply {
     pub body: Bytes,
 }
 
-/// Makes requests; [`Options`] with the files read.
+/// An HTTP client, built from [`Options`] with the TLS files loaded.
 pub(super) struct HttpClient {
     tls: Tls,
     authorization: Option<HeaderValue>,
@@ -87,7 +89,7 @@ trait Io: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Io for T {}
 
-/// Drives a connection until it is dropped.
+/// The task that drives a connection. It is aborted on drop.
 struct Driver(JoinHandle<()>);
 
 impl Drop for Driver {
@@ -100,7 +102,8 @@ impl Drop for Driver {
 struct Target {
     endpoint: Endpoint,
     path_and_query: String,
-    /// Whether the caller named the server, and not another server by a redirect. Only then it gets the password.
+    /// Whether this is the server that the caller named, rather than one reached by a redirect.
+    /// Only the named server gets the password.
     is_own: bool,
 }
 
@@ -125,7 +128,7 @@ impl HttpClient {
         format!("{scheme}://{}", endpoint.authority)
     }
 
-    /// Sends a request to `endpoint`, and to the servers that it is redirected to.
+    /// Sends a request to `endpoint` and follows redirects.
     pub(super) fn ask<'a>(
         &'a self,
         endpoint: &'a Endpoint,
@@ -159,7 +162,7 @@ impl HttpClient {
         let uri = Uri::try_from(location.as_bytes()).map_err(|_| bad())?;
         let path_and_query = uri.path_and_query().map_or("/", |path| path.as_str()).to_owned();
         if uri.authority().is_none() {
-            // On the same server.
+            // A relative location refers to the same server.
             let is_path = path_and_query.starts_with('/');
             let endpoint = from.endpoint.clone();
             let target = Target { endpoint, path_and_query, is_own: from.is_own };
@@ -184,7 +187,7 @@ impl HttpClient {
         let (mut sender, connection) = shaken.map_err(|error| broken(words(&error)))?;
         let _driver = Driver(spawn(async { drop(connection.await) }));
 
-        // A proxy that makes the request itself has to know the server.
+        // Without a CONNECT tunnel, the proxy needs the absolute URL to find the server.
         let asked_proxy =
             self.proxy_to(&target.endpoint).filter(|_| !self.tls.is_for(&target.endpoint));
         let uri = match asked_proxy {
@@ -215,19 +218,19 @@ impl HttpClient {
         Ok(Reply { status: parts.status, headers: parts.headers, body })
     }
 
-    /// The proxy on the way to a server.
+    /// Returns the proxy to use for `endpoint`, if any.
     fn proxy_to(&self, endpoint: &Endpoint) -> Option<&Proxy> {
         self.proxy.as_ref().filter(|_| endpoint.socket.is_none())
     }
 
-    /// The header `Host`. The port of the scheme is left out.
+    /// Returns the value of the `Host` header, without the scheme's default port.
     fn host<'a>(&self, endpoint: &'a Endpoint) -> &'a str {
         let port = if self.tls.is_for(endpoint) { ":443" } else { ":80" };
         let authority = endpoint.authority.as_str();
         authority.strip_suffix(port).unwrap_or(authority)
     }
 
-    /// Connects to a server, through the proxy if there is a proxy.
+    /// Connects to a server, through the proxy if there is one.
     async fn dial(&self, endpoint: &Endpoint) -> Result<Box<dyn Io>, ConnectError> {
         let failed = |reason| ConnectError { endpoint: self.url(endpoint), reason, login: None };
         let dialing = async {
@@ -263,7 +266,7 @@ impl HttpClient {
     }
 }
 
-/// Connects without TLS. A watch notices that its server has vanished, as the system asks after it.
+/// Connects without TLS. Enables TCP keepalive, so that a watch notices if its server vanishes.
 async fn connect(endpoint: &Endpoint) -> Result<Box<dyn Io>, String> {
     let stream = reach(endpoint).await.map_err(|error| error.to_string())?;
     if let Either::Left(stream) = &stream {
@@ -273,7 +276,8 @@ async fn connect(endpoint: &Endpoint) -> Result<Box<dyn Io>, String> {
     Ok(Box::new(stream))
 }
 
-/// An error of hyper in the words of its cause. A server that refuses a certificate says so here.
+/// Returns the message of a hyper error's root cause. That is where a server's rejection of a
+/// certificate shows up.
 fn words(error: &(dyn std::error::Error + 'static)) -> String {
     let mut last = error;
     while let Some(source) = last.source() {

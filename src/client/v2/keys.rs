@@ -1,4 +1,4 @@
-//! The tree of keys: reads, writes and watches.
+//! The v2 keys API: reads, writes and watches.
 
 use std::time::Duration;
 
@@ -14,14 +14,15 @@ use super::request::Request;
 const INDEX: &str = "x-etcd-index";
 const CLUSTER_ID: &str = "x-etcd-cluster-id";
 
-/// A watch whose answer is empty asks again after this time: a server that stops ends its watches so.
+/// The delay before a watch is retried after an empty response, which is how a stopping server ends
+/// its watches.
 const EMPTY_PAUSE: Duration = Duration::from_millis(100);
 
-/// The tree of keys of a cluster.
+/// A client for a cluster's v2 keys.
 #[derive(Clone, Debug)]
 pub struct Keys {
     client: Client,
-    /// The path of the tree.
+    /// The URL path of the root directory.
     prefix: String,
 }
 
@@ -29,20 +30,20 @@ pub struct Keys {
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Node {
-    /// The whole path; empty for the root.
+    /// The full path, which is empty for the root.
     pub key: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub dir: bool,
     /// Empty for a directory.
     pub value: String,
-    /// The content of a directory, if the request asked for it.
+    /// The children of a directory, if the request listed them.
     pub nodes: Option<Vec<Node>>,
     pub created_index: u64,
     pub modified_index: u64,
-    /// RFC 3339.
+    /// The expiry time, in RFC 3339 format.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expiration: Option<String>,
-    /// Seconds until it expires; 0: never.
+    /// The seconds until the node expires, or 0 if it never does.
     #[serde(skip_serializing_if = "is_zero")]
     pub ttl: i64,
 }
@@ -52,17 +53,17 @@ fn is_zero(ttl: &i64) -> bool {
     *ttl == 0
 }
 
-/// A reply or an event: a change, and its node.
+/// A response or a watch event: an action and the node that it affected.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Response {
     /// `get`, `set`, `create`, `update`, `delete`, `expire`, `compareAndSwap` or `compareAndDelete`.
     pub action: String,
-    /// `None` if the request did not want it.
+    /// `None` if the request chose to omit the node.
     pub node: Option<Node>,
     /// The node before the change.
     pub prev_node: Option<Node>,
-    /// The index of the tree when the server answered; 0 if it did not say.
+    /// The store's index when the server responded, or 0 if the header is missing.
     #[serde(skip)]
     pub index: u64,
     #[serde(skip)]
@@ -73,16 +74,16 @@ pub struct Response {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Write {
     pub value: String,
-    /// A directory has no value.
+    /// Whether to write a directory, which has no value.
     pub dir: bool,
-    /// Rounded down to seconds; `None`: for ever.
+    /// The TTL, rounded down to seconds. `None` if the key never expires.
     pub ttl: Option<Duration>,
-    /// Only the time to live is renewed, and watchers see nothing. Without a value.
+    /// Whether to refresh only the TTL. No value is sent, and watchers are not notified.
     pub refresh: bool,
     pub exists: Exists,
-    /// The value that the key must have; empty: any.
+    /// The value that the key must have. If empty, any value matches.
     pub prev_value: String,
-    /// The index of the last change of the key; 0: any.
+    /// The modified index that the key must have. If 0, any index matches.
     pub prev_index: u64,
 }
 
@@ -91,18 +92,18 @@ pub struct Write {
 pub enum Exists {
     #[default]
     Either,
-    /// The write is an update.
+    /// The key must exist.
     Yes,
-    /// The write is a creation.
+    /// The key must not exist.
     No,
 }
 
-/// A removal, and its conditions.
+/// A delete request, and its conditions.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Delete {
-    /// A directory may be removed, if it is empty.
+    /// Whether an empty directory may be deleted.
     pub dir: bool,
-    /// With everything below.
+    /// Whether to delete a directory with all its contents.
     pub recursive: bool,
     /// As in [`Write`].
     pub prev_value: String,
@@ -110,12 +111,12 @@ pub struct Delete {
 }
 
 impl Keys {
-    /// The tree of a server's keys.
+    /// Returns a client for the keys at the standard path, `/v2/keys`.
     pub fn new(client: Client) -> Self {
         Keys::below(client, "/v2/keys")
     }
 
-    /// A tree at another path, such as behind a server that passes requests on.
+    /// Returns a client for the keys at another path, for example behind a reverse proxy.
     pub fn below(client: Client, prefix: &str) -> Self {
         Keys { client, prefix: prefix.to_owned() }
     }
@@ -128,13 +129,13 @@ impl Keys {
         read(&self.client.send(request).await?)
     }
 
-    /// Reads a key, or lists a directory in no order.
+    /// Reads a key, or lists a directory unsorted.
     pub async fn get(&self, key: &str) -> Result<Response, Error> {
         self.get_with(key, false, false, false).await
     }
 
-    /// Reads a key or a directory. `recursive`: with everything below. `sorted`: in the order of the keys. `quorum`:
-    /// the newest state that the cluster has confirmed.
+    /// Reads a key or a directory. `recursive` includes all descendants, `sorted` sorts them by
+    /// key, and `quorum` reads the latest committed state.
     pub async fn get_with(
         &self,
         key: &str,
@@ -183,7 +184,8 @@ impl Keys {
         self.call(&request).await
     }
 
-    /// Creates a key below the directory `dir`. The server gives it a name that follows the names of earlier keys.
+    /// Creates an in-order key in the directory `dir`. The server picks a name that sorts after the
+    /// names of earlier keys.
     pub async fn create_in_order(
         &self,
         dir: &str,
@@ -209,30 +211,31 @@ impl Keys {
         self.call(&compared(request, &delete.prev_value, delete.prev_index)).await
     }
 
-    /// Watches a key, and with `recursive` everything below it. The first event that counts is the first event behind
-    /// the index `after`, or the next event if `after` is 0.
+    /// Watches a key, and with `recursive` its descendants. The watch starts after the index
+    /// `after`, or with the next event if `after` is 0.
     pub fn watch(&self, key: &str, recursive: bool, after: u64) -> Watcher {
         let next = if after == 0 { 0 } else { after + 1 };
         Watcher { keys: self.clone(), key: key.to_owned(), recursive, next }
     }
 }
 
-/// Sees the changes of a key one after the other.
+/// Returns the changes of a key one at a time.
 #[derive(Clone, Debug)]
 pub struct Watcher {
     keys: Keys,
     key: String,
     recursive: bool,
-    /// The first index that counts; 0: of the next event.
+    /// The index to wait from, or 0 to wait for the next event.
     next: u64,
 }
 
 impl Watcher {
-    /// Waits for the next change. Calls after the first miss no change, also if a call is dropped.
+    /// Waits for the next change. After the first call, no change is missed, even if a call is
+    /// cancelled.
     ///
     /// # Errors
-    /// `Unavailable`: a further call goes on where this call has failed. The code [`KeyError::INDEX_CLEARED`]: changes are
-    /// lost, and a new watch has to begin.
+    /// After `Unavailable`, the next call resumes where this call failed. After the code
+    /// [`KeyError::INDEX_CLEARED`], changes are lost and the caller has to start a new watch.
     pub async fn next(&mut self) -> Result<Response, Error> {
         loop {
             let request = self
@@ -275,7 +278,7 @@ fn compared(mut request: Request, prev_value: &str, prev_index: u64) -> Request 
     request
 }
 
-/// Reads the answer to a request about a key.
+/// Parses the response to a key request.
 fn read(reply: &Reply) -> Result<Response, Error> {
     if !matches!(reply.status, StatusCode::OK | StatusCode::CREATED) {
         let refused: KeyError = serde_json::from_slice(&reply.body).map_err(|_| Error::NotJson)?;
@@ -294,7 +297,7 @@ fn header<'a>(reply: &'a Reply, name: &str) -> Option<&'a str> {
     reply.headers.get(name).and_then(|value| value.to_str().ok())
 }
 
-/// The index of the tree when the server answered.
+/// Returns the store's index at the time of the response.
 fn index(reply: &Reply) -> Option<u64> {
     header(reply, INDEX)?.parse().ok()
 }

@@ -1,7 +1,7 @@
-//! Talks to servers of etcd's v2 API: JSON over HTTP/1.1, with or without TLS.
+//! A client for etcd's v2 API: JSON over HTTP/1.1, with or without TLS.
 //!
-//! A [`Client`] sends any [`Request`] to a cluster: for members, users, roles and statistics. [`Keys`] reads, writes and
-//! watches the tree of keys with it.
+//! A [`Client`] sends any [`Request`] to a cluster, such as those for members, users, roles and
+//! statistics. [`Keys`] builds on it to read, write and watch keys.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {

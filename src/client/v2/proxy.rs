@@ -1,4 +1,4 @@
-//! An HTTP proxy on the way to a server.
+//! Connections through an HTTP proxy.
 
 use std::fmt::Write as _;
 use std::io;
@@ -10,17 +10,18 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::{Credentials, Endpoint};
 
-/// A proxy's answer to CONNECT is longer than this only by mistake.
+/// The size limit for a proxy's response to CONNECT. No valid response is this long.
 const ANSWER_MAX: usize = 16 << 10;
 
-/// An HTTP proxy: `http://host:port`, `https://host:port` or `host:port`, with `user:password@` if it wants a login.
+/// An HTTP proxy: `http://host:port`, `https://host:port` or `host:port`, with `user:password@` if
+/// it requires authentication.
 #[derive(Clone, Debug)]
 pub struct Proxy {
     pub(super) endpoint: Endpoint,
     pub(super) authorization: Option<HeaderValue>,
 }
 
-/// A text that is no proxy.
+/// A string that is not a valid proxy address.
 #[derive(thiserror::Error, Debug, PartialEq, Eq)]
 #[error("invalid proxy address {0:?}: want http://host:port")]
 pub struct ProxyError(String);
@@ -34,7 +35,7 @@ impl FromStr for Proxy {
         } else {
             format!("http://{text}")
         };
-        // A password is in no error's text.
+        // Keep the password out of the error message.
         let shown = || ProxyError(text.rsplit_once('@').map_or(text, |(_, host)| host).to_owned());
         let uri = url.parse().map_err(|_| shown())?;
         let endpoint = Endpoint::of_url(&uri).map_err(|_| shown())?;
@@ -49,7 +50,8 @@ impl FromStr for Proxy {
 }
 
 impl Proxy {
-    /// Has the proxy connect `io` to `authority`; from then on `io` belongs to the two ends.
+    /// Opens a CONNECT tunnel to `authority` over `io`. Afterwards `io` carries the end-to-end
+    /// traffic.
     pub(super) async fn tunnel(
         &self,
         io: &mut (impl AsyncRead + AsyncWrite + Unpin),
@@ -61,7 +63,8 @@ impl Proxy {
         }
         request.push_str("\r\n");
         io.write_all(request.as_bytes()).await?;
-        // The server behind the proxy waits for this side, so nothing follows the answer.
+        // This cannot read past the proxy's response, because the server waits for the client to
+        // send first.
         let mut answer = Vec::new();
         while !answer.ends_with(b"\r\n\r\n") {
             if answer.len() >= ANSWER_MAX || io.read_buf(&mut answer).await? == 0 {

@@ -1,11 +1,11 @@
-//! A request, without the server that it goes to.
+//! A v2 request, independent of the server that it is sent to.
 
 use bytes::Bytes;
 use http::Method;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 
-/// Characters that a path may have as they are; the same as in Go's URLs.
+/// The characters to percent-encode in a path. The exceptions are the same as in Go's URLs.
 const PATH: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
@@ -25,7 +25,7 @@ const PATH: &AsciiSet = &NON_ALPHANUMERIC
 #[derive(Clone, Debug)]
 pub struct Request {
     pub(super) method: Method,
-    /// With percent codes.
+    /// The percent-encoded path.
     path: String,
     query: String,
     form: String,
@@ -35,7 +35,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// A request for `path`, which has no percent codes yet.
+    /// Creates a request for `path`, which must not be percent-encoded yet.
     pub fn new(method: Method, path: &str) -> Self {
         let repeatable = method.is_safe();
         let path = utf8_percent_encode(&cleaned(path), PATH).to_string();
@@ -67,21 +67,21 @@ impl Request {
     /// Sets the body to JSON.
     ///
     /// # Panics
-    /// If `body` cannot be JSON, such as a map whose keys are no texts.
+    /// If `body` cannot be serialised as JSON, such as a map whose keys are not strings.
     #[must_use]
     pub fn json(mut self, body: &impl Serialize) -> Self {
         self.json = Some(serde_json::to_vec(body).expect("the type is made for JSON").into());
         self
     }
 
-    /// Marks a request that does no harm if it is executed twice. It goes on to the next server also if the first server
-    /// may have executed it. GET and HEAD are marked from the start.
+    /// Marks the request as idempotent, so that it is retried on the next server even if it may
+    /// have been executed. GET and HEAD are idempotent by default.
     #[must_use]
     pub fn repeatable(self) -> Self {
         Request { repeatable: true, ..self }
     }
 
-    /// Marks a request whose answer comes when something happens, which may take forever.
+    /// Marks the request as a long poll, which has no timeout.
     #[must_use]
     pub fn watch(self) -> Self {
         Request { is_watch: true, ..self }
@@ -94,11 +94,12 @@ impl Request {
         }
     }
 
-    /// The body and its type.
+    /// Returns the body and its content type.
     pub(super) fn body(&self) -> (Bytes, Option<&'static str>) {
         match &self.json {
             Some(json) => (json.clone(), Some("application/json")),
-            // Servers read a form only if the type says so, also an empty form.
+            // Servers parse a form only with this content type, so it is set even for an empty
+            // form.
             None if matches!(self.method, Method::PUT | Method::POST) => {
                 (self.form.clone().into(), Some("application/x-www-form-urlencoded"))
             }
@@ -112,7 +113,8 @@ fn append(pairs: &mut String, name: &str, value: &str) {
     *pairs = writer.append_pair(name, value).finish();
 }
 
-/// A path without `//`, `/./` and `/../`, which servers only redirect. It begins with `/`, and keeps a `/` at its end.
+/// Removes `//`, `/./` and `/../` from a path, because servers would only redirect such a path. The
+/// result starts with `/`, and keeps a trailing `/`.
 fn cleaned(path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/') {

@@ -1,4 +1,4 @@
-//! The client against small servers, whose answers each test writes.
+//! Tests of the client against mock servers. Each test scripts the responses.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -9,7 +9,8 @@ use tokio::net::{TcpListener, TcpStream};
 use super::*;
 use crate::Credentials;
 
-/// A server that gives its answers one after the other, a connection each, and keeps the requests. Then it is silent.
+/// A server that sends its scripted responses in order, one per connection, and records the
+/// requests. After the last response it hangs.
 struct Server {
     port: u16,
     asked: Arc<Mutex<Vec<String>>>,
@@ -150,7 +151,7 @@ async fn a_watch_goes_on_behind_the_last_change() {
     };
     let empty = answer("200 OK", "X-Etcd-Index: 4\r\n", "");
     let server = Server::start(&[&empty, &event(9), &event(11)]).await;
-    // A watch may take longer than other calls.
+    // The call timeout does not apply to a watch.
     let options = Options { call_timeout: Some(Duration::ZERO), ..Options::default() };
     let mut watch = Keys::new(client(&options, &[&server])).watch("/a", true, 0);
     for index in [9, 11] {

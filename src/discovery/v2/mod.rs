@@ -1,6 +1,7 @@
 //! A registry in a directory of another cluster's v2 API (`--discovery`).
 //!
-//! The directory has the record `ID` of each member, and the number of members in `_config/size`.
+//! The directory holds one record per member, named by its ID, and the cluster size in
+//! `_config/size`.
 
 use http::Uri;
 use quorate_client::Endpoint;
@@ -13,15 +14,15 @@ use super::roster::{self, Registration, Roster, RosterStatus};
 /// A directory in which the members of a new cluster register.
 pub(crate) struct Registry {
     keys: Keys,
-    /// Without a login.
+    /// The registry's URL. No credentials are sent with requests.
     url: String,
     /// The path of the URL.
     dir: String,
 }
 
 impl Registry {
-    /// The registry of a URL such as `http://host:2379/v2/keys/_etcd/registry/TOKEN`. Requests go through `proxy`, unless
-    /// it is empty.
+    /// Opens the registry at a URL such as `http://host:2379/v2/keys/_etcd/registry/TOKEN`.
+    /// Requests go through `proxy`, unless that is empty.
     pub(crate) fn new(url: &str, proxy: &str) -> Result<Self, DiscoveryError> {
         let bad = || DiscoveryError::BadUrl { url: url.to_owned() };
         let uri: Uri = url.parse().map_err(|_| bad())?;
@@ -63,7 +64,7 @@ impl Registry {
                 match watch.next().await {
                     Ok(Response { node: Some(node), .. }) => self.add(&mut roster, &node),
                     Ok(_) => {}
-                    // The directory is read again.
+                    // Events were lost, so list the directory again.
                     Err(error) if error.code() == Some(KeyError::INDEX_CLEARED) => break,
                     Err(error @ Error::Unavailable(_)) => {
                         self.failed(&error);
@@ -86,7 +87,7 @@ impl Registry {
         Ok(cluster)
     }
 
-    /// The members that have registered, and the index at which they were listed.
+    /// Returns the registered members, and the index at which they were listed.
     pub(crate) async fn read(&self, retry: &mut Retry) -> Result<(Roster, u64), DiscoveryError> {
         loop {
             match self.try_read().await {
@@ -123,10 +124,10 @@ impl Registry {
         Ok((roster, listed.index))
     }
 
-    /// Takes a record into the roster, and logs it.
+    /// Adds a record to the roster, and logs it.
     fn add(&self, roster: &mut Roster, node: &Node) {
         let id = node.key.rsplit('/').next().unwrap_or_default().to_owned();
-        // Its directory is hidden, but some servers may list it.
+        // The `_config` directory is hidden, but some servers may list it.
         if node.dir || node.key.contains("/_config/") {
             return;
         }
@@ -142,7 +143,8 @@ impl Registry {
         }
     }
 
-    /// Creates the own record, unless an earlier start or an attempt whose answer was lost has created it.
+    /// Creates this member's record. Also succeeds if an earlier start, or an attempt whose
+    /// response was lost, has already created it.
     pub(crate) async fn register(
         &self,
         id: &str,

@@ -5,7 +5,7 @@ use tokio::net::TcpListener;
 
 use crate::{DiscoveryError, Location, Registry};
 
-/// A registry that gives its answers one after the other, and keeps the first lines of the requests.
+/// Starts a mock registry that sends `answers` in order, and records the request lines.
 async fn registry(answers: Vec<(u16, String)>) -> (Registry, Arc<Mutex<Vec<String>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/v2/keys/t", listener.local_addr().unwrap());

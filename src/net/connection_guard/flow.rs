@@ -1,4 +1,4 @@
-//! What the guard knows about the flow of bytes: whether the client takes them, and when to yield the thread.
+//! The guard's view of flow control: whether the client is reading, and when to yield the thread.
 
 use std::pin::Pin;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,7 +12,8 @@ use crate::http2_frames::Increment;
 /// The window of a new HTTP/2 connection.
 const INITIAL_WINDOW: u64 = 65_535;
 
-/// The sending side of a connection, which hyper does not expose. Only the connection's task changes it.
+/// The state of a connection's sending side, which hyper does not expose. Only the connection's
+/// task changes it.
 #[derive(Default, Debug)]
 pub struct SendState {
     pub(super) written: AtomicU64,
@@ -22,7 +23,7 @@ pub struct SendState {
 }
 
 impl SendState {
-    /// Bytes that hyper has written.
+    /// Returns the number of bytes that hyper has written.
     pub fn written(&self) -> u64 {
         self.written.load(Relaxed)
     }
@@ -35,7 +36,8 @@ impl SendState {
     }
 }
 
-/// Sums up the client's WINDOW_UPDATE frames for the connection, in whichever pieces they come.
+/// Sums the increments of the client's connection-level WINDOW_UPDATE frames, even if a frame is
+/// split across reads.
 #[derive(Default)]
 pub(super) struct WindowUpdates {
     sum: u64,
@@ -43,25 +45,25 @@ pub(super) struct WindowUpdates {
 }
 
 impl WindowUpdates {
-    /// `bytes` follow the header of such a frame.
+    /// Starts reading an increment. `bytes` follow the header of a WINDOW_UPDATE frame.
     pub(super) fn begin(&mut self, bytes: &[u8]) {
         self.sum += self.increment.begin(bytes).map_or(0, u64::from);
     }
 
-    /// `bytes` begin a read.
+    /// Continues a split increment, if there is one. `bytes` are the start of a new read.
     pub(super) fn resume(&mut self, bytes: &[u8]) {
         self.sum += self.increment.resume(bytes).map_or(0, u64::from);
     }
 
-    /// Bytes of DATA that the client has allowed since the connection began.
+    /// Returns the total bytes of DATA that the client has allowed since the connection opened.
     pub(super) fn allowed(&self) -> u64 {
         INITIAL_WINDOW + self.sum
     }
 }
 
-/// Holds a connection back until the thread has run its other tasks and polled its sockets.
+/// Pauses a connection until the thread has run its other tasks and polled its sockets.
 ///
-/// A single `Pending` would not do, because hyper may poll again before its task yields.
+/// A single `Pending` is not enough, because hyper may poll again before its task yields.
 #[derive(Default)]
 pub(super) struct Pause(Option<JoinHandle<()>>);
 

@@ -1,18 +1,22 @@
-//! Limits for connections of the client port: silence, headers that never end, and floods of pings or SETTINGS.
+//! Protects the client port from silent connections, unfinished header blocks, and floods of PING
+//! or SETTINGS frames.
 //!
-//! hyper answers HTTP/2 pings and does not count them. A [`Guard`] sits below hyper and reads the frame
-//! headers in both directions, to hold clients to gRPC's keepalive rules as etcd's server does: docs/etcd/api.md,
-//! "Limits". It keeps nine bytes of a frame and skips the rest. It tells HTTP/1 connections by their first bytes and
-//! leaves them alone.
+//! hyper acknowledges HTTP/2 pings without counting them. A [`Guard`] sits below hyper and reads
+//! the frame headers in both directions, to enforce gRPC's keepalive policy as etcd's server does:
+//! docs/etcd/api.md, "Limits". It keeps the nine-byte header of a frame and skips the payload. It
+//! recognises HTTP/1 connections by their first bytes and leaves them alone.
 //!
-//! The guard also rewrites requests that etcd serves and hyper would refuse, see `http2_authority`. It does so in
-//! place. Only a header block that comes in parts is copied, and held back until it is whole.
+//! The guard also rewrites requests that etcd serves and hyper would refuse, see `http2_authority`.
+//! The rewrite happens in place. Only a header block that is split across reads is copied, and
+//! buffered until it is complete.
 //!
-//! hyper reads everything that a connection holds before it hands out a request. It takes a client that sends
-//! thousands of requests at once and resets them for an attacker. So after some requests the guard lets hyper read
-//! nothing more until those requests were handed out. It also yields the thread after some bytes in either direction.
+//! hyper reads all available bytes before it dispatches a request, so a client that sends and
+//! resets thousands of requests at once looks like an attacker. The guard therefore pauses reading
+//! after a batch of requests, until hyper has dispatched them. It also yields the thread after a
+//! number of bytes in either direction.
 //!
-//! A client that breaks the rules gets GOAWAY between two frames of hyper. Then the connection ends.
+//! A client that breaks the rules gets a GOAWAY, inserted between two of hyper's frames. Then the
+//! connection is closed.
 
 mod flow;
 
@@ -38,45 +42,49 @@ use crate::{http2_authority, http2_limits};
 /// The limits for a client.
 #[derive(Clone, Copy, Debug)]
 pub struct Rules {
-    /// Time to say which protocol is spoken.
+    /// The timeout for the first bytes, which identify the protocol.
     pub handshake: Duration,
-    /// Time for the headers of a request in HTTP/2, from their first byte to their last.
+    /// The timeout for an HTTP/2 request's headers, from their first byte to their last.
     pub headers: Duration,
     /// `None` if pings are not counted.
     pub ping_interval: Option<PingInterval>,
 }
 
-/// The least time between two pings.
+/// The minimum interval between pings.
 #[derive(Clone, Copy, Debug)]
 pub struct PingInterval {
-    /// The least time between two pings while a stream is open.
+    /// The minimum interval while a stream is open.
     pub open: Duration,
-    /// The least time between two pings while no stream is open.
+    /// The minimum interval while no stream is open.
     pub idle: Duration,
 }
 
-/// gRPC's default for the least time between two pings.
+/// gRPC's default for the minimum interval between pings.
 pub const PING_INTERVAL_DEFAULT: Duration = Duration::from_secs(300);
 
-/// The least time between two pings without an open stream, when pings serve no purpose.
+/// The minimum interval between pings while no stream is open, when pings serve no purpose.
 pub const IDLE_PING_INTERVAL: Duration = Duration::from_secs(2 * 3600);
-/// Early pings that are tolerated.
+/// The number of early pings that are tolerated.
 const STRIKES_MAX: u32 = 2;
-/// SETTINGS frames that may come at once. gRPC libraries send a few dozen while they size their windows.
+/// The maximum burst of SETTINGS frames. gRPC libraries send a few dozen while they size their
+/// windows.
 const SETTINGS_BURST: u32 = 200;
-/// The least average time between further ones.
+/// The minimum average interval between SETTINGS frames after a burst.
 const SETTINGS_INTERVAL: Duration = Duration::from_millis(20);
-/// Time that a client has to read GOAWAY before the connection is cut.
+/// How long a client has to read the GOAWAY before the connection is closed.
 const LEAVE_TIME: Duration = Duration::from_secs(1);
-/// Most open streams that the guard tracks. The guard only has to know whether a connection is idle.
+/// The maximum number of open streams that the guard tracks. It only needs to know whether a
+/// connection is idle.
 const STREAMS_MAX: usize = 1 << 16;
 
-/// Requests after which hyper has to hand requests out before it reads on. Until then no account is charged for
-/// them.
+/// The number of requests after which reading pauses so that hyper dispatches them. Requests do not
+/// count against any memory budget until they are dispatched.
 const REQUESTS_AT_ONCE: u64 = 64;
-/// DATA frames after which the services get to read, long before h2's budget for short frames is spent.
+/// The number of DATA frames after which reading pauses so that the services consume them, long
+/// before h2's budget for short frames is spent.
 const DATA_FRAMES_AT_ONCE: u32 = 256;
-/// Bytes that a connection of a gRPC port reads, or writes, before other sockets are polled: some 0.2 ms with TLS.
+/// The bytes that a connection on a gRPC port may read, or write, before it yields to other
+/// sockets. That takes about 0.2 ms with TLS.
 const BYTES_AT_ONCE: usize = 256 << 10;
 
 const ENHANCE_YOUR_CALM: u32 = 11;
@@ -88,7 +96,8 @@ const TOO_MANY_SETTINGS: &str = "too_many_settings";
 struct Pings {
     last: Option<Instant>,
     strikes: u32,
-    /// The server has sent headers or data since the last ping: the client has reason to ping.
+    /// Whether the server has sent headers or data since the last ping, which justifies the next
+    /// ping.
     answered: bool,
 }
 
@@ -120,14 +129,14 @@ impl SettingsRate {
     }
 }
 
-/// The payload of a HEADERS frame that comes in parts. It is filled by the client until it is whole, and then read by
-/// hyper.
+/// The payload of a HEADERS frame that is split across reads. It is buffered until it is complete,
+/// and then passed to hyper.
 struct PartialHeaders {
     flags: u8,
     payload: Vec<u8>,
-    /// Bytes that have come.
+    /// The number of bytes received from the client.
     come: usize,
-    /// Bytes that have gone to hyper.
+    /// The number of bytes passed to hyper.
     gone: usize,
 }
 
@@ -138,31 +147,33 @@ struct ConnectionState {
     read: Frames,
     /// The frames of the server.
     written: Frames,
-    /// The server is between HEADERS and the last CONTINUATION: no other frame may come there.
+    /// Whether the server is between HEADERS and the last CONTINUATION, where no other frame is
+    /// allowed.
     in_headers: bool,
     open: FxHashSet<u32>,
     last_stream: u32,
     pings: Pings,
     settings: SettingsRate,
-    /// The rule that the client has broken, as GOAWAY names it.
+    /// The rule that the client has broken, as the GOAWAY's debug data.
     broken: Option<&'static str>,
     window: WindowUpdates,
     held: Option<PartialHeaders>,
-    /// The client is between the beginning of a HEADERS frame and the end of the last CONTINUATION.
+    /// Whether the client is between the start of a HEADERS frame and the end of the last
+    /// CONTINUATION.
     in_block: bool,
-    /// The frame at hand ends the block.
+    /// Whether the current frame ends the header block.
     ends_block: bool,
-    /// Blocks that the client has begun.
+    /// The number of header blocks that the client has started.
     blocks: u64,
     /// DATA frames without END_STREAM since the last pause.
     data_frames: u32,
-    /// The limit that h2 has named in its GOAWAY.
+    /// The exceeded limit that h2 reported in its GOAWAY.
     exceeded: Option<io::Error>,
 }
 
 impl ConnectionState {
-    /// Looks at bytes from the client. Returns whether they break a rule. Afterwards, the last bytes may be `held`:
-    /// they begin a payload that the next bytes continue.
+    /// Inspects bytes from the client, and returns whether they break a rule. If they end in a
+    /// partial HEADERS payload, that payload is copied to `held`.
     fn read(&mut self, bytes: &mut [u8], ping_interval: Option<PingInterval>) -> bool {
         let preface = self.protocol.detect(bytes);
         if self.protocol != Protocol::Http2 {
@@ -214,21 +225,23 @@ impl ConnectionState {
         self.broken.is_some()
     }
 
-    /// The header block that the client has begun and not ended, by its number.
+    /// Returns the sequence number of the header block that the client has started but not
+    /// finished, if any.
     fn block(&self) -> Option<u64> {
         let is_whole = self.ends_block && self.held.is_none() && self.read.payload == 0;
         (self.in_block && !is_whole).then_some(self.blocks)
     }
 
-    /// Rewrites the HEADERS frame whose payload `bytes` begin with. If the payload goes on behind `bytes`, it is held,
-    /// and the answer is true.
+    /// Rewrites the HEADERS payload at the start of `bytes`. If the payload extends past `bytes`,
+    /// buffers it instead and returns true.
     fn rewrite(&mut self, flags: u8, bytes: &mut [u8]) -> bool {
         let length = self.read.payload as usize;
         if let Some(payload) = bytes.get_mut(..length) {
             http2_authority::rewrite(flags, payload);
             return false;
         }
-        // hyper ends the connection at the header of a frame that is too large.
+        // There is no need to buffer an oversized frame, because hyper closes the connection when
+        // it sees the frame's header.
         if length > PAYLOAD_MAX {
             return false;
         }
@@ -239,7 +252,7 @@ impl ConnectionState {
         true
     }
 
-    /// Reads bytes on their way to the client.
+    /// Inspects bytes that were written to the client.
     fn written(&mut self, bytes: &[u8]) {
         let ConnectionState { written, in_headers, open, pings, exceeded, .. } = self;
         written.feed(bytes, |frame, payload| match frame.kind {
@@ -267,27 +280,28 @@ impl ConnectionState {
     }
 }
 
-/// The state of a connection's end.
+/// The progress of closing a connection with GOAWAY.
 enum GoAwayState {
     No,
-    /// The number of bytes of GOAWAY that were written.
+    /// The GOAWAY frame is queued, and `sent` bytes of it have been written.
     Asked {
         goaway: Vec<u8>,
         sent: usize,
     },
-    /// GOAWAY is written. Nothing more is written, and bytes from the client are dropped.
+    /// The GOAWAY frame has been written. Nothing more is written, and bytes from the client are
+    /// discarded.
     Said,
 }
 
-/// A connection under [`Rules`].
+/// A connection that enforces [`Rules`].
 pub struct Guard<IO> {
     io: IO,
     ping_interval: Option<PingInterval>,
     headers: Duration,
     observed: ConnectionState,
-    /// The last header block that the deadline was set for.
+    /// The number of the last header block for which the deadline was set.
     timed: u64,
-    /// Header blocks that had come when requests were last handed out.
+    /// The count of header blocks when reading last paused for hyper to dispatch requests.
     handed_out: u64,
     read_pause: Pause,
     write_pause: Pause,
@@ -296,8 +310,8 @@ pub struct Guard<IO> {
     bytes_written: usize,
     sending: Arc<SendState>,
     leaving: GoAwayState,
-    /// The time at which the connection is cut. Set while its protocol is unknown, while a header block is not whole,
-    /// and while the connection is leaving.
+    /// When the connection times out. It is set while the protocol is unknown, while a header block
+    /// is incomplete, and while the connection is closing with GOAWAY.
     deadline: Option<Pin<Box<Sleep>>>,
 }
 
@@ -348,7 +362,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
         self.sending.window_is_full.store(is_full, Relaxed);
     }
 
-    /// Whether `bytes` end the connection's turn on its thread. Peers are not held back.
+    /// Returns whether the connection has to yield its thread after transferring `bytes`. Peer
+    /// connections never have to.
     fn ends_turn(&self, bytes: usize) -> bool {
         bytes >= BYTES_AT_ONCE && self.ping_interval.is_some()
     }
@@ -371,8 +386,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
         }
     }
 
-    /// Reads from the held bytes, once they are complete. At the end of the connection, incomplete bytes are read all
-    /// the same.
+    /// Reads the rest of the buffered HEADERS payload, and then passes it to hyper. At EOF, an
+    /// incomplete payload is passed on as it is.
     fn poll_held(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let Some(held) = &mut self.observed.held else { return Poll::Ready(Ok(())) };
         while held.come < held.payload.len() {
@@ -402,7 +417,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
         Poll::Ready(Ok(()))
     }
 
-    /// Gives the client time to finish its header block, if it has begun a block.
+    /// Sets the deadline when the client starts a header block, and clears it when the block is
+    /// complete.
     fn time_headers(&mut self) {
         match self.observed.block() {
             None => self.deadline = None,
@@ -423,7 +439,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
         tracing::debug!(reason, "a client sends too many control frames and is disconnected");
     }
 
-    /// Writes GOAWAY and closes the write side, as far as the socket takes it.
+    /// Writes the GOAWAY frame and then shuts down the write side.
     fn poll_say(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if let GoAwayState::Asked { goaway, sent } = &mut self.leaving {
             if !self.observed.between_frames() {
@@ -443,8 +459,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
         Poll::Ready(Ok(()))
     }
 
-    /// Ends in an error: when the client has gone too, or its time is over. Closing at once, with
-    /// bytes of the client unread, would reset the connection before it has read why.
+    /// Sends GOAWAY and discards input until the client closes the connection or the deadline
+    /// passes, then returns an error. Closing at once with unread input would reset the connection
+    /// before the client has read the reason.
     fn poll_leave(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         if let Poll::Ready(error) = self.poll_deadline(cx) {
             return Poll::Ready(error);
@@ -465,8 +482,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
         }
     }
 
-    /// Writes for hyper while the client is sent away: the rest of a frame that has begun,
-    /// and nothing after it.
+    /// Handles hyper's writes while the connection is closing with GOAWAY. Finishes a partly
+    /// written frame, and discards everything after it.
     fn poll_write_leaving(
         &mut self,
         cx: &mut Context<'_>,
@@ -477,7 +494,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
             let written = std::task::ready!(Pin::new(&mut self.io).poll_write(cx, &bytes[..rest]))?;
             self.observed.written(&bytes[..written]);
             if self.observed.between_frames() {
-                // The reading side goes on from here.
+                // Wake the read side, which sends the GOAWAY.
                 cx.waker().wake_by_ref();
             }
             return Poll::Ready(Ok(written));
@@ -530,7 +547,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for Guard<IO> {
         if let Some(held) = &this.observed.held {
             buf.set_filled(buf.filled().len() - held.come);
             if buf.filled().len() == before {
-                // A read without a byte would mean that the client has closed its side.
+                // Returning no bytes would signal EOF.
                 return this.poll_held(cx, buf);
             }
         }

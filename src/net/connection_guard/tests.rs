@@ -9,7 +9,8 @@ const RULES: Rules = Rules {
     ping_interval: Some(PingInterval { open: Duration::from_secs(5), idle: IDLE_PING_INTERVAL }),
 };
 
-/// Runs `work` with a clock that moves only when nothing else can. A busy machine would break the rules for a client.
+/// Runs `work` with a paused clock, which advances only when all tasks are idle. With a real clock,
+/// a busy machine could make the client break the time limits.
 fn block_on<T>(work: impl Future<Output = T>) -> T {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().start_paused(true).build();
@@ -137,7 +138,7 @@ fn requests_are_handed_out_before_more_of_them_are_read() {
         client.write_all(&burst.repeat(count)).await.expect("there is room");
         let (mut read, mut turns) = (0, 0);
         while read < PREFACE.len() + count * burst.len() {
-            // Reads all bytes that a single turn can read.
+            // Read everything that is available before the guard yields.
             let before = read;
             std::future::poll_fn(|cx| {
                 let mut part = [0; 256];
@@ -168,7 +169,7 @@ fn http1_is_not_looked_at() {
     });
 }
 
-/// Gives its bytes up to the next cut at each read, and is not ready before each; then ends.
+/// A reader that returns `bytes` in pieces that end at `cuts`, and is pending before each piece.
 struct Parts {
     bytes: Vec<u8>,
     at: usize,
@@ -196,7 +197,7 @@ impl AsyncRead for Parts {
     }
 }
 
-/// The bytes that come through a guard, read with a buffer of `room` bytes, and the guard.
+/// Reads `bytes` through a guard with a buffer of `room` bytes. Returns the output and the guard.
 async fn through(
     bytes: &[u8],
     cuts: Vec<usize>,
@@ -254,7 +255,7 @@ fn authorities_are_rewritten_however_they_are_cut() {
             assert!(guard.observed.pings.last.is_some());
             assert!(guard.observed.read.at_boundary());
         }
-        // A client that ends in the middle of it all.
+        // The client may close the connection at any byte.
         for end in 0..sent.len() {
             let (received, _) = through(&sent[..end], vec![end / 2], 4096).await;
             assert_eq!(received.len(), end);
@@ -284,7 +285,8 @@ fn authorities_of_http1_are_left() {
     });
 }
 
-/// Sends a client away in the middle of a frame of the server, whose rest comes byte by byte.
+/// The client breaks a rule while the server is in the middle of a frame, whose rest is written
+/// byte by byte.
 #[test]
 fn goaway_comes_between_two_frames() {
     block_on(async {
@@ -352,7 +354,7 @@ fn headers_that_dribble_are_cut_off() {
             let mut guard = Guard::new(server, &RULES);
             client.write_all(&said).await.expect("there is room");
             let dribbling = async {
-                // An empty CONTINUATION, or a part of it: neither wins time.
+                // Neither an empty CONTINUATION frame nor a part of one extends the deadline.
                 while client.write_all(&[0]).await.is_ok() {
                     tokio::time::sleep(RULES.headers / 5).await;
                 }

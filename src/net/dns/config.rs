@@ -1,4 +1,4 @@
-//! The system's files about name resolution: hosts, resolv.conf and nsswitch.conf.
+//! Parses the system's resolver configuration: hosts, resolv.conf and nsswitch.conf.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
@@ -8,20 +8,21 @@ use std::str::SplitWhitespace;
 use hickory_resolver::proto::rr::Name;
 
 const DNS_PORT: u16 = 53;
-/// As in Go and the C libraries.
+/// The maximum number of name servers, as in Go and the C libraries.
 const SERVERS_MAX: usize = 3;
 
 pub struct Config {
     hosts: String,
-    /// At least one.
+    /// Never empty.
     pub servers: Vec<SocketAddr>,
     pub options: resolv_conf::Config,
-    /// Whether the C library has sources beside the hosts file and DNS, such as mDNS.
+    /// Whether the C library has sources other than the hosts file and DNS, such as mDNS.
     pub has_nss_sources: bool,
 }
 
 impl Config {
-    /// Reads the files in `dir`. A missing or forbidden file counts as empty, and invalid lines are skipped.
+    /// Reads the files in `dir`. A file that is missing or may not be read counts as empty, and
+    /// invalid lines are skipped.
     pub fn read(dir: &Path) -> io::Result<Self> {
         let read = |name: &str| {
             use io::ErrorKind::{IsADirectory, NotFound, PermissionDenied};
@@ -46,7 +47,8 @@ impl Config {
         {
             options.set_domain(of_host_name);
         }
-        // Not `options.nameservers`, which lacks the servers with a zone such as `br-lan`.
+        // `options.nameservers` is not used, because it omits servers with an IPv6 zone such as
+        // `br-lan`.
         let mut servers: Vec<SocketAddr> = lines(resolv_conf)
             .filter(|(key, _)| *key == "nameserver")
             .filter_map(|(_, mut values)| parse_ip(values.next()?, DNS_PORT))
@@ -63,7 +65,7 @@ impl Config {
         Config { hosts, servers, options, has_nss_sources }
     }
 
-    /// The addresses of a name in the hosts file.
+    /// Returns the addresses of a name in the hosts file.
     pub fn hosts_addresses(&self, host: &str) -> Vec<SocketAddr> {
         lines(&self.hosts)
             .filter(|(_, names)| names.clone().any(|name| is_same_name(name, host)))
@@ -71,7 +73,7 @@ impl Config {
             .collect()
     }
 
-    /// The names of an address in the hosts file.
+    /// Returns the names of an address in the hosts file.
     pub fn hosts_names(&self, ip: IpAddr) -> Vec<String> {
         lines(&self.hosts)
             .filter(|(text, _)| parse_ip(text, 0).is_some_and(|it| it.ip().to_canonical() == ip))
@@ -79,7 +81,7 @@ impl Config {
             .collect()
     }
 
-    /// The absolute names that `name` may stand for, in the order of the search.
+    /// Returns the fully qualified names to try for `name`, in search order.
     pub fn candidates(&self, name: &str) -> Vec<Name> {
         if name.ends_with('.') {
             return Name::from_ascii(name).into_iter().collect();
@@ -93,7 +95,7 @@ impl Config {
     }
 }
 
-/// The first word and the other words of each line, without comments.
+/// Splits each line into its first word and the remaining words, ignoring comments.
 fn lines(text: &str) -> impl Iterator<Item = (&str, SplitWhitespace<'_>)> {
     text.lines().filter_map(|line| {
         let mut words = line.split(['#', ';']).next()?.split_whitespace();
@@ -101,12 +103,12 @@ fn lines(text: &str) -> impl Iterator<Item = (&str, SplitWhitespace<'_>)> {
     })
 }
 
-/// Compares without regard to case and the final dot.
+/// Compares two names, ignoring case and a trailing dot.
 pub(super) fn is_same_name(a: &str, b: &str) -> bool {
     a.strip_suffix('.').unwrap_or(a).eq_ignore_ascii_case(b.strip_suffix('.').unwrap_or(b))
 }
 
-/// An IP address, which for IPv6 may have a zone: `fe80::1%eth0`.
+/// Parses an IP address. An IPv6 address may have a zone, as in `fe80::1%eth0`.
 pub(super) fn parse_ip(text: &str, port: u16) -> Option<SocketAddr> {
     let Some((ip, zone)) = text.split_once('%') else {
         return Some(SocketAddr::new(text.parse().ok()?, port));

@@ -1,11 +1,13 @@
-//! The resolver of all programs: addresses of hosts, names of addresses, and SRV records.
+//! The DNS resolver that all programs use, for forward, reverse and SRV lookups.
 //!
-//! It follows Go's resolver, whichever C library is linked: first the hosts file, then DNS with the search list of
-//! resolv.conf. Other NSS sources come last. Each lookup reads the files again and caches nothing, so a changed address
-//! counts at once, and no state belongs to a runtime.
+//! It behaves like Go's resolver, whichever C library is linked: first the hosts file, then DNS
+//! with the search list of resolv.conf. Other NSS sources come last. Each lookup rereads the files
+//! and caches nothing, so an address change takes effect at once, and no state is tied to a
+//! runtime.
 //!
-//! hickory speaks to the servers. Its own search is not used, because it applies the search list before the hosts file,
-//! stops at a server that answers REFUSED, and names all of 127.0.0.0/8 `localhost`.
+//! hickory sends the queries. Its own search logic is not used, because it applies the search list
+//! before the hosts file, stops at a server that answers REFUSED, and resolves all of 127.0.0.0/8
+//! to `localhost`.
 
 pub mod config;
 mod name_server;
@@ -26,8 +28,8 @@ use tokio::sync::SetOnce;
 use self::config::Config;
 use crate::happy_eyeballs::first_of;
 
-/// Time before the next server is asked too. It allows for one retransmission, and leaves a dial most of its timeout
-/// when the first server is down.
+/// The delay before the next server is queried in parallel. It allows for one retransmission, and
+/// leaves a dial most of its timeout when the first server is down.
 const NEXT_SERVER_DELAY: Duration = Duration::from_millis(500);
 
 /// An SRV record.
@@ -37,17 +39,18 @@ pub struct Srv {
     pub priority: u16,
     /// The share of the requests among records of the same priority.
     pub weight: u16,
-    /// An IP address, or a name with its final dot, so that the search list does not apply to it.
+    /// An IP address, or a name with a trailing dot so that the search list does not apply to it.
     pub target: String,
     pub port: u16,
 }
 
-/// The addresses of a host, the preferred first; at least one. IP literals and `localhost` need no I/O.
+/// Returns at least one address of `host`, in order of preference. IP literals and `localhost` need
+/// no I/O.
 ///
 /// # Errors
-/// If no source has an address. The text names the host, as Go's does.
+/// If no source has an address. The message names the host, as in Go.
 pub fn lookup(host: &str, port: u16) -> BoxFuture<'_, io::Result<Vec<SocketAddr>>> {
-    // Boxed, or every future that dials would hold the state of a lookup.
+    // The future is boxed, or every future that dials would contain the state of a lookup.
     Box::pin(async move {
         let found = match fixed_addresses(host) {
             Some(found) => found,
@@ -57,12 +60,12 @@ pub fn lookup(host: &str, port: u16) -> BoxFuture<'_, io::Result<Vec<SocketAddr>
     })
 }
 
-/// [`lookup`] for start-up code, inside or outside a runtime. Blocks the thread.
+/// Like [`lookup`], but blocks the thread. It is for start-up code, inside or outside a runtime.
 pub fn lookup_blocking(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Some(found) = fixed_addresses(host) {
         return Ok(with_port(found, port));
     }
-    // A thread that drives a runtime cannot block on another.
+    // Use a new thread, because a thread that drives a runtime cannot block on another runtime.
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("dns".into()).spawn_scoped(scope, || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -72,7 +75,7 @@ pub fn lookup_blocking(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     })
 }
 
-/// All names of an address; at least one. They may end with a dot.
+/// Returns all names of an address, and at least one. They may have a trailing dot.
 ///
 /// # Errors
 /// If no source has a name.
@@ -80,7 +83,7 @@ pub fn reverse(ip: IpAddr) -> BoxFuture<'static, io::Result<Vec<String>>> {
     Box::pin(async move { Resolver::system().await?.names(ip).await })
 }
 
-/// The sorted records of a name such as `_etcd-server._tcp.example.com`; at least one.
+/// Returns at least one SRV record, sorted, for a name such as `_etcd-server._tcp.example.com`.
 ///
 /// # Errors
 /// If there is no record, or no server answers.
@@ -88,7 +91,8 @@ pub fn srv(name: &str) -> BoxFuture<'_, io::Result<Vec<Srv>>> {
     Box::pin(async move { Resolver::system().await?.srv(name).await })
 }
 
-/// The addresses of an IP literal or of `localhost`, which is this machine even without a hosts file (RFC 6761, 6.3).
+/// Resolves an IP literal, or `localhost`, which means loopback even without a hosts file (RFC
+/// 6761, 6.3).
 fn fixed_addresses(host: &str) -> Option<Vec<SocketAddr>> {
     if config::is_same_name(host, "localhost") {
         return Some(vec![(Ipv4Addr::LOCALHOST, 0).into(), (Ipv6Addr::LOCALHOST, 0).into()]);
@@ -101,7 +105,8 @@ fn with_port(mut addresses: Vec<SocketAddr>, port: u16) -> Vec<SocketAddr> {
     addresses
 }
 
-/// Orders the families as RFC 6724 does: IPv6 precedes IPv4 only between global addresses.
+/// Sorts by address family as RFC 6724 does: IPv6 precedes IPv4 only if both source and destination
+/// are global.
 fn sort_by_family(addresses: &mut [SocketAddr]) {
     let is_global = |address: SocketAddr| match address.ip() {
         IpAddr::V6(ip) => !ip.is_unique_local() && !ip.is_unicast_link_local(),
@@ -123,7 +128,7 @@ fn no_such_host() -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, "no such host")
 }
 
-/// `error` in the words of Go's resolver.
+/// Formats `error` as Go's resolver does.
 fn lookup_error(name: &str, server: Option<SocketAddr>, error: io::Error) -> io::Error {
     let on = server.map_or_else(String::new, |server| format!(" on {server}"));
     io::Error::new(error.kind(), format!("lookup {name}{on}: {error}"))
@@ -140,7 +145,7 @@ impl Resolver {
     }
 
     async fn addresses(&self, host: &str) -> io::Result<Vec<SocketAddr>> {
-        // Short forms of IPv4 addresses, such as `0` and `127.1`, are a notation of the C library.
+        // Only the C library parses short forms of IPv4 addresses, such as `0` and `127.1`.
         if host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
             let unknown = || lookup_error(host, None, no_such_host());
             return nss::addresses(host).await.ok_or_else(unknown);
@@ -189,12 +194,14 @@ impl Resolver {
         Ok(records)
     }
 
-    /// Whether to ask the C library after `error`. After a timeout it would wait for the same servers again.
+    /// Returns whether to fall back to the C library after `error`. A timeout has no fallback,
+    /// because the C library would wait for the same servers again.
     fn falls_back(&self, error: &io::Error) -> bool {
         self.config.has_nss_sources && error.kind() != io::ErrorKind::TimedOut
     }
 
-    /// The records of the first candidate that has any of `types`. Errors are about `name`.
+    /// Returns the records of the first candidate that has records of any of `types`. `name` is
+    /// used in error messages.
     async fn search(
         &self,
         name: &str,
@@ -213,7 +220,8 @@ impl Resolver {
                 for answer in futures_util::future::join_all(types.iter().map(ask)).await {
                     match answer {
                         Ok(records) => found.extend(records),
-                        // A timeout says most, and a name that is missing in one domain says least.
+                        // Keep the most informative error: a timeout ranks highest, and a name that
+                        // is missing in one domain lowest.
                         Err(error) if error.kind() == io::ErrorKind::TimedOut => failure = error,
                         Err(error) if failure.kind() == io::ErrorKind::NotFound => failure = error,
                         Err(_) => {}
@@ -227,12 +235,14 @@ impl Resolver {
         Err(failure)
     }
 
-    /// The usable records of the first server that answers; at least one. Errors are about `name`.
+    /// Returns the usable records from the first server that answers, and at least one. `name` is
+    /// used in error messages.
     ///
-    /// A later server's denial, NXDOMAIN or an empty answer, counts only when the first server has failed: a public
-    /// server that stands by for a slow internal one knows no internal name. But it counts at once if a later server
-    /// has records of another type for the name, which sets `standby_knows`. Otherwise each host without an IPv6
-    /// address would wait out a dead first server.
+    /// A negative answer (NXDOMAIN or no records) from a later server is accepted only once the
+    /// first server has failed, because a public standby for a slow internal server knows no
+    /// internal names. It is accepted at once if a later server has records of another type for the
+    /// name, which sets `standby_knows`. Otherwise every host without an IPv6 address would wait
+    /// for a dead first server to time out.
     async fn query(
         &self,
         name: &str,
@@ -280,8 +290,9 @@ impl Resolver {
     }
 }
 
-/// The host that a PTR or SRV record points to. `None` for the root, which stands for no host, and for a name that needs
-/// escapes: with a dot inside a label, it would pass for a name of another domain.
+/// Returns the host that a PTR or SRV record points to. Returns `None` for the root, which means no
+/// host, and for a name that needs escaping, because a dot inside a label could spoof a name in
+/// another domain.
 fn target(data: &RData) -> Option<String> {
     let name = match data {
         RData::PTR(ptr) => &ptr.0,

@@ -18,10 +18,11 @@ use hickory_resolver::proto::rr::RData;
 use hickory_resolver::{NameServerPool, PoolContext, TlsConfig};
 use tokio::net::UdpSocket;
 
-/// The records of the query's type; none if the server says that there are none.
+/// Returns the records of the query's type. The list is empty if the server reports that there are
+/// none.
 ///
 /// # Errors
-/// `NotFound` for NXDOMAIN; others if another server may do better.
+/// `NotFound` for NXDOMAIN. After any other error, another server may succeed.
 pub(super) async fn query(
     server: SocketAddr,
     query: Query,
@@ -55,8 +56,8 @@ pub(super) async fn query(
     }
 }
 
-/// Gives hickory sockets that are connected to the server. Its own sockets lose the zone of a link-local address, and
-/// wait out the timeout where no server listens.
+/// Provides hickory with sockets that are connected to the server. hickory's own sockets lose the
+/// zone of a link-local address, and wait for the timeout if no server is listening.
 #[derive(Clone)]
 struct Sockets {
     server: SocketAddr,
@@ -96,7 +97,8 @@ impl RuntimeProvider for Sockets {
     }
 }
 
-/// All datagrams count as the server's, which answers from another address if it is given as `0.0.0.0`.
+/// A connected UDP socket that reports `server` as the source of every datagram, because a server
+/// that is configured as `0.0.0.0` replies from another address.
 struct ConnectedUdp {
     socket: UdpSocket,
     server: SocketAddr,
@@ -106,7 +108,7 @@ struct ConnectedUdp {
 impl DnsUdpSocket for ConnectedUdp {
     type Time = TokioTime;
 
-    /// Unlike polling, this also wakes for an ICMP error.
+    /// Unlike `poll_recv_from`, this also wakes up on an ICMP error.
     async fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
         Ok((self.socket.recv(buffer).await?, self.server))
     }

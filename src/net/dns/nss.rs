@@ -27,12 +27,13 @@ pub(super) async fn addresses(host: &str) -> Option<Vec<SocketAddr>> {
     blocking(move || Some((host, 0).to_socket_addrs().ok()?.collect())).await
 }
 
-/// The C library tells only one name of an address.
+/// Looks up the name of an address. The C library returns only one name.
 pub(super) async fn name(ip: IpAddr) -> Option<String> {
     blocking(move || {
         let address = SockaddrStorage::from(SocketAddr::new(ip, 0));
         let mut name = [0u8; libc::NI_MAXHOST as usize];
-        // SAFETY: the address is valid for its length, the buffer for its own; no service is asked for.
+        // SAFETY: the address and the name buffer are valid for the lengths passed, and no service
+        // name is requested.
         let code = unsafe {
             libc::getnameinfo(
                 address.as_ptr(),

@@ -42,7 +42,7 @@ fn respond(query: &[u8], zone: &dyn Fn(&str) -> Answer, is_udp: bool) -> Vec<u8>
     response.to_vec().unwrap()
 }
 
-/// A server that is silent on the protocol that it does not serve.
+/// Starts a DNS server. It does not respond on a protocol that `serves` excludes.
 async fn server(serves: Serves, zone: impl Fn(&str) -> Answer + Send + 'static) -> SocketAddr {
     let (tcp, udp) = loop {
         let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -241,7 +241,7 @@ async fn the_c_library_is_asked_only_for_other_sources_and_not_after_a_timeout()
     for (server, nsswitch, is_found) in
         [(unaware, mdns, true), (unaware, plain, false), (silent, mdns, false)]
     {
-        // Only the C library sees the machine's hosts file.
+        // Only the C library sees the machine's hosts file, because the resolver gets an empty one.
         let mut config = Config::parse(String::new(), "search .\noptions timeout:1", nsswitch);
         config.servers = vec![server];
         let resolver = Resolver { config };
@@ -278,7 +278,8 @@ async fn assert_waits_for_the_first(denial: Answer) {
         denial.clone()
     })
     .await;
-    // It answers only after the public server has denied both A and AAAA.
+    // The internal server answers only after the public server has given negative answers for both
+    // A and AAAA.
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let internal = socket.local_addr().unwrap();
     tokio::spawn(async move {

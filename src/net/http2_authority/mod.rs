@@ -1,4 +1,4 @@
-//! Rewrites invalid authorities, as Go clients of etcd send them.
+//! Rewrites the invalid `:authority` values that etcd's Go clients send.
 //!
 //! A client of etcd 3.4 that dials `http://127.0.0.1:2379` sends exactly this text in `:authority`. A client of 3.5
 //! sends `#initially=[http://127.0.0.1:2379]`. etcd serves both, because its gRPC server reads no authority.
@@ -6,14 +6,16 @@
 //! an invalid value below hyper. A valid authority is left as it is, because plain HTTP pages and log lines may
 //! use it.
 //!
-//! The new value is as long as the old value, both as encoded and as decoded. Because of the encoded length, all
-//! lengths around it stay true. Because of the decoded length, hyper's dynamic table evicts the same entries as
-//! the client's table: an entry weighs as much as its decoded text (RFC 7541 section 4.1). So indexes mean the same to
-//! both sides. A later request that refers to the entry gets the new value.
+//! The new value has the same length as the old value, both encoded and decoded. Keeping the
+//! encoded length keeps all enclosing lengths valid. Keeping the decoded length makes hyper's HPACK
+//! dynamic table evict the same entries as the client's, because an entry's size depends on its
+//! decoded text (RFC 7541 section 4.1). Indexes therefore mean the same to both sides, and a later
+//! request that refers to the entry gets the new value.
 //!
-//! An empty authority has no space for another value. Its field is removed, and empty `via` fields
-//! at the end of the block take up its bytes. That is impossible if the client adds the field to
-//! its dynamic table, which Go's encoder never does: the static table has it.
+//! An empty authority has no room for another value. Its field is removed, and the block is padded
+//! to its old length with empty `via` fields. That is impossible if the client adds the field to
+//! its dynamic table, but Go's encoder never does, because the static table already has an empty
+//! `:authority`.
 
 use std::ops::Range;
 
@@ -25,22 +27,21 @@ use crate::http2_frames::END_HEADERS;
 const PADDED: u8 = 8;
 const PRIORITY: u8 = 32;
 
-/// The index of the name in the static table, where its value is empty. Clients use this index, because it comes
-/// before all entries of their own.
+/// The index of `:authority` in the static table, where its value is empty. Clients use this index,
+/// because it precedes all dynamic entries.
 const NAME_INDEX: usize = 1;
 const NAME: &[u8] = b":authority";
 const NAME_HUFFMAN: &[u8] = &[0xb8, 0x3b, 0x53, 0x39, 0xec, 0x32, 0x7d, 0x7f];
 /// An empty `via`, by its index in the static table. No service reads that field.
 const FILLER_FIELD: u8 = 0x80 | 60;
 
-/// A prefix integer goes on for no more bytes than this, as in hyper: 28 bits and the
-/// prefix.
+/// The maximum number of continuation bytes of an HPACK integer, as in hyper. They hold 28 bits.
 const INTEGER_BYTES_MAX: usize = 4;
 
-/// Gives the `:authority` in a HEADERS frame's payload another value if it is no authority.
+/// Overwrites the `:authority` in a HEADERS frame's payload if its value is invalid.
 ///
-/// Other faults are left to hyper. So are the parts of a block in CONTINUATION frames, because the
-/// authority is among the first fields.
+/// Other errors are left to hyper. CONTINUATION frames are not inspected, because the authority is
+/// among the first fields.
 pub(super) fn rewrite(flags: u8, payload: &mut [u8]) {
     let Some(Field { start, value, is_stored, block_end }) = find(flags, payload) else { return };
     let Text { huffman, range } = value;
@@ -72,17 +73,17 @@ struct Text {
     range: Range<usize>,
 }
 
-/// A field of a header block. Positions are those in the frame's payload.
+/// A field of a header block. Offsets are relative to the frame's payload.
 struct Field {
     start: usize,
-    /// The field ends with it.
+    /// The value, which is the last part of the field.
     value: Text,
     /// Whether the field enters the dynamic table.
     is_stored: bool,
     block_end: usize,
 }
 
-/// The first `:authority` that is a literal or the entry of the static table.
+/// Finds the first `:authority` field that is a literal or refers to the static table.
 fn find(flags: u8, payload: &[u8]) -> Option<Field> {
     let (mut at, mut end) = (0, payload.len());
     if flags & PADDED != 0 {
@@ -95,7 +96,7 @@ fn find(flags: u8, payload: &[u8]) -> Option<Field> {
     let mut block = Block { bytes: &payload[..end], at };
     loop {
         let start = block.at;
-        // RFC 7541 section 6: the first bit that is set tells the representation.
+        // The first set bit identifies the representation (RFC 7541 section 6).
         let name_bits = match block.bytes.get(block.at)?.leading_zeros() {
             // Indexed.
             0 => {
@@ -143,7 +144,7 @@ impl Block<'_> {
         Some(byte)
     }
 
-    /// RFC 7541 section 5.1; `bits` are the prefix's.
+    /// Reads an integer with a prefix of `bits` bits (RFC 7541 section 5.1).
     fn integer(&mut self, bits: u32) -> Option<usize> {
         let prefix_max = (1 << bits) - 1;
         let prefix = usize::from(self.byte()?) & prefix_max;
@@ -161,7 +162,7 @@ impl Block<'_> {
         None
     }
 
-    /// RFC 7541 section 5.2.
+    /// Reads a string literal (RFC 7541 section 5.2).
     fn text(&mut self) -> Option<Text> {
         let huffman = self.bytes.get(self.at)? & 0x80 != 0;
         let length = self.integer(7)?;
@@ -172,9 +173,9 @@ impl Block<'_> {
     }
 }
 
-/// The Huffman code of RFC 7541 appendix B, as far as printable text needs it: lengths in bits, and the symbols whose
-/// codes have this length. The codes are numbered in this order, across lengths too. `\` and characters that are not
-/// printable are missing. Their codes have 19 bits and more.
+/// The part of the Huffman code of RFC 7541 appendix B that printable text needs: each code length
+/// in bits, with the symbols of that length. The code is canonical, so codes are assigned in this
+/// order. `\` and unprintable characters, whose codes have 19 bits or more, are omitted.
 const CODES: [(u32, &[u8]); 10] = [
     (5, b"012aceiost"),
     (6, b" %-./3456789=A_bdfghlmnpru"),
@@ -188,13 +189,13 @@ const CODES: [(u32, &[u8]); 10] = [
     (15, b"<`{"),
 ];
 
-/// The symbol whose code `window` begins with, and the code's length.
+/// Returns the symbol whose code starts `window`, and the code's length in bits.
 fn symbol(window: u16) -> Option<(u8, usize)> {
     let (mut first, mut length) = (0, 0);
     for (bits, symbols) in CODES {
         first <<= bits - length;
         length = bits;
-        // Not below zero: a lesser prefix has a shorter code and was found before.
+        // This cannot underflow, because a smaller prefix would have matched a shorter code.
         let nth = usize::from(window >> (16 - bits)) - first;
         if let Some(&symbol) = symbols.get(nth) {
             return Some((symbol, bits as usize));
@@ -204,7 +205,8 @@ fn symbol(window: u16) -> Option<(u8, usize)> {
     None
 }
 
-/// The text that `bytes` encode. `None` if it is malformed, or has a character that [`CODES`] lacks.
+/// Decodes Huffman-coded text. Returns `None` if it is malformed, or has a character that [`CODES`]
+/// lacks.
 fn decode(bytes: &[u8]) -> Option<Vec<u8>> {
     let bits = 8 * bytes.len();
     let mut decoded = Vec::with_capacity(bits / 5);
@@ -220,14 +222,16 @@ fn decode(bytes: &[u8]) -> Option<Vec<u8>> {
         at += length;
         decoded.push(symbol);
     }
-    // A code that goes on past the end is cut off.
+    // If the last code extends past the end, the text is truncated.
     (at == bits).then_some(decoded)
 }
 
-/// Fills `value` with the Huffman code of some authority of `symbols` symbols, without padding.
+/// Fills `value` exactly, without padding, with a Huffman-coded valid authority of `symbols`
+/// characters.
 ///
-/// The codes have five bits, the shortest length, to eight bits. A text whose codes are longer on average is left as
-/// it is: encoders send it plain, and no address is like that.
+/// The filler uses codes of five bits, the shortest length, to eight bits. A value with longer
+/// codes on average is left unchanged: encoders would not Huffman-code it, and no real address is
+/// like that.
 fn encode_filler(value: &mut [u8], symbols: usize) {
     let bits = 8 * value.len();
     if bits > 8 * symbols {
@@ -236,7 +240,7 @@ fn encode_filler(value: &mut [u8], symbols: usize) {
     let (mut pending, mut pending_bits) = (0u16, 0);
     let mut bytes = value.iter_mut();
     for nth in 0..symbols {
-        // The widths are as even as whole bits allow.
+        // Spread the bits over the symbols as evenly as possible.
         let width = bits * (nth + 1) / symbols - bits * nth / symbols;
         let code = match width {
             5 => 0b0_0000,    // 0

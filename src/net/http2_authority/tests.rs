@@ -72,14 +72,15 @@ fn rewritten(flags: u8, payload: &[u8]) -> Vec<u8> {
     rewritten
 }
 
-/// The text of the `:authority` in a payload, its place, and whether it was Huffman's.
+/// Returns the decoded `:authority` of a payload, and its byte range.
 fn authority(flags: u8, payload: &[u8]) -> (Vec<u8>, Range<usize>) {
     let Text { huffman, range } = find(flags, payload).expect("an authority").value;
     let bytes = &payload[range.clone()];
     (if huffman { decode(bytes).expect("well formed") } else { bytes.to_vec() }, range)
 }
 
-/// Asserts that only the value changed, into an authority of the same length in both forms.
+/// Asserts that only the value changed, into a valid authority of the same encoded and decoded
+/// length.
 fn assert_rewritten(flags: u8, payload: &[u8]) {
     let rewritten = rewritten(flags, payload);
     let ((old, old_range), (new, range)) =
@@ -104,7 +105,7 @@ fn rfc_examples_decode() {
     }
 }
 
-/// A symbol that may stand in an authority must not be taken for malformed.
+/// Every character that is valid in an authority needs a code, or it would be treated as malformed.
 #[test]
 fn all_symbols_of_authorities_have_codes() {
     for symbol in 0..=u8::MAX {
@@ -214,7 +215,8 @@ fn the_filler_fits_any_length() {
     assert_eq!(rewritten(0, &odd), odd);
 }
 
-/// hyper reads on in its tables as the client wrote them, and reads codes as they are here.
+/// After a rewrite, hyper's dynamic table still matches the client's, and hyper decodes the Huffman
+/// codes as this module does.
 #[test]
 fn hyper_stays_in_step() {
     let printable: String = (b' '..=b'~').filter(|&b| b != b'\\').map(char::from).collect();
@@ -228,8 +230,8 @@ fn hyper_stays_in_step() {
     for (huffman, invalid) in [false, true].into_iter().flat_map(|h| INVALID.map(|i| (h, i))) {
         let mut first = block(invalid, huffman);
         first.extend([&[0x40, 0x01, b'p'][..], &text(printable, huffman)].concat());
-        // A table that has just enough space for these four entries of 32 bytes and their text. All
-        // entries are referred to afterwards: the oldest is :path.
+        // Size the table to hold exactly these four entries, each 32 bytes plus its text. The
+        // second request refers to all of them, including the oldest, `:path`.
         let texts = ":path/etcdserverpb.KV/Range:authorityteptrailers".len()
             + invalid.len()
             + printable.len();
@@ -261,7 +263,7 @@ fn hyper_stays_in_step() {
 }
 
 proptest! {
-    /// No bytes from the network bring the reader down, and only the authority changes.
+    /// Arbitrary input causes no panic, and only the authority changes.
     #[test]
     fn any_bytes_are_borne(
         flags in any::<u8>(),

@@ -1,20 +1,21 @@
-//! The connection's receive window as the client sees it, which is smaller than h2's.
+//! The connection-level receive window that the client sees, which is smaller than h2's.
 //!
-//! h2 needs a large one, because every stream that waits for memory occupies a part of it. A client
-//! that had all of it could send that much through wide stream windows, before it learns that they
-//! have narrowed. So h2's grants stop here, and reach the client in small portions.
+//! h2 needs a large connection window, because every stream that waits for memory occupies part of
+//! it. A client that was granted all of it could send that much through wide stream windows before
+//! it learns that they have narrowed. So h2's window updates are intercepted here, and passed to
+//! the client in small portions.
 
-/// The most that a client may send without hearing from the server.
+/// The maximum number of bytes that a client may send without a further window update.
 pub const CREDIT_MAX: usize = 4 << 20;
-/// The client gets more once it has spent this much.
+/// The client gets a window update once it has used this many bytes.
 const GRANT_MIN: usize = 1 << 20;
 /// The window of a new connection (RFC 9113, 6.9.2).
 const INITIAL: usize = 65_535;
 
 pub(super) struct Credit {
-    /// What the client may still send.
+    /// The bytes that the client may still send.
     left: usize,
-    /// What h2 would accept beyond that.
+    /// The further bytes that h2 would accept, but that the client has not been granted.
     withheld: usize,
 }
 
@@ -23,13 +24,15 @@ impl Credit {
         Credit { left: INITIAL, withheld: 0 }
     }
 
-    /// A DATA frame has arrived. One that exceeds the credit is left to h2's own check.
+    /// Accounts for a received DATA frame. A frame that exceeds the credit is left to h2's own
+    /// check.
     pub(super) fn spend(&mut self, bytes: usize) {
         self.withheld = self.withheld.saturating_sub(bytes.saturating_sub(self.left));
         self.left = self.left.saturating_sub(bytes);
     }
 
-    /// h2 has granted `bytes`, or will never see them because their stream was reset.
+    /// Adds `bytes` to the withheld window, because h2 has granted them, or will never receive them
+    /// as their stream was reset.
     pub(super) fn withhold(&mut self, bytes: usize) {
         self.withheld += bytes;
     }

@@ -1,15 +1,17 @@
-//! Widens the HTTP/2 stream windows of a connection while it has long requests and memory is free.
+//! Widens the HTTP/2 stream windows of a connection while it carries large requests and memory is
+//! available.
 //!
-//! A narrow window keeps a request that waits for memory with its client, but costs a round trip
-//! for each window. hyper cannot change the window of a running connection, except by its own
-//! estimate, which never shrinks. So h2 keeps its narrow window, and this layer below it announces
-//! a wide one with a SETTINGS frame of its own. It defers the DATA frames that exceed h2's window
-//! until h2 has capacity. Another SETTINGS frame takes the difference back (RFC 9113, 6.9.2).
+//! A narrow window applies backpressure to a request that waits for memory, but costs a round trip
+//! per window. hyper cannot change the window of an open connection, except by its own estimate,
+//! which never shrinks. So h2 keeps its narrow window, and this layer below h2 announces a wide one
+//! in a SETTINGS frame of its own. The layer defers DATA frames that exceed h2's window until h2
+//! has capacity. Another SETTINGS frame narrows the window again (RFC 9113, 6.9.2).
 //!
-//! A wide window applies to any number of streams, and binds until the client has read the frame
-//! that narrows it. So only the connection's window can bound what is deferred: see `credit.rs`.
-//! The client gets no more of it while too much is deferred, or until it has acknowledged the
-//! narrow window. The layer never grants more than it will hold.
+//! A wide window applies to any number of streams, and stays in force until the client has read the
+//! frame that narrows it. So only the connection window can bound the deferred data: see
+//! `credit.rs`. The client gets no connection window updates while too much is deferred, or until
+//! it has acknowledged the narrow window. The layer never grants more than it is prepared to
+//! buffer.
 //!
 //! While the windows are narrow and nothing is deferred, no byte is copied.
 
@@ -37,36 +39,37 @@ use crate::http2_frames::{
 
 /// The wide window. A request of etcd's default size limit fits.
 pub const WIDE_WINDOW: usize = 2 << 20;
-/// The time without a large request after which a connection leaves its permit to others.
+/// How long a connection keeps its permit for wide windows without a large request.
 const IDLE: Duration = Duration::from_secs(10);
-/// The least time from narrowing to widening, because a client visits all its streams for each change.
+/// The minimum time from narrowing to widening again, because a client has to update all its
+/// streams on each change.
 const NARROW_MIN: Duration = Duration::from_secs(1);
-/// With this many deferred bytes the windows narrow even if memory is free: the services do not
-/// keep up.
+/// Above this many deferred bytes the services are not keeping up, so the windows narrow even if
+/// memory is available.
 const DEFERRED_HIGH: usize = 4 * WIDE_WINDOW;
-/// With this many the connection ends. A client that obeys its windows gets no further than
-/// `DEFERRED_HIGH` and its credit. The rest is for the overhead of frames.
+/// Above this many deferred bytes the connection is closed. A client that respects its windows
+/// stays within `DEFERRED_HIGH` plus its credit. The remainder allows for per-frame overhead.
 const DEFERRED_MAX: usize = 2 * (DEFERRED_HIGH + CREDIT_MAX);
 const WINDOW_UPDATE_BYTES: usize = HEADER_BYTES + 4;
 /// Bytes that are read from the socket at once.
 const READ_BYTES: usize = 32 << 10;
 const SETTINGS_INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
 
-/// The memory behind the wide windows of a connection.
+/// The memory budget that backs a connection's wide windows.
 pub trait Memory: Unpin {
     /// Held for as long as the client may use wide windows.
     type Permit: Unpin;
 
-    /// Whether a message above the narrow window has begun since the last call. Streams of short messages do not count,
-    /// because their services read ahead.
+    /// Returns whether a message larger than the narrow window has started since the last call.
+    /// Streams of short messages do not count, because their services read ahead.
     fn take_long_request(&self) -> bool;
 
-    /// Whether requests may come before their services read them.
+    /// Returns whether there is memory to buffer requests before their services read them.
     fn is_free(&self) -> bool;
 
     fn try_permit(&self) -> Option<Self::Permit>;
 
-    /// Sets the bytes of deferred frames. Once memory is not free, they grow by at most
+    /// Sets the memory that deferred frames use. Once `is_free` returns false, it grows by at most
     /// [`CREDIT_MAX`].
     fn charge(&mut self, bytes: usize);
 }
@@ -87,7 +90,7 @@ enum Width<P> {
     },
 }
 
-/// One direction, as h2 sees it.
+/// The frame position in one direction, as h2 sees it.
 #[derive(Default)]
 struct Position {
     frames: Frames,
@@ -101,18 +104,19 @@ impl Position {
     }
 }
 
-/// What became of the next frame of the input.
+/// How the next frame of the input was handled.
 enum Routed {
     /// This many bytes go to h2.
     Pass(usize),
-    /// It was deferred, or was for this layer.
+    /// The frame was deferred, or was addressed to this layer.
     Taken,
     Incomplete,
-    /// Trailers must not overtake their DATA. And no header block may overtake them, because of HPACK.
+    /// The frame is trailers, which must not overtake their stream's deferred DATA. Later frames
+    /// wait too, because HPACK requires header blocks to stay in order.
     Blocked,
 }
 
-/// A server's connection. One task has to do both its reads and its writes.
+/// Wraps a server's connection. The same task has to do both its reads and its writes.
 pub struct ReceiveWindow<IO, M: Memory> {
     io: IO,
     memory: M,
@@ -128,7 +132,7 @@ pub struct ReceiveWindow<IO, M: Memory> {
     /// The rest of a deferred frame that h2 is reading.
     released: Bytes,
     written: Position,
-    /// The last WINDOW_UPDATE of h2.
+    /// The stream of h2's last WINDOW_UPDATE.
     updated_stream: u32,
     increment: Increment,
     /// This layer's frames that are not written yet.
@@ -136,7 +140,8 @@ pub struct ReceiveWindow<IO, M: Memory> {
 }
 
 impl<IO: AsyncRead + AsyncWrite + Unpin, M: Memory> ReceiveWindow<IO, M> {
-    /// `narrow` is h2's initial stream window. It has to hold two frames of the greatest size.
+    /// Wraps `io`. `narrow` is h2's initial stream window, which has to hold two frames of the
+    /// maximum size.
     pub fn new(io: IO, narrow: usize, memory: M) -> Self {
         ReceiveWindow {
             io,
@@ -200,7 +205,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, M: Memory> ReceiveWindow<IO, M> {
         }
     }
 
-    /// The windows have to be wide.
+    /// Narrows the windows, which must be wide.
     fn narrow(&mut self) {
         let Width::Wide { permit, .. } = std::mem::replace(&mut self.width, Width::Starting) else {
             unreachable!("only wide windows narrow")
@@ -215,7 +220,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, M: Memory> ReceiveWindow<IO, M> {
         self.unacknowledged += 1;
     }
 
-    /// Follows the bytes that h2 reads. A frame that `was_deferred` has spent its credit already.
+    /// Tracks the bytes that h2 reads. A frame that `was_deferred` has already spent its credit.
     fn note_read(&mut self, bytes: &[u8], was_deferred: bool) {
         let mut bytes = &bytes[self.protocol.detect(bytes)..];
         while self.protocol == Protocol::Http2
@@ -236,7 +241,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, M: Memory> ReceiveWindow<IO, M> {
         }
     }
 
-    /// Follows the bytes that h2 writes.
+    /// Tracks the bytes that h2 writes.
     fn note_written(&mut self, bytes: &[u8]) {
         let ReceiveWindow { written, streams, updated_stream, increment, .. } = self;
         if let Some(increment) = increment.resume(bytes) {
@@ -255,7 +260,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, M: Memory> ReceiveWindow<IO, M> {
         });
     }
 
-    /// Faulty frames pass, so that h2 answers them.
+    /// Decides what to do with the next frame of the input. Invalid frames are passed on for h2 to
+    /// reject.
     fn route(&mut self) -> Routed {
         if !self.read.is_between_frames() && !self.input.is_empty() {
             return Routed::Pass(self.read.frames.rest());
@@ -305,7 +311,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, M: Memory> ReceiveWindow<IO, M> {
                     // The next write wakes this task.
                     Routed::Blocked => return Poll::Pending,
                     Routed::Incomplete if has_read => {
-                        // The services get to read before more is deferred.
+                        // Yield, so that the services can read before more frames are deferred.
                         cx.waker().wake_by_ref();
                         return Poll::Pending;
                     }
@@ -328,8 +334,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, M: Memory> ReceiveWindow<IO, M> {
         Poll::Ready(Ok(read.filled().len()))
     }
 
-    /// Returns where the first of h2's grants for the connection begins in `bytes`, which h2 writes
-    /// next, and its increment. h2 offers each control frame whole.
+    /// Returns the offset and increment of the first connection-level WINDOW_UPDATE in `bytes`,
+    /// which h2 is about to write. h2 always passes a control frame in one piece.
     fn find_grant(&self, bytes: &[u8]) -> Option<(usize, u32)> {
         let mut frames = self.written.frames.clone();
         let mut at = 0;
@@ -343,7 +349,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, M: Memory> ReceiveWindow<IO, M> {
         None
     }
 
-    /// Writes this layer's frames, unless h2 is within one of its own.
+    /// Writes this layer's frames, unless h2 is in the middle of a frame or header block.
     fn poll_output(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.credit.withhold(std::mem::take(&mut self.streams.discarded));
         self.narrow_if_short();
@@ -375,7 +381,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, M: Memory> AsyncRead for ReceiveWindow<
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        // h2 reads until nothing is left and then flushes, so a change is announced in the same turn.
+        // h2 reads until it would block and then flushes, so a change is announced within the same
+        // poll.
         this.adjust(cx);
         if this.is_transparent() {
             let before = buf.filled().len();
@@ -418,7 +425,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, M: Memory> AsyncWrite for ReceiveWindow
             let had_deferred = this.streams.deferred_bytes > 0;
             this.note_written(&bytes[..written]);
             if had_deferred {
-                // A stream may have got capacity, or have been reset.
+                // The write may have granted a stream capacity, or reset it.
                 this.memory.charge(this.streams.deferred_bytes);
                 cx.waker().wake_by_ref();
             }

@@ -7,11 +7,11 @@ use rustc_hash::FxHashMap;
 
 use crate::http2_frames::{DATA, END_STREAM, Frame, HEADER_BYTES, HEADERS, PADDED, RST_STREAM};
 
-/// The memory of a deferred frame beside its bytes.
+/// The memory that a deferred frame uses in addition to its bytes.
 const FRAME_OVERHEAD: usize = 96;
-/// A frame with a payload up to this length is joined with a neighbour like it.
+/// Adjacent deferred frames are merged if neither payload is longer than this.
 const JOINED_MAX: usize = 512;
-/// The place of the flags in a frame's header.
+/// The offset of the flags in a frame header.
 const FLAGS: usize = 4;
 /// Bounds the table while h2 ignores new streams, after its GOAWAY.
 const STREAMS_MAX: usize = 1 << 16;
@@ -32,7 +32,8 @@ pub(super) struct Streams {
     ready: BTreeSet<u32>,
     /// The memory of all deferred frames.
     pub(super) deferred_bytes: usize,
-    /// Bytes of the connection's window that h2 will not give back, because it never got their frames.
+    /// The payload bytes of discarded frames. h2 never received them, so it will not return them to
+    /// the connection window.
     pub(super) discarded: usize,
 }
 
@@ -41,7 +42,7 @@ impl Streams {
         Streams { initial_window, ..Streams::default() }
     }
 
-    /// h2 gets a frame.
+    /// Records a frame that is passed to h2.
     pub(super) fn delivered(&mut self, frame: Frame, length: usize) {
         match frame.kind {
             HEADERS if frame.stream > self.last => {
@@ -67,7 +68,7 @@ impl Streams {
         }
     }
 
-    /// h2 has sent WINDOW_UPDATE.
+    /// Records a WINDOW_UPDATE that h2 has sent.
     pub(super) fn grow_window(&mut self, id: u32, increment: u32) {
         if let Some(stream) = self.open.get_mut(&id) {
             stream.window += increment as usize;
@@ -85,8 +86,9 @@ impl Streams {
         self.open.get(&id).is_some_and(|stream| length > stream.window)
     }
 
-    /// Keeps a whole frame. It is copied, or a short one would keep a whole read buffer. Short frames
-    /// are joined, or their overhead would be a multiple of what the client was granted.
+    /// Queues a complete frame. The frame is copied, because a short frame would otherwise pin an
+    /// entire read buffer. Short frames are merged, because their overhead could otherwise be many
+    /// times the client's window.
     pub(super) fn defer(&mut self, id: u32, frame: &[u8]) {
         let stream = self.open.get_mut(&id).expect("only frames of open streams are deferred");
         let (header, payload) = frame.split_at(HEADER_BYTES);
@@ -111,8 +113,8 @@ impl Streams {
         }
     }
 
-    /// A deferred frame that fits now. None has to be split: once its service has read all, h2 keeps more than half of
-    /// a window open.
+    /// Returns a deferred frame that now fits its stream's window. No frame needs splitting,
+    /// because h2 keeps more than half of a window open once the service has read everything.
     pub(super) fn pop_ready(&mut self) -> Option<Bytes> {
         loop {
             if let Some(Stream { window, deferred, .. }) = self.open.get_mut(self.ready.first()?)

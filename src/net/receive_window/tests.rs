@@ -1,4 +1,4 @@
-//! The layer between h2's client and h2's server, which both enforce flow control.
+//! Tests the layer between an h2 client and an h2 server, which both enforce flow control.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -54,7 +54,7 @@ impl Memory for Arc<Budget> {
     }
 }
 
-/// The paused clock moves only when no task can go on.
+/// Waits until all tasks are idle, which is when the paused clock advances.
 async fn settle() {
     sleep(Duration::from_millis(1)).await;
 }
@@ -77,7 +77,7 @@ fn content(length: usize) -> Bytes {
 }
 
 impl Pair {
-    /// Each read and write has at most `piece` bytes.
+    /// Connects a client and a server. Each read and write transfers at most `piece` bytes.
     async fn new(piece: usize) -> Self {
         let ((near, far), budget) = (tokio::io::duplex(piece), budget());
         let far = ReceiveWindow::new(far, NARROW, budget.clone());
@@ -211,13 +211,13 @@ async fn a_client_that_ignores_the_window_is_cut_off() {
     assert_eq!(error.kind(), io::ErrorKind::QuotaExceeded);
 }
 
-/// A client like Node.js: it turns all that its windows allow into frames before it reads again.
+/// A client that behaves like Node.js: it sends all that its windows allow before it reads again.
 struct Greedy {
     io: tokio::io::DuplexStream,
     initial_window: i64,
     connection_window: i64,
-    /// For each stream: the bytes that it has sent less those that updates have granted, and the
-    /// bytes that it has left to send.
+    /// For each stream: the bytes sent minus the bytes granted by window updates, and the bytes
+    /// left to send.
     streams: Vec<(i64, usize)>,
     frame_bytes: usize,
 }
@@ -231,7 +231,7 @@ impl Greedy {
         self.streams.push((0, length));
     }
 
-    /// Returns how many bytes the windows have allowed.
+    /// Sends all that the windows allow, and returns the number of bytes.
     async fn send(&mut self) -> usize {
         let mut frames = Vec::new();
         let before = self.connection_window;
@@ -327,7 +327,7 @@ async fn a_client_that_uses_all_its_windows_at_once_stays_connected() {
                     body.flow_control().release_capacity(data.len()).unwrap();
                     received += data.len();
                 }
-                // Dropping them would reset the stream.
+                // Dropping these handles would reset the stream.
                 std::mem::forget((body, respond));
             }
         });

@@ -1,7 +1,8 @@
-//! Reads the parts of a certificate that matter for trust.
+//! Parses the parts of a certificate that verification needs.
 //!
-//! `chain` decides about trust. This module only reads. It accepts properties of ordinary certificates that
-//! rustls refuses: version 1, and critical extensions other than the five that rustls knows.
+//! This module only parses, and `chain` decides what is trusted. The parser accepts features of
+//! ordinary certificates that rustls rejects: version 1, and critical extensions other than the
+//! five that rustls knows.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -19,33 +20,34 @@ use super::der::{
 };
 use super::names::{Constraints, Names};
 
-/// The least bits of an RSA key. Go takes 1024 as well, which can be broken.
+/// The minimum size of an RSA key. Go also accepts 1024 bits, which can be broken.
 const RSA_BITS_MIN: usize = 2048;
-/// Characters of a name that are shown: a stranger can send as many as a handshake holds.
+/// The maximum number of characters of a name to display. An untrusted peer can send a name as long
+/// as a handshake allows.
 const NAME_SHOWN_MAX: usize = 200;
-/// rsaEncryption.
+/// The OID of `rsaEncryption`.
 const RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 1];
-/// Signatures with SHA-1, and with MD5.
+/// The OIDs of signature algorithms that use SHA-1 or MD5.
 const BROKEN: [&[u8]; 3] = [
     &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 5],
     &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 4],
     &[0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 1],
 ];
 
-/// The part of a certificate that cannot be read.
+/// A parse error, which names the malformed part of the certificate.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[error("x509: malformed certificate: {0}")]
 pub(super) struct Malformed(&'static str);
 
-/// A certificate in parts, which share its memory.
+/// A parsed certificate. Its fields are slices of `der`.
 #[derive(Clone, Debug)]
 pub(super) struct Certificate {
     pub(super) der: Bytes,
-    /// 1 to 3.
+    /// The X.509 version, from 1 to 3.
     pub(super) version: u8,
     pub(super) issuer: Bytes,
     pub(super) subject: Bytes,
-    /// The seconds of Unix time in which it is valid.
+    /// The validity period, in Unix seconds.
     pub(super) valid_s: RangeInclusive<i64>,
     pub(super) key: Key,
     signed: Bytes,
@@ -55,17 +57,17 @@ pub(super) struct Certificate {
     pub(super) basic: Option<BasicConstraints>,
     /// Whether the key may sign certificates. True if the certificate does not limit the usage of its key.
     pub(super) may_sign: bool,
-    /// The extended key usages. `None`: all usages are allowed.
+    /// The extended key usages, or `None` if all usages are allowed.
     pub(super) usages: Option<Usages>,
     pub(super) names: Option<Names>,
     pub(super) constraints: Option<Constraints>,
-    /// Whether the certificate demands that policies are checked.
+    /// Whether the certificate requires an explicit policy.
     pub(super) demands_policies: bool,
-    /// The number of a critical extension that this module does not understand.
+    /// The OID of a critical extension that this module does not understand.
     pub(super) not_understood: Option<String>,
 }
 
-/// When a certificate expires, and whose it is.
+/// The subject and expiry time of a certificate.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Expiry {
     pub subject: String,
@@ -86,7 +88,7 @@ impl Expiry {
 /// A public key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Key {
-    /// The key with its algorithm, as DER.
+    /// The DER-encoded `SubjectPublicKeyInfo`.
     pub(super) whole: Bytes,
     pub(super) algorithm: Bytes,
     pub(super) bits: Bytes,
@@ -95,11 +97,11 @@ pub(super) struct Key {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct BasicConstraints {
     pub(super) is_ca: bool,
-    /// The most CAs between this CA and the last certificate of a chain.
+    /// The path length constraint: the maximum number of CAs between this CA and the leaf.
     pub(super) below_max: Option<u64>,
 }
 
-/// Extended key usages, as far as they matter here.
+/// The extended key usages that matter for TLS.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) struct Usages {
     pub(super) any: bool,
@@ -107,7 +109,7 @@ pub(super) struct Usages {
     pub(super) server: bool,
 }
 
-/// Why a signature does not count.
+/// Why a signature is rejected.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 pub(super) enum BadSignature {
     #[error("x509: cannot verify signature: insecure algorithm ({0})")]
@@ -185,8 +187,8 @@ impl Certificate {
             not_understood: None,
             der: all.clone(),
         };
-        // Go reads no extensions of older versions. rustls would read them, so a certificate with them is
-        // refused.
+        // Go ignores extensions before version 3, but rustls would read them, so an older
+        // certificate with extensions is rejected.
         if version == 3
             && let Some(extensions) = rest.take(numbered_parts(3))
         {
@@ -222,7 +224,7 @@ impl Certificate {
         if list.is_empty() { Ok(()) } else { Err(malformed) }
     }
 
-    /// Reads an extension; returns whether it is understood.
+    /// Parses an extension, and returns whether it is understood.
     fn read_extension(&mut self, oid: &[u8], value: &[u8]) -> Result<bool, Malformed> {
         let &[0x55, 0x1d, oid] = oid else { return Ok(false) };
         match oid {
@@ -252,14 +254,15 @@ impl Certificate {
                 self.demands_policies = Der(parts).take(numbered(0)).is_some();
             }
             37 => self.usages = usages(value).ok_or(Malformed("extended key usage"))?,
-            // The places of revocation lists, policies and their mappings do not matter here.
+            // CRL distribution points, certificate policies, policy mappings and `inhibitAnyPolicy`
+            // do not matter here.
             31..=33 | 54 => {}
             _ => return Ok(false),
         }
         Ok(true)
     }
 
-    /// Whether the owner of `key` has signed this certificate.
+    /// Verifies that this certificate was signed with `key`.
     pub(super) fn check_signature(
         &self,
         key: &Key,
@@ -279,13 +282,13 @@ impl Certificate {
         signed.map_err(|_| BadSignature::Wrong)
     }
 
-    /// Refuses a signature with SHA-1 or MD5, whoever has made it.
+    /// Rejects a signature that uses SHA-1 or MD5, whoever the signer is.
     pub(super) fn check_algorithm(&self) -> Result<(), BadSignature> {
         let oid = Der(&self.algorithm).take(OID).unwrap_or_default();
         if BROKEN.contains(&oid) { Err(BadSignature::Insecure(number(oid))) } else { Ok(()) }
     }
 
-    /// The whole certificate, in the type of rustls.
+    /// Returns the certificate as rustls's DER type.
     pub(super) fn as_der(&self) -> CertificateDer<'_> {
         CertificateDer::from(&*self.der)
     }
@@ -332,7 +335,7 @@ fn basic(value: &[u8]) -> Option<BasicConstraints> {
     rest.is_empty().then_some(BasicConstraints { is_ca, below_max })
 }
 
-/// The usages in the list. `Some(None)` if the list is empty.
+/// Parses the extended key usages. Returns `Some(None)` if the list is empty.
 fn usages(value: &[u8]) -> Option<Option<Usages>> {
     let mut list = Der(Der(value).take(SEQUENCE)?);
     let mut usages = None;
@@ -348,7 +351,7 @@ fn usages(value: &[u8]) -> Option<Option<Usages>> {
     Some(usages)
 }
 
-/// An object identifier in its usual form.
+/// Formats an OID in dotted notation.
 fn number(oid: &[u8]) -> String {
     Oid::new(oid.into()).to_id_string()
 }

@@ -1,30 +1,30 @@
-//! Decides whether a trusted CA vouches for a certificate, by the rules of Go's `crypto/x509`.
+//! Builds and verifies certificate chains by the rules of Go's `crypto/x509`.
 //!
-//! A chain leads from a certificate over CAs that were sent along to a trusted CA. Each CA has
-//! signed the certificate before it, may sign, and is valid at the moment. This holds for the trusted CA as
-//! well. A certificate that is trusted itself needs no chain. It vouches for other certificates only if it is a
-//! CA.
+//! A chain leads from a leaf through the intermediates that the peer sent to a trusted CA. Each CA,
+//! including the trusted one, must have signed the certificate before it, be allowed to sign, and
+//! be currently valid. A certificate that is itself in the trust store needs no chain, but can
+//! verify other certificates only if it is a CA.
 //!
-//! Two things differ from Go. RSA keys have at least 2048 bits. A chain in which a CA demands explicit policies
-//! is refused, because policies are not compared.
+//! Two things differ from Go. RSA keys must have at least 2048 bits. A chain in which a CA requires
+//! explicit policies is rejected, because policies are not checked.
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use x509_parser::time::ASN1Time;
 
 use super::certificate::{BadSignature, BasicConstraints, Certificate, Expiry, Malformed, WeakKey};
 
-/// The most CAs that are looked at for a certificate. A useful chain is shorter, and a stranger cannot cause
-/// much work.
+/// The maximum number of candidate issuers that are tried for a leaf. Real chains need fewer, and
+/// the limit bounds the work that an untrusted peer can cause.
 const LOOKS_MAX: usize = 100;
 
-/// The side of a connection that a certificate speaks for.
+/// Whether a certificate authenticates a client or a server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Purpose {
     Client,
     Server,
 }
 
-/// Why a certificate is not trusted. The texts begin as Go's texts do.
+/// Why a certificate is not trusted. Each message starts like Go's.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 pub(super) enum VerifyError {
     #[error("there is no certificate")]
@@ -53,7 +53,7 @@ pub(super) enum VerifyError {
     Host { host: String, names: Vec<String> },
 }
 
-/// The alerts that Go sends to the other side.
+/// The TLS alerts that Go sends to the peer.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) enum Alert {
     #[default]
@@ -63,7 +63,7 @@ pub(super) enum Alert {
 }
 
 impl VerifyError {
-    /// The alert for a client. A server always gets the alert for a bad certificate.
+    /// Returns the alert to send to a client. A server is always sent `BadCertificate`.
     pub(super) fn alert(&self) -> Alert {
         match self {
             VerifyError::Ended(_) | VerifyError::NotBegun(_) => Alert::Expired,
@@ -73,7 +73,7 @@ impl VerifyError {
     }
 }
 
-/// Why a CA that has the right name does not vouch for a certificate.
+/// Why a CA with a matching name is rejected as a certificate's issuer.
 #[derive(thiserror::Error, Debug)]
 enum IssuerError {
     #[error("it is not a CA (CA:TRUE is missing)")]
@@ -89,8 +89,8 @@ enum IssuerError {
 }
 
 impl IssuerError {
-    /// The alert that Go sends if no chain is found because of this. Go sees some of these errors only after it has
-    /// accepted `ca` as the issuer.
+    /// Returns the alert that Go sends if this error prevents a chain. Go detects some of these
+    /// errors only after it has accepted `ca` as the issuer.
     fn alert(&self, ca: &Certificate) -> Alert {
         match self {
             IssuerError::Invalid(why) => why.alert(),
@@ -110,7 +110,7 @@ fn or_nobody(names: &[String]) -> String {
 }
 
 impl Certificate {
-    /// Whether the certificate can be used at this moment.
+    /// Checks that the certificate is valid at `now_s` and has no unknown critical extension.
     pub(super) fn check_now(&self, now_s: i64) -> Result<(), VerifyError> {
         if let Some(extension) = &self.not_understood {
             return Err(VerifyError::Extension(extension.clone()));
@@ -124,8 +124,8 @@ impl Certificate {
         Ok(())
     }
 
-    /// Whether the certificate may vouch for other certificates at all. Certificates of versions 1 and 2 cannot say
-    /// so, and count as CAs if they are trusted.
+    /// Returns whether the certificate may issue other certificates. Versions 1 and 2 have no basic
+    /// constraints, and count as CAs if they are trusted.
     pub(super) fn is_ca(&self) -> bool {
         match self.basic {
             Some(basic) => basic.is_ca && self.may_sign,
@@ -133,7 +133,7 @@ impl Certificate {
         }
     }
 
-    /// Whether the certificate may speak for a host.
+    /// Checks that the certificate is valid for `host`.
     pub(super) fn check_host(&self, host: &str) -> Result<(), VerifyError> {
         let names = self.names.as_ref();
         if names.is_some_and(|names| names.cover(host)) {
@@ -144,7 +144,8 @@ impl Certificate {
         Err(VerifyError::Host { host: host.to_owned(), names: dns.chain(ips).collect() })
     }
 
-    /// Whether both certificates have the same owner, key and names. Their signatures may differ.
+    /// Returns whether both certificates have the same subject, key and alternative names. Their
+    /// signatures may differ.
     fn is_like(&self, other: &Certificate) -> bool {
         self.subject == other.subject && self.key == other.key && self.names == other.names
     }
@@ -160,18 +161,18 @@ impl Certificate {
     }
 }
 
-/// The circumstances in which a certificate is checked.
+/// The parameters of a verification.
 #[derive(Clone, Copy)]
 pub(super) struct VerifyOptions<'a> {
     pub(super) role: Purpose,
-    /// Unix time.
+    /// The current time, in Unix seconds.
     pub(super) now_s: i64,
     pub(super) algorithms: &'a WebPkiSupportedAlgorithms,
 }
 
 impl VerifyOptions<'_> {
-    /// Whether `leaf` is trusted: it is one of `pinned`, or a chain leads over `between` to one of `ca_certs`. The
-    /// other side has sent `between` along with `leaf`. Returns the CA of that chain that expires first.
+    /// Verifies that `leaf` is one of `pinned`, or chains to one of `ca_certs` through `between`,
+    /// the intermediates that the peer sent. Returns the CA of that chain that expires first.
     pub(super) fn ask(
         self,
         leaf: &Certificate,
@@ -195,7 +196,7 @@ impl VerifyOptions<'_> {
         Err(search.refusal.unwrap_or(VerifyError::Unknown { issuer, hint, alert }))
     }
 
-    /// Whether all certificates of a chain may be used in this role.
+    /// Checks that the extended key usage of every certificate in a chain allows this role.
     pub(super) fn check_usage(self, chain: &[&Certificate]) -> Result<(), VerifyError> {
         let whom = match self.role {
             Purpose::Client => "clients",
@@ -207,7 +208,8 @@ impl VerifyOptions<'_> {
         }
     }
 
-    /// The checks of a whole chain. Its last certificate is the trusted CA.
+    /// Checks key usage, policy constraints and name constraints over a complete chain, which ends
+    /// with the trusted CA.
     fn check_whole(self, chain: &[&Certificate]) -> Result<(), VerifyError> {
         self.check_usage(chain)?;
         for (at, ca) in chain.iter().enumerate() {
@@ -229,14 +231,15 @@ struct ChainBuilder<'a> {
     between: &'a [Certificate],
     ca_certs: &'a [Certificate],
     looks: usize,
-    /// Why the first CA of the right name does not vouch for its certificate.
+    /// Why the first CA with a matching name was rejected as an issuer.
     hint: Option<(String, Alert)>,
-    /// Why the first whole chain was refused.
+    /// Why the first complete chain was rejected.
     refusal: Option<VerifyError>,
 }
 
 impl<'a> ChainBuilder<'a> {
-    /// Extends `chain` from its end. Returns whether this leads to a trusted CA, and else leaves it as it was.
+    /// Tries to extend `chain` to a trusted CA, and returns whether it succeeded. On failure,
+    /// `chain` is unchanged.
     fn climb(&mut self, chain: &mut Vec<&'a Certificate>) -> bool {
         let Some(child) = chain.last().copied() else { return false };
         let trusted = self.ca_certs.iter().map(|parent| (parent, true));
@@ -280,7 +283,7 @@ impl<'a> ChainBuilder<'a> {
         false
     }
 
-    /// Whether `parent` vouches for the end of `chain`.
+    /// Checks that `parent` is a valid issuer of the last certificate in `chain`.
     fn check_issuer(
         &self,
         parent: &Certificate,
@@ -294,7 +297,7 @@ impl<'a> ChainBuilder<'a> {
                     return Err(IssuerError::TooDeep(max));
                 }
             }
-            // Version 1 has no way to say it.
+            // Certificates before version 3 have no basic constraints to mark them as CAs.
             None if is_trusted && parent.version < 3 => {}
             _ => return Err(IssuerError::NotCa),
         }

@@ -7,7 +7,8 @@ use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 
 use super::TlsError;
 
-/// The suites of TLS 1.3. They are always there. Their names may stand among the chosen suites, without effect.
+/// The TLS 1.3 suites, which are always enabled. Listing them among the configured suites has no
+/// effect.
 const ALWAYS: [&str; 3] =
     ["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"];
 
@@ -55,12 +56,12 @@ const REFUSED: [&str; 14] = [
 const REFUSED_SHA256: [&str; 2] =
     ["TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA256", "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256"];
 
-/// The names that can be chosen.
+/// Returns the names of the suites that can be configured.
 pub fn names() -> impl Iterator<Item = &'static str> {
     SUITES.iter().map(|(name, _)| *name)
 }
 
-/// The cryptography that may be used.
+/// The allowed cipher suites and protocol versions.
 #[derive(Clone)]
 pub struct Policy {
     pub(super) provider: Arc<CryptoProvider>,
@@ -79,7 +80,7 @@ impl Policy {
     /// empty list allows all of [`names`].
     ///
     /// # Errors
-    /// An unknown suite, or only weak ones.
+    /// If a suite is unknown, or all suites are weak.
     pub fn new(
         min_version: &str,
         max_version: &str,
@@ -112,7 +113,7 @@ fn provider(names: &[String]) -> Result<CryptoProvider, TlsError> {
         return Err(TlsError::WeakSuite { name: names[0].clone() });
     }
     if !weak.is_empty() {
-        // The listeners for clients and for peers have the same list.
+        // Warn only once, because the client and peer listeners have the same list.
         static WARNED: Once = Once::new();
         WARNED.call_once(|| tracing::warn!(suites = weak.join(","), "ignoring weak cipher suites"));
     }

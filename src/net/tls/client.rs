@@ -1,4 +1,4 @@
-//! The dialling end.
+//! The client side of TLS.
 
 use std::cell::Cell;
 use std::io;
@@ -20,20 +20,21 @@ use super::own::OwnCertificate;
 use super::reload::{self, Observer, ReloadReport, Reloader};
 use super::verify::{AllowedNames, ServerVerifier};
 
-/// Settings of the dialling end.
+/// The settings of a TLS client.
 pub struct ClientSettings {
-    /// The certificate for servers that ask for a certificate.
+    /// The client certificate for mTLS.
     pub identity: Option<Pair>,
     pub trust: Trust,
     pub allowed: AllowedNames,
     pub policy: Policy,
-    /// The names of the protocols that may be used over TLS, the preferred protocol first.
+    /// The ALPN protocol names, in order of preference.
     pub protocols: &'static [&'static str],
     pub observer: Arc<dyn Observer>,
 }
 
 impl ClientSettings {
-    /// The configuration for a library that dials by itself. The files are read once.
+    /// Builds a rustls configuration for a library that opens its own connections. The files are
+    /// read once and not reloaded.
     pub fn into_config(self) -> Result<ClientConfig, TlsError> {
         let built = reload::Files::build(&Files::open(self)?);
         built.map(Arc::unwrap_or_clone).map_err(TlsError::Library)
@@ -43,14 +44,15 @@ impl ClientSettings {
 /// The servers that are trusted.
 #[derive(Clone, Debug)]
 pub enum Trust {
-    /// Servers whose certificate is signed by a CA of this file. With an empty path the CAs are
-    /// the system's, and are read at the first handshake.
+    /// Servers whose certificate is signed by a CA in this file. If the path is empty, the system's
+    /// CAs are used, and are loaded at the first handshake.
     CaCerts(Source),
-    /// Every server that has the key of its certificate. Neither chain nor name is looked at.
+    /// Any server that has the private key of its certificate. Neither the chain nor the name is
+    /// verified.
     Everybody,
 }
 
-/// The dialling end; a handle that is cheap to clone.
+/// A TLS client. It is a handle that is cheap to clone.
 #[derive(Clone)]
 pub struct Client(Arc<Reloader<Arc<ClientConfig>>>);
 
@@ -58,7 +60,7 @@ pub struct Client(Arc<Reloader<Arc<ClientConfig>>>);
 struct Files {
     settings: ClientSettings,
     identity: Option<WatchedFiles<Identity>>,
-    /// `None`: the CAs of the system, or no CA is needed.
+    /// `None` if the system's CAs are used, or no CA is needed.
     ca_certs: Option<CaCerts>,
     has_fault: Cell<bool>,
 }
@@ -133,14 +135,14 @@ impl reload::Files for Files {
         };
         config.alpn_protocols =
             settings.protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
-        // A resumed session's certificate would be looked at no more.
+        // A resumed session would skip the verification of the server's certificate.
         config.resumption = Resumption::disabled();
         Ok(Arc::new(config))
     }
 }
 
 impl Client {
-    /// Reads the files; the system's CAs are read at the first handshake.
+    /// Loads the files. The system's CAs are loaded at the first handshake.
     pub fn new(settings: ClientSettings) -> Result<Client, TlsError> {
         let files = Files::open(settings)?;
         let reads_system =
@@ -152,10 +154,11 @@ impl Client {
         Ok(Client(Arc::new(Reloader::new(files, state))))
     }
 
-    /// Does the handshake with the server that is to be `name`. The caller bounds its time.
+    /// Performs the handshake with a server whose certificate must be valid for `name`. The caller
+    /// has to apply a timeout.
     ///
     /// # Errors
-    /// The cause of the failure; [`reason`](super::reason) has its text.
+    /// If the handshake fails. [`reason`](super::reason) formats the error.
     pub async fn connect<IO>(
         &self,
         name: ServerName<'static>,

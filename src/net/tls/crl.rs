@@ -1,7 +1,8 @@
-//! Revoked certificates, by their serial numbers.
+//! Certificate revocation lists (CRLs), matched by serial number.
 //!
-//! As in etcd, the issuer of a list is not checked: the operator vouches for the file. A serial number on the list is
-//! refused whichever CA issued the certificate, and at any place in the presented chain.
+//! As in etcd, a CRL's issuer is not verified, because the operator is trusted to supply the file.
+//! A listed serial number is rejected whichever CA issued the certificate, and at any position in
+//! the presented chain.
 
 use rustc_hash::FxHashSet;
 use rustls::pki_types::pem::PemObject;
@@ -14,19 +15,19 @@ use x509_parser::revocation_list::CertificateRevocationList;
 #[derive(Default, Debug)]
 pub struct RevocationLists {
     lists: Vec<List>,
-    /// Why the list cannot be read. Then every certificate is refused.
+    /// Why the CRL file cannot be read. If set, every certificate is rejected.
     unreadable: Option<String>,
 }
 
-/// The list of an issuer.
+/// The CRL of one issuer.
 #[derive(Debug)]
 struct List {
-    /// The issuer's name, as DER has it.
+    /// The issuer's DER-encoded name.
     issuer: Box<[u8]>,
     serials: FxHashSet<Box<[u8]>>,
 }
 
-/// Why a certificate is refused on the word of a revocation list.
+/// Why the revocation check rejects a certificate.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 pub enum CrlError {
     #[error("transport: certificate serial {0} revoked")]
@@ -38,7 +39,7 @@ pub enum CrlError {
 }
 
 impl RevocationLists {
-    /// Reads lists in PEM, or a single list in DER.
+    /// Parses one or more CRLs in PEM, or a single CRL in DER.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
         let mut revoked = RevocationLists::default();
         if !is_pem(bytes) {
@@ -56,7 +57,7 @@ impl RevocationLists {
         Ok(revoked)
     }
 
-    /// A list that refuses every certificate.
+    /// Returns a stand-in for an unreadable file, which rejects every certificate.
     pub fn unreadable(why: String) -> Self {
         RevocationLists { unreadable: Some(why), ..RevocationLists::default() }
     }
@@ -77,7 +78,7 @@ impl RevocationLists {
     /// Checks every certificate of a presented chain.
     ///
     /// # Errors
-    /// The first revoked certificate, or a list that cannot be read.
+    /// If a certificate is revoked, or the CRL file cannot be read.
     pub fn check<'a>(
         &self,
         chain: impl IntoIterator<Item = &'a CertificateDer<'a>>,
@@ -101,8 +102,9 @@ impl RevocationLists {
         Ok(())
     }
 
-    /// Whether the issuer of a certificate has revoked it. This is for the trusted certificates, which are there
-    /// whoever connects. So a serial number counts only on the list of the certificate's own issuer.
+    /// Returns whether a certificate's own issuer has revoked it. This check is for the trust
+    /// store, which affects every client, so a serial number on another issuer's CRL does not
+    /// count.
     pub fn holds(&self, certificate: &CertificateDer<'_>) -> bool {
         let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return false };
         let serial = plain(parsed.raw_serial());
@@ -112,13 +114,13 @@ impl RevocationLists {
     }
 }
 
-/// A number without the zeros that DER, or a sloppy encoder, begins it with.
+/// Strips the leading zeros that DER, or a sloppy encoder, adds to a number.
 fn plain(serial: &[u8]) -> &[u8] {
     let zeros = serial.iter().take_while(|byte| **byte == 0).count();
     &serial[zeros..]
 }
 
-/// The number as Go prints it with `%x`.
+/// Formats a serial number as Go's `%x` does.
 fn hex(serial: &[u8]) -> String {
     let all: String = serial.iter().map(|byte| format!("{byte:02x}")).collect();
     match all.trim_start_matches('0') {

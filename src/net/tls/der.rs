@@ -1,4 +1,4 @@
-//! Reads DER strictly: a certificate's content is accepted as it stands, or not at all.
+//! A strict DER parser, which rejects non-canonical encodings instead of repairing them.
 
 pub(super) const BOOLEAN: u8 = 0x01;
 pub(super) const INTEGER: u8 = 0x02;
@@ -7,12 +7,12 @@ pub(super) const OCTET_STRING: u8 = 0x04;
 pub(super) const OID: u8 = 0x06;
 pub(super) const SEQUENCE: u8 = 0x30;
 
-/// The tag of a part that has a number instead of a type.
+/// Returns the context-specific tag `[number]` of a primitive element.
 pub(super) const fn numbered(number: u8) -> u8 {
     0x80 | number
 }
 
-/// The same tag for a part that has parts itself.
+/// Returns the context-specific tag `[number]` of a constructed element.
 pub(super) const fn numbered_parts(number: u8) -> u8 {
     0xa0 | number
 }
@@ -35,10 +35,11 @@ impl<'a> Der<'a> {
         self.0.is_empty()
     }
 
-    /// Takes the next element. `None`, and nothing is taken, if the next element is missing or malformed.
+    /// Consumes the next element. Returns `None`, and consumes nothing, if it is missing or
+    /// malformed.
     pub(super) fn any(&mut self) -> Option<Element<'a>> {
         let (&tag, rest) = self.0.split_first()?;
-        // Tags of several bytes are in no certificate.
+        // Certificates do not use multi-byte tags.
         if tag & 0x1f == 0x1f {
             return None;
         }
@@ -62,7 +63,7 @@ impl<'a> Der<'a> {
         Some(Element { tag, content, whole })
     }
 
-    /// Takes the next element if it has this tag.
+    /// Consumes the next element if it has this tag.
     pub(super) fn element(&mut self, tag: u8) -> Option<Element<'a>> {
         let mut ahead = *self;
         let found = ahead.any().filter(|element| element.tag == tag)?;
@@ -70,13 +71,14 @@ impl<'a> Der<'a> {
         Some(found)
     }
 
-    /// The content of the next element if it has this tag. If the element may be absent, the caller checks afterwards
-    /// that nothing is left, because a malformed element is not taken.
+    /// Consumes the next element if it has this tag, and returns its content. A malformed element
+    /// looks like an absent one, so after an optional element the caller has to check that no bytes
+    /// are left.
     pub(super) fn take(&mut self, tag: u8) -> Option<&'a [u8]> {
         self.element(tag).map(|element| element.content)
     }
 
-    /// The bits of the next element, which are whole bytes.
+    /// Consumes a BIT STRING that has no unused bits, and returns its bytes.
     pub(super) fn bytes_of_bits(&mut self) -> Option<&'a [u8]> {
         self.take(BIT_STRING)?.strip_prefix(&[0])
     }

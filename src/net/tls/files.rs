@@ -1,4 +1,5 @@
-//! Certificates, keys, CAs and revocation lists as files. Changes of the files are noticed.
+//! Loads certificates, keys, CAs and revocation lists from files, and detects when the files
+//! change.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -20,18 +21,18 @@ use super::cipher_suites::Policy;
 use super::crl::RevocationLists;
 use super::der::{Der, SEQUENCE};
 
-/// More than any bundle of CAs or revocation list of sense; a wrong path, say to a device,
-/// must not fill the memory.
+/// The file size limit. It exceeds any reasonable CA bundle or CRL, and keeps a wrong path, such as
+/// a device, from filling the memory.
 const FILE_MAX: u64 = 64 << 20;
-/// A file that was written so recently can be written again without its times telling: their
-/// resolution is coarser than a clock's.
+/// A file that changed less than this long ago can change again without a new timestamp, because
+/// file timestamps are coarser than the clock.
 const SETTLED_AFTER: Duration = Duration::from_secs(2);
 
-/// A file, and the flag by which errors name it.
+/// A file, and the flag that identifies it in error messages.
 #[derive(Clone, Debug)]
 pub struct Source {
     pub flag: &'static str,
-    /// Empty: not given.
+    /// Empty if the flag is not set.
     pub path: PathBuf,
 }
 
@@ -40,7 +41,7 @@ impl Source {
         !self.path.as_os_str().is_empty()
     }
 
-    /// The CAs of the file. Without a file, the CAs of the system.
+    /// Loads the CAs from the file, or the system's CAs if no file is set.
     pub(super) fn ca_certs(&self) -> Result<CaCerts, TlsError> {
         if !self.is_given() {
             return Ok(CaCerts::Fixed(Arc::new(Roots::system())));
@@ -48,7 +49,8 @@ impl Source {
         self.open(Roots::parse, None).map(CaCerts::Of)
     }
 
-    /// The revocation lists of the file. As in etcd, all clients are refused while the file cannot be read.
+    /// Loads the revocation lists from the file. As in etcd, all clients are refused while the file
+    /// cannot be read.
     pub(super) fn revoked(&self) -> Result<WatchedFiles<RevocationLists>, TlsError> {
         self.open(RevocationLists::parse, Some(RevocationLists::unreadable))
     }
@@ -64,7 +66,7 @@ impl Source {
     }
 }
 
-/// The files of a certificate and its key, and the flag by which errors name them.
+/// The files of a certificate and its key, and the flag that identifies them in error messages.
 #[derive(Clone, Debug)]
 pub struct Pair {
     pub flag: &'static str,
@@ -73,15 +75,15 @@ pub struct Pair {
 }
 
 impl Pair {
-    /// The common name of the certificate. `None` if it has none, or cannot be read.
+    /// Returns the certificate's common name, or `None` if it has none or cannot be read.
     pub fn common_name(&self) -> Option<String> {
         super::common_name(&CertificateDer::from_pem_file(&self.certificate).ok()?)
     }
 
-    /// Whether the files can be used.
+    /// Checks that the files can be loaded.
     ///
     /// # Errors
-    /// Names the file and the error in it.
+    /// If they cannot. The error names the file and the cause.
     pub fn check(&self, policy: &Policy) -> Result<(), TlsError> {
         self.open(policy).map(|_| ())
     }
@@ -111,7 +113,7 @@ impl CaCerts {
         }
     }
 
-    /// `None` for the CAs of the system.
+    /// Returns the CAs if they come from a file, or `None` for the system's CAs.
     pub(super) fn of_file(&self) -> Option<&Roots> {
         match self {
             CaCerts::Fixed(_) => None,
@@ -127,7 +129,7 @@ impl CaCerts {
     }
 }
 
-/// A certificate with the chain that vouches for it, and its key.
+/// A certificate chain and its private key.
 pub(super) struct Identity {
     pub(super) certified: Arc<CertifiedKey>,
     /// The end of the certificate's validity, in seconds of Unix time.
@@ -151,7 +153,8 @@ impl Identity {
         leaf.key.check_strength().map_err(|error| error.to_string())?;
         let key = provider.key_provider.load_private_key(key);
         let key = key.map_err(|error| format!("the private key cannot be used: {error}"))?;
-        // rustls's own comparison does not read all certificates that are accepted here.
+        // Compare the keys here, because rustls's own check cannot parse every certificate that is
+        // accepted here.
         if key.public_key().is_some_and(|public| *public != *leaf.key.whole) {
             return Err("private key does not match the certificate".to_owned());
         }
@@ -160,7 +163,7 @@ impl Identity {
     }
 }
 
-/// All certificates of a PEM file, at least one.
+/// Returns all certificates of a PEM file. Fails if there are none.
 fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(bytes).collect();
     let all = all.map_err(|error| format!("not PEM: {error}"))?;
@@ -170,8 +173,8 @@ fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     Ok(all)
 }
 
-/// The trusted certificates. Each of them is accepted itself. Whether it also vouches for other certificates depends
-/// on its content and on the time, so `chain` checks this for each connection.
+/// The trust store. Each certificate in it is accepted directly. Whether one can also act as a CA
+/// depends on its content and the current time, so `chain` checks that for each connection.
 pub(super) struct Roots {
     pub(super) all: Vec<Certificate>,
 }
@@ -191,14 +194,15 @@ impl Roots {
                 read.map_err(|error| format!("certificate {} of the file: {error}", nth + 1))?,
             );
         }
-        // Of a CA that was renewed, chains then use the certificate that lasts longer.
+        // Sort by latest expiry, so that chains use the longer-lived certificate of a renewed CA.
         all.sort_by_key(|certificate| std::cmp::Reverse(*certificate.valid_s.end()));
         let roots = Roots { all };
         roots.tell_who_vouches_for_nobody();
         Ok(roots)
     }
 
-    /// The certificates that the system trusts. Unreadable certificates are left out, as in other programs.
+    /// Loads the system's trust store. Certificates that cannot be parsed are skipped, as in other
+    /// programs.
     pub(super) fn system() -> Self {
         let found = rustls_native_certs::load_native_certs();
         for error in &found.errors {
@@ -207,8 +211,8 @@ impl Roots {
         Roots { all: found.certs.iter().filter_map(|der| Certificate::parse(der).ok()).collect() }
     }
 
-    /// Logs trusted certificates that vouch for no others. This tells an operator about a forgotten old CA, or
-    /// a certificate that is no CA.
+    /// Logs trusted certificates that cannot verify others, to alert the operator to a forgotten
+    /// old CA or a certificate that is not a CA.
     fn tell_who_vouches_for_nobody(&self) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         for certificate in &self.all {
@@ -224,7 +228,7 @@ impl Roots {
         }
     }
 
-    /// The names of the certificates, in the form in which clients get them.
+    /// Returns the subject names, in the form that is sent to clients in a certificate request.
     pub(super) fn subjects(&self) -> Vec<DistinguishedName> {
         let name = |certificate: &Certificate| {
             let name = Der(&certificate.subject).take(SEQUENCE).unwrap_or_default();
@@ -233,7 +237,7 @@ impl Roots {
         self.all.iter().map(name).collect()
     }
 
-    /// All certificates that `revoked` does not list.
+    /// Returns the trust store without the certificates that `revoked` lists.
     pub(super) fn without(self: &Arc<Self>, revoked: &RevocationLists) -> Arc<Self> {
         let is_good = |certificate: &&Certificate| !revoked.holds(&certificate.as_der());
         if self.all.iter().all(|certificate| is_good(&certificate)) {
@@ -243,7 +247,7 @@ impl Roots {
     }
 }
 
-/// Properties of a file that show a possible change without reading the file.
+/// The metadata that reveals a possible change of a file without reading it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct FileStamp {
     device: u64,
@@ -254,7 +258,8 @@ struct FileStamp {
 }
 
 impl FileStamp {
-    /// The stamp of the file behind all links, because secrets are often replaced by changing a link.
+    /// Returns the stamp of the file at `path`. Follows symlinks, because secrets are often
+    /// replaced by changing a link.
     fn of(path: &Path) -> io::Result<Self> {
         let found = std::fs::metadata(path)?;
         Ok(FileStamp {
@@ -281,18 +286,18 @@ pub(super) enum FileChange {
     Bad(String),
 }
 
-/// Makes a value of the files' bytes, which are a slice for each file.
+/// Parses the contents of the files, one element per file, into a value.
 type Parse<T> = Box<dyn Fn(&[Vec<u8>]) -> Result<T, String> + Send + Sync>;
 
-/// Something read from files, and read again when they change.
+/// A value that is parsed from files, and reloaded when they change.
 pub(super) struct WatchedFiles<T> {
     paths: Vec<PathBuf>,
     parse: Parse<T>,
-    /// Makes the value that is used while a file cannot be opened. `None`: the old value stays.
+    /// Builds the value to use while a file cannot be read. If `None`, the old value is kept.
     unreadable: Option<fn(String) -> T>,
     stamps: Vec<FileStamp>,
     settled: bool,
-    /// The digest of the bytes that the value is made of.
+    /// The digest of the contents that `value` was parsed from.
     digest: Option<[u8; 32]>,
     value: Arc<T>,
     told: Option<String>,
@@ -312,7 +317,7 @@ impl fmt::Display for FileError {
 }
 
 impl<T> WatchedFiles<T> {
-    /// Reads `paths`, which has at least one path. An error of `parse` names the first path.
+    /// Reads and parses `paths`, which must not be empty. A parse error names the first path.
     pub(super) fn open(
         paths: Vec<PathBuf>,
         parse: impl Fn(&[Vec<u8>]) -> Result<T, String> + Send + Sync + 'static,
@@ -337,7 +342,7 @@ impl<T> WatchedFiles<T> {
         &self.value
     }
 
-    /// Looks whether the files changed, and reads them if so.
+    /// Checks whether the files have changed, and reloads them if so.
     pub(super) fn look(&mut self) -> FileChange {
         let stamps: io::Result<Vec<FileStamp>> =
             self.paths.iter().map(|path| FileStamp::of(path)).collect();
@@ -348,14 +353,14 @@ impl<T> WatchedFiles<T> {
         let read = match Contents::of(&self.paths) {
             Ok(read) => read,
             Err(error) => {
-                // The next check reads the files.
+                // Force the next check to read the files.
                 self.stamps.clear();
                 return self.unreadable(error.to_string());
             }
         };
         (self.stamps, self.settled) = (read.stamps, read.settled);
         if self.digest == Some(read.digest) {
-            // Who heard of a bad file hears that the old one is back.
+            // If an error was reported, report that the old content is back.
             return if self.told.take().is_some() { FileChange::Changed } else { FileChange::Same };
         }
         match (self.parse)(&read.bytes) {
@@ -407,7 +412,7 @@ impl Contents {
         for path in paths {
             let failed =
                 |error: io::Error| FileError { path: path.clone(), why: error.to_string() };
-            // The stamp comes first: a change after it is found at the next look.
+            // Take the stamp before reading, so that the next check detects any later change.
             let stamp = FileStamp::of(path).map_err(failed)?;
             let bytes = read_bounded(path).map_err(failed)?;
             read.settled &= stamp.is_settled(now);

@@ -1,7 +1,8 @@
-//! The reasons for which a handshake fails: as text for the log, and as an alert for the other side.
+//! Handshake errors, as messages for the log and as alerts for the peer.
 //!
-//! rustls has a fixed set of reasons, each with its alert. No reason carries a text together with the alert that
-//! Go sends. So a verifier leaves its text beside rustls's error, for the handshake that has called it.
+//! rustls has a fixed set of errors, each with its own alert, and none combines a custom message
+//! with the alert that Go sends. So a verifier stores its own error in a task-local, where the
+//! calling handshake picks it up.
 
 use std::cell::Cell;
 use std::io;
@@ -12,7 +13,7 @@ use rustls::{AlertDescription, CertificateError, InvalidMessage};
 use super::chain::{Alert, Purpose, VerifyError};
 use super::crl::CrlError;
 
-/// A certificate that has no allowed name. The text is etcd's.
+/// The error for a certificate that has none of the allowed names. The message matches etcd's.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[error("client certificate authentication failed")]
 pub struct NotAllowed;
@@ -29,12 +30,12 @@ pub(super) enum Refusal {
 }
 
 tokio::task_local! {
-    /// The refusal of the handshake at hand.
+    /// Why the current handshake's verifier refused the certificate.
     static REFUSAL: Cell<Option<Refusal>>;
 }
 
 impl Refusal {
-    /// The certificate, if a trusted CA vouches for it.
+    /// Returns the refused certificate, if its chain was valid.
     pub(super) fn leaf(&self) -> Option<&CertificateDer<'static>> {
         match self {
             Refusal::Distrusted(_) => None,
@@ -42,8 +43,8 @@ impl Refusal {
         }
     }
 
-    /// Keeps the refusal for [`readable_error`]. Returns the error that makes rustls send the alert
-    /// that Go sends to the other side in this role.
+    /// Stores the refusal for [`readable_error`]. Returns the error that makes rustls send the same
+    /// alert as Go would to a peer in `role`.
     pub(super) fn leave(self, role: Purpose) -> rustls::Error {
         let alert = match (&self, role) {
             (Refusal::Distrusted(why), Purpose::Client) => why.alert(),
@@ -60,7 +61,8 @@ impl Refusal {
     }
 }
 
-/// Runs a handshake. If that fails because its verifier refused a certificate, the error is the refusal.
+/// Runs a handshake. If the verifier refuses a certificate, returns that refusal instead of
+/// rustls's error.
 pub async fn readable_error<T>(handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let handshake = async {
         let error = match handshake.await {
@@ -75,12 +77,12 @@ pub async fn readable_error<T>(handshake: impl Future<Output = io::Result<T>>) -
     REFUSAL.scope(Cell::new(None), handshake).await
 }
 
-/// The refusal that an error of [`readable_error`] is.
+/// Extracts the refusal from an error of [`readable_error`], if it holds one.
 pub(super) fn refusal(error: &io::Error) -> Option<&Refusal> {
     error.get_ref().and_then(|inner| inner.downcast_ref())
 }
 
-/// The text for an error of a TLS stream. Where etcd's users look for Go's text, it is Go's text.
+/// Formats an error of a TLS stream. Messages that etcd's users search for match Go's.
 pub fn reason(error: &io::Error) -> String {
     use rustls::Error;
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
@@ -105,7 +107,7 @@ pub fn reason(error: &io::Error) -> String {
     }
 }
 
-/// rustls's name for an error, such as `NoCipherSuitesInCommon`, as a phrase.
+/// Converts the name of a rustls error, such as `NoCipherSuitesInCommon`, to lower-case words.
 fn in_words(why: &dyn std::fmt::Debug) -> String {
     let mut words = String::new();
     for character in format!("{why:?}").chars() {
@@ -118,7 +120,7 @@ fn in_words(why: &dyn std::fmt::Debug) -> String {
     words
 }
 
-/// An alert as Go names it.
+/// Returns Go's name for an alert.
 fn alert_text(alert: AlertDescription) -> String {
     use AlertDescription as Alert;
     let text = match alert {

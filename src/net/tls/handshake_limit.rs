@@ -1,9 +1,9 @@
-//! Limits the handshakes that a listener has under way.
+//! Limits a listener's concurrent TLS handshakes.
 //!
-//! A handshake costs memory and CPU time before the listener knows who connects. Each handshake has
-//! [`HANDSHAKE_TIMEOUT`]. If there are more than [`HANDSHAKES_MAX`] at once, the oldest gives way to the newest. A
-//! client that holds a connection open and sends nothing is always among the oldest. An honest client is done in a few
-//! round trips.
+//! A handshake costs memory and CPU time before the client is authenticated. Each handshake times
+//! out after [`HANDSHAKE_TIMEOUT`]. Beyond [`HANDSHAKES_MAX`] concurrent handshakes, a new one
+//! evicts the oldest. A client that connects and sends nothing is always among the oldest, while an
+//! honest client finishes in a few round trips.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,9 +12,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// Time for a whole handshake.
+/// The timeout for a complete handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Handshakes under way on one listener.
+/// The maximum number of concurrent handshakes per listener.
 pub const HANDSHAKES_MAX: usize = 256;
 
 /// The handshakes of one listener.
@@ -25,7 +25,7 @@ struct Queue {
     max: usize,
     time: Duration,
     next: u64,
-    /// The handshakes under way, oldest first.
+    /// The handshakes in progress, oldest first.
     waiting: VecDeque<(u64, oneshot::Sender<()>)>,
 }
 
@@ -36,13 +36,13 @@ impl Default for Handshakes {
 }
 
 impl Handshakes {
-    /// Lets `max`, at least 1, go on at once, each for `time`.
+    /// Allows `max` concurrent handshakes, or at least 1, each with the timeout `time`.
     pub fn new(max: usize, time: Duration) -> Self {
         let queue = Queue { max: max.max(1), time, next: 0, waiting: VecDeque::new() };
         Handshakes(Arc::new(Mutex::new(queue)))
     }
 
-    /// Begins a handshake. If there are too many, the oldest handshake ends.
+    /// Returns a permit for a new handshake. At the limit, the oldest handshake is evicted.
     pub fn begin(&self) -> HandshakePermit {
         let (sender, over) = oneshot::channel();
         let mut queue = self.0.lock();
@@ -57,13 +57,13 @@ impl Handshakes {
         HandshakePermit { handshakes: self.clone(), id, time, over }
     }
 
-    /// Handshakes under way.
+    /// Returns the number of handshakes in progress.
     pub fn under_way(&self) -> usize {
         self.0.lock().waiting.len()
     }
 }
 
-/// A handshake's place, until it is dropped.
+/// A handshake's slot, which is released on drop.
 pub struct HandshakePermit {
     handshakes: Handshakes,
     id: u64,
@@ -71,7 +71,7 @@ pub struct HandshakePermit {
     over: oneshot::Receiver<()>,
 }
 
-/// Why a handshake was not let finish.
+/// Why a handshake was aborted.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AbortReason {
     #[error("TLS handshake takes longer than {0:?}")]
@@ -81,10 +81,10 @@ pub enum AbortReason {
 }
 
 impl HandshakePermit {
-    /// Runs `handshake` within its time and place.
+    /// Runs `handshake` until it finishes, times out or is evicted.
     ///
     /// # Errors
-    /// If it was not let finish.
+    /// If the handshake was aborted.
     pub async fn run<T>(mut self, handshake: impl Future<Output = T>) -> Result<T, AbortReason> {
         tokio::select! {
             biased;
@@ -98,7 +98,7 @@ impl HandshakePermit {
 impl Drop for HandshakePermit {
     fn drop(&mut self) {
         let mut queue = self.handshakes.0.lock();
-        // The handshakes are in order of their numbers.
+        // The queue is sorted by ID.
         if let Ok(at) = queue.waiting.binary_search_by_key(&self.id, |(id, _)| *id) {
             queue.waiting.remove(at);
         }

@@ -1,14 +1,15 @@
-//! TLS as Go's programs do it: certificates, the rules for trusting them, and the handshake, for the accepting end and
-//! for the dialling end.
+//! TLS for servers and clients that behaves like Go's: certificates, verification rules and the
+//! handshake.
 //!
-//! [`Server`] and [`Client`] are made from the paths of their files. The files are read at once, so a start with a bad
-//! file fails and names the file. Later, a handshake checks the files again if the last check is a second or more ago.
-//! This happens off the threads that serve (see `reload`). So certificate, key, CAs and revocation list are
-//! replaced without a restart. etcd does this for certificate, key and list. Open connections continue.
+//! [`Server`] and [`Client`] are created from file paths. The files are loaded at once, so a bad
+//! file fails start-up with an error that names it. Later, a handshake checks the files for changes
+//! if the last check is at least a second old. The check runs off the serving threads (see
+//! `reload`). So the certificate, key, CAs and revocation list can be replaced without a restart,
+//! which etcd supports for all but the CAs. Open connections are not affected.
 //!
-//! `verify` decides inside the handshake whether a certificate is accepted, so that the other side learns the reason. A
-//! resumed session skips that part of the handshake; its certificates are verified again afterwards, by the current
-//! files. Each change of a file also begins a new store of sessions.
+//! `verify` checks a certificate during the handshake, so that the peer learns why it was rejected.
+//! A resumed session skips that step, so its certificates are verified again afterwards against the
+//! current files. Any change to a file also resets the session cache.
 
 mod certificate;
 mod chain;
@@ -79,16 +80,16 @@ pub enum TlsError {
     Library(String),
 }
 
-/// The list as Go prints a list of strings with `%q`.
+/// Formats a list of strings as Go's `%q` does.
 fn quoted(list: &[String]) -> String {
     let items: Vec<String> = list.iter().map(|item| format!("{item:?}")).collect();
     format!("[{}]", items.join(" "))
 }
 
-/// Reads a certificate and checks names and signature, as a handshake does.
+/// Parses a certificate and checks its names and signature, as a handshake does.
 ///
 /// # Errors
-/// The first fault of the certificate.
+/// The first problem that is found in the certificate.
 pub fn read_certificate(der: &[u8]) -> Result<(), String> {
     let certificate = certificate::Certificate::parse(der).map_err(|error| error.to_string())?;
     let algorithms =

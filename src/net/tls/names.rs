@@ -1,4 +1,4 @@
-//! The names in a certificate, and the names that a CA may vouch for, by Go's rules.
+//! Subject alternative names and name constraints, by Go's rules.
 
 use std::net::IpAddr;
 
@@ -29,7 +29,7 @@ impl Names {
                 DNS => names.dns.push(text(name.content)?),
                 URI => names.uris.push(text(name.content)?),
                 IP => names.ips.push(address(name.content)?),
-                // Names of directories and the like speak for no host.
+                // Other kinds, such as directory names, do not identify a host.
                 _ => {}
             }
         }
@@ -41,8 +41,8 @@ impl Names {
         *self == Names::default()
     }
 
-    /// Whether the certificate may speak for a host. A text that is no host name, such as a name with a wildcard, has
-    /// to be among the names literally.
+    /// Returns whether the certificate is valid for `host`. A string that is not a valid host name,
+    /// such as a wildcard, has to match a name literally.
     pub(super) fn cover(&self, host: &str) -> bool {
         let unbracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         if let Ok(ip) = unbracketed.unwrap_or(host).parse::<IpAddr>() {
@@ -79,16 +79,16 @@ fn is_host(name: &str, pattern: bool) -> bool {
     })
 }
 
-/// The names that the certificates below a CA may have.
+/// A CA's name constraints, which limit the names of the certificates below it.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Constraints {
     permitted: Subtrees,
     excluded: Subtrees,
-    /// Whether all constraints are of a kind that can be compared.
+    /// Whether all constraints are of a supported kind.
     pub(super) is_understood: bool,
 }
 
-/// Names together with all below them.
+/// The permitted or excluded subtrees. Each entry covers a name and all names below it.
 #[derive(Clone, Default, Debug)]
 struct Subtrees {
     dns: Vec<String>,
@@ -113,10 +113,10 @@ impl Constraints {
         Some(constraints)
     }
 
-    /// Whether a certificate may have `names`.
+    /// Checks `names` against the constraints.
     ///
     /// # Errors
-    /// Names the first forbidden name, and the reason.
+    /// If a name is forbidden. The message gives the first such name and the reason.
     pub(super) fn check(&self, names: &Names) -> Result<(), String> {
         let Constraints { permitted, excluded, .. } = self;
         for ip in &names.ips {
@@ -160,7 +160,8 @@ impl Subtrees {
     fn parse(list: &[u8], understood: &mut bool) -> Option<Self> {
         let (mut list, mut trees) = (Der(list), Subtrees::default());
         while !list.is_empty() {
-            // The standard allows distances behind the name, but they are not used.
+            // The standard allows `minimum` and `maximum` fields after the name, but they are
+            // unused.
             let base = Der(list.take(SEQUENCE)?).any()?;
             let domain = |content| text(content).filter(|name| is_tree(name));
             match base.tag {
@@ -178,8 +179,8 @@ impl Subtrees {
     }
 }
 
-/// Whether a name is outside the excluded trees and, if there are permitted trees of its kind, within a permitted
-/// tree.
+/// Checks that a name is in no excluded subtree and, if there are permitted subtrees of its kind,
+/// in one of them.
 fn judge<T>(
     kind: &str,
     name: &str,
@@ -204,7 +205,7 @@ fn is_below(name: &str, tree: &str) -> bool {
         && (above == 0 || tree.is_empty() || tree[0] == b'.' || name[above - 1] == b'.')
 }
 
-/// Whether a name with a wildcard also stands for `tree`.
+/// Returns whether `name` is a wildcard that matches `tree`.
 fn wildcard_meets(name: &str, tree: &str) -> bool {
     match (name.strip_prefix("*."), tree.split_once('.')) {
         (Some(above), Some((_, parent))) => above.eq_ignore_ascii_case(parent),
@@ -220,13 +221,14 @@ fn is_in(ip: IpAddr, network: IpAddr, mask: IpAddr) -> bool {
     }
 }
 
-/// Whether the labels of a name can be compared. An empty name stands for all names.
+/// Returns whether a name is well-formed enough to be matched against constraints. An empty name
+/// stands for all names.
 fn is_domain(name: &str) -> bool {
     name.is_empty()
         || name.bytes().all(|byte| byte.is_ascii_graphic()) && !name.split('.').any(str::is_empty)
 }
 
-/// Whether a name can stand for all names below it. Such a name may begin with a dot.
+/// Returns whether a name is a valid subtree, which may start with a dot.
 fn is_tree(name: &str) -> bool {
     match name.strip_prefix('.') {
         Some(rest) => !rest.is_empty() && is_domain(rest),
@@ -234,7 +236,7 @@ fn is_tree(name: &str) -> bool {
     }
 }
 
-/// The parts of a value that is a single sequence.
+/// Returns the content of a value that consists of exactly one SEQUENCE.
 fn whole(value: &[u8]) -> Option<Der<'_>> {
     let mut value = Der(value);
     value.take(SEQUENCE).filter(|_| value.is_empty()).map(Der)

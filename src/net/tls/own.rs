@@ -8,7 +8,7 @@ use super::chain::{Purpose, VerifyError, VerifyOptions};
 use super::files::{Identity, Roots};
 use super::verify::seconds;
 
-/// A certificate that was loaded, with the CAs that were loaded beside it.
+/// A loaded certificate, with the CAs that were loaded along with it.
 pub struct OwnCertificate<'a> {
     pub(super) identity: &'a Identity,
     /// `None` without a CA file.
@@ -49,10 +49,11 @@ impl OwnCertificate<'_> {
 
     /// Verifies the certificate for each of `hosts`. Returns the CA of its chain that expires first.
     ///
-    /// Unless the other end `shares_ca_file`, a CA that the file lacks is no fault.
+    /// An issuer that is missing from the CA file is an error only if `shares_ca_file`, that is, if
+    /// the peer verifies with the same file.
     ///
     /// # Errors
-    /// The first fault.
+    /// The first problem that is found.
     pub fn verify(&self, hosts: &[String], shares_ca_file: bool) -> Result<Option<Expiry>, Fault> {
         let chain = self.identity.certified.cert.iter().map(|der| Certificate::parse(der));
         let chain = chain.collect::<Result<Vec<_>, _>>().map_err(VerifyError::from)?;
@@ -61,7 +62,8 @@ impl OwnCertificate<'_> {
         let options = VerifyOptions { role: self.role, now_s, algorithms: self.algorithms };
         leaf.check_now(now_s)?;
         hosts.iter().try_for_each(|host| leaf.check_host(host))?;
-        // Nobody verifies the signature of a trusted certificate, which has signed itself.
+        // Skip a self-signed certificate: it is trusted directly, so no peer verifies its
+        // signature.
         if leaf.issuer != leaf.subject {
             let insecure = |error| Fault { kind: "signature", reason: format!("{error}") };
             leaf.check_algorithm().map_err(insecure)?;

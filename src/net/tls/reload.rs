@@ -1,12 +1,13 @@
-//! Checks files again when a client connects, and rebuilds the state that is made of them.
+//! Checks the TLS files for changes when a client connects, and rebuilds the state that is derived
+//! from them.
 //!
-//! A check is a `stat` of each file, and a read of the changed files. It is due a second after the last check. The
-//! first connection after that starts it on a thread for blocking work, and connections that come meanwhile wait for
-//! the same check.
+//! A check calls `stat` on each file and reads those that changed. It is due one second after the
+//! last check. The first connection after that starts it on a blocking thread, and concurrent
+//! connections wait for the same check.
 //!
-//! So no connection is accepted by files that changed more than a second before, an idle member does nothing, and a
-//! storm of connections costs a single check a second. A disk that hangs delays a handshake only for a limited time:
-//! then the old state serves.
+//! So no connection is accepted with files that are more than a second out of date, an idle member
+//! does no work, and a connection storm costs one check per second. A hung disk delays a handshake
+//! only for a limited time, after which the old state is used.
 
 use std::io;
 use std::sync::Arc;
@@ -25,43 +26,46 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a connection waits for a check.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// The files, and the state that is made of them.
+/// A set of files, and the state that is built from them.
 pub(super) trait Files: Send + 'static {
     type State: Send + Sync + 'static;
 
-    /// Reads the files that have changed; returns whether there was any.
+    /// Reloads the files that have changed, and returns whether any had.
     fn look(&mut self) -> bool;
 
-    /// Makes the state from the files as they were read last.
+    /// Builds the state from the most recently loaded contents.
     fn build(&self) -> Result<Self::State, String>;
 }
 
-/// Gets a call for each reload, to log and count it.
+/// Is notified of each reload, for logs and metrics.
 pub trait Observer: Send + Sync + 'static {
-    /// A kind of file was read again, or cannot be used, and why. The old content then stays in use, except that a
-    /// server that cannot open its revocation lists refuses every client. Each failure is followed by a success once
-    /// the file can be used, also if it is the old file.
+    /// Called when the kind of file named by `file` was reloaded or failed to load. After a failure
+    /// the old content stays in use, except that a server that cannot open its revocation lists
+    /// refuses every client. Every failure is followed by a success once the file is usable again,
+    /// even if its content is the old one.
     fn reloaded(&self, file: &'static str, result: Result<(), String>);
 
-    /// A certificate is shown to other programs from now on, in the role of a `server` or a `client`. `not_after_s` is
-    /// its end in seconds of Unix time. An expired certificate is shown, too: the other side decides about it.
+    /// Called when a certificate starts being presented, in the role `server` or `client`.
+    /// `not_after_s` is its expiry in Unix seconds. An expired certificate is presented too, and
+    /// the peer decides whether to accept it.
     fn shows(&self, role: &'static str, not_after_s: i64);
 
-    /// May verify a certificate that was loaded, or whose CAs were. Returns whether it has a fault. It is then offered
-    /// again at each check of the files, because time alone can mend its dates.
+    /// Called when a certificate or its CAs were loaded, so that the observer can verify it.
+    /// Returns whether the certificate has a problem. If so, the call is repeated at each check of
+    /// the files, because a certificate can become valid as time passes.
     fn examine(&self, _own: &OwnCertificate<'_>) -> bool {
         false
     }
 }
 
-/// Reloads are not reported.
+/// An observer that ignores all reloads.
 impl Observer for () {
     fn reloaded(&self, _: &'static str, _: Result<(), String>) {}
 
     fn shows(&self, _: &'static str, _: i64) {}
 }
 
-/// The result of a look so far.
+/// Collects the results of one check, and reports them to the observer.
 pub(super) struct ReloadReport<'a> {
     observer: &'a dyn Observer,
     pub(super) changed: bool,
@@ -85,20 +89,20 @@ impl<'a> ReloadReport<'a> {
     }
 }
 
-/// The state that the files were last good for.
+/// Holds the last state that was successfully built from the files.
 pub(super) struct Reloader<S: Send + Sync + 'static>(Arc<Inner<S>>);
 
 struct Inner<S: Send + Sync + 'static> {
     state: ArcSwapOption<S>,
     files: Mutex<Box<dyn Files<State = S>>>,
-    /// The end of the last check, as the time since `born`.
+    /// When the last check finished, relative to `born`.
     looked: watch::Sender<Duration>,
     looking: AtomicBool,
     born: Instant,
 }
 
 impl<S: Send + Sync + 'static> Reloader<S> {
-    /// Begins with `state`. Without a state, the first connection has it made.
+    /// Starts with `state`. If that is `None`, the first connection triggers the build.
     pub(super) fn new(files: impl Files<State = S>, state: Option<S>) -> Self {
         Reloader(Arc::new(Inner {
             state: ArcSwapOption::new(state.map(Arc::new)),
@@ -109,10 +113,10 @@ impl<S: Send + Sync + 'static> Reloader<S> {
         }))
     }
 
-    /// The state, made of files that were checked within the last second.
+    /// Returns the state, first checking the files if the last check is more than a second old.
     ///
     /// # Errors
-    /// If the files could never be used.
+    /// If no state has ever been built from the files.
     pub(super) async fn now(&self) -> io::Result<Arc<S>> {
         let inner = &self.0;
         let now = inner.born.elapsed();
@@ -149,7 +153,8 @@ impl<S: Send + Sync + 'static> Inner<S> {
             }
         }
         drop(files);
-        // `looking` is cleared first: a connection that finds no check under way starts one.
+        // Clear `looking` before notifying, so that a connection that misses the notification
+        // starts a new check.
         self.looking.store(false, Ordering::Release);
         self.looked.send_replace(self.born.elapsed());
     }

@@ -1,4 +1,4 @@
-//! Certificates that a server makes for itself.
+//! Generates self-signed certificates for a server.
 
 use std::collections::BTreeSet;
 use std::fs::OpenOptions;
@@ -14,7 +14,7 @@ use rcgen::{
 use rustls::crypto::aws_lc_rs;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// The last second that a certificate's dates can say, in Unix time: the end of the year 9999.
+/// The latest time that a certificate can express, in Unix seconds: the end of the year 9999.
 const LAST_DATE_S: u64 = 253_402_300_799;
 
 /// Why a server cannot make a certificate for itself.
@@ -40,12 +40,14 @@ pub struct GeneratedFiles {
     pub key: PathBuf,
 }
 
-/// The certificate in `dir`. If there is none, makes a certificate for `hosts` that is valid for `years`.
+/// Returns the certificate in `dir`. If there is none, generates one for `hosts` that is valid for
+/// `years`.
 ///
-/// An existing certificate is used as it is, even if it has expired, because clients may have been told to trust it.
+/// An existing certificate is reused even if it has expired, because clients may be configured to
+/// trust it.
 ///
 /// # Errors
-/// If the certificate cannot be made or kept.
+/// If the certificate cannot be generated or saved.
 pub fn certificate<'a>(
     dir: &Path,
     hosts: impl Iterator<Item = &'a str>,
@@ -64,7 +66,7 @@ pub fn certificate<'a>(
     };
     let (certificate, key) = make(hosts, years, SystemTime::now())?;
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(keep(dir))?;
-    // The certificate last: a crash before it leaves nothing that looks whole.
+    // Write the certificate last, so that a crash leaves no pair that looks complete.
     write(&made.key, 0o600, &key).map_err(keep(&made.key))?;
     write(&made.certificate, 0o644, &certificate).map_err(keep(&made.certificate))?;
     std::fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(keep(dir))?;
@@ -72,7 +74,7 @@ pub fn certificate<'a>(
     Ok(made)
 }
 
-/// A self-signed certificate and its key, both PEM.
+/// Generates a self-signed certificate and its key, both in PEM.
 fn make<'a>(
     hosts: impl Iterator<Item = &'a str>,
     years: u64,
@@ -105,7 +107,7 @@ fn make<'a>(
     Ok((params.self_signed(&key)?.pem(), key.serialize_pem()))
 }
 
-/// Writes a file whole or not at all, and to the disk.
+/// Writes a file atomically, and fsyncs its content.
 fn write(path: &Path, mode: u32, text: &str) -> io::Result<()> {
     let partial = path.with_extension("pem.tmp");
     let mut file =

@@ -1,4 +1,4 @@
-//! The accepting end.
+//! The server side of TLS.
 
 use std::cell::Cell;
 use std::io;
@@ -21,29 +21,29 @@ use super::own::OwnCertificate;
 use super::reload::{self, Observer, ReloadReport, Reloader};
 use super::verify::{AllowedNames, ClientVerifier, Expiries, with_expiries};
 
-/// Settings of the accepting end.
+/// The settings of a TLS server.
 pub struct ServerSettings {
     pub identity: Pair,
-    /// The CAs that vouch for clients. `None`: clients are asked for no certificate.
+    /// The CAs that verify client certificates. If `None`, no client certificate is requested.
     pub ca_certs: Option<Source>,
     pub allowed: AllowedNames,
     pub revoked: Option<Source>,
     pub policy: Policy,
-    /// The names of the protocols that may be used over TLS, the preferred protocol first.
+    /// The ALPN protocol names, in order of preference.
     pub protocols: &'static [&'static str],
-    /// Sessions that are remembered so that clients can resume them; 0: clients cannot.
+    /// The size of the session cache. 0 disables session resumption.
     pub sessions_max: usize,
     pub observer: Arc<dyn Observer>,
 }
 
-/// The accepting end; a handle that is cheap to clone.
+/// A TLS server. It is a handle that is cheap to clone.
 #[derive(Clone)]
 pub struct Server(Arc<Reloader<State>>);
 
-/// The files as rustls takes them.
+/// The rustls configuration that is built from the files.
 struct State {
     config: Arc<ServerConfig>,
-    /// `None` if clients are asked for no certificate.
+    /// `None` if no client certificate is requested.
     clients: Option<Arc<ClientVerifier>>,
 }
 
@@ -89,7 +89,8 @@ impl reload::Files for Files {
             report.add("authorities", ca_certs.look());
         }
         if let Some(revoked) = &mut self.revoked {
-            // Even a list that cannot be read counts as a change: it refuses everybody.
+            // An unreadable revocation list also counts as a change, because its stand-in refuses
+            // every client.
             let before = revoked.value().clone();
             report.add("revocation list", revoked.look());
             report.changed |= !Arc::ptr_eq(&before, revoked.value());
@@ -140,29 +141,29 @@ impl reload::Files for Files {
 /// A connection whose handshake is done.
 pub struct AcceptedTls<IO> {
     pub stream: Box<tokio_rustls::server::TlsStream<IO>>,
-    /// The certificate of the other side, verified and allowed. `None` if the other side was asked for no
-    /// certificate.
+    /// The peer's certificate, which is verified and allowed. `None` if no certificate was
+    /// requested.
     pub leaf: Option<CertificateDer<'static>>,
-    /// The dates of `leaf` and its chain.
+    /// The expiry times of `leaf` and its chain.
     pub expiries: Option<Expiries>,
 }
 
 /// A handshake that failed.
 #[derive(Debug)]
 pub struct HandshakeFailure {
-    /// The name of the server that the client asked for; empty if the handshake ended before.
+    /// The server name that the client sent by SNI. Empty if the handshake failed before that.
     pub server_name: String,
     pub error: io::Error,
 }
 
 impl HandshakeFailure {
-    /// Whether the other side has only closed the connection.
+    /// Returns whether the peer merely closed the connection.
     pub fn is_eof(&self) -> bool {
         use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
         matches!(self.error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe)
     }
 
-    /// The reason in words.
+    /// Returns the error message.
     pub fn reason(&self) -> String {
         if self.error.kind() == io::ErrorKind::UnexpectedEof {
             return "EOF".to_owned();
@@ -170,7 +171,8 @@ impl HandshakeFailure {
         reason(&self.error)
     }
 
-    /// The certificate that was refused, where it was not for its chain.
+    /// Returns the refused certificate, if its chain was valid and it was refused for another
+    /// reason.
     pub fn leaf(&self) -> Option<&CertificateDer<'static>> {
         refusal(&self.error).and_then(Refusal::leaf)
     }
@@ -184,10 +186,11 @@ impl Server {
         Ok(Server(Arc::new(Reloader::new(files, Some(state)))))
     }
 
-    /// Does the handshake. The caller bounds its time, see [`HANDSHAKE_TIMEOUT`](super::HANDSHAKE_TIMEOUT).
+    /// Performs the handshake. The caller has to apply a timeout, see
+    /// [`HANDSHAKE_TIMEOUT`](super::HANDSHAKE_TIMEOUT).
     ///
     /// # Errors
-    /// Why the other side is refused. The other side has got an alert.
+    /// If the handshake fails. A peer that is refused during the handshake has been sent an alert.
     pub async fn accept<IO>(&self, io: IO) -> Result<AcceptedTls<IO>, HandshakeFailure>
     where
         IO: AsyncRead + AsyncWrite + Unpin,

@@ -1,4 +1,4 @@
-//! The certificates that are accepted, by the rules alone and in handshakes.
+//! Tests which certificates are accepted, both by the verifiers directly and in handshakes.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,7 +21,8 @@ fn chain(issued: &Issued) -> Vec<CertificateDer<'static>> {
     CertificateDer::pem_slice_iter(issued.chain.as_bytes()).map(|c| c.unwrap()).collect()
 }
 
-/// A client that believes every server and shows `issued`, which rustls would not take from a file.
+/// Returns a client that trusts every server and presents `issued`, even if rustls would refuse to
+/// load it.
 fn showing(issued: &Issued, version: &'static SupportedProtocolVersion) -> TlsConnector {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let servers = ServerVerifier::new(Arc::new(Roots::none()), false, AllowedNames::Any, &provider);
@@ -37,7 +38,7 @@ fn showing(issued: &Issued, version: &'static SupportedProtocolVersion) -> TlsCo
     TlsConnector::from(Arc::new(config))
 }
 
-/// A server with a certificate of `ca` that believes the clients which `trusted` vouches for.
+/// Returns a server with a certificate from `ca`, which verifies clients against `trusted`.
 fn server(dir: &Path, ca: &Authority, trusted: &str) -> Server {
     let own = ca.issue(&Leaf::named("server")).write(dir, "server");
     let path = dir.join("ca.crt");

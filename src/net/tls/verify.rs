@@ -1,7 +1,8 @@
 //! Verifies a certificate: the chain, the allowed names, the revocation list.
 //!
-//! rustls checks signatures and handshakes, but does not judge certificates. Its verifier accepts
-//! any certificate as a CA, and refuses certificates that ordinary tools make.
+//! rustls checks signatures and runs the handshake, but its certificate verifier is not used. That
+//! verifier accepts any trusted certificate as a CA, and rejects certificates that ordinary tools
+//! generate.
 
 use std::cell::Cell;
 use std::fmt;
@@ -26,7 +27,7 @@ use super::crl::RevocationLists;
 use super::files::Roots;
 use super::handshake_error::{NotAllowed, Refusal};
 
-/// Names of which the certificate of the other side must have at least one.
+/// An allow list of names. The peer's certificate must have at least one of them.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub enum AllowedNames {
     #[default]
@@ -36,7 +37,7 @@ pub enum AllowedNames {
 }
 
 impl AllowedNames {
-    /// Empty lists allow everybody.
+    /// Builds the allow list. If both lists are empty, any name is allowed.
     ///
     /// # Errors
     /// If both lists have names.
@@ -68,15 +69,15 @@ impl AllowedNames {
     }
 }
 
-/// The subject's common name. If there are several, Go reads the last name, and so does this function. `None` if
-/// there is no common name or it is empty.
+/// Returns the subject's common name, or `None` if it is missing or empty. If there are several,
+/// returns the last, as Go does.
 pub fn common_name(leaf: &CertificateDer<'_>) -> Option<String> {
     let (_, parsed) = X509Certificate::from_der(leaf).ok()?;
     let last = parsed.subject().iter_common_name().last()?;
     last.as_str().ok().filter(|name| !name.is_empty()).map(str::to_owned)
 }
 
-/// Reads the certificate of the other side, and the certificates that it has sent along.
+/// Parses the peer's certificate and its intermediates.
 fn read(
     leaf: &CertificateDer<'_>,
     between: &[CertificateDer<'_>],
@@ -89,8 +90,8 @@ pub(super) fn seconds(now: UnixTime) -> i64 {
     i64::try_from(now.as_secs()).unwrap_or(i64::MAX)
 }
 
-/// Whether the owner of a certificate has signed the handshake. rustls's own functions cannot read all
-/// certificates that are accepted here.
+/// Verifies a TLS 1.2 handshake signature. rustls's own functions cannot parse every certificate
+/// that is accepted here.
 fn check_tls12(
     message: &[u8],
     certificate: &CertificateDer<'_>,
@@ -106,7 +107,7 @@ fn check_tls12(
         return Err(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme.into());
     };
     let key = &certificate.key;
-    // In TLS 1.2 a scheme says nothing of the curve: it is the key's.
+    // In TLS 1.2 a signature scheme does not specify the curve, so use the key's curve.
     let algorithm = candidates.iter().find(|one| *one.public_key_alg_id() == *key.algorithm);
     let signed = algorithm
         .is_some_and(|one| one.verify_signature(&key.bits, message, signed.signature()).is_ok());
@@ -117,7 +118,7 @@ fn check_tls12(
     }
 }
 
-/// The same check for TLS 1.3.
+/// Verifies a TLS 1.3 handshake signature.
 fn check_tls13(
     message: &[u8],
     certificate: &CertificateDer<'_>,
@@ -135,27 +136,28 @@ fn check_tls13(
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Expiries {
     pub leaf: Expiry,
-    /// The CA of its chain that expires first. `None` if the certificate is trusted itself.
+    /// The CA of the chain that expires first. `None` if the leaf itself is in the trust store.
     pub ca: Option<Expiry>,
 }
 
 tokio::task_local! {
-    /// rustls takes no result from a verifier, so it is left here for the handshake at hand.
+    /// Passes the verifier's result to the current handshake, because rustls lets a verifier return
+    /// no data.
     static VERIFIED: Cell<Option<Expiries>>;
 }
 
-/// Runs a handshake, and adds what a [`ClientVerifier`] has found in it.
+/// Runs a handshake, and also returns the expiry times that a [`ClientVerifier`] found during it.
 pub(super) async fn with_expiries<T>(handshake: impl Future<Output = T>) -> (T, Option<Expiries>) {
     VERIFIED.scope(Cell::new(None), async { (handshake.await, VERIFIED.with(Cell::take)) }).await
 }
 
-/// Judges the certificates of clients.
+/// Verifies client certificates.
 pub(super) struct ClientVerifier {
-    /// Accepted as they are.
+    /// The certificates that are accepted directly, without a chain.
     pinned: Arc<Roots>,
-    /// The CAs that were not revoked. A revoked CA vouches for no certificate.
+    /// The CAs that are not revoked. Only these can verify a chain.
     ca_certs: Arc<Roots>,
-    /// The names of the CAs that clients see as a hint for the choice of their certificate.
+    /// The CA names that are sent to clients, to help them choose a certificate.
     hints: Vec<DistinguishedName>,
     allowed: AllowedNames,
     revoked: Option<Arc<RevocationLists>>,
@@ -186,7 +188,8 @@ impl ClientVerifier {
         }
     }
 
-    /// Judges the chain of a resumed session, as the handshake judges the chain of a new session.
+    /// Verifies a client's chain. It is used both during a full handshake and after a session is
+    /// resumed.
     pub(super) fn judge(
         &self,
         chain: &[CertificateDer<'_>],
@@ -261,10 +264,11 @@ impl ClientCertVerifier for ClientVerifier {
     }
 }
 
-/// Judges the certificates of servers.
+/// Verifies server certificates.
 pub(super) struct ServerVerifier {
     roots: Arc<Roots>,
-    /// False: chain and name are not checked, as between members that made their own certificates.
+    /// Whether the chain and name are verified. They are not, for example, between members with
+    /// self-signed certificates.
     verify: bool,
     allowed: AllowedNames,
     algorithms: WebPkiSupportedAlgorithms,

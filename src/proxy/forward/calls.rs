@@ -1,4 +1,4 @@
-//! Has members answer gRPC calls.
+//! Forwards gRPC calls to members.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::web::status::{Status, code};
 use crate::web::upload::Upload;
 use crate::web::{reply, request_frame};
 
-/// Clients by URL. Streams have clients of their own.
+/// The gRPC clients, keyed by URL and by whether they are for streams.
 pub(super) type Clients = FxHashMap<(Arc<str>, bool), Client>;
 
 fn nobody() -> Status {
@@ -30,7 +30,8 @@ fn refused(path: &str) -> Status {
 }
 
 impl Inner {
-    /// Has a member answer. The next member is asked if the first has not executed the call, or cannot answer a read.
+    /// Forwards a gRPC call. It is retried on the next member if it was not executed, or if it is a
+    /// read that the member could not serve.
     pub(super) async fn call(
         &self,
         request: Request<RequestBody>,
@@ -53,7 +54,8 @@ impl Inner {
         let mut failed = nobody();
         for url in self.order(origin.address.ip()) {
             let client = self.client(&url, false, origin.thread)?;
-            // Pinned here, because to hand it on would double its size.
+            // The future is pinned here, because passing it by value would double the size of this
+            // future.
             let answer = pin!(client.forward(route, headers, frame.clone()));
             let error = match self.wait(&url, path, answer).await {
                 Ok(answer) => return Ok(reply(answer)),
@@ -72,7 +74,8 @@ impl Inner {
         Err(failed)
     }
 
-    /// The same for a stream. Every stream can begin again: it reads, or renews leases.
+    /// Forwards a streaming call. Every stream is safe to retry, because it either reads or renews
+    /// leases.
     async fn call_stream(
         &self,
         route: Route,
@@ -106,7 +109,8 @@ impl Inner {
         Err(failed)
     }
 
-    /// Remembers that a member has not done what it was asked.
+    /// Records a member's failure. A member that returned a status is tried last for a while, and
+    /// any other is skipped.
     fn note(&self, url: &str, error: &CallError) {
         match error {
             CallError::Status { .. } => self.defer(url, error),
@@ -114,8 +118,8 @@ impl Inner {
         }
     }
 
-    /// The client for an endpoint, on the thread that asks. Streams have a connection of their own, because the proxy's
-    /// clients may read them slowly.
+    /// Returns the calling thread's client for an endpoint. Streams use a separate connection,
+    /// because the proxy's clients may read them slowly.
     fn client(&self, url: &Arc<str>, for_streams: bool, thread: usize) -> Result<Client, Status> {
         let mut clients = self.clients[thread].lock();
         if let Some(client) = clients.get(&(url.clone(), for_streams)) {
@@ -129,7 +133,7 @@ impl Inner {
             false => self.dialer.clone(),
         };
         let client = Client::new(dialer, vec![endpoint]);
-        // Members that have gone leave their clients behind.
+        // Drop the clients of members that are no longer available.
         let endpoints = self.endpoints.lock();
         let now = Instant::now();
         clients.retain(|(known, _), _| endpoints.available(now).any(|url| url == known));

@@ -1,4 +1,4 @@
-//! The members that a proxy forwards to, and the member for each client.
+//! The members that a proxy forwards to, and the order in which each client tries them.
 
 use std::hash::{Hash, Hasher};
 use std::net::IpAddr;
@@ -13,16 +13,17 @@ pub(super) struct Endpoints(Vec<Endpoint>);
 
 struct Endpoint {
     url: Arc<str>,
-    /// It is left out until then.
+    /// The endpoint is skipped until this time.
     failed_until: Option<Instant>,
-    /// It comes last until then.
+    /// The endpoint is tried last until this time.
     deferred_until: Option<Instant>,
-    /// It may hang, and comes last until it answers a probe.
+    /// Whether the endpoint may be hung. If so, it is tried last until it answers a probe.
     is_suspect: bool,
 }
 
 impl Endpoints {
-    /// Takes the result of a look-up. All endpoints are available again, but suspects stay suspects.
+    /// Replaces the endpoints with the result of a lookup. Failures and deferrals are cleared, but
+    /// suspect endpoints stay suspect.
     pub(super) fn replace(&mut self, urls: impl IntoIterator<Item = String>) {
         let suspects = self.suspects();
         let endpoint = |url: String| Endpoint {
@@ -34,14 +35,14 @@ impl Endpoints {
         self.0 = urls.into_iter().map(endpoint).collect();
     }
 
-    /// Leaves an endpoint out for a while.
+    /// Skips an endpoint until `until`.
     pub(super) fn fail(&mut self, url: &str, until: Instant) {
         for endpoint in self.0.iter_mut().filter(|endpoint| *endpoint.url == *url) {
             endpoint.failed_until = Some(until);
         }
     }
 
-    /// Has an endpoint come last for a while.
+    /// Moves an endpoint to the back of the order until `until`.
     pub(super) fn defer(&mut self, url: &str, until: Instant) {
         for endpoint in self.0.iter_mut().filter(|endpoint| *endpoint.url == *url) {
             endpoint.deferred_until = Some(until);
@@ -63,15 +64,16 @@ impl Endpoints {
         self.0.iter().filter(move |endpoint| endpoint.failed_until.is_none_or(|until| until <= now))
     }
 
-    /// The available endpoints, as they were found.
+    /// Returns the available endpoints, in the order of the lookup.
     pub(super) fn available(&self, now: Instant) -> impl Iterator<Item = &Arc<str>> {
         self.remaining(now).map(|endpoint| &endpoint.url)
     }
 
-    /// The available endpoints in the order in which a client is to try them.
+    /// Returns the available endpoints in the order in which to try them for `client`.
     ///
-    /// Clients are spread over the endpoints. A client stays with its endpoint as long as it can: reads of the v2 API are
-    /// answered by each member from its own state, so another member may not know the client's last write yet.
+    /// Clients are spread over the endpoints by hash, and each sticks to its endpoint for as long
+    /// as it can. Members serve v2 reads from their local state, so another member may not have
+    /// applied the client's last write yet.
     pub(super) fn order(&self, client: IpAddr, now: Instant) -> Vec<Arc<str>> {
         let mut order: Vec<&Endpoint> = self.remaining(now).collect();
         order.sort_by_cached_key(|endpoint| {
@@ -105,7 +107,7 @@ mod tests {
         let mut counts = BTreeMap::new();
         before.iter().for_each(|url| *counts.entry(url.clone()).or_insert(0) += 1);
         assert!(counts.len() == 3 && counts.values().all(|count| *count > 40), "{counts:?}");
-        // The order of a look-up says nothing.
+        // The order of the lookup's results has no effect.
         endpoints.replace(urls.clone().into_iter().rev());
         assert_eq!(first(&endpoints), before);
         let wait = Duration::from_secs(5);

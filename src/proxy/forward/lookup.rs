@@ -1,4 +1,4 @@
-//! Finds the members: asks their peer URLs, and keeps these URLs for the next start.
+//! Fetches the member list from the peer URLs, and saves these URLs for the next start.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -14,19 +14,19 @@ use crate::web::body::Body;
 use crate::web::collect;
 use crate::web::http1_client::Http1Client;
 
-/// Time that a member has to answer.
+/// The timeout for a member's response.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// More than the list of any cluster.
+/// The size limit for the member list, which no real cluster reaches.
 const LIST_MAX: usize = 4 << 20;
 
-/// The file with the peer URLs.
+/// The content of the cluster file.
 #[derive(Serialize, Deserialize)]
 struct Cluster {
     #[serde(rename = "PeerURLs")]
     peer_urls: Vec<String>,
 }
 
-/// A member, as the page `/members` of the peer port lists it.
+/// A member, as `/members` on the peer port lists it.
 #[derive(Deserialize)]
 struct Member {
     #[serde(rename = "peerURLs", default)]
@@ -40,9 +40,9 @@ struct Member {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ClusterUrls {
-    /// Of all members.
+    /// The peer URLs of all members.
     pub(super) peer_urls: Vec<String>,
-    /// Of all members but learners, which refuse most requests.
+    /// The client URLs of all members except learners, which refuse most requests.
     pub(super) client_urls: Vec<String>,
 }
 
@@ -55,7 +55,7 @@ pub enum FileError {
     Damaged { path: PathBuf, source: serde_json::Error },
 }
 
-/// The peer URLs that an earlier start has kept; `None` at the first start.
+/// Returns the peer URLs that an earlier run saved, or `None` on the first start.
 pub(super) fn read_file(path: &Path) -> Result<Option<Vec<String>>, FileError> {
     let text = match std::fs::read(path) {
         Ok(text) => text,
@@ -67,7 +67,7 @@ pub(super) fn read_file(path: &Path) -> Result<Option<Vec<String>>, FileError> {
     Ok(Some(cluster.peer_urls))
 }
 
-/// Keeps the peer URLs, whole or not at all.
+/// Saves the peer URLs atomically.
 pub(super) fn write_file(path: &Path, peer_urls: &[String]) -> io::Result<()> {
     let dir = path.parent().unwrap_or(Path::new("."));
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
@@ -81,7 +81,7 @@ pub(super) fn write_file(path: &Path, peer_urls: &[String]) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Asks members for all members, until a member answers.
+/// Fetches the member list from the first of `peer_urls` that responds.
 pub(super) async fn ask(peers: &Http1Client, peer_urls: &[String]) -> Option<ClusterUrls> {
     for url in peer_urls {
         match timeout(PATIENCE, ask_member(peers, url)).await {

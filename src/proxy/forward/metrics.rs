@@ -7,11 +7,11 @@ use std::time::Duration;
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
 
-/// Upper bounds of the buckets, in seconds: each is twice the one before.
+/// The number of histogram buckets. Their upper bounds, in seconds, double from one to the next.
 const BUCKETS: usize = 13;
 const FIRST_BUCKET: f64 = 0.0005;
 
-/// Why a request has no reply.
+/// Why a request was dropped.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum DropReason {
     ZeroEndpoints,
@@ -36,7 +36,8 @@ struct Times {
     sum: f64,
 }
 
-/// Clients can invent methods, and each would be a series.
+/// Returns the label for a method. Unknown methods share one label, because clients could otherwise
+/// create any number of series.
 fn name(method: &Method) -> &'static str {
     let known = [
         Method::GET,
@@ -74,7 +75,7 @@ impl Metrics {
         *self.0.lock().dropped.entry((name(method), why)).or_default() += 1;
     }
 
-    /// The page for Prometheus.
+    /// Renders the metrics in Prometheus's text format.
     pub(super) fn page(&self) -> String {
         let counts = self.0.lock();
         let mut page = String::new();

@@ -1,7 +1,8 @@
-//! `--proxy on|readonly`: forwards HTTP and gRPC requests to the members of a cluster, and follows the cluster when its
-//! members change.
+//! `--proxy on|readonly`: forwards HTTP and gRPC requests to the members of a cluster, and tracks
+//! membership changes.
 //!
-//! This is etcd's v2 proxy. It also passes gRPC, and passes each part of a reply at once, so that streams of events work.
+//! This is etcd's v2 proxy. Unlike etcd's, it also forwards gRPC, and relays each chunk of a
+//! response at once, so that event streams work.
 
 mod calls;
 mod endpoints;
@@ -40,52 +41,53 @@ use crate::web::server::{ServerOptions, serve};
 pub use lookup::FileError;
 pub use quorate_client::Security;
 
-/// Without an available endpoint, the members are looked up this often.
+/// The refresh interval while no endpoint is available.
 const IMPATIENT_INTERVAL: Duration = Duration::from_secs(1);
-/// A shorter refresh interval is kept as it is, also without an endpoint.
+/// A configured refresh interval below this is used unchanged, even while no endpoint is available.
 const PATIENT_FROM: Duration = Duration::from_secs(30);
-/// Pings to members while a call is open.
+/// The keepalive pings to members while a call is open.
 const PINGS: KeepAlive =
     KeepAlive { every: Duration::from_secs(30), timeout: Duration::from_secs(20) };
 
 /// The settings of the proxy.
 pub struct Settings {
     pub listeners: Vec<Listener>,
-    /// Refuse what changes anything.
+    /// Whether to refuse all requests that change anything.
     pub is_readonly: bool,
-    /// Where the peer URLs of the cluster are kept.
+    /// The file in which the cluster's peer URLs are saved.
     pub cluster_file: PathBuf,
     /// The members' peer URLs, for the first start.
     pub peer_urls: Vec<String>,
-    /// TLS to peer URLs, for HTTP/1.1.
+    /// The TLS client for HTTP/1.1 requests to peer URLs.
     pub peer_tls: quorate_net::tls::Client,
-    /// TLS to client URLs.
+    /// The TLS settings for client URLs.
     pub security: Security,
-    /// How long an endpoint is left out after a failure.
+    /// How long an endpoint is skipped after a failure.
     pub failure_wait: Duration,
-    /// How often the members are looked up.
+    /// How often the member list is refreshed.
     pub refresh_interval: Duration,
-    /// For each connection to a member; zero: 20 s.
+    /// The timeout for connecting to a member. Zero means 20 s.
     pub dial_timeout: Duration,
-    /// For each write to a member; zero: any.
+    /// The timeout for each write to a member. Zero means no timeout.
     pub write_timeout: Duration,
-    /// For each read from a member; zero: any.
+    /// The timeout for each read from a member. Zero means no timeout.
     pub read_timeout: Duration,
-    /// Web pages that may use the proxy; `None`: all.
+    /// The allowed CORS origins, or `None` to allow all.
     pub origins: Option<BTreeSet<String>>,
 }
 
-/// A socket for clients. It is bound.
+/// A bound socket for client connections.
 pub struct Listener {
     pub socket: std::net::TcpListener,
-    /// `None`: in clear.
+    /// `None` for plaintext.
     pub tls: Option<quorate_net::tls::Server>,
 }
 
-/// The proxy at work. It is boxed, so that the proxy is compiled here and not again in the crate that runs it.
+/// The future of a running proxy. It is boxed, so that the proxy is compiled here and not again in
+/// the crate that runs it.
 pub type ProxyFuture = Pin<Box<dyn Future<Output = Result<Infallible, ForwardError>>>>;
 
-/// Why there is no proxy.
+/// Why the proxy failed to start.
 #[derive(thiserror::Error, Debug)]
 pub enum ForwardError {
     #[error(transparent)]
@@ -128,7 +130,7 @@ impl Settings {
             cluster_file: self.cluster_file,
             is_lost: false,
         };
-        // Clients that come first already find endpoints.
+        // Refresh before serving, so that the first clients already find endpoints.
         follower.refresh().await;
         spawn(follower.follow(self.refresh_interval));
         spawn(probe::run(
@@ -136,10 +138,12 @@ impl Settings {
             Http1Client::new(http1_client::tls(&self.security)?, dial_timeout, Limits::default()),
         ));
         let members = proxy.0.endpoints.lock().available(Instant::now()).count();
-        // A member that cannot answer keeps idle connections, while clients use others.
+        // Also reserve descriptors for an HTTP/1.1 pool, because connections to a member that
+        // cannot serve stay idle while clients use other members.
         let reserve =
             upstream_files(threads.count(), members) + (threads.count() * IDLE_MAX) as u64;
-        // Over HTTP/1.1, a client's request takes a connection to a member.
+        // Each client needs two descriptors, because an HTTP/1.1 request occupies a connection to a
+        // member.
         let connection_limit = ConnectionLimit::new(files, 2, reserve);
         let mut serving = Vec::new();
         for Listener { socket, tls } in self.listeners {
@@ -156,14 +160,14 @@ impl Settings {
             )));
         }
         ready();
-        // Each serves until it panics.
+        // A listener's task ends only if it panics.
         match serving.into_iter().next().ok_or(ForwardError::NoListener)?.await {
             Ok(never) => match never {},
             Err(error) => Err(io::Error::other(error).into()),
         }
     }
 
-    /// The proxy, which has no endpoint yet.
+    /// Builds the proxy, with no endpoints yet.
     fn proxy(&self, threads: usize) -> Result<Proxy, TlsError> {
         let limits = Limits { read: self.read_timeout, write: self.write_timeout };
         let tls = http1_client::tls(&self.security)?;
@@ -194,7 +198,7 @@ struct EndpointRefresher {
     peers: Http1Client,
     peer_urls: Vec<String>,
     cluster_file: PathBuf,
-    /// The last look-up has failed.
+    /// Whether the last lookup failed.
     is_lost: bool,
 }
 
@@ -210,7 +214,8 @@ impl EndpointRefresher {
         }
     }
 
-    /// Looks the members up. If no member answers, the endpoints stay: members may serve clients all the same.
+    /// Refreshes the member list. If no member responds, the old endpoints are kept, because the
+    /// members may still serve clients.
     async fn refresh(&mut self) {
         let Some(found) = lookup::ask(&self.peers, &self.peer_urls).await else {
             if !std::mem::replace(&mut self.is_lost, true) {

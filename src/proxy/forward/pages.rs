@@ -1,4 +1,4 @@
-//! Has members answer requests over HTTP, and has the proxy's own pages.
+//! Forwards plain HTTP requests to members, and serves the proxy's own pages.
 
 use std::net::IpAddr;
 use std::time::Instant;
@@ -21,9 +21,10 @@ use crate::web::server::Origin;
 use crate::web::upload::Upload;
 use crate::web::{collect, text};
 
-/// A reply of a known length up to this is taken whole before it goes on, so that its head and body leave together.
+/// A response with a known length up to this is buffered, so that its headers and body are sent
+/// together.
 const SHORT_MAX: u64 = 64 << 10;
-/// Headers that concern a single connection. They are removed both ways. HTTP/2 cannot send a response with them.
+/// Hop-by-hop headers, which are removed in both directions. HTTP/2 forbids them in a response.
 const HOP_BY_HOP: [&str; 9] = [
     "connection",
     "keep-alive",
@@ -36,7 +37,7 @@ const HOP_BY_HOP: [&str; 9] = [
     "upgrade",
 ];
 
-/// An answer of the proxy itself, in the form of the v2 API.
+/// Returns an error response from the proxy itself, in the format of the v2 API.
 fn refusal(status: StatusCode, message: &str) -> Response<Body> {
     let message = serde_json::json!({ "message": message }).to_string();
     text(status, "application/json", message)
@@ -49,7 +50,7 @@ fn empty(status: StatusCode) -> Response<Body> {
 }
 
 impl Inner {
-    /// The answer to an HTTP request.
+    /// Handles a plain HTTP request.
     pub(super) async fn page(
         &self,
         request: Request<RequestBody>,
@@ -80,7 +81,7 @@ impl Inner {
             _ => self.forward(request, origin, verdict).await,
         };
         if let Some(origin) = allowed {
-            // A member may have allowed the origin already. Browsers refuse to see it twice.
+            // Replace any CORS headers that the member has set, because browsers reject duplicates.
             for (name, value) in [
                 (header::ACCESS_CONTROL_ALLOW_METHODS, "POST, GET, OPTIONS, PUT, DELETE"),
                 (header::ACCESS_CONTROL_ALLOW_HEADERS, "accept, content-type, authorization"),
@@ -98,7 +99,7 @@ impl Inner {
         origins.contains(origin.to_str().ok()?).then(|| origin.clone())
     }
 
-    /// The endpoints that are available.
+    /// Returns the page that lists the available endpoints.
     fn config(&self) -> Response<Body> {
         let endpoints = self.endpoints.lock();
         let urls: Vec<&str> = endpoints.available(Instant::now()).map(|url| &**url).collect();
@@ -123,8 +124,8 @@ impl Inner {
         response
     }
 
-    /// Has a member answer; or answers itself why not. The next member is asked if the first has not executed the request,
-    /// or cannot answer a read.
+    /// Forwards a request, or returns the error response for the client. The request is retried on
+    /// the next member if it was not executed, or if it is a read that the member could not serve.
     async fn try_forward(
         &self,
         request: Request<RequestBody>,
@@ -132,7 +133,7 @@ impl Inner {
         verdict: Verdict,
     ) -> Result<Response<Body>, Response<Body>> {
         let (mut parts, body) = request.into_parts();
-        // A client may go on sending, as in a watch of the JSON gateway.
+        // A body without a length may be a stream, such as a watch through the JSON gateway.
         let has_length = body.size_hint().exact().is_some()
             || parts.headers.contains_key(header::CONTENT_LENGTH);
         let is_stream = !has_length && verdict == Verdict::Pass;
@@ -198,7 +199,7 @@ enum Content {
 }
 
 impl Content {
-    /// The body for a member; `None` if it cannot begin again.
+    /// Returns the body for a new attempt, or `None` if it can no longer be replayed.
     fn begin(&self) -> Option<Body> {
         match self {
             Content::Whole(whole) => Some(Body::from(whole.clone())),
@@ -206,14 +207,14 @@ impl Content {
         }
     }
 
-    /// A member has taken it.
+    /// Stops buffering for replay, because a member has accepted the request.
     fn settle(&self) {
         if let Content::Coming(upload) = self {
             upload.settle();
         }
     }
 
-    /// The client has given up.
+    /// Returns whether the client aborted its request body.
     fn is_broken(&self) -> bool {
         matches!(self, Content::Coming(upload) if upload.is_broken())
     }
@@ -226,7 +227,7 @@ impl Content {
     }
 }
 
-/// Asks a member, and takes a short reply whole.
+/// Sends a request to a member, and buffers the response if it is short.
 async fn ask(
     plain: &Http1Client,
     url: &str,
@@ -242,13 +243,14 @@ async fn ask(
     Ok(Response::from_parts(parts, body))
 }
 
-/// Whether a member says that it cannot answer now. The v2 API has a status of its own for that.
+/// Returns whether `status` means that the member is temporarily unable to serve. The v2 API also
+/// uses 500 for that.
 fn is_unable(path: &str, status: StatusCode) -> bool {
     status == StatusCode::SERVICE_UNAVAILABLE
         || status == StatusCode::INTERNAL_SERVER_ERROR && path.starts_with("/v2/")
 }
 
-/// Whether a refusal proves that the member has not looked at the request.
+/// Returns whether an error body proves that the member did not process the request.
 fn tells_unread(refusal: &Body) -> bool {
     /// The JSON gateway has the reason in the message, and the v2 API in the cause.
     #[derive(Deserialize)]
@@ -263,7 +265,7 @@ fn tells_unread(refusal: &Body) -> bool {
         .is_ok_and(|Reason { message, cause }| is_unread(&message) || is_unread(&cause))
 }
 
-/// Makes a client's request one for a member.
+/// Rewrites a client's request for forwarding over HTTP/1.1.
 fn prepare(parts: &mut http::request::Parts, client: IpAddr) {
     if parts.version == Version::HTTP_2
         && let Some(authority) = parts.uri.authority()

@@ -1,4 +1,5 @@
-//! Finds out when a member that did not answer a client is back, so that no further client has to time out for it.
+//! Probes members that left a client without a response, so that their recovery is detected without
+//! another client timing out.
 
 use std::time::Duration;
 
@@ -11,10 +12,10 @@ use crate::web::http1_client::Http1Client;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Alarms are the same at all members.
+/// The health check. It excludes alarms, because they are the same on all members.
 const HEALTH: &str = "/health?exclude=NOSPACE&exclude=CORRUPT";
 
-/// Probes the suspects, for ever.
+/// Probes the suspect endpoints in an endless loop.
 pub(super) async fn run(Proxy(proxy): Proxy, plain: Http1Client) {
     loop {
         sleep(INTERVAL).await;
@@ -24,7 +25,8 @@ pub(super) async fn run(Proxy(proxy): Proxy, plain: Http1Client) {
             *request.uri_mut() = Uri::from_static(HEALTH);
             let is_back = match timeout(TIMEOUT, plain.send(&url, request)).await {
                 Ok(Ok(reply)) => reply.status() != StatusCode::SERVICE_UNAVAILABLE,
-                // A port that serves only gRPC takes the request and closes the connection.
+                // A gRPC-only port accepts the request and closes the connection, which shows that
+                // the member is alive.
                 Ok(Err(error)) => !error.is_before_execution(),
                 Err(_) => false,
             };

@@ -1,4 +1,4 @@
-//! The proxy: which member gets a request, and which gets it next if the first cannot answer.
+//! The proxy's shared state, which decides the member for a request and the failover order.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -20,10 +20,10 @@ use crate::web::http1_client::Http1Client;
 use crate::web::is_grpc;
 use crate::web::server::{Origin, Service};
 
-/// The largest body of a request that is kept whole.
+/// The maximum size of a request body that is buffered in full.
 pub(super) const BODY_MAX: usize = 64 << 20;
 
-/// A client that gives up sooner says nothing about the member.
+/// If a client cancels after waiting at least this long, its member is suspected of hanging.
 pub(super) const SILENCE: Duration = Duration::from_secs(1);
 
 /// The proxy; a handle that is cheap to clone.
@@ -32,10 +32,10 @@ pub(super) struct Proxy(pub(super) Arc<Inner>);
 
 pub(super) struct Inner {
     pub(super) endpoints: Mutex<Endpoints>,
-    /// For HTTP/1.1, for each thread.
+    /// The HTTP/1.1 client of each thread.
     pub(super) plain: Vec<Http1Client>,
     pub(super) dialer: Dialer,
-    /// For gRPC, for each thread.
+    /// The gRPC clients of each thread.
     pub(super) clients: Vec<Mutex<Clients>>,
     pub(super) is_readonly: bool,
     pub(super) failure_wait: Duration,
@@ -44,25 +44,26 @@ pub(super) struct Inner {
 }
 
 impl Inner {
-    /// The members in the order in which a client's request goes to them.
+    /// Returns the members in the order in which to try them for `client`.
     pub(super) fn order(&self, client: IpAddr) -> Vec<Arc<str>> {
         self.endpoints.lock().order(client, Instant::now())
     }
 
-    /// Leaves a member out for a while: it could not be reached, or has broken its connection.
+    /// Skips a member for a while, because it was unreachable or broke its connection.
     pub(super) fn fail(&self, url: &str, error: &dyn Display) {
         tracing::warn!(url, %error, "marked endpoint unavailable");
         self.endpoints.lock().fail(url, Instant::now() + self.failure_wait);
     }
 
-    /// Asks a member last for a while: it answers, but cannot do what it is asked.
+    /// Tries a member last for a while, because it is reachable but cannot serve requests.
     pub(super) fn defer(&self, url: &str, reason: &dyn Display) {
         tracing::debug!(url, %reason, "other members are asked first");
         self.endpoints.lock().defer(url, Instant::now() + self.failure_wait);
     }
 
-    /// Waits for the answer of a member. If the client gives up, the member may hang, and the client's next request would
-    /// go to the same member. So others are asked first then.
+    /// Waits for a member's response. If the client cancels, the member may be hung, and the
+    /// client's retry would go to the same member. So the member is then moved to the back of the
+    /// order.
     pub(super) async fn wait<T>(
         &self,
         url: &str,
@@ -77,7 +78,7 @@ impl Inner {
 }
 
 struct PendingRequest<'a> {
-    /// `None`: the member has answered.
+    /// `None` once the member has responded.
     proxy: Option<&'a Inner>,
     url: &'a str,
     path: &'a str,
@@ -100,7 +101,7 @@ impl Service for Proxy {
     async fn answer(&self, request: Request<RequestBody>, origin: Origin) -> Response<Body> {
         match is_grpc(&request) {
             true => self.0.call(request, origin).await.unwrap_or_else(|status| status.response()),
-            // Boxed, because it would make the future of each gRPC call large.
+            // This future is boxed, because it would enlarge the future of every gRPC call.
             false => Box::pin(self.0.page(request, origin)).await,
         }
     }

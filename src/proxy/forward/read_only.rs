@@ -1,5 +1,5 @@
-//! Tells requests that change nothing from the others. With `--proxy readonly` only these pass, and only these can be
-//! made again after a member may have executed them.
+//! Identifies read-only requests. `--proxy readonly` forwards only these, and only these can be
+//! retried after a member may have executed them.
 
 use http::Method;
 use quorate_client::frame;
@@ -7,16 +7,16 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{AlarmRequest, TxnRequest, alarm_request::AlarmAction};
 use quorate_proto::methods::Method as Rpc;
 
-/// Whether a request may pass.
+/// Whether a read-only proxy may forward a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Verdict {
     Pass,
     Refuse,
-    /// Its content decides.
+    /// The decision depends on the request's body.
     Look(Content),
 }
 
-/// The kind of requests that can read or write.
+/// The kinds of request that either read or write, depending on their body.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Content {
     Txn,
@@ -49,12 +49,12 @@ pub(super) fn http(method: &Method, path: &str) -> Verdict {
     verdict(json_method(path).filter(|_| method == Method::POST))
 }
 
-/// Whether a gRPC call changes nothing. `request` is its frame.
+/// Returns whether a gRPC call is read-only. `request` is the framed message.
 pub(super) fn is_reading_call(path: &str, request: &[u8]) -> bool {
     match grpc(path) {
         Verdict::Pass => true,
         Verdict::Refuse => false,
-        // A compressed request may write.
+        // A compressed request is not inspected, so it counts as a write.
         Verdict::Look(content) => match request.split_at_checked(frame::HEADER) {
             Some(([0, ..], message)) => content.only_reads(message, false),
             _ => false,
@@ -62,18 +62,19 @@ pub(super) fn is_reading_call(path: &str, request: &[u8]) -> bool {
     }
 }
 
-/// Whether an HTTP request changes nothing. `body` is `None` if it is not known yet.
+/// Returns whether an HTTP request is read-only. `body` is `None` if it has not been received yet.
 pub(super) fn is_reading_request(method: &Method, path: &str, body: Option<&[u8]>) -> bool {
     match http(method, path) {
         Verdict::Pass => true,
-        // etcd's read-only proxy refuses some of these too.
+        // Safe methods such as HEAD are reads, although a read-only proxy refuses them, as etcd's
+        // does.
         Verdict::Refuse => method.is_safe(),
         Verdict::Look(content) => body.is_some_and(|body| content.only_reads(body, true)),
     }
 }
 
 impl Content {
-    /// Whether a request changes nothing: an encoded message, or its JSON form.
+    /// Returns whether a request, encoded as protobuf or JSON, is read-only.
     fn only_reads(self, request: &[u8], is_json: bool) -> bool {
         fn read<M: prost::Message + Default + quorate_proto::json::Json>(
             request: &[u8],
@@ -100,7 +101,8 @@ fn txn_reads(txn: &TxnRequest) -> bool {
     })
 }
 
-/// Whether a member answers only when another client has done something. Then its silence says nothing about it.
+/// Returns whether the call blocks until another client acts, so that a long wait does not indicate
+/// a hung member.
 pub(super) fn waits_for_clients(path: &str) -> bool {
     Rpc::from_path(path).is_some_and(Rpc::waits)
         || json_method(path).is_some_and(|method| method.waits() || method == Rpc::Observe)

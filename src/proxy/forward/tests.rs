@@ -1,4 +1,4 @@
-//! The proxy before two members that the test itself plays.
+//! Tests the proxy in front of two mock members.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -24,12 +24,12 @@ use crate::web::status::{GRPC, Status, code};
 use crate::web::test_support::{PATIENCE, client, start};
 use crate::web::{is_grpc, reply, text};
 
-/// What the member does that is asked first. The other one sends the request back.
+/// The behaviour of the member that is tried first. The other member echoes the request.
 #[derive(Clone, Copy)]
 enum First {
     Refuses(u32, &'static str),
     BreaksOff,
-    /// It says nothing.
+    /// The member never responds.
     Waits,
 }
 
@@ -43,11 +43,11 @@ struct Members(Arc<Play>);
 struct Play {
     first: Mutex<First>,
     asked: AtomicU32,
-    /// The proxy has given up a call of a member that waits.
+    /// Notified when the proxy cancels a call to a member that never responds.
     given_up: Notify,
 }
 
-/// Tells when a call is given up.
+/// A guard that signals when its call is cancelled.
 struct Given<'a>(&'a Notify);
 
 impl Drop for Given<'_> {
@@ -56,7 +56,7 @@ impl Drop for Given<'_> {
     }
 }
 
-/// A body of unknown length: a part, or a failure.
+/// A body of unknown length that yields one chunk or one error.
 struct Part(Option<Result<Bytes, &'static str>>);
 
 impl Part {
@@ -78,7 +78,7 @@ impl HttpBody for Part {
     }
 }
 
-/// A message in its frame, or everything if there is no frame.
+/// Reads one framed gRPC message, or the entire body if it is not framed.
 async fn message(mut body: RequestBody) -> Bytes {
     let mut read = BytesMut::new();
     while let Some(Ok(part)) = body.frame().await {
@@ -140,7 +140,7 @@ struct Front {
     plain: Http1Client,
 }
 
-/// The member's reason if it fails.
+/// The result of a request, with the member's error message on failure.
 type Outcome = Result<(), String>;
 
 impl Front {
@@ -177,7 +177,7 @@ impl Front {
         }
     }
 
-    /// Makes a request, and checks how many members were asked.
+    /// Makes a request, and checks how many members received it.
     async fn ask(
         &self,
         first: First,
@@ -275,7 +275,7 @@ async fn a_stream_begins_again_at_a_member_that_takes_it() {
     let json = r#"{"create_request":{"key":"aw=="}}"#;
     let coming = Part::body(Ok(json.into()));
     front.ask(STOPPED, 2, front.page_of(Method::POST, "/v3/watch", json, coming)).await.unwrap();
-    // This much is not kept.
+    // A request this large exceeds the replay buffer, so it is not retried.
     let refused = front.ask(STOPPED, 1, front.watch("k".repeat(100_000))).await.unwrap_err();
     assert_eq!(refused, "etcdserver: server stopped");
 }
@@ -347,7 +347,8 @@ async fn a_member_that_says_nothing_is_asked_last() {
     }
 }
 
-/// Each gRPC call allocates a future, and moves it several times before it begins.
+/// The size matters because each gRPC call allocates its future, and moves it several times before
+/// it starts.
 #[tokio::test]
 async fn a_call_takes_less_room_than_a_page() {
     fn room<F: Future>(_begin: impl Fn(Request<RequestBody>, Origin) -> F) -> usize {

@@ -1,8 +1,8 @@
-//! Chooses the server of a connection.
+//! Chooses the server for each connection, by SRV priority and weight.
 
 use crate::discovery::Record;
 
-/// Of a hundred connections, the share of servers without a weight while others have a weight.
+/// The percentage of connections that go to servers with weight 0 when other servers have a weight.
 const UNWEIGHTED_PERCENT: u32 = 1;
 
 /// The servers, and which of them can be reached.
@@ -26,7 +26,7 @@ impl Balancer {
         &self.servers[server].record
     }
 
-    /// Remembers whether a server can be reached. Returns whether that is new.
+    /// Records whether a server is reachable. Returns whether its state changed.
     pub(super) fn set_active(&mut self, server: usize, active: bool) -> bool {
         std::mem::replace(&mut self.servers[server].active, active) != active
     }
@@ -35,8 +35,8 @@ impl Balancer {
         (0..self.servers.len()).filter(|&at| !self.servers[at].active).collect()
     }
 
-    /// An active server of the lowest priority; `None` if there is no active server. `random(n)`
-    /// returns a number below `n`.
+    /// Picks one of the active servers with the lowest priority value, or returns `None` if none is
+    /// active. `random(n)` returns a number below `n`.
     pub(super) fn pick(&mut self, mut random: impl FnMut(u32) -> u32) -> Option<usize> {
         let active = || self.servers.iter().enumerate().filter(|(_, server)| server.active);
         let best = active().map(|(_, server)| server.record.priority).min()?;
@@ -69,7 +69,7 @@ mod tests {
         Record { scheme: "", host: "h".into(), port, priority, weight }
     }
 
-    /// How often each server is picked in 10,000 turns.
+    /// Returns how often each server is chosen in 10,000 picks.
     fn counts(balance: &mut Balancer) -> Vec<u32> {
         let mut random = fastrand::Rng::with_seed(7);
         let mut counts = vec![0; balance.servers.len()];

@@ -1,4 +1,4 @@
-//! `gateway start`: forwards TCP connections to members, without a look at the bytes.
+//! `gateway start`: forwards TCP connections to members without inspecting the bytes.
 
 mod balance;
 mod relay;
@@ -23,7 +23,7 @@ use crate::discovery::{self, Record, Srv, SrvError};
 use crate::sockets::{self, split};
 use crate::threads::{Threads, allow_many_files};
 
-/// A server that does not answer for this long is left out.
+/// A server that does not accept a connection within this time is marked inactive.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The options of the command line.
@@ -45,7 +45,7 @@ pub struct Options {
     pub retry_delay: Duration,
 }
 
-/// Why there is no gateway. The texts are etcd's.
+/// Why the gateway failed to start. The messages match etcd's.
 #[derive(thiserror::Error, Debug)]
 pub enum GatewayError {
     #[error(transparent)]
@@ -111,14 +111,15 @@ impl Options {
     }
 }
 
-/// Whether a connection to `dialled` arrives at a listener on `own`, as far as addresses tell.
+/// Returns whether a connection to `dialled` would reach a listener on `own`, judging by the
+/// addresses alone.
 fn is_reached_by(own: &SocketAddr, dialled: &SocketAddr) -> bool {
     own.port() != 0
         && own.port() == dialled.port()
         && (own.ip() == dialled.ip() || own.ip().is_unspecified() && dialled.ip().is_loopback())
 }
 
-/// Reads an endpoint. A scheme is of no use here.
+/// Parses an endpoint, ignoring any scheme.
 fn parse(text: &str) -> Result<Record, GatewayError> {
     let (_, bare) = address::target(text);
     let bare = bare.split('/').next().unwrap_or_default();
@@ -161,14 +162,15 @@ impl Gateway {
                 let _place = place;
                 let Ok(client) = TcpStream::from_std(client) else { return };
                 if let Some(server) = gateway.connect().await {
-                    // Each side has seen how the connection ended.
+                    // The error can be ignored, because `relay` has passed it on to both sides.
                     let _ = relay(client, server).await;
                 }
             });
         }
     }
 
-    /// A connection to a server. If there is no active server, the others are tried: they may be back.
+    /// Connects to a server. If no active server is left, tries the inactive ones, which may have
+    /// recovered.
     async fn connect(&self) -> Option<TcpStream> {
         loop {
             let Some(server) = self.balance.lock().pick(|below| fastrand::u32(..below)) else {
@@ -187,7 +189,7 @@ impl Gateway {
         None
     }
 
-    /// Dials a server, and remembers whether that went well.
+    /// Dials a server, and marks it active or inactive by the result.
     async fn dial(&self, server: usize) -> io::Result<TcpStream> {
         let record = self.balance.lock().record(server).clone();
         let dialled =
@@ -209,7 +211,7 @@ impl Gateway {
         dialled
     }
 
-    /// Tries inactive servers again from time to time.
+    /// Periodically retries the inactive servers.
     async fn reactivate(self) {
         loop {
             sleep(self.retry_delay).await;

@@ -1,7 +1,8 @@
 //! Copies bytes between two connections.
 //!
-//! A thread has a single buffer for all its connections. A connection holds memory of its own only while the other side
-//! does not take what was read. A message costs a `recv` and a `send`, and an idle connection costs nothing.
+//! All connections of a thread share one buffer. A connection allocates memory only while its
+//! destination does not accept what was read. A message costs one `recv` and one `send`, and an
+//! idle connection costs nothing.
 
 use std::cell::RefCell;
 use std::io;
@@ -11,22 +12,24 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// Bytes that are read at once. Larger reads save few calls, and are what a connection holds back at most.
+/// The size of one read, which is also the most that a direction buffers. Larger reads would save
+/// few system calls.
 const READ_MAX: usize = 64 << 10;
 
 thread_local! {
     static BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_MAX].into());
 }
 
-/// A direction of a connection.
+/// The state of one direction of a connection.
 #[derive(Default)]
 struct CopyBuffer {
-    /// The bytes that were read. The bytes behind `taken` are still to be written.
+    /// Bytes that were read but could not be written at once. Those from offset `taken` on are
+    /// still unwritten.
     held: Box<[u8]>,
     taken: usize,
-    /// The reader has seen the end.
+    /// Whether the source has reached EOF.
     ended: bool,
-    /// The end was passed on.
+    /// Whether the EOF has been passed on to the destination.
     closed: bool,
 }
 
@@ -49,7 +52,7 @@ impl CopyBuffer {
                 self.closed = true;
                 break;
             }
-            // Nothing is read for a side that takes nothing.
+            // Apply backpressure by reading only when the destination is writable.
             ready!(to.poll_write_ready(cx))?;
             ready!(BUFFER.with_borrow_mut(|buffer| {
                 let mut read = ReadBuf::new(buffer);
@@ -73,10 +76,10 @@ impl CopyBuffer {
     }
 }
 
-/// Copies both ways until both directions have ended. A side that has sent everything can still receive.
+/// Copies in both directions until both reach EOF. A side that has half-closed can still receive.
 ///
 /// # Errors
-/// If a side breaks its connection. The other side then sees a broken connection too, not an end.
+/// If either connection breaks. The other side then gets a reset rather than a clean EOF.
 pub(super) async fn relay(mut client: TcpStream, mut server: TcpStream) -> io::Result<()> {
     let (mut up, mut down) = (CopyBuffer::default(), CopyBuffer::default());
     let done = std::future::poll_fn(|cx| {
@@ -90,7 +93,8 @@ pub(super) async fn relay(mut client: TcpStream, mut server: TcpStream) -> io::R
     .await;
     if done.is_err() {
         for side in [&client, &server] {
-            // Closing then resets the connection. A side that has gone needs no reset.
+            // A zero linger makes the close send a reset. It may fail for a side that is gone,
+            // which needs no reset.
             let _ = socket2::SockRef::from(side).set_linger(Some(std::time::Duration::ZERO));
         }
     }

@@ -1,10 +1,11 @@
-//! Answers to serializable reads, for a short time.
+//! A short-lived cache of responses to serializable reads.
 //!
-//! A reply is dropped as soon as a write of its range passes the proxy, or an event of a watch. Writes that the proxy does
-//! not see are noticed after [`AGE_MAX`]. So the proxy answers no later than a member that lags a moment.
+//! An entry is invalidated as soon as a write or a watch event for its range passes through the
+//! proxy. Other writes become visible after [`AGE_MAX`]. So a cached response is no staler than one
+//! from a slightly lagging member.
 //!
-//! **Invariant**: a client that has written through the proxy reads its write. The reply to a read that was under way
-//! during a write is not kept: it may be older than the write.
+//! **Invariant**: a client that has written through the proxy reads its own write. The response to
+//! a read that was in flight during a write is not cached, because it may predate the write.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -17,16 +18,17 @@ use rustc_hash::FxHashMap;
 
 use super::caller::Caller;
 
-/// Replies that are kept.
+/// The maximum number of cached responses.
 const REPLIES_MAX: usize = 2048;
-/// A larger reply costs more memory than it saves calls.
+/// Larger responses are not cached, because the memory would outweigh the saved calls.
 const REPLY_BYTES_MAX: usize = 256 << 10;
-/// How long a reply is kept.
+/// How long a response stays cached.
 const AGE_MAX: Duration = Duration::from_secs(1);
-/// Writes that are remembered, to judge replies that were under way during a write.
+/// The number of recent writes that are remembered, to detect reads that were in flight during a
+/// write.
 const WRITES_MAX: usize = 1024;
 
-/// A question, as a client with these credentials asks it.
+/// A request, together with the credentials of the client that sent it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct CacheKey {
     pub(crate) caller: Caller,
@@ -34,14 +36,14 @@ pub(crate) struct CacheKey {
     pub(crate) request: Bytes,
 }
 
-/// The keys that a reply depends on.
+/// A key range, such as the one that a response depends on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Keys {
     pub(crate) key: Bytes,
     pub(crate) end: Bytes,
 }
 
-/// The time of a question, in writes.
+/// The number of writes that the cache had seen when a read started.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WriteEpoch(u64);
 
@@ -49,21 +51,21 @@ pub(crate) struct WriteEpoch(u64);
 pub(crate) struct Cache {
     kept: Mutex<CacheState>,
     count: AtomicUsize,
-    /// Whether anybody has asked. Before the first question, writes need not be remembered.
+    /// Whether the cache has had a lookup. Writes need not be tracked before the first one.
     is_used: AtomicBool,
 }
 
 #[derive(Default)]
 struct CacheState {
     replies: FxHashMap<CacheKey, Reply>,
-    /// Questions in the order of their replies, and the number of each.
+    /// The cache keys in insertion order, each with the sequence number of its entry.
     order: VecDeque<(u64, CacheKey)>,
     next: u64,
-    /// Questions for a single key.
+    /// The entries for single keys, indexed by that key.
     keys: BTreeMap<Bytes, Vec<CacheKey>>,
-    /// Questions for ranges.
+    /// The entries for ranges.
     ranges: Vec<(Keys, CacheKey)>,
-    /// The last writes, and the number of writes before them.
+    /// The most recent writes. `forgotten` counts the writes before them.
     writes: VecDeque<Keys>,
     forgotten: u64,
 }
@@ -71,13 +73,14 @@ struct CacheState {
 struct Reply {
     number: u64,
     keys: Keys,
-    /// The revision that was asked for; 0 or less: the newest.
+    /// The requested revision. 0 or less means the latest.
     revision: i64,
     frame: Bytes,
     since: Instant,
 }
 
-/// Whether two ranges of etcd have a key in common. An empty end stands for a single key, and `\0` for no end.
+/// Returns whether two etcd key ranges overlap. An empty `end` means a single key, and `\0` means
+/// no upper bound.
 pub(super) fn overlap(one: &Keys, two: &Keys) -> bool {
     let begins_before_end = |key: &Bytes, of: &Keys| match &of.end[..] {
         [] => *key <= of.key,
@@ -96,7 +99,8 @@ impl Cache {
         self.count.load(Ordering::Acquire)
     }
 
-    /// The reply to a question, or the time of the question: [`Cache::keep`] takes it with the member's reply.
+    /// Returns the cached response. On a miss, returns the current write epoch, which the caller
+    /// passes to [`Cache::keep`] with the member's response.
     pub(crate) fn ask(&self, question: &CacheKey, now: Instant) -> Result<Bytes, WriteEpoch> {
         self.is_used.store(true, Ordering::SeqCst);
         let mut kept = self.kept.lock();
@@ -108,11 +112,11 @@ impl Cache {
             None => {}
         }
         self.count.store(kept.replies.len(), Ordering::Release);
-        // Events count from now on, also if this is the first reply.
+        // Writes are tracked from here on, even if the cache is still empty.
         Err(WriteEpoch(kept.forgotten + kept.writes.len() as u64))
     }
 
-    /// Keeps a member's reply, unless a write has come between.
+    /// Caches a member's response, unless an overlapping write happened since the read started.
     pub(crate) fn keep(
         &self,
         question: CacheKey,
@@ -137,7 +141,8 @@ impl Cache {
         self.count.store(kept.replies.len(), Ordering::Release);
     }
 
-    /// A write has passed. An empty `end` stands for a single key.
+    /// Records a write and invalidates the entries that it affects. An empty `end` means a single
+    /// key.
     pub(crate) fn forget(&self, key: &[u8], end: &[u8]) {
         if !self.is_used.load(Ordering::SeqCst) {
             return;
@@ -155,14 +160,14 @@ impl Cache {
         self.count.store(kept.replies.len(), Ordering::Release);
     }
 
-    /// Users may have lost permissions, so no reply counts any more, nor one that is under way.
+    /// Invalidates all entries and all reads in flight, because users may have lost permissions.
     pub(crate) fn forget_all(&self) {
         self.forget(&[], &[0]);
-        // What is left shows past revisions.
+        // The remaining entries are for past revisions, which writes do not invalidate.
         self.compact(i64::MAX);
     }
 
-    /// Revisions below `revision` are compacted.
+    /// Invalidates the entries for revisions below `revision`, which have been compacted.
     pub(crate) fn compact(&self, revision: i64) {
         let mut kept = self.kept.lock();
         let is_gone = |reply: &Reply| reply.revision > 0 && reply.revision < revision;
@@ -198,7 +203,8 @@ impl CacheState {
         } else {
             self.ranges.retain(|(_, other)| other != question);
         }
-        // Its place in the order is left behind, and skipped there. It must not pile up.
+        // A removed entry stays in `order`, where it is skipped. Prune these leftovers so that they
+        // do not pile up.
         if self.order.len() > 2 * REPLIES_MAX {
             let replies = &self.replies;
             self.order.retain(|(number, question)| {
@@ -207,8 +213,7 @@ impl CacheState {
         }
     }
 
-    /// Drops replies that are too old, which would only take memory, and then the oldest until
-    /// another fits.
+    /// Evicts expired entries, and then the oldest entries until there is room for one more.
     fn make_room(&mut self, now: Instant) {
         while let Some((number, question)) = self.order.pop_front() {
             let reply = self.replies.get(&question).filter(|reply| reply.number == number);
@@ -221,7 +226,7 @@ impl CacheState {
         }
     }
 
-    /// Questions whose reply may change by a write. A past revision never changes.
+    /// Returns the entries that a write may invalidate. Entries for a past revision never change.
     fn touched(&self, written: &Keys) -> Vec<CacheKey> {
         let to = match &written.end[..] {
             [] => Bound::Included(&written.key),
@@ -253,7 +258,8 @@ mod tests {
         }
     }
 
-    /// Random reads and writes beside a simple store. A reply that is kept is never older than a write that has ended.
+    /// Runs random reads and writes against a model store. A cached response must never be older
+    /// than a completed write.
     #[test]
     fn a_reply_is_never_older_than_a_write_that_has_passed() {
         const KEYS: u8 = 5;
@@ -288,7 +294,7 @@ mod tests {
                                 hits += 1;
                                 assert_eq!(reply, read(&store), "{range:?}");
                             }
-                            // The reply shows the store of now, and arrives later.
+                            // The response reflects the store at this moment, but arrives later.
                             Err(asked) => {
                                 under_way.push((question, range.clone(), read(&store), asked))
                             }

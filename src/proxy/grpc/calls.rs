@@ -1,7 +1,8 @@
-//! Single calls of the KV and Lease services.
+//! The unary calls of the KV and Lease services.
 //!
-//! Most calls pass as they came. The proxy looks into a request for the keys that it writes, and into serializable reads,
-//! whose replies are cached. With a namespace it rewrites the keys of requests and replies.
+//! Most calls are forwarded unchanged. The proxy decodes writes to find the keys that they change,
+//! and serializable reads to cache their responses. With a namespace, it rewrites the keys in
+//! requests and responses.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -23,30 +24,30 @@ use super::namespace::Namespace;
 use super::upstream::Upstreams;
 use crate::web::status::{Status, code};
 
-/// The answer, as the frame of a reply.
+/// The framed response, or an error status.
 type Answer = Result<Bytes, Status>;
 
 /// A call of a client.
 pub(crate) struct Call<'a> {
     pub(crate) upstreams: &'a Upstreams,
     pub(crate) headers: &'a HeaderMap,
-    /// The frame of the request.
+    /// The framed request.
     pub(crate) frame: Bytes,
 }
 
 impl Call<'_> {
-    /// Has a member answer the request as it came.
+    /// Forwards the request unchanged to a member.
     pub(crate) async fn forward(&self, route: impl Into<Route>) -> Answer {
         self.ask(route, self.frame.clone()).await
     }
 
-    /// Has a member answer another request for this client.
+    /// Sends a different request to a member, with this client's headers.
     pub(super) async fn ask(&self, route: impl Into<Route>, frame: Bytes) -> Answer {
         let done = self.upstreams.client().forward(route.into(), self.headers, frame).await;
         done.map_err(|error| Status::from(&error))
     }
 
-    /// The request; `None` if it is compressed.
+    /// Decodes the request, or returns `None` if it is compressed.
     fn read<M: Message + Default>(&self) -> Result<Option<M>, Status> {
         if self.frame.first() != Some(&0) {
             return Ok(None);
@@ -55,7 +56,7 @@ impl Call<'_> {
     }
 }
 
-/// The message in a frame.
+/// Decodes a framed message.
 pub(super) fn read<M: Message + Default>(frame: &Bytes) -> Result<M, Status> {
     M::decode(frame.slice(frame::HEADER..))
         .map_err(|error| Status::new(code::INTERNAL, format!("grpc: error unmarshalling: {error}")))
@@ -65,13 +66,15 @@ pub(crate) struct Calls {
     pub(crate) cache: Arc<Cache>,
     pub(crate) namespace: Namespace,
     pub(crate) metrics: Arc<Metrics>,
-    /// `--experimental-serializable-ordering`: the newest revision that a read has shown.
+    /// `--experimental-serializable-ordering`: the highest revision that any read has returned.
     pub(crate) newest: Option<AtomicI64>,
-    /// `--experimental-leasing-prefix`. Its futures are boxed, as they would make those of all calls large.
+    /// `--experimental-leasing-prefix`. Leasing futures are boxed, because they would enlarge the
+    /// future of every call.
     pub(crate) leasing: Option<Arc<Leasing>>,
 }
 
-/// Has the cache forget what a call may write, when the call has ended or was given up.
+/// Invalidates the cache for the keys that a call may write, when the call finishes or is
+/// cancelled.
 struct InvalidateOnDrop<'a> {
     cache: &'a Cache,
     written: Vec<Keys>,
@@ -83,7 +86,8 @@ impl Drop for InvalidateOnDrop<'_> {
     }
 }
 
-/// Has the proxy forget all answers, when a call has ended or was given up that may have taken permissions away.
+/// Clears the read cache and the leased values when a call that may revoke permissions finishes or
+/// is cancelled.
 struct ClearOnDrop<'a>(&'a Calls);
 
 impl Drop for ClearOnDrop<'_> {
@@ -100,7 +104,7 @@ fn compressed() -> Status {
     Status::new(code::UNIMPLEMENTED, text)
 }
 
-/// All keys of the store.
+/// Returns the range of all keys.
 fn everything() -> Keys {
     Keys { key: Bytes::new(), end: Bytes::from_static(&[0]) }
 }
@@ -110,12 +114,13 @@ impl Calls {
         InvalidateOnDrop { cache: &self.cache, written }
     }
 
-    /// Whether requests go to the members as they came.
+    /// Returns whether requests can be forwarded without rewriting.
     fn passes(&self) -> bool {
         self.namespace.is_all() && self.leasing.is_none()
     }
 
-    /// A call whose request cannot be read can only pass as it is, if the proxy does not have to know its keys.
+    /// Handles a compressed request, which the proxy cannot decode. Forwards it unchanged, or fails
+    /// if a namespace or leasing needs its keys.
     async fn unread(&self, call: &Call<'_>, route: impl Into<Route>) -> Answer {
         if !self.passes() {
             return Err(compressed());
@@ -162,7 +167,8 @@ impl Calls {
         }
     }
 
-    /// A read without the cache. If its revisions are ordered, a member that lags is not believed.
+    /// Serves a read without the cache. With serializable ordering, a stale response from a lagging
+    /// member is discarded, and the read is retried as linearizable.
     async fn read_ordered(&self, call: &Call<'_>, mut request: pb::RangeRequest) -> Answer {
         let Some(newest) = &self.newest else {
             return match self.namespace.is_all() {
@@ -181,7 +187,7 @@ impl Calls {
         }
     }
 
-    /// The request of a `RangeStream`, with its keys in the namespace.
+    /// Rewrites a `RangeStream` request so that its keys are in the namespace.
     pub(crate) fn range_stream_request(&self, frame: &Bytes) -> Result<Bytes, Status> {
         if frame.first() != Some(&0) {
             return Err(compressed());
@@ -201,7 +207,7 @@ impl Calls {
         Ok(encoded(&reply))
     }
 
-    /// A key of a client in a namespace. The empty key would be the namespace's own name.
+    /// Rejects an empty key, which in a namespace would map to the prefix itself.
     fn check_key(&self, key: &Bytes) -> Result<(), Status> {
         match key.is_empty() {
             true => Err(Status::new(code::INVALID_ARGUMENT, "etcdserver: key is not provided")),
@@ -296,19 +302,22 @@ impl Calls {
         Ok(reply)
     }
 
-    /// A change of users or roles. Members may then refuse what they have answered before.
+    /// Forwards a change to users or roles and then clears the caches, because members may refuse
+    /// reads that they allowed before.
     pub(crate) async fn restrict(&self, call: &Call<'_>, route: Route) -> Answer {
         let _restriction = ClearOnDrop(self);
         call.forward(route).await
     }
 
-    /// The end of a lease deletes keys that the proxy does not know.
+    /// Forwards `LeaseRevoke` and invalidates all keys in the cache, because the proxy does not
+    /// know which keys the lease had.
     pub(crate) async fn revoke(&self, call: &Call<'_>) -> Answer {
         let _writes = self.writes(vec![everything()]);
         call.forward(methods::LEASE_REVOKE).await
     }
 
-    /// A client hears of a lease's keys only in its namespace.
+    /// Forwards `LeaseTimeToLive`, and returns only those of the lease's keys that are in the
+    /// namespace.
     pub(crate) async fn time_to_live(&self, call: &Call<'_>) -> Answer {
         let reply = call.forward(methods::LEASE_TIME_TO_LIVE).await?;
         if self.namespace.is_all() {
@@ -320,7 +329,7 @@ impl Calls {
     }
 }
 
-/// All keys of a transaction, nested transactions included.
+/// Returns all keys of a transaction, including those of nested transactions.
 fn keys(txn: &pb::TxnRequest) -> Box<dyn Iterator<Item = &Bytes> + Send + '_> {
     let operations = txn.success.iter().chain(&txn.failure);
     let operations = operations.flat_map(|operation| -> Box<dyn Iterator<Item = &Bytes> + Send> {
@@ -335,7 +344,7 @@ fn keys(txn: &pb::TxnRequest) -> Box<dyn Iterator<Item = &Bytes> + Send + '_> {
     Box::new(txn.compare.iter().map(|compare| &compare.key).chain(operations))
 }
 
-/// Adds what either branch of a transaction may write.
+/// Appends the key ranges that either branch of a transaction may write.
 pub(super) fn add_written(txn: &pb::TxnRequest, written: &mut Vec<Keys>) {
     for operation in txn.success.iter().chain(&txn.failure) {
         match &operation.request {

@@ -1,7 +1,7 @@
-//! Keep-alives: clients that renew the same lease at the same time share a call.
+//! Lease keep-alives. Clients that renew the same lease concurrently share one upstream call.
 //!
-//! A renewal is a call of its own, not a message in a stream that all share: a member keeps a stream waiting while one of
-//! its leases expires.
+//! Each renewal is a separate call rather than a message on a shared stream, because a member
+//! blocks a stream while one of its leases is expiring.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -26,15 +26,16 @@ use crate::web::body::{Body, BoxError};
 use crate::web::requests::Requests;
 use crate::web::status::{self, GRPC, Status, code};
 
-/// Renewals of a stream that are under way. Further requests wait.
+/// The maximum number of renewals in flight per client stream. Further requests wait.
 const UNDER_WAY_MAX: usize = 256;
-/// The longest wait for a single member. A lease has to survive a member that hangs.
+/// The timeout for each member, so that a lease survives a hung member.
 pub(super) const ANSWER: Duration = Duration::from_secs(5);
 
-/// The wait in the first round over the members. It has to be shorter than the shortest TTLs.
+/// The timeout for each member in the first round of attempts. It has to be below the shortest
+/// TTLs.
 const FIRST_ANSWER: Duration = Duration::from_secs(1);
 
-/// Renews a lease at any member. Returns the frame of the reply.
+/// Renews a lease at any member, and returns the framed response.
 pub(super) async fn renew(
     client: &Client,
     headers: &HeaderMap,
@@ -44,7 +45,8 @@ pub(super) async fn renew(
     let method = methods::LEASE_KEEP_ALIVE.into();
     if client.endpoints().len() > 1 {
         match client.forward_within(FIRST_ANSWER, method, headers, request.clone()).await {
-            // All members may be slow, as during an election.
+            // Retry with the longer timeout, because all members may be slow, as during an
+            // election.
             Err(failed) if failed.error.is_of_endpoint() => {}
             done => return done,
         }
@@ -52,21 +54,21 @@ pub(super) async fn renew(
     client.forward_within(ANSWER, method, headers, request).await
 }
 
-/// The frame of a reply.
+/// The framed response, or an error status.
 type Outcome = Result<Bytes, Status>;
 
-/// Renewals that are under way, with those who wait for them.
+/// The renewals in flight, each with the clients that wait for it.
 #[derive(Default)]
 pub(crate) struct Renewals(Mutex<FxHashMap<(Caller, i64), Vec<oneshot::Sender<Outcome>>>>);
 
 impl Renewals {
-    /// Clients that wait for a renewal.
+    /// Returns the number of clients that wait for a renewal.
     #[cfg(test)]
     pub(super) fn waiting(&self) -> usize {
         self.0.lock().values().map(Vec::len).sum()
     }
 
-    /// Renews a lease, or waits for the renewal that is under way.
+    /// Starts a renewal, or joins the one in flight for the same caller and lease.
     fn renew(
         self: &Arc<Self>,
         caller: &Caller,
@@ -83,17 +85,18 @@ impl Renewals {
         under_way.insert(lock.clone(), vec![sender]);
         drop(under_way);
         let (renewals, upstreams) = (self.clone(), upstreams.clone());
-        // The client that began it may go, and others wait for it.
+        // The renewal gets its own task, because the client that started it may disconnect while
+        // others still wait.
         spawn(async move {
             let done = renew(&upstreams.client(), &lock.0.headers(), lease).await;
             let outcome = done.map_err(|error| match error.error {
-                // Clients ask again after this code.
+                // Clients retry after `Unavailable`.
                 CallError::Late(_) => Status::new(code::UNAVAILABLE, error.to_string()),
                 _ => Status::from(&error),
             });
             let waiting = renewals.0.lock().remove(&lock);
             for sender in waiting.unwrap_or_default() {
-                // Some have gone meanwhile.
+                // Sending fails for a client that has disconnected meanwhile.
                 let _ = sender.send(outcome.clone());
             }
         });
@@ -122,10 +125,10 @@ impl Renewals {
     }
 }
 
-/// The response to a client's call: a reply for each request, in order.
+/// The response stream of a client's call, which has one response per request, in order.
 struct KeepAlives {
     requests: Requests,
-    /// The client has ended its side.
+    /// Whether the client has closed its sending side.
     has_ended: bool,
     caller: Caller,
     upstreams: Upstreams,
@@ -152,7 +155,8 @@ impl KeepAlives {
         Ok(())
     }
 
-    /// The next reply; `None` when the client has ended its side and has all replies.
+    /// Polls for the next response. Returns `None` once the client has closed its sending side and
+    /// got all responses.
     fn poll_reply(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         self.poll_requests(cx)?;
         let Some(first) = self.under_way.front_mut() else {

@@ -1,6 +1,7 @@
-//! The list of proxies, which clients see in the place of members; and the proxy's own entry in it.
+//! The list of proxies that clients get instead of the member list, and this proxy's registration
+//! in it.
 //!
-//! An entry is a key below `--resolver-prefix` with a lease. So the entry of a proxy that has died ends by itself.
+//! An entry is a key under `--resolver-prefix` with a lease, so the entry of a dead proxy expires.
 
 use std::time::Duration;
 
@@ -17,13 +18,13 @@ use super::lease::renew;
 use super::namespace::Namespace;
 use super::upstream::Upstreams;
 
-/// Pause between two attempts to register.
+/// The delay between attempts to register.
 const RETRY: Duration = Duration::from_secs(1);
 
 pub(crate) struct Proxies {
-    /// The address at which clients reach this proxy; empty: clients see the members.
+    /// The address at which clients reach this proxy. If empty, clients get the real member list.
     pub(crate) advertised: String,
-    /// Empty: this proxy is on its own.
+    /// The prefix under which proxies register. If empty, this proxy lists only itself.
     pub(crate) prefix: String,
     pub(crate) namespace: Namespace,
 }
@@ -35,7 +36,7 @@ struct Entry {
     #[serde(default)]
     op: u8,
     addr: String,
-    /// A text that is JSON itself.
+    /// A string that itself contains JSON.
     #[serde(default)]
     metadata: serde_json::Value,
 }
@@ -52,7 +53,7 @@ fn host_name() -> String {
 }
 
 impl Proxies {
-    /// The reply to `MemberList`; `None` if the members answer it.
+    /// Returns the response to `MemberList`, or `None` if the call should be forwarded to a member.
     pub(crate) async fn list(&self, upstreams: &Upstreams) -> Option<Bytes> {
         if self.advertised.is_empty() {
             return None;
@@ -85,7 +86,7 @@ impl Proxies {
         Ok(entries.collect())
     }
 
-    /// Keeps this proxy's entry, for ever. `ttl` is in seconds.
+    /// Keeps this proxy registered for as long as it runs. `ttl` is in seconds.
     pub(crate) async fn register(&self, upstreams: &Upstreams, ttl: i64) {
         loop {
             if let Err(error) = self.keep_entry(upstreams, ttl).await {
@@ -97,7 +98,7 @@ impl Proxies {
         }
     }
 
-    /// Makes the entry, and renews its lease until the lease is lost.
+    /// Creates the entry, and renews its lease until the lease is lost.
     async fn keep_entry(&self, upstreams: &Upstreams, ttl: i64) -> Result<(), ClientError> {
         let client = upstreams.client();
         let grant = pb::LeaseGrantRequest { ttl, id: 0 };
@@ -116,7 +117,8 @@ impl Proxies {
         let mut failures = 0;
         loop {
             sleep(pause).await;
-            // A single failure leaves time for the next attempts.
+            // A single failed renewal is tolerated, because the TTL leaves time for further
+            // attempts.
             match renew(&upstreams.client(), &HeaderMap::new(), lease.id).await {
                 Ok(reply) => {
                     failures = 0;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 #[derive(Default)]
 pub(crate) struct Metrics {
-    /// Watchers of clients beyond the watchers at members.
+    /// The number of client watchers minus the number of upstream watchers.
     watchers_shared: AtomicU64,
     pub(crate) events_shared: Count,
     pub(crate) cache_hits: Count,
@@ -32,7 +32,8 @@ impl Count {
 }
 
 impl Metrics {
-    /// Replaces the part of a group, `counted`, by `now`: watchers of clients, and feeds.
+    /// Updates a group's share of the gauge from `counted` to `now`. Both are counts of client
+    /// watchers and of feeds.
     pub(crate) fn count_watchers(&self, counted: &mut (usize, usize), now: (usize, usize)) {
         let shared = |(watchers, feeds): (usize, usize)| watchers.saturating_sub(feeds) as u64;
         let (before, after) = (shared(std::mem::replace(counted, now)), shared(now));
@@ -41,7 +42,7 @@ impl Metrics {
         }
     }
 
-    /// The page for Prometheus.
+    /// Renders the metrics in Prometheus's text format.
     pub(crate) fn page(&self, cached: usize) -> String {
         let mut page = String::new();
         for (name, kind, help, value) in [

@@ -1,7 +1,7 @@
-//! `grpc-proxy start`: etcd's v3 API in front of its members.
+//! `grpc-proxy start`: serves etcd's v3 API in front of the members.
 //!
-//! Clients that watch or renew the same things share calls to the members, and serializable reads are answered from
-//! memory for a moment. All other calls pass as they came, with the headers of the client.
+//! Clients that watch the same keys or renew the same lease share upstream calls, and serializable
+//! reads are cached briefly. All other calls are forwarded unchanged, with the client's headers.
 
 mod cache;
 mod caller;
@@ -58,13 +58,13 @@ use crate::web::{ENCODING, is_grpc, reply, request_frame};
 pub use options::{Options, OptionsError};
 pub(crate) use routes::route;
 
-/// Longest wait for a connection to a member.
+/// The timeout for connecting to a member.
 const DIAL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// Connections to the address for metrics and health alone.
+/// The maximum number of connections to the separate metrics and health address.
 const PAGES_MAX: usize = 32;
 
-/// Why there is no proxy.
+/// Why the proxy failed to start.
 #[derive(thiserror::Error, Debug)]
 pub enum GrpcProxyError {
     #[error(transparent)]
@@ -112,7 +112,8 @@ impl Options {
         let files = allow_many_files();
         let upstreams: Vec<Upstreams> =
             (0..threads.count()).map(|_| Upstreams::new(&dialer, &endpoints)).collect();
-        // The background tasks have upstream clients too. A page may take a connection to a member.
+        // Reserve descriptors for the background tasks' upstream clients too, and for metrics
+        // connections, each of which may need a connection to a member.
         let reserve = connection_limit::upstream_files(threads.count() + 1, endpoints.len())
             + 2 * PAGES_MAX as u64;
         let connection_limit = ConnectionLimit::new(files, 1, reserve);
@@ -164,14 +165,15 @@ impl Options {
             security,
             keep_alive: self.pings(),
             dial_timeout: DIAL_TIMEOUT,
-            // For the proxy's own calls. Forwarded calls have the deadlines of their clients.
+            // This timeout applies to the proxy's own calls. Forwarded calls keep their clients'
+            // deadlines.
             call_timeout: Some(lease::ANSWER),
             ..Default::default()
         };
         Ok(Dialer::new(options)?.with_probes())
     }
 
-    /// The proxy, and what it has to do to own keys.
+    /// Builds the proxy and its leasing task.
     fn proxy(
         &self,
         upstreams: Vec<Upstreams>,
@@ -194,7 +196,7 @@ impl Options {
                 let options = quorate_client::Options { security, ..Default::default() };
                 Some(Client::new(Dialer::new(options)?, vec![own]))
             }
-            // It may be empty, or a form that only clients understand.
+            // The advertised URL may be empty, or in a form that only clients understand.
             Err(_) => None,
         };
         let security = self.members.security()?;
@@ -233,7 +235,7 @@ impl Options {
         Ok((proxy, session_task))
     }
 
-    /// Starts what the proxy does without being asked.
+    /// Starts the background tasks: leasing, endpoint sync and registration.
     fn start_background_tasks(
         &self,
         proxy: &Proxy,
@@ -277,14 +279,14 @@ async fn bind(address: &str) -> Result<tokio::net::TcpListener, GrpcProxyError> 
 struct Proxy(Arc<Inner>);
 
 struct Inner {
-    /// For each thread.
+    /// The upstream clients of each thread.
     upstreams: Vec<Upstreams>,
     watches: Arc<Watches>,
     renewals: Arc<Renewals>,
     proxies: Proxies,
     pages: Pages,
     calls: Calls,
-    /// Bytes of a message.
+    /// The size limits for a request and for a response message, in bytes.
     request_max: usize,
     reply_max: usize,
     logs_calls: bool,
@@ -306,13 +308,15 @@ impl Inner {
                 let request = self
                     .calls
                     .range_stream_request(&request_frame(body, self.request_max).await?)?;
-                // Otherwise, a member would compress its replies.
+                // Without this header, the member does not compress its responses, which the proxy
+                // has to rewrite.
                 parts.headers.remove(ENCODING);
                 let replies = pass_stream(route, &parts.headers, Upload::whole(request), upstreams);
                 let response = Box::pin(replies).await?;
                 return Ok(response.map(|body| range_stream::strip(body, &self.calls.namespace)));
             }
-            // Its clients then page with Range, as on etcd.
+            // Clients of this service then fall back to paging with `Range`, as they do against
+            // etcd.
             Handler::Inspect if !self.calls.namespace.is_all() => {
                 let text = "quoratepb.Inspect is not supported by the gRPC proxy in a namespace";
                 return Err(Status::new(code::UNIMPLEMENTED, text));
@@ -324,7 +328,8 @@ impl Inner {
         }
         let frame = request_frame(body, self.request_max).await?;
         if frame.first() == Some(&0) {
-            // Otherwise, a member would compress its reply, which the proxy may have to read.
+            // Without this header, the member does not compress its response, which the proxy may
+            // have to decode.
             parts.headers.remove(ENCODING);
         }
         let call = Call { upstreams, headers: &parts.headers, frame };
@@ -353,7 +358,8 @@ impl Inner {
     }
 }
 
-/// Has a member answer with a stream. If a member refuses at once, the next is asked: all streams that pass only read.
+/// Forwards a streaming call. All such streams are read-only, so an immediate refusal is retried on
+/// the next member.
 async fn pass_stream(
     route: Route,
     headers: &HeaderMap,
@@ -380,8 +386,8 @@ impl Service for Proxy {
     async fn answer(&self, request: Request<RequestBody>, origin: Origin) -> Response<Body> {
         let upstreams = &self.0.upstreams[origin.thread];
         if !is_grpc(&request) {
-            // Boxed like other rare futures, because each call has a future with space for the
-            // largest.
+            // Rarely used futures like this one are boxed, because every call's future is as large
+            // as its largest branch.
             return Box::pin(self.0.pages.answer(&request, upstreams)).await;
         }
         if self.0.logs_calls {
@@ -391,7 +397,7 @@ impl Service for Proxy {
     }
 }
 
-/// The address for metrics and health alone.
+/// The service on the separate metrics and health address.
 #[derive(Clone)]
 struct MetricsService(Proxy);
 

@@ -12,11 +12,11 @@ use quorate_proto::mvccpb::Event;
 
 use super::watch::Events;
 
-/// The prefix of all keys; empty: clients see everything.
+/// The prefix of all keys that clients see. If it is empty, clients see every key.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Namespace {
     prefix: Bytes,
-    /// The first key behind the namespace; `\0` if there is none.
+    /// The first key after the namespace, or `\0` if there is none.
     end: Bytes,
 }
 
@@ -24,7 +24,7 @@ impl Namespace {
     pub(crate) fn new(prefix: &str) -> Self {
         let mut end = prefix.as_bytes().to_vec();
         match end.last_mut() {
-            // No byte of a text is 255.
+            // This cannot overflow, because UTF-8 has no byte 255.
             Some(last) => *last += 1,
             None => end.push(0),
         }
@@ -35,7 +35,7 @@ impl Namespace {
         self.prefix.is_empty()
     }
 
-    /// The members' name of a client's key.
+    /// Adds the prefix to a client's key.
     pub(crate) fn key(&self, key: &Bytes) -> Bytes {
         match self.is_all() {
             true => key.clone(),
@@ -43,7 +43,7 @@ impl Namespace {
         }
     }
 
-    /// The members' range for a client's range.
+    /// Maps a client's range into the namespace.
     pub(crate) fn range(&self, key: &Bytes, end: &Bytes) -> (Bytes, Bytes) {
         let end = match &end[..] {
             [] => end.clone(),
@@ -53,12 +53,12 @@ impl Namespace {
         (self.key(key), end)
     }
 
-    /// A client's name of a key; `None` if it is not in the namespace.
+    /// Strips the prefix from a key, or returns `None` if the key is outside the namespace.
     pub(crate) fn own(&self, key: &Bytes) -> Option<Bytes> {
         key.starts_with(&self.prefix).then(|| key.slice(self.prefix.len()..))
     }
 
-    /// A key with its value, as a client sees it.
+    /// Strips the prefix from the key of `kv`.
     pub(crate) fn strip(&self, kv: &mut KeyValueBytes) {
         if let Ok(mut parsed) = kv.parse()
             && let Some(key) = self.own(&parsed.key)
@@ -68,7 +68,8 @@ impl Namespace {
         }
     }
 
-    /// Encoded events as clients see them; `None` if they are the same.
+    /// Returns the encoded events with the prefix stripped from their keys, or `None` if there is
+    /// no prefix.
     pub(crate) fn events(&self, events: &Events) -> Option<Bytes> {
         if self.is_all() {
             return None;
@@ -84,7 +85,7 @@ impl Namespace {
         Some(stripped.freeze())
     }
 
-    /// Puts all keys of a transaction into the namespace.
+    /// Adds the prefix to all keys of a transaction.
     pub(crate) fn enter(&self, txn: &mut TxnRequest) {
         for Compare { key, range_end, .. } in &mut txn.compare {
             (*key, *range_end) = self.range(key, range_end);
@@ -104,7 +105,7 @@ impl Namespace {
         }
     }
 
-    /// Takes the prefix from all keys of a transaction's reply.
+    /// Strips the prefix from all keys of a transaction's response.
     pub(crate) fn leave(&self, reply: &mut TxnResponse) {
         for ResponseOp { response } in &mut reply.responses {
             match response {

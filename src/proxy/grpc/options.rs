@@ -1,4 +1,4 @@
-//! The flags of `grpc-proxy start`, and what they mean together.
+//! The flags of `grpc-proxy start`, and their validation.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,7 +16,8 @@ use rustls_pki_types::pem::PemObject;
 use crate::discovery::{Srv, SrvError};
 use crate::flags::path;
 
-/// Pings to members if the flags say nothing. Without them, a watch at a machine that has vanished stays silent.
+/// The default interval of keepalive pings to members. Without pings, a watch on a vanished machine
+/// would stay silent.
 const PINGS: &str = "30s";
 
 /// What the command line says.
@@ -149,7 +150,7 @@ pub struct ClientTls {
     pub self_signed_cert_validity: u64,
 }
 
-/// Why the flags start no proxy. The texts are etcd's.
+/// Why the flags are invalid. The messages match etcd's.
 #[derive(thiserror::Error, Debug)]
 pub enum OptionsError {
     #[error("invalid resolver-ttl {0}")]
@@ -175,7 +176,7 @@ pub enum OptionsError {
 }
 
 impl Options {
-    /// Checks what needs no look at files.
+    /// Runs the checks that need no file access.
     pub(super) fn check(&self) -> Result<(), OptionsError> {
         let Options { resolver_prefix: prefix, resolver_ttl: ttl, .. } = self;
         match (prefix.is_empty(), *ttl) {
@@ -198,7 +199,7 @@ impl Options {
 
 impl MemberTls {
     /// # Errors
-    /// If the certificate names a user.
+    /// If the certificate has a common name, which members could take for a user.
     pub(super) fn security(&self) -> Result<Security, OptionsError> {
         if !self.cert.as_os_str().is_empty()
             && let Some(name) = name_of(&self.cert)
@@ -215,7 +216,8 @@ impl MemberTls {
     }
 }
 
-/// The common name of the first certificate in a file. A file that cannot be read is found out elsewhere.
+/// Returns the common name of the first certificate in a file. An unreadable file is reported
+/// elsewhere.
 fn name_of(path: &Path) -> Option<String> {
     common_name(&CertificateDer::from_pem_file(path).ok()?)
 }
@@ -242,7 +244,8 @@ impl ClientTls {
         Ok(())
     }
 
-    /// The certificate for clients; `None`: clients speak no TLS. `--auto-tls` makes one for `host` in `dir`.
+    /// Returns the server certificate, or `None` if clients connect without TLS. `--auto-tls`
+    /// generates one for `host` in `dir`.
     pub(super) fn identity(&self, dir: &Path, host: &str) -> Result<Option<Pair>, OptionsError> {
         let given = [&self.cert_file, &self.key_file, &self.trusted_ca_file];
         if given.iter().any(|path| !path.as_os_str().is_empty()) {
@@ -261,7 +264,7 @@ impl ClientTls {
         Ok(Some(Pair { flag: "--auto-tls", certificate: made.certificate, key: made.key }))
     }
 
-    /// The accepting end, with a certificate of [`ClientTls::identity`].
+    /// Builds the TLS server, with a certificate from [`ClientTls::identity`].
     pub(super) fn server(&self, identity: Pair) -> Result<quorate_net::tls::Server, OptionsError> {
         let source = |flag, path: &PathBuf| {
             (!path.as_os_str().is_empty()).then(|| Source { flag, path: path.clone() })
@@ -280,7 +283,7 @@ impl ClientTls {
         Ok(quorate_net::tls::Server::new(settings)?)
     }
 
-    /// How the proxy reaches itself, for its health.
+    /// Returns the TLS settings with which the proxy connects to itself for its health check.
     pub(super) fn toward_itself(&self, identity: Option<&Pair>) -> Security {
         let Some(Pair { certificate, key, .. }) = identity else { return Security::default() };
         let is_own = self.trusted_ca_file.as_os_str().is_empty();

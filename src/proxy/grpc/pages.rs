@@ -1,4 +1,4 @@
-//! The pages of the proxy for HTTP clients: metrics and health.
+//! The proxy's HTTP endpoints for metrics and health.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::web::http1_client::{Http1Client, Http1Error};
 use crate::web::status::AUTH_REFUSALS;
 use crate::web::text;
 
-/// The format of Prometheus.
+/// The content type of Prometheus's text format.
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const PLAIN: &str = "text/plain; charset=utf-8";
 /// A member that does not answer a read in this time is not healthy.
@@ -31,10 +31,10 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Pages {
-    /// Whether members speak TLS whose endpoints have no scheme.
+    /// Whether to use TLS for member endpoints that have no scheme.
     pub(crate) speaks_tls: bool,
     pub(crate) plain: Http1Client,
-    /// Through the address that clients use; `None` if there is none.
+    /// A client for the proxy's own advertised address, or `None` if there is no usable one.
     pub(crate) own: Option<Client>,
     pub(crate) namespace: Namespace,
     pub(crate) metrics: Arc<Metrics>,
@@ -64,7 +64,7 @@ impl Pages {
         }
     }
 
-    /// The metrics of any member that answers.
+    /// Returns the metrics of a random member that responds.
     async fn any_metrics(&self, upstreams: &Upstreams) -> Response<Body> {
         let mut endpoints: Vec<Endpoint> = upstreams.client().endpoints().cloned().collect();
         fastrand::shuffle(&mut endpoints);
@@ -92,7 +92,7 @@ impl Pages {
         Ok(text(status, METRICS, reply.into_body().collect().await?.to_bytes()))
     }
 
-    /// Whether clients can read and watch through the proxy's own address.
+    /// Checks that clients can read and watch through the proxy's own address.
     async fn own_health(&self) -> Result<(), String> {
         let own = self.own.as_ref().ok_or("no connection to proxy")?;
         read(own, &Bytes::from("a")).await?;
@@ -100,10 +100,11 @@ impl Pages {
     }
 }
 
-/// Reads a key. A cluster that refuses the reader answers, so it is healthy.
+/// Reads a key as a health check. An auth error counts as healthy, because the cluster responded.
 async fn read(client: &Client, key: &Bytes) -> Result<(), String> {
     let request = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-    // After a timeout, the client turns to another member. If more than half of them hang, there is no quorum.
+    // After a timeout, the client tries another member. If more than half of the members hang,
+    // there is no quorum.
     for _ in 0..=client.endpoints().len() / 2 {
         match timeout(READ_TIMEOUT, client.call(methods::RANGE, &request)).await {
             Ok(Err(error)) if !AUTH_REFUSALS.contains(&&*error.error.message()) => {
@@ -127,7 +128,7 @@ async fn watch(client: &Client) -> Result<(), String> {
     WatchResponse::decode(message).map(|_| ()).map_err(|error| failed(&error))
 }
 
-/// The page of a health check, which has failed for `reason`.
+/// Builds the response to a health check. `reason` is set if the check failed.
 fn health(reason: Option<String>) -> Response<Body> {
     let status = match reason {
         None => StatusCode::OK,

@@ -1,4 +1,5 @@
-//! The replies of a `RangeStream` in a namespace. They are rewritten one at a time, as the client reads them.
+//! Rewrites the responses of a `RangeStream` for a namespace, one at a time as the client reads
+//! them.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -12,10 +13,10 @@ use quorate_proto::etcdserverpb::RangeStreamResponse;
 use super::namespace::Namespace;
 use crate::web::body::{Body, BoxError};
 
-/// A member's `replies` without the prefix of `namespace`.
+/// Strips the prefix of `namespace` from the keys in a member's `replies`.
 pub(super) fn strip(replies: Body, namespace: &Namespace) -> Body {
     if replies.is_end_stream() {
-        // A refusal is in the headers, which must end the stream.
+        // A trailers-only error response is left as it is, because its headers must end the stream.
         return replies;
     }
     Body::Own(Box::pin(Stripped {

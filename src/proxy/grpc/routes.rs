@@ -5,22 +5,22 @@ use quorate_proto::methods::{Method, Service};
 
 use crate::web::status::{Status, code};
 
-/// How a method is answered.
+/// How the proxy handles a method.
 #[derive(Clone, Copy)]
 pub(crate) enum Handler {
-    /// By a member, as it came.
+    /// Forwarded unchanged.
     Pass,
-    /// By a member, with a stream of replies.
+    /// Forwarded unchanged, with a stream of responses.
     PassStream,
     Range,
     RangeStream,
-    /// By a member, as it came. It names keys, so a namespace refuses it.
+    /// Forwarded unchanged, but refused in a namespace, because the method refers to keys.
     Inspect,
     Put,
     Delete,
     Txn,
     Compact,
-    /// By a member, as it came. It can take permissions away.
+    /// Forwarded unchanged, and clears the caches, because the method can revoke permissions.
     Restrict,
     Revoke,
     TimeToLive,
@@ -30,7 +30,7 @@ pub(crate) enum Handler {
 }
 
 impl Handler {
-    /// Whether there is a stream of requests or replies.
+    /// Returns whether the method streams its requests or responses.
     pub(crate) fn is_stream(self) -> bool {
         matches!(
             self,

@@ -1,4 +1,4 @@
-//! The proxy before members that the test itself plays.
+//! Tests the proxy in front of mock members.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::*;
 use crate::web::test_support::{PATIENCE, client, start};
 use crate::web::{collect, text};
 
-/// A member. It answers a call when the test lets it.
+/// A mock member, which responds to a call only when the test allows it.
 #[derive(Clone)]
 struct Played(Arc<Play>);
 
@@ -31,7 +31,7 @@ impl Service for Played {
         let path = request.uri().path().to_owned();
         let frame = request_frame(request.into_body(), 1 << 20).await.unwrap();
         if pb::RangeRequest::decode(&frame[HEADER..]).is_ok_and(|range| range.key == "health") {
-            // A probe, which is no call of the test.
+            // Health probes are not counted as calls.
             drop(self.0.may_answer.acquire().await);
             return reply(encoded(&pb::RangeResponse::default()));
         }
@@ -44,7 +44,8 @@ impl Service for Played {
     }
 }
 
-/// A proxy before members that answer alike, and a client of the proxy.
+/// Starts a proxy in front of identical mock members. Returns the proxy, a client of it, and the
+/// members.
 async fn proxied(
     members: usize,
     answer: fn(&str, Bytes) -> Result<Bytes, Status>,
@@ -112,7 +113,7 @@ async fn what_was_answered_before_a_loss_of_permissions_is_not_shown() {
         let revocation = pb::AuthRoleRevokePermissionRequest::default();
         client.call(methods::ROLE_REVOKE_PERMISSION, &revocation).await.unwrap();
         client.call(methods::RANGE, &range).await.unwrap();
-        // A permission to write may take the place of one to read.
+        // A grant may replace a read permission with a write-only one.
         let grant = pb::AuthRoleGrantPermissionRequest::default();
         client.call(methods::ROLE_GRANT_PERMISSION, &grant).await.unwrap();
         client.call(methods::RANGE, &range).await.unwrap();
@@ -170,7 +171,7 @@ async fn a_stream_that_a_member_refuses_at_once_goes_to_another() {
     assert_eq!(reply.unwrap().blob, "b");
 }
 
-/// A member that shows its name as its metrics.
+/// A mock member that returns its name as its metrics.
 #[derive(Clone)]
 struct Named(&'static str);
 

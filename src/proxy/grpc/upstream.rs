@@ -1,4 +1,4 @@
-//! Clients of the cluster, for each thread of the proxy.
+//! The proxy's upstream clients, one set per thread.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,9 +13,9 @@ use tokio::time::sleep;
 pub(crate) struct Upstreams(Arc<Pair>);
 
 struct Pair {
-    /// For calls whose replies the proxy takes at once.
+    /// The client for calls whose responses the proxy reads at once.
     quick: ArcSwap<Client>,
-    /// For replies that wait for the proxy's client, which may read slowly.
+    /// The client for streams that are relayed to the proxy's clients, which may read slowly.
     bulk: ArcSwap<Client>,
 }
 
@@ -34,7 +34,7 @@ impl Upstreams {
         self.0.bulk.load_full()
     }
 
-    /// Later calls go to these endpoints. Calls that are under way end where they are.
+    /// Switches later calls to these endpoints. Calls in flight finish on the old ones.
     pub(super) fn replace(&self, dialer: &Dialer, endpoints: &[Endpoint]) {
         let client = |dialer| Arc::new(Client::new(dialer, endpoints.to_vec()));
         self.0.quick.store(client(dialer.clone()));
@@ -42,7 +42,7 @@ impl Upstreams {
     }
 }
 
-/// Takes the endpoints from the members' own list, again and again.
+/// Periodically refreshes the endpoints from the cluster's member list.
 pub(crate) async fn follow(
     upstreams: Vec<Upstreams>,
     dialer: Dialer,

@@ -1,4 +1,4 @@
-//! Bodies, whatever their origin.
+//! The body types of the requests and responses that a proxy sends.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,17 +13,17 @@ use quorate_client::{CallError, RawCall};
 use super::status::{Status, code};
 use super::upload::Attempt;
 
-/// A failure that ends the connection, or the stream, of the client.
+/// An error that aborts the client's connection or stream.
 pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The next part of what comes over HTTP/2.
+/// Polls an HTTP/2 stream for its next data or trailers.
 fn poll_received(
     stream: &mut RecvStream,
     cx: &mut Context<'_>,
 ) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
     if let Some(data) = ready!(stream.poll_data(cx)) {
         let data = data?;
-        // Only a stream that has ended takes no capacity.
+        // Releasing capacity fails only if the stream has ended.
         let _ = stream.flow_control().release_capacity(data.len());
         return Poll::Ready(Some(Ok(Frame::data(data))));
     }
@@ -37,13 +37,13 @@ pub(crate) enum Body {
         data: Option<Bytes>,
         trailers: Option<HeaderMap>,
     },
-    /// From a member, over HTTP/2.
+    /// A member's response over HTTP/2.
     Passed(Box<ForwardedBody>),
-    /// From a member, over HTTP/1.1.
+    /// A member's response over HTTP/1.1.
     Plain(Incoming),
-    /// From a client that goes on sending.
+    /// A client's streaming request.
     Upload(Attempt),
-    /// A stream that the proxy itself makes.
+    /// A stream that the proxy generates itself.
     Own(Pin<Box<dyn HttpBody<Data = Bytes, Error = BoxError> + Send>>),
 }
 
@@ -102,20 +102,20 @@ impl HttpBody for Body {
     }
 }
 
-/// The reply of a member while it comes, and the request while it goes.
+/// A member's streaming response. Polling it also forwards the rest of the request.
 pub(crate) struct ForwardedBody {
     reply: RecvStream,
-    /// The request, until it is sent.
+    /// The request, until it has been sent completely.
     sending: Option<BodySender>,
     is_over: bool,
     _open: Option<Arc<()>>,
 }
 
 impl ForwardedBody {
-    /// Sends the request, and answers when the member does.
+    /// Starts sending the request, and returns the response once its headers arrive.
     ///
     /// # Errors
-    /// If another member is likely to do better.
+    /// If the call fails in a way that another member might not.
     pub(crate) async fn begin(
         passing: RawCall,
         request: Attempt,
@@ -131,7 +131,7 @@ impl ForwardedBody {
             return Err(refusal);
         }
         if response.headers().contains_key("grpc-status") {
-            // The head is all, and clients expect that it ends the stream.
+            // This is a trailers-only response, whose headers must end the stream.
             return Ok(response.map(|_| Body::empty()));
         }
         let passed = |reply| ForwardedBody { reply, sending, is_over: false, _open: open };
@@ -144,7 +144,8 @@ impl ForwardedBody {
         }
         poll_sending(&mut self.sending, cx);
         let frame = ready!(poll_received(&mut self.reply, cx)).map(|frame| {
-            // The client learns the reason, which a mere end of the stream would not tell.
+            // Report the error in trailers, because just ending the stream would not give the
+            // client a reason.
             frame.unwrap_or_else(|error| {
                 Frame::trailers(Status::new(code::UNAVAILABLE, error.to_string()).trailers())
             })
@@ -154,15 +155,15 @@ impl ForwardedBody {
     }
 }
 
-/// A request on its way to a member.
+/// Streams a request body to a member.
 struct BodySender {
     body: Attempt,
     send: SendStream<Bytes>,
-    /// What the other side has not taken yet.
+    /// The data that still waits for flow-control capacity.
     chunk: Bytes,
 }
 
-/// Goes on with a request, which is dropped when it is sent.
+/// Sends more of the request, and drops the sender once it has finished.
 fn poll_sending(sending: &mut Option<BodySender>, cx: &mut Context<'_>) {
     if let Some(going) = sending
         && going.poll(cx).is_ready()
@@ -172,7 +173,8 @@ fn poll_sending(sending: &mut Option<BodySender>, cx: &mut Context<'_>) {
 }
 
 impl BodySender {
-    /// Ready when everything is sent, or when nothing more can be sent. If the body breaks off, the call is cancelled.
+    /// Completes when everything is sent, or nothing more can be sent. If the body fails, the call
+    /// is cancelled.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             while !self.chunk.is_empty() {
@@ -190,7 +192,7 @@ impl BodySender {
             if self.send.poll_reset(cx).is_ready() {
                 return Poll::Ready(());
             }
-            // The other side may have ended the call already, so nobody minds if the last part cannot be sent.
+            // Send errors are ignored below, because the member may already have ended the call.
             match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(data) => {

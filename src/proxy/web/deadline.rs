@@ -1,6 +1,7 @@
 //! The deadline of a gRPC call (`grpc-timeout`).
 //!
-//! A member enforces it only for calls that have reached it. Shared watches and unfinished requests never do.
+//! The proxy enforces the deadline itself, because a member does so only for calls that reach it.
+//! Shared watches and incomplete requests never do.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -14,19 +15,21 @@ use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
 use super::body::{Body, BoxError};
 use super::status::{Status, code};
 
-/// The deadline of a call that arrives now. A malformed header is left to the member, which refuses it.
+/// Returns the deadline of a call that arrives now. A malformed header is left for the member to
+/// reject.
 pub(super) fn of(headers: &HeaderMap) -> Option<Instant> {
     let timeout = grpc_timeout::parse(headers.get("grpc-timeout")?.as_bytes()).ok()?;
     Instant::now().checked_add(timeout)
 }
 
-/// Ends a call at its deadline, also while its response is streamed. A call that has expired does not begin.
+/// Ends a call at its deadline, even while its response is streaming. A call whose deadline has
+/// already passed is not started.
 pub(super) async fn enforce(
     deadline: Option<Instant>,
     call: Pin<&mut impl Future<Output = Response<Body>>>,
 ) -> Response<Body> {
     let Some(deadline) = deadline else { return call.await };
-    // `timeout_at` polls the call before it looks at the clock.
+    // Check first, because `timeout_at` polls the call before it checks the clock.
     if deadline <= Instant::now() {
         return exceeded().response();
     }
@@ -41,7 +44,8 @@ fn exceeded() -> Status {
     Status::new(code::DEADLINE_EXCEEDED, "context deadline exceeded")
 }
 
-/// A streamed response with a deadline. hyper polls no body after its trailers.
+/// A streaming response that ends at a deadline. It needs no finished flag, because hyper does not
+/// poll a body after its trailers.
 struct DeadlineBody {
     body: Body,
     timer: Pin<Box<Sleep>>,

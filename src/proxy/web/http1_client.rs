@@ -1,4 +1,4 @@
-//! Requests over HTTP/1.1 to members.
+//! An HTTP/1.1 client for requests to members.
 
 use std::error::Error as _;
 use std::io;
@@ -25,10 +25,10 @@ use tokio::time::timeout;
 use super::body::Body;
 use super::io_timeout::{Limits, TimeoutIo};
 
-/// Connections to a server that are kept for later requests.
+/// The maximum number of idle pooled connections per server.
 pub(crate) const IDLE_MAX: usize = 128;
 
-/// TLS for HTTP/1.1, with the settings of a client of gRPC.
+/// Builds a TLS client for HTTP/1.1 from a gRPC client's settings.
 pub(crate) fn tls(security: &Security) -> Result<Client, TlsError> {
     let identity =
         Pair { flag: "--cert", certificate: security.cert.clone(), key: security.key.clone() };
@@ -46,7 +46,7 @@ pub(crate) fn tls(security: &Security) -> Result<Client, TlsError> {
     })
 }
 
-/// Why there is no response.
+/// Why a request failed.
 #[derive(thiserror::Error, Debug)]
 pub(crate) enum Http1Error {
     #[error("{0:?} is no URL of a server")]
@@ -62,7 +62,8 @@ pub(crate) enum Http1Error {
     Body(#[from] hyper::Error),
 }
 
-/// The client's own error names only its kind.
+/// Returns the message of the underlying cause, because the error of hyper's client names only its
+/// kind.
 fn cause(error: &legacy::Error) -> String {
     error.source().unwrap_or(error).to_string()
 }
@@ -93,7 +94,7 @@ impl Http1Error {
 pub(crate) struct Http1Client(legacy::Client<Connector, Body>);
 
 impl Http1Client {
-    /// `tls` has to offer HTTP/1.1.
+    /// Creates a client. `tls` has to offer HTTP/1.1 by ALPN.
     pub(crate) fn new(tls: Client, dial_timeout: Duration, limits: Limits) -> Self {
         let mut builder = legacy::Client::builder(TokioExecutor::new());
         builder.pool_max_idle_per_host(IDLE_MAX).pool_idle_timeout(None);

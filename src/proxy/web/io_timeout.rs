@@ -1,4 +1,4 @@
-//! Ends a connection whose other side does not read or write for too long.
+//! Read and write timeouts for a connection.
 
 use std::io;
 use std::pin::Pin;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// The longest waits for a single read and a single write; zero: any.
+/// The timeouts for a single read and a single write. Zero means no timeout.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Limits {
     pub(crate) read: Duration,
@@ -30,12 +30,13 @@ impl<IO> TimeoutIo<IO> {
 
 struct Wait {
     limit: Duration,
-    /// The end of the wait that is under way.
+    /// The timer of the pending operation, if there is one.
     since: Option<Pin<Box<Sleep>>>,
 }
 
 impl Wait {
-    /// Watches the outcome of an attempt.
+    /// Passes on the result of a poll, or fails with `TimedOut` if the operation has been pending
+    /// for too long.
     fn judge<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -53,7 +54,7 @@ impl Wait {
         end.as_mut().poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 
-    /// Has the wait that is under way begin now.
+    /// Restarts the timer of the pending operation.
     fn restart(&mut self) {
         if let Some(end) = &mut self.since {
             end.as_mut().reset(Instant::now() + self.limit);
@@ -82,7 +83,8 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for TimeoutIo<IO> {
         let this = self.get_mut();
         let outcome = Pin::new(&mut this.io).poll_write(cx, buf);
         if outcome.is_ready() {
-            // A connection is read while it is idle too. The time for an answer begins with the request.
+            // Restart the read timer, because an idle connection also has a pending read, and the
+            // response timeout should start with the request.
             this.read.restart();
         }
         this.write.judge(cx, outcome)
@@ -111,7 +113,7 @@ mod tests {
         let limit = Duration::from_secs(10);
         let (near, mut far) = duplex(8);
         let mut near = TimeoutIo::new(near, Limits { read: limit, write: limit });
-        // An idle connection waits for its end.
+        // An idle connection has a pending read, which waits for EOF.
         timeout(limit * 2 / 3, near.read_u8()).await.unwrap_err();
         near.write_u8(1).await.unwrap();
         let answers = async {

@@ -1,4 +1,4 @@
-//! HTTP, as all proxies speak it to their clients.
+//! The HTTP and gRPC plumbing that the proxies share.
 
 pub(crate) mod body;
 mod deadline;
@@ -24,7 +24,7 @@ use status::{Status, code};
 /// The body of a client's request.
 pub(crate) type RequestBody = DrainOnDrop<Incoming>;
 
-/// How the messages of a gRPC call may be compressed.
+/// The header that names the compression of a gRPC call's messages.
 pub(crate) const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
 /// Whether a request is a gRPC call.
@@ -34,7 +34,8 @@ pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
         && content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// etcd's response to a call that only resembles gRPC, such as gRPC-Web. `None` for a proper call.
+/// Returns etcd's error response for a call that only resembles gRPC, such as gRPC-Web, or `None`
+/// for a valid call.
 fn refuse_malformed<B>(request: &Request<B>) -> Option<Response<Body>> {
     let (method, content_type) = (request.method(), request.headers().get(header::CONTENT_TYPE)?);
     let subtype = content_type.as_bytes().strip_prefix(b"application/grpc")?;
@@ -53,7 +54,7 @@ fn refuse_malformed<B>(request: &Request<B>) -> Option<Response<Body>> {
     Some(response)
 }
 
-/// A response with a text.
+/// Builds a response with a text body.
 pub(crate) fn text(
     status: StatusCode,
     content_type: &'static str,
@@ -65,7 +66,8 @@ pub(crate) fn text(
     response
 }
 
-/// A reply of gRPC: `frame` has its only message. If a member has compressed it, then with gzip.
+/// Builds a unary gRPC response from a framed message. A message that a member has compressed is
+/// assumed to use gzip.
 pub(crate) fn reply(frame: Bytes) -> Response<Body> {
     let is_compressed = frame.first() == Some(&1);
     let body = Body::Whole { data: Some(frame), trailers: Some(status::ok()) };
@@ -77,7 +79,7 @@ pub(crate) fn reply(frame: Bytes) -> Response<Body> {
     response
 }
 
-/// A whole body; `None` if it is larger than `max`, or the other side has given up.
+/// Reads an entire body. Returns `None` if it is larger than `max`, or is aborted.
 pub(crate) async fn collect(
     body: impl hyper::body::Body<Data = Bytes> + Unpin,
     max: usize,
@@ -85,7 +87,7 @@ pub(crate) async fn collect(
     collect_until(body, max, |_| false).await
 }
 
-/// The same, but it stops as soon as the bytes so far are enough.
+/// Like `collect`, but stops as soon as `is_enough` accepts the bytes read so far.
 async fn collect_until(
     mut body: impl hyper::body::Body<Data = Bytes> + Unpin,
     max: usize,
@@ -116,10 +118,10 @@ async fn collect_until(
     Some(whole.map_or(first, BytesMut::freeze))
 }
 
-/// The frame with the only message of a gRPC request. Like etcd, it does not wait for END_STREAM.
+/// Reads the single framed message of a gRPC request. Like etcd, it does not wait for END_STREAM.
 ///
 /// # Errors
-/// If the body is not a single message, in the words of a gRPC server.
+/// If the body is not a single message. The status is worded like a gRPC server's.
 pub(crate) async fn request_frame(body: RequestBody, max: usize) -> Result<Bytes, Status> {
     let too_long = || {
         Status::new(

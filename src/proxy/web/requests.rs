@@ -1,4 +1,4 @@
-//! The requests of a client in a stream of gRPC.
+//! Reads the request messages of a client's gRPC stream.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -10,13 +10,14 @@ use quorate_client::frame;
 use super::status::{Status, code};
 use crate::web::RequestBody;
 
-/// Requests in streams are small: a key range, or a number.
+/// The size limit for a streamed request. Such requests are small, as they hold a key range or an
+/// ID.
 const REQUEST_MAX: usize = 2 << 20;
 
 pub(crate) struct Requests {
-    /// `None` when the client has ended its side.
+    /// `None` once the client has closed its sending side.
     body: Option<RequestBody>,
-    /// Received, and not yet taken.
+    /// Bytes that were received but not yet returned as a message.
     received: BytesMut,
 }
 
@@ -25,7 +26,8 @@ impl Requests {
         Requests { body: Some(body), received: BytesMut::new() }
     }
 
-    /// The message of the next request; `None` when the client has ended its side.
+    /// Polls for the next request message. Returns `None` once the client has closed its sending
+    /// side.
     pub(crate) fn poll_next(
         &mut self,
         cx: &mut Context<'_>,
@@ -47,14 +49,15 @@ impl Requests {
         while self.received.len() < REQUEST_MAX && self.poll_receive(cx) == Poll::Ready(true) {}
     }
 
-    /// Receives a frame; false when the client has ended its side.
+    /// Receives one HTTP/2 frame. Returns false once the client has closed its sending side.
     fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         let Some(body) = &mut self.body else { return Poll::Ready(false) };
         match ready!(Pin::new(body).poll_frame(cx)) {
             Some(Ok(frame)) => {
                 self.received.extend_from_slice(&frame.into_data().unwrap_or_default())
             }
-            // Whether the client has ended or broken its side, the stream's other direction tells.
+            // An error is treated like the end of the body, because the response side detects a
+            // broken stream.
             Some(Err(_)) | None => self.body = None,
         }
         Poll::Ready(self.body.is_some())

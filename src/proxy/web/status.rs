@@ -1,11 +1,11 @@
-//! Failures as gRPC tells them.
+//! gRPC error statuses.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Response, header};
 use quorate_client::{CallError, ClientError};
 
 use super::body::Body;
 
-/// gRPC's codes that a proxy answers or looks for.
+/// The gRPC status codes that a proxy returns or checks for.
 pub(crate) mod code {
     pub const CANCELLED: u32 = 1;
     pub const UNKNOWN: u32 = 2;
@@ -20,7 +20,7 @@ pub(crate) mod code {
 pub(crate) const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
-/// The end of a call that has failed.
+/// The status of a failed call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Status {
     pub(crate) code: u32,
@@ -32,7 +32,7 @@ impl Status {
         Status { code, message: message.into() }
     }
 
-    /// The message in trailers.
+    /// Encodes the status as trailers.
     pub(crate) fn trailers(&self) -> HeaderMap {
         let mut trailers = HeaderMap::with_capacity(2);
         trailers.insert(STATUS, self.code.into());
@@ -42,7 +42,7 @@ impl Status {
         trailers
     }
 
-    /// A reply without any message.
+    /// Builds a trailers-only response.
     pub(crate) fn response(&self) -> Response<Body> {
         let mut response = Response::new(Body::empty());
         *response.headers_mut() = self.trailers();
@@ -51,8 +51,8 @@ impl Status {
     }
 }
 
-/// A member's answers to a caller whose login is missing, expired or insufficient. etcd 3.4 refuses a watch with the last
-/// of them in all these cases.
+/// A member's errors for a caller whose credentials are missing, expired or insufficient. etcd 3.4
+/// refuses a watch with the last of these errors in all three cases.
 pub(crate) const AUTH_REFUSALS: [&str; 4] = [
     "etcdserver: user name is empty",
     "etcdserver: invalid auth token",
@@ -60,14 +60,15 @@ pub(crate) const AUTH_REFUSALS: [&str; 4] = [
     "etcdserver: permission denied",
 ];
 
-/// Whether the same request may succeed later or at another member. A member that stops cancels its calls.
+/// Returns whether the same request may succeed later or at another member. `Cancelled` counts,
+/// because a stopping member cancels its calls.
 pub(crate) fn is_transient(error: &CallError) -> bool {
     error.is_of_endpoint()
         || matches!(error.code(), code::CANCELLED | code::DEADLINE_EXCEEDED)
         || error.message() == "etcdserver: too many requests"
 }
 
-/// The trailers of a call that went well.
+/// Returns the trailers of a successful call.
 pub(crate) fn ok() -> HeaderMap {
     let mut trailers = HeaderMap::with_capacity(1);
     trailers.insert(STATUS, HeaderValue::from_static("0"));
@@ -83,14 +84,14 @@ impl From<&CallError> for Status {
 impl From<&ClientError> for Status {
     fn from(error: &ClientError) -> Self {
         match &error.error {
-            // The client sees the member's own answer.
+            // Pass the member's status to the client unchanged.
             CallError::Status { code, message } => Status::new(*code, message),
             other => Status::new(other.code(), error.to_string()),
         }
     }
 }
 
-/// gRPC sends all but printable ASCII as `%` and two hexadecimal digits.
+/// Encodes a status message, in which gRPC percent-encodes everything but printable ASCII.
 fn percent_encoded(text: &str) -> String {
     let mut encoded = String::with_capacity(text.len());
     for byte in text.bytes() {

@@ -11,7 +11,7 @@ use crate::threads::Threads;
 /// The time after which a test gives up.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Serves on a port of its own, and returns the address.
+/// Starts a server on a free port, and returns its address.
 pub(crate) async fn start(threads: &Threads, service: impl Service) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();

@@ -1,7 +1,8 @@
-//! The request of a client that goes on sending while a member already answers, as in a watch.
+//! A replayable streaming request, whose client keeps sending while a member already responds, as
+//! in a watch.
 //!
-//! Its beginning is kept until a member has taken it. If a member refuses it, the request begins again at another
-//! member.
+//! The start of the request is buffered until a member has accepted it. If a member refuses the
+//! request, it is replayed to another member.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,7 +15,8 @@ use parking_lot::Mutex;
 use super::body::BoxError;
 use crate::web::RequestBody;
 
-/// Bytes that are kept. A request that sends more before a member answers cannot begin again.
+/// The size of the replay buffer. A request that sends more before a member responds cannot be
+/// retried.
 const KEPT_MAX: usize = 64 << 10;
 
 pub(crate) struct Upload(Arc<Mutex<Source>>);
@@ -22,20 +24,20 @@ pub(crate) struct Upload(Arc<Mutex<Source>>);
 struct Source {
     /// `None` once the client has sent everything.
     body: Option<RequestBody>,
-    /// How often the request has begun. Only the last attempt gets it.
+    /// The number of attempts so far. Only the latest attempt can read the body.
     begun: u32,
-    /// What has come, as long as the request can begin again.
+    /// The chunks received so far, kept for as long as the request can be replayed.
     kept: Vec<Bytes>,
     kept_bytes: usize,
     can_begin: bool,
-    /// The client has given up before it has sent everything.
+    /// Whether the client aborted before it had sent everything.
     is_broken: bool,
-    /// How many of the kept parts the last attempt has taken.
+    /// How many of the buffered chunks the latest attempt has read.
     taken: usize,
     waiting: Option<Waker>,
 }
 
-/// The request as a member gets it.
+/// The request body of one attempt at a member.
 pub(crate) struct Attempt {
     source: Arc<Mutex<Source>>,
     number: u32,
@@ -46,7 +48,7 @@ impl Upload {
         Upload::of(Some(body), Vec::new())
     }
 
-    /// A request that the proxy has read and rewritten.
+    /// Wraps a complete request that the proxy has already read and rewritten.
     pub(crate) fn whole(request: Bytes) -> Self {
         Upload::of(None, vec![request])
     }
@@ -64,7 +66,8 @@ impl Upload {
         })))
     }
 
-    /// The request from its beginning on. The attempt before gets nothing more. `None` if the beginning is gone.
+    /// Starts a new attempt from the beginning of the request, and cuts off the previous attempt.
+    /// Returns `None` if the beginning is no longer buffered.
     pub(crate) fn begin(&self) -> Option<Attempt> {
         let mut source = self.0.lock();
         if !source.can_begin {
@@ -78,19 +81,21 @@ impl Upload {
         Some(Attempt { source: self.0.clone(), number: source.begun })
     }
 
-    /// Whether the client has given up before it has sent everything. Then a failure tells nothing about the member.
+    /// Returns whether the client aborted before it had sent everything. A failure is then not the
+    /// member's fault.
     pub(crate) fn is_broken(&self) -> bool {
         self.0.lock().is_broken
     }
 
-    /// A member has taken the request, so it does not begin again.
+    /// Stops buffering for replay, because a member has accepted the request.
     pub(crate) fn settle(&self) {
         self.0.lock().forget();
     }
 }
 
 impl Source {
-    /// Keeps a part that the last attempt has just taken.
+    /// Buffers a chunk that the latest attempt has just read, or disables replay if the buffer is
+    /// full.
     fn keep(&mut self, part: &Bytes) {
         if self.can_begin && self.kept_bytes + part.len() <= KEPT_MAX {
             self.kept_bytes += part.len();
@@ -101,7 +106,7 @@ impl Source {
         }
     }
 
-    /// Drops what the last attempt has taken already.
+    /// Disables replay, and drops the chunks that the latest attempt has already read.
     fn forget(&mut self) {
         self.can_begin = false;
         self.kept.drain(..self.taken);

@@ -1,4 +1,4 @@
-//! Answers from memory, with the rules of a member.
+//! Evaluates reads and read-only transactions against cached values, as a member would.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::{KeyValue, KeyValueBytes};
 
-/// Whether the newest value of the key is all that the answer needs.
+/// Returns whether the request needs only the latest value of a single key.
 pub fn is_plain(request: &RangeRequest) -> bool {
     let RangeRequest { key, limit, serializable, keys_only, count_only, .. } = request;
     let plain = RangeRequest {
@@ -23,7 +23,7 @@ pub fn is_plain(request: &RangeRequest) -> bool {
     !key.is_empty() && *request == plain
 }
 
-/// The answer to a plain request, without a header.
+/// Builds the response to a plain request, without a header.
 pub fn range(request: &RangeRequest, kv: Option<KeyValueBytes>) -> RangeResponse {
     let count = i64::from(kv.is_some());
     let kvs = kv.into_iter().filter(|_| !request.count_only);
@@ -35,13 +35,15 @@ pub fn range(request: &RangeRequest, kv: Option<KeyValueBytes>) -> RangeResponse
     RangeResponse { kvs, count, ..RangeResponse::default() }
 }
 
-/// The answer to a transaction without a header, if it only reads and `known` has all keys that it needs.
+/// Builds the response to a transaction, without a header. Returns `None` unless the chosen branch
+/// only reads and `known` has every key that is needed.
 pub fn txn(
     request: &TxnRequest,
     mut known: impl FnMut(&Bytes) -> Option<Option<KeyValueBytes>>,
 ) -> Option<TxnResponse> {
     if request.compare.is_empty() && request.success.is_empty() {
-        // Its answer is the revision of now, and no owned key vouches for what the proxy knows.
+        // The response would hold only the current revision, and without an owned key the proxy
+        // cannot know that its own is recent enough.
         return None;
     }
     let mut succeeded = true;
@@ -61,7 +63,7 @@ pub fn txn(
     Some(TxnResponse { header: None, succeeded, responses })
 }
 
-/// Whether a comparison holds. `None`: only a member can say it.
+/// Evaluates a comparison, or returns `None` if only a member can.
 pub fn holds(compare: &Compare, kv: Option<&KeyValue>) -> Option<bool> {
     if !compare.range_end.is_empty() {
         return None;
@@ -70,7 +72,7 @@ pub fn holds(compare: &Compare, kv: Option<&KeyValue>) -> Option<bool> {
     let missing = KeyValue::default();
     let kv = match kv {
         Some(kv) => kv,
-        // A missing key has no value that could be compared, and zeros otherwise.
+        // For a missing key, a value comparison always fails, and all other fields compare as zero.
         None if target == CompareTarget::Value => return Some(false),
         None => &missing,
     };

@@ -1,13 +1,16 @@
-//! `--experimental-leasing-prefix`: the proxy owns keys, and answers reads of these keys from memory.
+//! `--experimental-leasing-prefix`: the proxy takes ownership of keys, and serves reads of them
+//! from its cache.
 //!
-//! The protocol is etcd's, so proxies of etcd with the same prefix take part in it.
+//! The protocol is etcd's, so etcd's proxies with the same prefix interoperate with this one.
 //!
-//! - The owner of `k` has made the leasing key `PREFIXk`, with the lease of its [`session`].
+//! - The owner of `k` is the proxy that created the leasing key `PREFIXk`, with the lease of its
+//!   [`session`].
 //! - Every proxy writes `k` in a transaction that fails while another proxy owns `k`.
-//! - To write it all the same, a proxy sets the leasing key to `REVOKE` and waits until it is deleted. The owner watches
-//!   the leasing keys. It first forgets the value of `k`, and then deletes the leasing key.
+//! - To write an owned key, a proxy sets the leasing key to `REVOKE` and waits until it is deleted.
+//!   The owner watches the leasing keys. It first evicts `k` from its cache, and then deletes the
+//!   leasing key.
 //!
-//! If the owner dies, its leasing keys end with its lease.
+//! If the owner dies, its leasing keys expire with its lease.
 
 mod answer;
 #[cfg(test)]
@@ -39,15 +42,15 @@ pub(crate) struct Leasing {
     names: Names,
     /// The part of the store that clients see.
     namespace: Namespace,
-    /// Leasing keys to be deleted.
+    /// The queue of leasing keys to delete.
     releases: mpsc::UnboundedSender<Release>,
-    /// Writers that wait until a key has no owner.
+    /// The writers that wait for a key's leasing key to be deleted.
     waiting: Mutex<FxHashMap<Bytes, Vec<oneshot::Sender<()>>>>,
     metrics: Arc<Metrics>,
 }
 
 impl Leasing {
-    /// Also returns what is to be done without being asked.
+    /// Returns the leasing state, and the background task that the caller has to start.
     pub(super) fn new(
         names: Names,
         namespace: Namespace,
@@ -65,19 +68,20 @@ impl Leasing {
         (leasing.clone(), SessionTask { leasing, releases: received })
     }
 
-    /// Does something with the table. Leasing keys that are given up are deleted soon.
+    /// Runs `act` on the table, and queues the leasing keys that it returns for deletion.
     fn with<R: IntoIterator<Item = Release>>(&self, act: impl FnOnce(&mut Table, Instant) -> R) {
         let mut table = self.table.lock();
         let released = act(&mut table, Instant::now());
         self.metrics.leased_keys.set(table.len() as u64);
         drop(table);
         for release in released {
-            // The receiver ends only with the process.
+            // The receiver lives as long as the process.
             let _ = self.releases.send(release);
         }
     }
 
-    /// Forgets all values. The proxy owns keys again when a member answers everybody in a new session.
+    /// Evicts all cached values and ends the session. The proxy owns keys again only in a new
+    /// session, which needs a member that serves unauthenticated clients.
     pub(crate) fn forget_all(&self) {
         self.with(|table, _| {
             table.end_session();
@@ -85,7 +89,7 @@ impl Leasing {
         });
     }
 
-    /// Ends when a leasing key of `key` is deleted from now on.
+    /// Returns a receiver that completes when the leasing key of `key` is next deleted.
     fn until_deleted(&self, key: &Bytes) -> oneshot::Receiver<()> {
         let (sender, deleted) = oneshot::channel();
         self.waiting.lock().entry(key.clone()).or_default().push(sender);
@@ -94,7 +98,7 @@ impl Leasing {
 
     fn deleted(&self, key: &Bytes) {
         for writer in self.waiting.lock().remove(key).into_iter().flatten() {
-            // It may have given up.
+            // The writer may have stopped waiting.
             let _ = writer.send(());
         }
     }

@@ -1,5 +1,6 @@
-//! Several proxies before a simple store, which executes the real requests of the protocol in random order, late, or
-//! without an answer. A value that a proxy knows has to be the store's value, always.
+//! A model test with several proxies in front of a simple store, which executes the protocol's real
+//! requests in random order, late, or without a response. A value in a proxy's cache must always
+//! equal the store's value.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -23,12 +24,12 @@ use crate::grpc::cache::Keys;
 const KEYS: [&str; 3] = ["a", "b", "c"];
 const PROXIES: usize = 3;
 
-/// What a member does, as far as the protocol needs it.
+/// A model of a member, with only what the protocol needs.
 #[derive(Default)]
 struct Store {
     kvs: BTreeMap<Bytes, KeyValue>,
     revision: i64,
-    /// Changes of leasing keys: the key after it, or with version 0 after a delete.
+    /// The watch events, each as the key's new state. Version 0 marks a deletion.
     events: Vec<KeyValue>,
     ended_leases: Vec<i64>,
 }
@@ -40,7 +41,7 @@ impl Store {
             Some(Request::RequestPut(put)) => self.ended_leases.contains(&put.lease),
             _ => false,
         });
-        // A member refuses a put with a lease that has ended.
+        // A member refuses a put whose lease has expired.
         let mut reply = if is_late { TxnResponse::default() } else { self.run(txn) };
         reply.header = Some(ResponseHeader { revision: self.revision, ..Default::default() });
         reply
@@ -137,7 +138,7 @@ enum Purpose {
         own: TxnRequest,
         keys: Vec<(Bytes, i64)>,
     },
-    /// The reply does not matter.
+    /// A request whose response is ignored.
     Chore,
 }
 
@@ -145,14 +146,14 @@ struct World {
     names: Names,
     store: Store,
     tables: Vec<Table>,
-    /// The lease of each proxy, and the events that it has heard.
+    /// Each proxy's lease. `heard` counts the events that each proxy has processed.
     leases: Vec<i64>,
     heard: Vec<usize>,
     sent: Vec<SentRequest>,
     now: Instant,
     random: fastrand::Rng,
     value: u32,
-    /// Reads from memory, and keys that were given to a writer.
+    /// The number of cache hits. `revoked` counts the keys that were released for a writer.
     hits: usize,
     revoked: usize,
 }
@@ -225,7 +226,7 @@ impl World {
             own.success.push(RequestOp { request: Some(request) });
         }
         if self.random.bool() {
-            // Only some of the transactions change anything.
+            // Add a random condition, so that only some transactions change anything.
             own.compare.push(Compare {
                 key: written[0].key.clone(),
                 target_union: Some(TargetUnion::Version(self.random.i64(0..4))),
@@ -246,7 +247,7 @@ impl World {
         self.send(proxy, requests::guarded(&guards, own.clone()), Purpose::Write { own, keys });
     }
 
-    /// Hands a reply to its proxy, or the news that there is none.
+    /// Delivers a response to its proxy. `None` means that the response was lost.
     fn settle(&mut self, proxy: usize, why: &Purpose, reply: Option<&TxnResponse>) {
         let now = self.now;
         let mut released = Vec::new();
@@ -287,7 +288,7 @@ impl World {
         self.release(proxy, released);
     }
 
-    /// The proxy hears the next change of a leasing key.
+    /// Delivers the next watch event to a proxy.
     fn hear(&mut self, proxy: usize) {
         let Some(event) = self.store.events.get(self.heard[proxy]).cloned() else { return };
         self.heard[proxy] += 1;
@@ -303,7 +304,8 @@ impl World {
     }
 
     fn step(&mut self) {
-        // Keys rest for seconds, and a proxy does many things in a second.
+        // Use small time steps, because a key's cooldown lasts seconds and a proxy does many things
+        // per second.
         self.now += std::time::Duration::from_millis(100);
         let proxy = self.random.usize(..PROXIES);
         let key = Bytes::from(*self.random.choice(KEYS.iter()).unwrap());
@@ -325,7 +327,7 @@ impl World {
                 }
             }
             95..=98 if !self.sent.is_empty() => {
-                // The answer is lost, but the request may still be executed.
+                // The response is lost, but the request may still be executed.
                 let at = self.random.usize(..self.sent.len());
                 let proxy = self.sent[at].proxy;
                 let why = std::mem::replace(&mut self.sent[at].why, Purpose::Chore);

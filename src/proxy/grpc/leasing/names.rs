@@ -1,4 +1,4 @@
-//! The names of leasing keys: the leasing key of `k` is `k` behind the prefix.
+//! Maps keys to their leasing keys. The leasing key of `k` is the prefix followed by `k`.
 
 use bytes::Bytes;
 
@@ -7,16 +7,18 @@ use crate::grpc::cache::{Keys, overlap};
 use crate::grpc::namespace::Namespace;
 
 pub struct Names {
-    /// All leasing keys, as clients would see them.
+    /// The range of all leasing keys, relative to the clients' namespace.
     leasing: Keys,
-    /// The part of the store with the leasing keys.
+    /// The namespace that holds the leasing keys.
     below: Namespace,
-    /// Keys that the proxy writes without asking for their owners.
+    /// The prefix of the proxies' registration keys, which a proxy writes without checking for an
+    /// owner.
     registered: Bytes,
 }
 
 impl Names {
-    /// Leasing keys are in the namespace of the clients. `registered` is the prefix for the entries of proxies.
+    /// Places the leasing keys under `prefix`, inside the clients' namespace. `registered` is the
+    /// prefix under which proxies register.
     pub fn new(namespace: &str, prefix: &str, registered: &str) -> Self {
         let (_, end) = Namespace::new(prefix).range(&Bytes::new(), &Bytes::from_static(&[0]));
         Names {
@@ -26,36 +28,37 @@ impl Names {
         }
     }
 
-    /// Whether a key of a client can have an owner.
+    /// Returns whether a client's key can have an owner.
     pub fn can_be_owned(&self, key: &Bytes) -> bool {
         let is_registered = !self.registered.is_empty() && key.starts_with(&self.registered);
         !key.starts_with(&self.leasing.key) && !is_registered
     }
 
-    /// The leasing key of a client's key, as members know it.
+    /// Returns the full name in the store of the leasing key for a client's key.
     pub fn leasing_key(&self, key: &Bytes) -> Bytes {
         self.below.key(key)
     }
 
-    /// The client's key of a leasing key.
+    /// Returns the client's key that a leasing key belongs to.
     pub fn owned_key(&self, leasing_key: &Bytes) -> Option<Bytes> {
         self.below.own(leasing_key)
     }
 
-    /// All leasing keys, as members know them.
+    /// Returns the range of all leasing keys, by their full names in the store.
     pub fn all(&self) -> Keys {
         let (key, end) = self.below.range(&Bytes::new(), &Bytes::from_static(&[0]));
         Keys { key, end }
     }
 
-    /// The guard of a write to keys of clients. `since` counts for a single key.
+    /// Returns the guard for a write to a client's key range. `since` applies only to a single key.
     pub fn guard(&self, written: &Keys, since: i64) -> Guard {
         if written.end.is_empty() {
             return Guard { key: self.leasing_key(&written.key), end: Bytes::new(), since };
         }
         let (key, end) = match overlap(written, &self.leasing) {
             false => self.below.range(&written.key, &written.end),
-            // The write may delete leasing keys themselves. So no key at all may have an owner.
+            // The write may delete leasing keys themselves, so it requires that no key has an
+            // owner.
             true => (self.all().key, self.all().end),
         };
         Guard { key, end, since: 0 }

@@ -1,4 +1,5 @@
-//! Reads: from memory, or by the question for a key together with its ownership.
+//! Serves a read from the cache, or fetches the key and acquires ownership of it in one
+//! transaction.
 
 use std::time::Instant;
 
@@ -15,7 +16,8 @@ use super::{Leasing, answer, requests};
 use crate::grpc::caller::Caller;
 use crate::grpc::calls::{Call, read};
 
-/// A question for a key that is under way.
+/// An acquisition in flight. Its result is reported to the table on drop, even if the call is
+/// cancelled.
 struct PendingAcquire<'a> {
     leasing: &'a Leasing,
     key: &'a Bytes,
@@ -31,7 +33,8 @@ impl Drop for PendingAcquire<'_> {
 }
 
 impl Leasing {
-    /// The answer to a read. `None`: a member has to answer it.
+    /// Serves a read from the cache or by acquiring the key. Returns `None` if the read has to be
+    /// forwarded to a member.
     pub(crate) async fn read(
         &self,
         call: &Call<'_>,
@@ -51,7 +54,8 @@ impl Leasing {
                 self.metrics.leased_reads.add(1);
                 return Some(RangeResponse { header, ..answer::range(request, kv) });
             }
-            // A member's own state is enough for this client, and does not cost a write.
+            // A member can serve a serializable read from its local state, whereas acquiring the
+            // key would cost a write.
             if request.serializable {
                 return None;
             }
@@ -65,7 +69,7 @@ impl Leasing {
         };
         let leasing_key = self.names.leasing_key(&request.key);
         let txn = requests::acquisition(&self.namespace.key(&request.key), &leasing_key, lease);
-        // If this fails, the client gets the answer to a plain read.
+        // If the acquisition fails, the caller falls back to forwarding the read.
         let reply = call.ask(methods::TXN, encoded(&txn)).await.ok()?;
         let mut reply: TxnResponse = read(&reply).ok()?;
         self.namespace.leave(&mut reply);
@@ -79,7 +83,8 @@ impl Leasing {
         Some(RangeResponse { header: reply.header, ..answer::range(request, kv) })
     }
 
-    /// The answer to a transaction that only reads, from memory. `None`: a member has to answer it.
+    /// Serves a read-only transaction from the cache. Returns `None` if it has to be forwarded to a
+    /// member.
     pub(crate) fn txn_from_memory(
         &self,
         headers: &HeaderMap,
@@ -88,7 +93,7 @@ impl Leasing {
         if has_login(headers) {
             return None;
         }
-        // All values are of the same moment.
+        // Hold the lock throughout, so that all values are from the same moment.
         let (mut table, now) = (self.table.lock(), Instant::now());
         let reply = answer::txn(request, |key| table.known(key, now))?;
         let header = Some(table.header());
@@ -98,7 +103,7 @@ impl Leasing {
     }
 }
 
-/// Whether the client shows who it is. Then only a member can say what it may read.
+/// Returns whether the client sent credentials. If so, only a member can check what it may read.
 fn has_login(headers: &HeaderMap) -> bool {
     Caller::of(headers).has_login()
 }

@@ -1,4 +1,5 @@
-//! The transactions of the protocol. Clients' keys and leasing keys are named here as members know them.
+//! The transactions of the leasing protocol. All keys here have their full names in the store,
+//! including any namespace.
 
 use bytes::Bytes;
 use quorate_proto::KeyValue;
@@ -12,16 +13,18 @@ use quorate_proto::etcdserverpb::{
 
 use super::table::{AcquireResult, Change};
 
-/// The value of a leasing key whose owner is to give it up.
+/// The value of a leasing key that tells its owner to release it.
 const REVOKE: &[u8] = b"REVOKE";
-/// Leasing keys that are revoked together. With more in its way, a write is refused again.
+/// The maximum number of leasing keys that are revoked at once. A write that is blocked by more
+/// needs further rounds.
 const FOUND_MAX: usize = 64;
 
-/// Nobody else owns the keys of a write: no leasing key in this range is newer than `since`.
+/// A write's precondition that no other proxy owns its keys: no leasing key in this range was
+/// created after `since`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Guard {
     pub key: Bytes,
-    /// Empty: the guard is for a single leasing key.
+    /// The end of the range, or empty for a single leasing key.
     pub end: Bytes,
     pub since: i64,
 }
@@ -44,7 +47,8 @@ fn created(key: &Bytes, result: CompareResult, revision: i64) -> Compare {
     }
 }
 
-/// Reads `key`, and makes its leasing key if it has none. The key must not have a lease, whose end would delete it.
+/// Builds a transaction that reads `key` and creates its leasing key, unless that exists. A key
+/// with a lease is not acquired, because the lease's expiry would delete it without notice.
 pub fn acquisition(key: &Bytes, leasing_key: &Bytes, lease: i64) -> TxnRequest {
     let leased = Compare {
         target: CompareTarget::Lease.into(),
@@ -60,7 +64,7 @@ pub fn acquisition(key: &Bytes, leasing_key: &Bytes, lease: i64) -> TxnRequest {
     }
 }
 
-/// What the reply to an acquisition with this lease says about the ownership.
+/// Interprets the response to an acquisition that used `lease`.
 pub fn acquired(reply: &TxnResponse, lease: i64) -> AcquireResult {
     let ranges = reply.responses.iter().map(|answer| match &answer.response {
         Some(Response::ResponseRange(range)) => range.kvs.first().cloned(),
@@ -82,12 +86,13 @@ pub fn acquired(reply: &TxnResponse, lease: i64) -> AcquireResult {
     }
 }
 
-/// Whether a transaction of a client has to be nested in the transaction with the guards.
+/// Returns whether a client's transaction has to be nested inside the guarding transaction.
 fn is_nested(txn: &TxnRequest) -> bool {
     !txn.compare.is_empty() || !txn.failure.is_empty()
 }
 
-/// Executes `txn` if all guards hold. Else reads the leasing keys that are in its way.
+/// Builds a transaction that executes `txn` if all guards hold, and otherwise reads the leasing
+/// keys that block it.
 pub fn guarded(guards: &[Guard], txn: TxnRequest) -> TxnRequest {
     let compare = guards.iter().map(|Guard { key, end, since }| Compare {
         range_end: end.clone(),
@@ -107,7 +112,8 @@ pub fn guarded(guards: &[Guard], txn: TxnRequest) -> TxnRequest {
     }
 }
 
-/// The reply to the client's own transaction, from the reply to the guarded transaction. `None`: it has no such reply.
+/// Extracts the response to the client's transaction from the response to the guarding transaction,
+/// or returns `None` if it is missing.
 pub fn own_reply(txn: &TxnRequest, mut reply: TxnResponse) -> Option<TxnResponse> {
     if !is_nested(txn) {
         return Some(reply);
@@ -118,7 +124,7 @@ pub fn own_reply(txn: &TxnRequest, mut reply: TxnResponse) -> Option<TxnResponse
     }
 }
 
-/// The leasing keys that were in the way of a write.
+/// Returns the leasing keys that blocked a write.
 pub fn found(reply: &TxnResponse) -> Vec<KeyValue> {
     let ranges = reply.responses.iter().filter_map(|answer| match &answer.response {
         Some(Response::ResponseRange(range)) => Some(&range.kvs),
@@ -131,37 +137,39 @@ pub fn found(reply: &TxnResponse) -> Vec<KeyValue> {
     found
 }
 
-/// Does something with a leasing key, if it is still the same as when it had this create revision.
+/// Builds an operation that runs `then` only if the leasing key still has the create revision
+/// `since`.
 fn if_same(leasing_key: &Bytes, since: i64, then: Request) -> RequestOp {
     let compare = vec![created(leasing_key, CompareResult::Equal, since)];
     op(Request::RequestTxn(TxnRequest { compare, success: vec![op(then)], failure: Vec::new() }))
 }
 
-/// Asks the owner to give up a leasing key.
+/// Builds the operation that tells a leasing key's owner to release it.
 pub fn revocation(leasing_key: &Bytes, since: i64) -> RequestOp {
     let (key, value) = (leasing_key.clone(), Bytes::from_static(REVOKE));
-    // With its lease, the leasing key still ends with its owner.
+    // Keep the lease, so that the leasing key still expires if its owner dies.
     let put = PutRequest { key, value, ignore_lease: true, ..PutRequest::default() };
     if_same(leasing_key, since, Request::RequestPut(put))
 }
 
-/// Whether somebody asks for this leasing key.
+/// Returns whether a writer has revoked this leasing key.
 pub fn is_revoked(leasing: &KeyValue) -> bool {
     leasing.value == REVOKE
 }
 
-/// Gives up an own leasing key.
+/// Builds the operation that deletes one of this proxy's leasing keys.
 pub fn release(leasing_key: &Bytes, since: i64) -> RequestOp {
     let delete = DeleteRangeRequest { key: leasing_key.clone(), ..DeleteRangeRequest::default() };
     if_same(leasing_key, since, Request::RequestDeleteRange(delete))
 }
 
-/// Whether the leasing key of [`revocation`] or [`release`] was still the same.
+/// Returns whether the leasing key of a [`revocation`] or [`release`] still had the expected create
+/// revision.
 pub fn was_same(answer: &ResponseOp) -> bool {
     matches!(&answer.response, Some(Response::ResponseTxn(reply)) if reply.succeeded)
 }
 
-/// Adds what a transaction has done to single keys.
+/// Appends the puts and deletes that a transaction executed, by key.
 pub fn add_changes<'a>(
     txn: &'a TxnRequest,
     reply: &TxnResponse,

@@ -1,9 +1,12 @@
-//! The session of the proxy: a lease that is renewed, and a watch of all leasing keys.
+//! The proxy's leasing session, which consists of a lease that is kept alive and a watch on all
+//! leasing keys.
 //!
-//! **Invariant**: while the session counts for the table, members keep its leasing keys. The table stops in time before
-//! the lease can end, and the lease is only revoked when the table has forgotten everything.
+//! **Invariant**: while the table treats the session as valid, its leasing keys exist in the store.
+//! The table stops serving well before the lease can expire, and the lease is revoked only after
+//! the table has been cleared.
 //!
-//! Reads from memory ask for no permission. So the session ends as soon as members refuse clients without a login.
+//! Reads from the cache are not checked for permissions. So the session ends as soon as members
+//! refuse unauthenticated clients.
 
 use std::convert::Infallible;
 use std::io;
@@ -26,25 +29,26 @@ use crate::grpc::caller::Caller;
 use crate::grpc::upstream::Upstreams;
 use crate::web::status::{code, is_transient};
 
-/// Seconds that the lease lives without a renewal, as in etcd. Writers wait this long for a proxy
-/// that has died.
+/// The TTL of the session's lease in seconds, as in etcd. Writers wait this long for a proxy that
+/// has died.
 const TTL: i64 = 60;
-/// Pause between two attempts to reach a member.
+/// The delay between attempts to reach a member.
 const RETRY: Duration = Duration::from_secs(1);
-/// The longest pause before a new session.
+/// The maximum backoff before a new session.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// Longest wait for the answer of a single member.
+/// The timeout for a member's response.
 const ANSWER: Duration = Duration::from_secs(5);
 const SWEEP: Duration = Duration::from_secs(5);
-/// Pause between two looks whether members answer everybody. Who loses a permission can read for
-/// this long from memory.
+/// The interval between checks that members still serve unauthenticated clients. A client that
+/// loses a permission can still read from the cache for this long.
 const LOOK: Duration = Duration::from_secs(1);
-/// Leasing keys that are deleted together. A transaction can have 128 operations.
+/// The maximum number of leasing keys that are deleted in one transaction, which can have 128
+/// operations.
 const TOGETHER: usize = 32;
 
 type Watch = Stream<pb::WatchRequest, pb::WatchResponse>;
 
-/// What is to be done without being asked.
+/// The background task that maintains the session and deletes released leasing keys.
 pub(crate) struct SessionTask {
     pub(super) leasing: Arc<Leasing>,
     pub(super) releases: mpsc::UnboundedReceiver<Release>,
@@ -57,7 +61,7 @@ enum SessionError {
     Expired,
     #[error("authentication is on, or users have lost permissions")]
     Restricted,
-    /// The proxy has no permission, or changes of leasing keys are compacted that it has not heard of.
+    /// The proxy lacks permission to watch, or events that it has not seen were compacted.
     #[error("a member does not let it watch the leasing keys: {0}")]
     Refused(String),
     #[error(transparent)]
@@ -73,8 +77,8 @@ struct Lease {
 }
 
 impl Lease {
-    /// The time until which the table relies on a lease that was renewed by a question of `sent`. The rest is for clocks
-    /// that differ, and for a renewal by a leader that did not lead any more.
+    /// Returns the time until which the table may rely on a lease whose renewal was sent at `sent`.
+    /// The rest of the TTL is a margin for clock drift, and for a renewal by a deposed leader.
     fn reliable(self, sent: Instant) -> Instant {
         sent + self.ttl * 2 / 3
     }
@@ -85,7 +89,8 @@ fn seconds(ttl: i64) -> Duration {
 }
 
 impl SessionTask {
-    /// Runs from now on. When the process is told to end, the proxy first gives up its keys, so that nobody waits for it.
+    /// Spawns the task. On a stop signal, it releases the proxy's keys so that no writer waits for
+    /// them, and then exits the process.
     pub(crate) fn start(mut self, upstreams: Upstreams) -> io::Result<()> {
         let mut signals = StopSignals::install()?;
         spawn(async move {
@@ -103,7 +108,7 @@ impl SessionTask {
         Ok(())
     }
 
-    /// A session after the other.
+    /// Runs one session after another, with backoff in between.
     async fn sessions(&mut self, upstreams: &Upstreams) -> Infallible {
         let mut pause = RETRY;
         loop {
@@ -123,7 +128,7 @@ impl SessionTask {
         let request = pb::LeaseGrantRequest { ttl: TTL, id: 0 };
         let granted = upstreams.client().call(methods::LEASE_GRANT, &request).await?;
         let lease = Lease { id: granted.id, ttl: seconds(granted.ttl) };
-        // All own leasing keys are made later.
+        // Watch from the next revision, because all leasing keys of this session are created later.
         let from = granted.header.map_or(0, |header| header.revision) + 1;
         let Err(ended) = self.hold(upstreams, lease, sent, from).await;
         self.leasing.forget_all();
@@ -131,7 +136,7 @@ impl SessionTask {
         Err(ended)
     }
 
-    /// Owns keys as long as possible.
+    /// Starts the session, and maintains it until it fails.
     async fn hold(
         &mut self,
         upstreams: &Upstreams,
@@ -154,7 +159,8 @@ impl SessionTask {
     }
 }
 
-/// Ends a lease, if a member answers soon. Else it ends by itself.
+/// Revokes a lease on a best-effort basis. If no member responds in time, the lease expires by
+/// itself.
 async fn revoke(upstreams: &Upstreams, id: i64) {
     let (client, request) = (upstreams.client(), pb::LeaseRevokeRequest { id });
     if let Ok(Err(error)) = timeout(ANSWER, client.call(methods::LEASE_REVOKE, &request)).await {
@@ -188,9 +194,11 @@ impl Leasing {
         }
     }
 
-    /// Ends when members no longer answer everybody.
+    /// Returns an error once members refuse unauthenticated clients, or the table's session has
+    /// been ended.
     async fn until_restricted(&self, upstreams: &Upstreams) -> Result<Infallible, SessionError> {
-        // Not serializable: a member that lags may not know it yet.
+        // The read is linearizable, because a lagging member may not have applied the auth change
+        // yet.
         let (key, count_only) = (self.names.all().key, true);
         let request = pb::RangeRequest { key, count_only, ..Default::default() };
         loop {
@@ -209,7 +217,7 @@ impl Leasing {
 
     /// Watches all leasing keys.
     async fn watch(&self, upstreams: &Upstreams, from: i64) -> Result<Watch, SessionError> {
-        // A member that has lost its leader would stay silent.
+        // Require a leader, because a member without one would silently deliver no events.
         let headers: HeaderMap = Caller::who_needs_leader().headers();
         let mut watch = upstreams.client().stream_with(methods::WATCH, &headers).await?;
         let Keys { key, end: range_end } = self.names.all();
@@ -228,7 +236,8 @@ impl Leasing {
         }
     }
 
-    /// Follows the leasing keys from revision `next` on.
+    /// Processes the watch events of leasing keys from revision `next`, and reopens the watch if it
+    /// breaks.
     async fn listen(
         &self,
         upstreams: &Upstreams,
@@ -255,7 +264,8 @@ impl Leasing {
         }
     }
 
-    /// Meanwhile the proxy keeps its keys. Who wants to write them waits.
+    /// Retries until the watch is open again. Meanwhile the proxy keeps its keys, and their writers
+    /// wait.
     async fn watch_again(&self, upstreams: &Upstreams, from: i64) -> Result<Watch, SessionError> {
         loop {
             match self.watch(upstreams, from).await {
@@ -265,7 +275,7 @@ impl Leasing {
         }
     }
 
-    /// Handles the change of a leasing key. Returns its revision.
+    /// Handles an event for a leasing key, and returns the event's revision.
     fn heard(&self, event: &Event, lease: i64) -> i64 {
         let Some(Ok(leasing)) = event.kv.as_ref().map(|kv| kv.parse()) else { return 0 };
         let revision = leasing.mod_revision;
@@ -286,7 +296,7 @@ impl Leasing {
         revision
     }
 
-    /// Deletes leasing keys that the proxy has given up.
+    /// Deletes, in batches, the leasing keys that the proxy has released.
     async fn release(
         &self,
         upstreams: &Upstreams,
@@ -302,7 +312,8 @@ impl Leasing {
             let request = pb::TxnRequest { success: operations.collect(), ..Default::default() };
             while let Err(error) = upstreams.client().call(methods::TXN, &request).await {
                 if !is_transient(&error.error) {
-                    // The lease has to end, so that nobody waits for these keys for ever.
+                    // End the session and its lease, so that writers do not wait for these keys for
+                    // ever.
                     return Err(error.into());
                 }
                 sleep(RETRY).await;
@@ -339,7 +350,7 @@ mod tests {
     use crate::web::status::Status;
     use crate::web::test_support::{PATIENCE, start};
 
-    /// A member with authentication.
+    /// A mock member that has authentication enabled.
     #[derive(Clone)]
     struct Refusing;
 

@@ -1,9 +1,9 @@
-//! Knows which keys this proxy owns, and their values.
+//! The table of the keys that this proxy owns, with their cached values.
 //!
-//! **Invariant**: a value that [`Table::known`] returns is the newest value of the store. Nobody
-//! else writes an owned key. While the proxy itself writes the key, the value is not known. When
-//! the outcome of a write is unknown, the proxy gives the key up: the write may still be executed,
-//! but not after the key has an owner again, because then its guard fails.
+//! **Invariant**: a value that [`Table::known`] returns is the store's latest value. No other proxy
+//! writes an owned key, and while this proxy writes the key, its value is not served. If the
+//! outcome of a write is unknown, the proxy releases the key. The write may still be executed, but
+//! not after the key has a new owner, because its guard then fails.
 
 use std::time::{Duration, Instant};
 
@@ -12,12 +12,14 @@ use quorate_proto::etcdserverpb::{PutRequest, ResponseHeader};
 use quorate_proto::{KeyValue, KeyValueBytes};
 use rustc_hash::FxHashMap;
 
-/// How long the proxy does not ask to own a key that it has lost, or that another proxy owns.
+/// The cooldown before the proxy tries to acquire a key that it has lost, or that another proxy
+/// owns.
 const REST: Duration = Duration::from_secs(2);
-/// A key that nobody has read for this long is given up. Its next writer does not have to wait for
-/// this proxy.
+/// A key that has not been read for this long is released, so that its next writer does not have to
+/// wait for this proxy.
 const IDLE: Duration = Duration::from_secs(600);
-/// Keys and their bytes that the proxy owns at most.
+/// The limits on the number of keys in the table, and on the total size of the owned keys and
+/// values.
 const KEYS_MAX: usize = 100_000;
 const BYTES_MAX: usize = 256 << 20;
 
@@ -25,7 +27,7 @@ const BYTES_MAX: usize = 256 << 20;
 #[derive(Clone, Copy, Debug)]
 pub struct Session {
     pub lease: i64,
-    /// The lease is certainly alive until then.
+    /// The lease is guaranteed to be alive until this time.
     pub until: Instant,
 }
 
@@ -36,35 +38,36 @@ pub struct Release {
     pub since: i64,
 }
 
-/// What a member has answered to the question for a key and its ownership.
+/// The result of an attempt to read a key and acquire ownership of it.
 #[derive(Debug)]
 pub enum AcquireResult {
-    /// The leasing key was made at this revision, and the key had this value.
+    /// The leasing key was created at revision `since`, when the key had the value `kv`.
     Owned { since: i64, kv: Option<KeyValueBytes> },
     /// Another proxy owns the key, or the key cannot be owned.
     Refused,
-    /// This proxy has made the leasing key before, and has not learned of it.
+    /// The leasing key already exists from an earlier attempt by this proxy, whose response was
+    /// lost.
     Forgotten { since: i64 },
-    /// There is no answer. The leasing key may be made, or still be made later.
+    /// There was no response. The leasing key may have been created, or may still be created later.
     Unknown,
 }
 
-/// What a write has done to a key.
+/// A write's effect on a key.
 #[derive(Clone, Copy, Debug)]
 pub enum Change<'a> {
     Put(&'a PutRequest),
     Delete,
 }
 
-/// How a write has ended.
+/// The outcome of a write.
 #[derive(Clone, Copy, Debug)]
 pub enum Outcome<'a> {
-    /// It was executed at this revision. `None`: it has left the key as it was.
+    /// The write was executed at `revision`. `change` is `None` if it left this key unchanged.
     Done {
         revision: i64,
         change: Option<Change<'a>>,
     },
-    /// It was not executed and never will be.
+    /// The write was not executed and never will be.
     Refused,
     Unknown,
 }
@@ -74,20 +77,20 @@ pub struct Table {
     session: Option<Session>,
     keys: FxHashMap<Bytes, State>,
     owned: usize,
-    /// The keys and values of all owned keys.
+    /// The total size of all owned keys and their values.
     bytes: usize,
     /// The header with the highest revision that a member has sent.
     newest: ResponseHeader,
 }
 
 enum State {
-    /// A member is asked whether the proxy can own the key. If the leasing key was revoked or deleted meanwhile: the
-    /// revision of that.
+    /// An acquisition is in flight. `lost` is the latest revision at which the leasing key was
+    /// revoked or deleted meanwhile, or 0.
     Asked {
         lost: i64,
     },
     Owned(OwnedKey),
-    /// The proxy does not ask to own the key until then.
+    /// The key is in cooldown, and the proxy does not try to acquire it until this time.
     Resting(Instant),
 }
 
@@ -95,9 +98,9 @@ struct OwnedKey {
     /// The create revision of the leasing key.
     since: i64,
     kv: Option<KeyValueBytes>,
-    /// Writes of this proxy that are under way.
+    /// The number of this proxy's writes to the key that are in flight.
     writes: usize,
-    /// Writes have overlapped, so the proxy does not know which of them came last.
+    /// Whether writes have overlapped, so that the proxy does not know which was applied last.
     is_unclear: bool,
     read: Instant,
 }
@@ -112,14 +115,14 @@ impl Table {
         self.session = Some(session);
     }
 
-    /// The lease was renewed.
+    /// Extends the session's validity after its lease was renewed.
     pub fn renew(&mut self, until: Instant) {
         if let Some(session) = &mut self.session {
             session.until = until;
         }
     }
 
-    /// From now on the proxy owns nothing. Returns the lease, which may still be alive.
+    /// Ends the session and drops all keys. Returns the session's lease, which may still be alive.
     pub fn end_session(&mut self) -> Option<i64> {
         self.keys.clear();
         (self.owned, self.bytes) = (0, 0);
@@ -130,7 +133,7 @@ impl Table {
         self.session.is_some()
     }
 
-    /// The keys that the proxy owns.
+    /// Returns the number of keys that the proxy owns.
     pub fn len(&self) -> usize {
         self.owned
     }
@@ -139,7 +142,8 @@ impl Table {
         self.session.filter(|session| now < session.until).map(|session| session.lease)
     }
 
-    /// The newest value of a key, if the proxy owns it. `Some(None)`: the key does not exist.
+    /// Returns the latest value of a key if the proxy owns it, or `Some(None)` if the owned key
+    /// does not exist.
     pub fn known(&mut self, key: &Bytes, now: Instant) -> Option<Option<KeyValueBytes>> {
         self.lease(now)?;
         match self.keys.get_mut(key)? {
@@ -151,8 +155,8 @@ impl Table {
         }
     }
 
-    /// Whether to ask a member for the ownership of a key, and with which lease. Every such question ends with
-    /// [`Table::answered`].
+    /// Starts acquiring a key and returns the lease to use, or `None` if the key should not be
+    /// acquired now. Every acquisition has to end with [`Table::answered`].
     pub fn ask(&mut self, key: &Bytes, now: Instant) -> Option<i64> {
         let lease = self.lease(now)?;
         match self.keys.get(key) {
@@ -167,7 +171,8 @@ impl Table {
         Some(lease)
     }
 
-    /// The answer to a question that was asked with this lease.
+    /// Records the result of an acquisition that used `lease`. Returns the leasing key to delete,
+    /// if any.
     pub fn answered(
         &mut self,
         key: &Bytes,
@@ -176,7 +181,8 @@ impl Table {
         now: Instant,
     ) -> Option<Release> {
         if self.session.is_none_or(|session| session.lease != lease) {
-            // The leasing key ends with its lease.
+            // The acquisition belongs to an earlier session, so its leasing key disappears with
+            // that lease.
             return None;
         }
         let Some(State::Asked { lost }) = self.keys.get(key) else { return None };
@@ -197,14 +203,15 @@ impl Table {
         release
     }
 
-    /// Whether the proxy owns the key by the leasing key with this create revision.
+    /// Returns whether the proxy owns the key through the leasing key with the create revision
+    /// `since`.
     pub fn owns(&self, key: &Bytes, since: i64) -> bool {
         matches!(self.keys.get(key), Some(State::Owned(owned)) if owned.since == since)
     }
 
-    /// A write of this proxy begins. Returns the create revision of the proxy's own leasing key, or
-    /// 0: the write may be executed only while there is no newer leasing key. Every write ends with
-    /// [`Table::end_write`].
+    /// Registers a write by this proxy. Returns the create revision of the proxy's own leasing key,
+    /// or 0 if it has none. The write may be executed only while no newer leasing key exists. Every
+    /// write has to end with [`Table::end_write`].
     pub fn begin_write(&mut self, key: &Bytes) -> i64 {
         let Some(State::Owned(owned)) = self.keys.get_mut(key) else { return 0 };
         owned.is_unclear |= owned.writes > 0;
@@ -212,7 +219,8 @@ impl Table {
         owned.since
     }
 
-    /// A write has ended that began with `since`.
+    /// Records the outcome of a write that began with `since`. Returns the leasing key to delete,
+    /// if any.
     pub fn end_write(
         &mut self,
         key: &Bytes,
@@ -228,7 +236,8 @@ impl Table {
         let before = cost(key, owned.kv.as_ref());
         let is_lost = match outcome {
             Outcome::Unknown => true,
-            // The end of a lease deletes its keys without asking their owners.
+            // A key with a lease cannot stay owned, because the lease's expiry deletes it without
+            // revoking the ownership.
             Outcome::Done { change: Some(Change::Put(put)), .. } if put.lease != 0 => true,
             _ if owned.is_unclear => owned.writes == 0,
             Outcome::Refused | Outcome::Done { change: None, .. } => false,
@@ -252,7 +261,7 @@ impl Table {
         if is_lost { self.give_up(key, now) } else { None }
     }
 
-    /// The leasing key of a key was revoked or deleted at `revision`.
+    /// Records that the leasing key of `key` was revoked or deleted at `revision`.
     pub fn lost(&mut self, key: &Bytes, revision: i64, now: Instant) {
         match self.keys.get_mut(key) {
             Some(State::Asked { lost }) => *lost = revision.max(*lost),
@@ -263,7 +272,8 @@ impl Table {
         }
     }
 
-    /// This proxy is about to take a key from another proxy, to write it. It must not get in its own way.
+    /// Starts a cooldown for a key that this proxy is about to revoke from its owner, so that the
+    /// proxy's own reads do not acquire the key and block its write.
     pub fn rest(&mut self, key: &Bytes, now: Instant) {
         if let None | Some(State::Resting(_)) = self.keys.get(key) {
             self.keys.insert(key.clone(), State::Resting(now + REST));
@@ -278,7 +288,7 @@ impl Table {
         Some(Release { key: key.clone(), since: owned.since })
     }
 
-    /// Gives up keys that nobody reads, and forgets what is over. To be called every few seconds.
+    /// Releases idle keys, and drops expired cooldowns. Call this every few seconds.
     pub fn sweep(&mut self, now: Instant) -> Vec<Release> {
         self.keys.retain(|_, state| !matches!(state, State::Resting(until) if *until <= now));
         let is_idle = |owned: &OwnedKey| owned.writes == 0 && now >= owned.read + IDLE;
@@ -290,7 +300,7 @@ impl Table {
         idle.iter().filter_map(|key| self.give_up(key, now)).collect()
     }
 
-    /// A member has sent this header.
+    /// Records a response header from a member, if it has the highest revision so far.
     pub fn saw(&mut self, header: Option<ResponseHeader>) {
         if let Some(header) = header
             && header.revision > self.newest.revision
@@ -299,7 +309,8 @@ impl Table {
         }
     }
 
-    /// The header of answers from memory. All known values are the values at its revision.
+    /// Returns the header for responses from the cache. All cached values are valid at its
+    /// revision.
     pub fn header(&self) -> ResponseHeader {
         self.newest
     }

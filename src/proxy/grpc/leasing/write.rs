@@ -1,4 +1,4 @@
-//! Writes: executed only while no other proxy owns their keys.
+//! Executes writes, but only while no other proxy owns their keys.
 
 use std::time::{Duration, Instant};
 
@@ -17,13 +17,15 @@ use crate::grpc::caller::Caller;
 use crate::grpc::calls::{Call, add_written, read};
 use crate::web::status::{Status, code};
 
-/// The longest wait for an owner before the write is tried again. The proxy may not hear of the deletion.
+/// The maximum wait for an owner before the write is retried, in case the proxy misses the deletion
+/// event.
 const WAIT: Duration = Duration::from_secs(1);
 
-/// A write that is under way.
+/// A write in flight.
 struct PendingWrite<'a> {
     leasing: &'a Leasing,
-    /// Its single keys, with the create revision of the own leasing key or 0.
+    /// The single keys that the write changes, each with the create revision of this proxy's
+    /// leasing key, or 0.
     keys: Vec<(&'a Bytes, i64)>,
 }
 
@@ -43,7 +45,7 @@ impl<'a> PendingWrite<'a> {
         written.iter().map(|keys| self.leasing.names.guard(keys, since(keys))).collect()
     }
 
-    /// Its outcome for each key.
+    /// Reports the write's outcome for each key to the table.
     fn end<'b>(&mut self, outcome: impl Fn(&Bytes) -> Outcome<'b>) {
         let keys = std::mem::take(&mut self.keys);
         self.leasing.with(|table, now| {
@@ -56,7 +58,7 @@ impl<'a> PendingWrite<'a> {
 }
 
 impl Drop for PendingWrite<'_> {
-    /// The client has gone, or a member has not answered.
+    /// Reports an unknown outcome if the client cancelled or the member did not respond.
     fn drop(&mut self) {
         if !self.keys.is_empty() {
             self.end(|_| Outcome::Unknown);
@@ -105,7 +107,7 @@ impl Leasing {
         reply.map(|reply| (header, reply)).ok_or_else(unexpected)
     }
 
-    /// Executes a transaction that writes, as soon as no other proxy owns a key that it may write.
+    /// Executes a writing transaction as soon as no other proxy owns a key that it may write.
     pub(crate) async fn txn(
         &self,
         call: &Call<'_>,
@@ -133,7 +135,8 @@ impl Leasing {
             let mut reply = requests::own_reply(&txn, reply).ok_or_else(unexpected)?;
             let mut changes = Vec::new();
             requests::add_changes(&txn, &reply, &mut changes);
-            // Others may not read what a user writes. So it is not kept.
+            // An authenticated user's write is not cached, because other clients may lack
+            // permission to read it.
             let has_login = Caller::of(call.headers).has_login();
             writing.end(|key| {
                 if has_login {
@@ -147,8 +150,9 @@ impl Leasing {
         }
     }
 
-    /// Asks the owners of keys to give them up, and waits for them. `refused` is the reply to a write that they are in
-    /// the way of. A write of ranges is also refused because of keys that this proxy owns.
+    /// Revokes the leasing keys that blocked a write, and waits for their owners to delete them.
+    /// `refused` is the response to that write. A range write is also blocked by keys that this
+    /// proxy owns.
     async fn revoke(
         &self,
         call: &Call<'_>,
@@ -160,7 +164,8 @@ impl Leasing {
             let Some(key) = self.names.owned_key(&leasing.key) else { continue };
             let mut table = self.table.lock();
             if !has_ranges && table.owns(&key, leasing.create_revision) {
-                // The proxy itself may have become the owner just now. Its next attempt passes.
+                // This proxy may have just acquired the key itself, so the next attempt will pass
+                // the guard.
                 continue;
             }
             table.rest(&key, Instant::now());
@@ -177,12 +182,12 @@ impl Leasing {
         let all_deleted = async {
             for (deletion, answer) in deletions.into_iter().zip(&reply.responses) {
                 if requests::was_same(answer) {
-                    // It ends in any case.
+                    // The result does not matter, because the write is retried either way.
                     let _ = deletion.await;
                 }
             }
         };
-        // After a longer wait, the write finds out by itself whether it can be executed.
+        // After the timeout, the retried write finds out whether it is still blocked.
         let _ = timeout(WAIT, all_deleted).await;
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The task of a group: between the streams of clients and a stream to a member.
+//! A group's task, which multiplexes its clients' watch streams onto one upstream stream.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -28,19 +28,21 @@ use crate::grpc::namespace::Namespace;
 use crate::grpc::upstream::Upstreams;
 use crate::web::status::{AUTH_REFUSALS, Status, code};
 
-/// How often the member is asked how far idle watchers are.
+/// The interval between progress requests to the member, which advance idle watchers.
 const MARK_INTERVAL: Duration = Duration::from_secs(60);
-/// The same for the first time on a new connection. By then, watchers have mostly caught up.
+/// The delay before the first progress request on a new stream. By then, most watchers have caught
+/// up.
 const MARK_FIRST: Duration = Duration::from_secs(1);
-/// How long a group without clients keeps its stream for the next client.
+/// How long a group without clients keeps its upstream stream open for the next client.
 const LINGER: Duration = Duration::from_secs(10);
-/// Pauses between attempts to reach a member.
+/// The first and the maximum backoff between attempts to reach a member.
 const RETRY_FIRST: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(1);
-/// Messages of clients that are handled before the member is asked.
+/// The maximum number of further client messages that are batched before requests are sent to the
+/// member.
 const BATCH: usize = 256;
 
-/// A message from the stream of a client to its group.
+/// A message from a client's stream to its group.
 pub(super) enum Input {
     Open(StreamId, Outbox),
     Create(StreamId, WatchSpec),
@@ -52,7 +54,7 @@ pub(super) enum Input {
 
 type Inputs = mpsc::UnboundedSender<Input>;
 
-/// All watches of clients.
+/// All watch groups of the proxy, by caller.
 pub(crate) struct Watches {
     groups: Mutex<FxHashMap<Caller, Inputs>>,
     next_stream: AtomicU64,
@@ -67,7 +69,7 @@ impl Watches {
         Arc::new(Watches { groups, next_stream, namespace, cache, metrics })
     }
 
-    /// Adds a stream to the group of its caller. The group's task runs on this thread if it is new.
+    /// Adds a stream to its caller's group. A new group's task is spawned on this thread.
     pub(super) fn join(
         self: &Arc<Self>,
         caller: Caller,
@@ -90,7 +92,8 @@ impl Watches {
             spawn(group.run());
             inputs
         });
-        // The group leaves the map under its lock, so it receives this.
+        // This cannot fail, because a group removes itself from the map under the lock that is held
+        // here.
         let _ = inputs.send(Input::Open(stream, outbox));
         (stream, inputs.clone())
     }
@@ -106,7 +109,7 @@ struct Group {
     inputs: mpsc::UnboundedReceiver<Input>,
     outboxes: FxHashMap<StreamId, Outbox>,
     sharing: Coalescer,
-    /// Watchers and feeds that the metrics have of this group.
+    /// The numbers of watchers and feeds that this group last reported to the metrics.
     counted: (usize, usize),
 }
 
@@ -165,7 +168,8 @@ impl Group {
                 }
                 GroupEvent::Message(Err(error)) => Some(error),
                 GroupEvent::Mark => {
-                    // A stream without watchers gets no message that would end the outage.
+                    // An open stream ends the outage here, because without watchers it receives no
+                    // message that would.
                     if upstream_watch.is_some() {
                         outage = Outage::default();
                     }
@@ -190,7 +194,8 @@ impl Group {
         }
     }
 
-    /// Waits for a client while there is none. Returns whether the group has ended.
+    /// Waits up to `LINGER` for a new client, and otherwise removes the group. Returns whether the
+    /// group has ended.
     async fn rests(&mut self) -> bool {
         match timeout(LINGER, self.inputs.recv()).await {
             Ok(Some(input)) => {
@@ -214,7 +219,7 @@ impl Group {
         }
     }
 
-    /// Opens a stream to a member after a pause.
+    /// Opens a watch stream to a member after the delay `pause`.
     fn open(&self, pause: Duration) -> OpenFuture {
         let (upstreams, headers) = (self.upstreams.clone(), self.caller.headers());
         Box::pin(async move {
@@ -241,7 +246,7 @@ impl Group {
             Input::Cancel(stream, watch_id) => self.sharing.cancel(stream, watch_id),
             Input::AskProgress(stream) => self.sharing.ask_progress(stream),
             Input::Drained(stream) => {
-                // It may be full again by now, and will tell again.
+                // The outbox may have filled up again, in which case another `Drained` will follow.
                 if self.outboxes.get(&stream).is_some_and(|outbox| !outbox.is_full()) {
                     self.sharing.drained(stream);
                 }
@@ -253,7 +258,7 @@ impl Group {
         }
     }
 
-    /// Takes a message of the member.
+    /// Handles a watch response from the member.
     fn receive(&mut self, message: &Bytes) -> Result<(), CallError> {
         let unreadable = |_| CallError::Ended;
         let mut response = Response::read(message).map_err(unreadable)?;
@@ -262,8 +267,9 @@ impl Group {
             && self.sharing.resumes_next()
             && let Some(text) = AUTH_REFUSALS.iter().find(|text| response.tells(text))
         {
-            // As after the loss of a member, the clients log in again and resume. `Unauthenticated` would end their
-            // watches. A client that is refused again gets the member's own answer, because its watcher is new then.
+            // Return `Unavailable`, as for a lost member, so that the clients log in again and
+            // resume. `Unauthenticated` would end their watches. A client that is refused again
+            // gets the member's own error, because its watcher is then new.
             self.end(&Status::new(code::UNAVAILABLE, *text));
             return Err(CallError::Ended);
         }
@@ -277,7 +283,7 @@ impl Group {
         Ok(())
     }
 
-    /// Cached ranges with a key that has changed are of no use any more.
+    /// Invalidates the cached ranges that contain a changed key.
     fn forget_cached(&self, events: &Events) {
         if !self.watches.cache.is_empty() {
             for event in events.each().flatten() {
@@ -286,7 +292,7 @@ impl Group {
         }
     }
 
-    /// Does what the core wants.
+    /// Executes the coalescer's pending effects.
     fn apply(&mut self, mut upstream_watch: Option<&mut UpstreamWatch>) {
         let (mut full, mut told) = (Vec::new(), 0_u64);
         for effect in self.sharing.effects() {
@@ -309,7 +315,7 @@ impl Group {
                 Effect::AskProgress => RequestUnion::ProgressRequest(WatchProgressRequest {}),
             };
             if let Some(upstream_watch) = &mut upstream_watch {
-                // If the stream is broken, its next message says so.
+                // If the stream is broken, the next receive reports the error.
                 let _ = upstream_watch.send_message(&WatchRequest { request_union: Some(request) });
             }
         }
@@ -327,7 +333,7 @@ impl Drop for Group {
 }
 
 impl Watches {
-    /// The request for a feed.
+    /// Builds the create request for a feed.
     fn creation(&self, feed: i64, scope: &Scope, start: i64) -> WatchCreateRequest {
         let (key, range_end) = self.namespace.range(&scope.key, &scope.end);
         let filters = [(scope.no_put, FilterType::Noput), (scope.no_delete, FilterType::Nodelete)];

@@ -1,8 +1,8 @@
-//! Watches: many watchers of clients are few at the members.
+//! Watch coalescing, which serves many client watchers from few upstream watchers.
 //!
-//! The streams of clients that show the same credentials are a [`group`]. A group has a single stream to a member, and a
-//! task that [`share`]s its watchers. Groups are apart, so a member decides for each user who may watch what, also when
-//! the watches go on at another member.
+//! The client streams with the same credentials form a [`group`]. A group has one stream to a
+//! member, and a task that [`share`]s its watchers. Groups are kept separate, so that members check
+//! each user's permissions, including when watches resume on another member.
 
 mod group;
 mod outage;

@@ -1,4 +1,4 @@
-//! Decides whether the clients of a group hear that its stream to a member has failed.
+//! Decides whether a failure of a group's upstream stream is retried or reported to its clients.
 
 use std::time::{Duration, Instant};
 
@@ -6,23 +6,26 @@ use quorate_client::CallError;
 
 use crate::web::status::{Status, code, is_transient};
 
-/// etcd's client ends its watches for good at this text.
+/// etcd's client permanently ends its watches on this error.
 const NO_LEADER: &str = "etcdserver: no leader";
-/// Time to try the other members, and for a restarted member to find its leader.
+/// How long `no leader` errors are retried. That leaves time to try the other members, and for a
+/// restarted member to find its leader.
 const LEADERLESS_MAX: Duration = Duration::from_secs(5);
-/// Time for a restart. After it, a client that requires a leader may do better at another proxy.
+/// How long other failures are retried for a client that requires a leader. That allows for a
+/// restart, after which the client may do better at another proxy.
 const UNREACHABLE_MAX: Duration = Duration::from_secs(30);
 
 /// The failures since a stream to a member last worked.
 #[derive(Default)]
 pub(super) struct Outage {
     since: Option<Instant>,
-    /// The first and the last answer `no leader`.
+    /// The times of the first and the latest `no leader` error.
     leaderless: Option<(Instant, Instant)>,
 }
 
 impl Outage {
-    /// The status with which the clients' streams end. `None`: the proxy tries again.
+    /// Records a failure. Returns the status with which to end the clients' streams, or `None` if
+    /// the proxy should retry.
     pub(super) fn failed(
         &mut self,
         error: &CallError,
@@ -31,7 +34,8 @@ impl Outage {
     ) -> Option<Status> {
         let lasted = now - *self.since.get_or_insert(now);
         if error.message() == NO_LEADER {
-            // After a gap, a restarted member answers. Failed dials alone say nothing: they may be of other members.
+            // Restart the timer after a gap, because the error then comes from a restarted member.
+            // Failed dials do not restart it, because they may be to other members.
             let recent = self.leaderless.filter(|(_, last)| now - *last < LEADERLESS_MAX);
             let first = recent.map_or(now, |(first, _)| first);
             self.leaderless = Some((first, now));

@@ -25,10 +25,10 @@ use crate::web::body::{Body, BoxError};
 use crate::web::requests::Requests;
 use crate::web::status::{GRPC, Status, code};
 
-/// Bytes that wait for a client before its watchers leave their feeds.
+/// The backlog, in bytes, above which a client's watchers are detached from their feeds.
 const HELD_MAX: usize = 4 << 20;
-/// Responses of a watcher that asks for parts are at most this large. etcd's limit is
-/// `max-request-bytes` and 512 KiB.
+/// The maximum fragment size for a watcher that requests fragmentation. etcd's limit is
+/// `max-request-bytes` plus 512 KiB.
 const PART_MAX: usize = 2 << 20;
 
 /// A message from a group to a client.
@@ -43,16 +43,17 @@ pub(super) struct Outbox {
     load: Arc<Backlog>,
 }
 
-/// The amount of data that waits for a client.
+/// The amount of data that is queued for a client.
 #[derive(Default)]
 struct Backlog {
     bytes: AtomicUsize,
-    /// The group was told that it is too much.
+    /// Whether the group has been notified that the backlog is over the limit.
     is_full: AtomicBool,
 }
 
 impl Backlog {
-    /// Whether so little is left that the group's mark has ended, by this call.
+    /// Clears `is_full` if the backlog is below half the limit. Returns whether this call cleared
+    /// it.
     fn is_drained(&self) -> bool {
         self.bytes.load(Ordering::SeqCst) < HELD_MAX / 2
             && self.is_full.swap(false, Ordering::SeqCst)
@@ -60,16 +61,17 @@ impl Backlog {
 }
 
 impl Outbox {
-    /// Returns true if from now on too much waits for the client.
+    /// Queues a message. Returns true if the outbox has just become full.
     pub(super) fn send(&self, sent: OutboxMessage) -> bool {
         let cost = match &sent {
             OutboxMessage::Reply(reply) => reply.cost(),
             OutboxMessage::End(_) => 0,
         };
         let held = self.load.bytes.fetch_add(cost, Ordering::SeqCst) + cost;
-        // A client that has gone has told so, or will.
+        // If the client has disconnected, the group gets a `Close` for it.
         let _ = self.sent.send(sent);
-        // The client may take everything before it can see the mark. Then nobody would tell that it has.
+        // The client may drain the queue before `is_full` is set, and would then never send
+        // `Drained`. So check again after setting the flag.
         held > HELD_MAX
             && !self.load.is_full.swap(true, Ordering::SeqCst)
             && !self.load.is_drained()
@@ -80,7 +82,7 @@ impl Outbox {
     }
 }
 
-/// The response to a client's call. It reads the client's requests while the client takes its responses.
+/// The response body of a client's watch call. Polling it also reads the client's requests.
 pub(crate) struct WatchStream {
     requests: Requests,
     replies: mpsc::UnboundedReceiver<OutboxMessage>,
@@ -120,9 +122,9 @@ impl Watches {
 }
 
 impl WatchStream {
-    /// Hands on what the client asks for.
+    /// Passes the client's requests on to the group.
     fn poll_requests(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
-        // The watchers of a client go on when it has ended its side.
+        // A client's watchers keep running after it has closed its sending side.
         while let Poll::Ready(Some(request)) = self.requests.poll_next(cx) {
             let request = WatchRequest::decode(request?);
             let request =
@@ -137,13 +139,14 @@ impl WatchStream {
                 Some(RequestUnion::ProgressRequest(_)) => Input::AskProgress(self.stream),
                 None => continue,
             };
-            // The group ends only after its streams.
+            // This cannot fail, because the group outlives its streams.
             let _ = self.inputs.send(input);
         }
         Ok(())
     }
 
-    /// The group hears when the client has taken what was too much.
+    /// Subtracts a sent response from the backlog, and notifies the group once a full outbox has
+    /// drained.
     fn taken(&self, cost: usize) {
         self.load.bytes.fetch_sub(cost, Ordering::SeqCst);
         if self.load.is_drained() {

@@ -1,7 +1,8 @@
-//! Watch responses as bytes.
+//! Parses and builds watch responses at the protobuf wire level.
 //!
-//! The events of a response are the same for every watcher that gets it. So a response is taken apart, not decoded: the
-//! encoded events are passed on as they came, behind a header and the number of each watcher.
+//! The events of a response are the same for every watcher that gets it. So a response is split
+//! into its fields rather than decoded, and the encoded events are forwarded unchanged after a
+//! header and each watcher's ID.
 
 use std::ops::Range;
 
@@ -21,15 +22,16 @@ mod field {
     pub const EVENTS: u32 = 11;
 }
 
-/// Events up to this length are copied behind the header: a single frame is cheaper than two.
+/// Events up to this length are copied into the header's buffer, because one chunk is cheaper to
+/// send than two.
 const COPIED_MAX: usize = 4 << 10;
 
-/// The answer does not have the form of its message.
+/// The bytes are not a valid `WatchResponse`.
 #[derive(thiserror::Error, Debug, Clone, Copy, PartialEq, Eq)]
 #[error("a watch response cannot be read")]
 pub struct MalformedResponse;
 
-/// The fields of a message, with the place of each in it.
+/// An iterator over the fields of a protobuf message and their byte ranges.
 struct Fields<'a> {
     message: &'a [u8],
     at: usize,
@@ -37,12 +39,12 @@ struct Fields<'a> {
 
 enum Value {
     Number(u64),
-    /// Where the bytes are in the message.
+    /// The value's byte range in the message.
     Bytes(Range<usize>),
 }
 
 impl Iterator for Fields<'_> {
-    /// The number, the whole field, and its value.
+    /// The field number, the byte range of the entire field, and its value.
     type Item = Result<(u32, Range<usize>, Value), MalformedResponse>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -93,7 +95,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// A response of a member, taken apart.
+/// A member's response, split into its fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Response {
     /// The encoded header.
@@ -108,7 +110,7 @@ pub struct Response {
     pub events: Events,
 }
 
-/// Encoded events, each with the key of its field.
+/// Encoded events, each with its protobuf field tag.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Events {
     pub bytes: Bytes,
@@ -119,16 +121,16 @@ pub struct Events {
 
 /// The part of an event that the proxy reads.
 pub struct Event {
-    /// The whole field in [`Events::bytes`].
+    /// The byte range of the entire field in [`Events::bytes`].
     pub place: Range<usize>,
     pub revision: i64,
-    /// Where the key is.
+    /// The byte range of the event's key.
     pub key: Range<usize>,
     body: Range<usize>,
 }
 
 impl Event {
-    /// The encoded event itself.
+    /// Returns the encoded event, without its field tag and length.
     pub fn body(&self, events: &Bytes) -> Bytes {
         events.slice(self.body.clone())
     }
@@ -136,7 +138,7 @@ impl Event {
 
 impl Response {
     /// # Errors
-    /// If it is no `WatchResponse`.
+    /// If the message is not a valid `WatchResponse`.
     pub fn read(message: &Bytes) -> Result<Self, MalformedResponse> {
         let mut response = Response::default();
         let mut events: Vec<Range<usize>> = Vec::new();
@@ -161,7 +163,7 @@ impl Response {
                 _ => {}
             }
         }
-        // Writers put all events in a row.
+        // Encoders normally write all events contiguously, so that no copy is needed.
         response.events = Events::read(match &events[..] {
             [] => Bytes::new(),
             [all] => message.slice(all.clone()),
@@ -172,13 +174,13 @@ impl Response {
 }
 
 impl Response {
-    /// Whether the reason has this text.
+    /// Returns whether the cancel reason contains `text`.
     pub fn tells(&self, text: &str) -> bool {
         String::from_utf8_lossy(&self.reason).contains(text)
     }
 }
 
-/// The value of a number in a message.
+/// Returns the value of the varint field `wanted`, or 0 if it is absent.
 fn number_at(message: &[u8], wanted: u32) -> Result<i64, MalformedResponse> {
     let mut found = 0;
     for field in Fields::of(message) {
@@ -192,7 +194,7 @@ fn number_at(message: &[u8], wanted: u32) -> Result<i64, MalformedResponse> {
 }
 
 impl Events {
-    /// The number of the field that events are in.
+    /// The field number of the events in a `WatchResponse`.
     pub const FIELD: u32 = field::EVENTS;
 
     /// # Errors
@@ -210,7 +212,7 @@ impl Events {
         self.bytes.is_empty()
     }
 
-    /// All events in their order.
+    /// Iterates over the events in order.
     pub fn each(&self) -> impl Iterator<Item = Result<Event, MalformedResponse>> {
         Fields::of(&self.bytes).map(|field| {
             let (_, place, Value::Bytes(event)) = field? else { return Err(MalformedResponse) };
@@ -235,7 +237,7 @@ impl Events {
         })
     }
 
-    /// The events from the revision `from` on.
+    /// Returns the events with a revision of at least `from`.
     pub fn from(&self, from: i64) -> Events {
         if self.first >= from {
             return self.clone();
@@ -251,7 +253,8 @@ impl Events {
         }
     }
 
-    /// Parts of at most `max` bytes, or of a single larger event.
+    /// Splits the events into fragments of at most `max` bytes. A larger event gets its own
+    /// fragment.
     fn parts(&self, max: usize) -> Vec<Bytes> {
         let mut parts = Vec::new();
         let mut part = 0..0;
@@ -279,7 +282,7 @@ pub struct Reply {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplyKind {
     Created,
-    /// It is not created, and has no number.
+    /// The watcher was not created, and has no watch ID.
     Refused {
         reason: Bytes,
     },
@@ -287,7 +290,7 @@ pub enum ReplyKind {
         compact_revision: i64,
         reason: Bytes,
     },
-    /// Split into parts of at most `part_max` bytes; 0: never.
+    /// Events, which are sent in fragments of at most `part_max` bytes unless that is 0.
     Events {
         events: Events,
         part_max: usize,
@@ -296,10 +299,10 @@ pub enum ReplyKind {
 }
 
 impl Reply {
-    /// The number of responses that are for no single watcher.
+    /// The watch ID of responses that are not for a specific watcher.
     pub const NO_WATCHER: i64 = -1;
 
-    /// Bytes that it holds while it waits to be sent.
+    /// Returns the approximate memory that the response uses while it is queued.
     pub fn cost(&self) -> usize {
         let events = match &self.told {
             ReplyKind::Events { events, .. } => events.bytes.len(),
@@ -308,7 +311,7 @@ impl Reply {
         events + 128
     }
 
-    /// Appends the frames of the reply's messages to `out`.
+    /// Appends the response to `out` as framed gRPC messages.
     pub fn write(&self, out: &mut impl Extend<Bytes>) {
         let ReplyKind::Events { events, part_max } = &self.told else {
             out.extend([self.frame(&Bytes::new(), false).0]);
@@ -329,14 +332,15 @@ impl Reply {
         out.extend(Some(head).into_iter().chain(rest));
     }
 
-    /// A message in a frame. Many events follow as they are, uncopied.
+    /// Encodes one framed message. Events longer than `COPIED_MAX` are returned as a second chunk,
+    /// without being copied.
     fn frame(&self, events: &Bytes, has_more: bool) -> (Bytes, Option<Bytes>) {
         let is_copied = events.len() <= COPIED_MAX;
         let mut buf = BytesMut::with_capacity(
             frame::HEADER + self.header.len() + 48 + if is_copied { events.len() } else { 0 },
         );
         frame::frame(&mut buf, |buf| {
-            // Clients rely on a header, even on an empty one.
+            // Clients rely on the header being present, even if it is empty.
             encode_key(field::HEADER, WireType::LengthDelimited, buf);
             encode_varint(self.header.len() as u64, buf);
             buf.put_slice(&self.header);
@@ -412,7 +416,7 @@ mod tests {
         Response::read(&response.encode_to_vec().into()).unwrap()
     }
 
-    /// The messages in the frames of a reply.
+    /// Encodes a reply, and decodes the resulting messages.
     fn written(reply: &Reply) -> Vec<pb::WatchResponse> {
         let mut frames: Vec<Bytes> = Vec::new();
         reply.write(&mut frames);
@@ -484,7 +488,7 @@ mod tests {
             let at = random.usize(..bytes.len());
             bytes[at] = random.u8(..);
             bytes.truncate(random.usize(..=bytes.len()));
-            // Whatever is accepted can be cut without a panic.
+            // Any response that parses can be filtered and fragmented without a panic.
             if let Ok(found) = Response::read(&bytes.into()) {
                 drop((found.events.from(5), found.events.parts(20)));
             }

@@ -24,7 +24,7 @@ use crate::sockets;
 use crate::threads::Threads;
 use crate::web::RequestBody;
 
-/// Time that a client has to begin, and to send the head of a request.
+/// The timeout for a client's first bytes, and for the headers of each request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
 /// Clients of a proxy may ping as often as they like.
 const RULES: Rules = Rules {
@@ -49,14 +49,14 @@ pub(crate) trait Service: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Response<Body>> + Send;
 }
 
-/// The rules of a listener for its clients.
+/// A listener's settings for its client connections.
 #[derive(Clone)]
 pub(crate) struct ServerOptions {
     pub(crate) tls: Option<quorate_net::tls::Server>,
     pub(crate) streams_max: u32,
-    /// Time without a message after which a client is pinged; zero: never.
+    /// The idle time after which a client is pinged. Zero disables pings.
     pub(crate) ping_interval: Duration,
-    /// Time for the answer; zero: any.
+    /// The timeout for a ping's acknowledgement. Zero means no timeout, so no pings are sent.
     pub(crate) ping_timeout: Duration,
 }
 
@@ -72,14 +72,14 @@ impl Default for ServerOptions {
 }
 
 impl ServerOptions {
-    /// `None`: clients are not pinged.
+    /// Returns the ping interval, or `None` if clients are not pinged.
     fn pings(&self) -> Option<Duration> {
         let answers = !self.ping_timeout.is_zero();
         Some(self.ping_interval).filter(|interval| answers && !interval.is_zero())
     }
 }
 
-/// Accepts connections for ever, as long as there is capacity. Listeners may share it.
+/// Accepts connections for ever, within `connection_limit`, which several listeners may share.
 pub(crate) async fn serve(
     listener: TcpListener,
     threads: Threads,
@@ -90,7 +90,8 @@ pub(crate) async fn serve(
     let handshakes = Handshakes::default();
     loop {
         let client = sockets::accept(&listener).await;
-        // Not before: a listener without clients would keep a place from the others.
+        // Take the slot after accepting, so that an idle listener does not hold a slot that other
+        // listeners need.
         let place = connection_limit.place().await;
         let (number, thread) = threads.next();
         let (server_options, service, handshakes) =
@@ -101,7 +102,8 @@ pub(crate) async fn serve(
             let Ok(address) = client.peer_addr() else { return };
             let stream: Option<Box<dyn Io>> = match &server_options.tls {
                 None => Some(Box::new(client)),
-                // Boxed, or the task would keep the memory of the handshake as long as the connection.
+                // The handshake is boxed, or the task would keep its memory for the life of the
+                // connection.
                 Some(tls) => Box::pin(accept_tls(client, address, tls, &handshakes)).await,
             };
             if let Some(stream) = stream {
@@ -178,7 +180,7 @@ async fn serve_connection(
     }
 }
 
-/// Every request to a proxy passes here.
+/// The entry point for every request to a proxy.
 async fn handle(
     service: impl Service,
     request: Request<Incoming>,

@@ -12,7 +12,7 @@ use super::*;
 use crate::web::test_support::PATIENCE;
 use crate::web::{reply, text};
 
-/// Answers with a page, but never reads or answers a POST.
+/// Responds with a page, but never reads or responds to a POST.
 #[derive(Clone)]
 struct Page;
 
@@ -25,7 +25,7 @@ impl Service for Page {
     }
 }
 
-/// A connection to a server of its own.
+/// Starts a new server, and connects to it.
 async fn connect(server_options: ServerOptions) -> TcpStream {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -65,7 +65,7 @@ impl Service for Long {
     }
 }
 
-/// A socket that notes the frames of each write.
+/// A socket that records the frame types of each write.
 struct Noted {
     io: DuplexStream,
     writes: Arc<Mutex<Vec<Vec<u8>>>>,

@@ -6,7 +6,7 @@ use super::{Coalescer, Effect, FeedId, Watcher};
 impl Coalescer {
     pub(super) fn created(&mut self, id: FeedId, response: &Response) {
         let Some(feed) = self.feeds.get_mut(&id) else {
-            // Its watchers have gone meanwhile.
+            // The feed's watchers have gone meanwhile, so cancel it upstream.
             self.effects.push(Effect::Cancel { watch_id: response.watch_id });
             return;
         };
@@ -20,7 +20,8 @@ impl Coalescer {
         }
         for watcher in feed.watchers.clone() {
             let watcher_state = &mut self.watchers[watcher];
-            // If it is not announced yet, this is what its client asked for.
+            // For a watcher that is not announced yet, `from` is still the start revision that its
+            // client requested.
             let start = watcher_state.from;
             watcher_state.from = start.max(next);
             if !std::mem::replace(&mut watcher_state.is_announced, true) {
@@ -32,7 +33,7 @@ impl Coalescer {
         self.merge(id);
     }
 
-    /// The member refuses a watcher: its client gets the reason.
+    /// Handles the member's refusal to create a feed, by passing the reason to the feed's clients.
     pub(super) fn refused(&mut self, feed: FeedId, response: &Response) {
         let Some(feed) = self.feeds.get(&feed) else { return };
         let reason = response.reason.clone();
@@ -52,8 +53,8 @@ impl Coalescer {
         }
     }
 
-    /// The member has ended a feed, mostly because its next event is compacted. A watcher that is ahead of its feed may
-    /// have lost nothing.
+    /// Handles the member's cancellation of a feed, usually because its next event is compacted. A
+    /// watcher that is ahead of the compaction has lost nothing, and gets a new feed.
     pub(super) fn ended(&mut self, id: FeedId, response: &Response) {
         let Some(feed) = self.feeds.get_mut(&id) else { return };
         feed.watch_id = None;
@@ -109,7 +110,7 @@ impl Coalescer {
         self.merge(id);
     }
 
-    /// An idle feed is up to date.
+    /// Handles a progress notification for one idle feed.
     pub(super) fn progress(&mut self, id: FeedId, response: &Response) {
         let Some(feed) = self.feeds.get_mut(&id) else { return };
         feed.advance(response.revision + 1);
@@ -117,7 +118,7 @@ impl Coalescer {
             let watcher = &mut self.watchers[at];
             watcher.from = watcher.from.max(response.revision + 1);
             let is_full = self.streams.get(&watcher.stream).is_some_and(|stream| stream.is_full);
-            // A member that lags tells less than the client knows already.
+            // A lagging member may report a lower revision than the client has already seen.
             if watcher.progress && !is_full && response.revision >= watcher.shown {
                 watcher.shown = response.revision;
                 let (header, watch_id) = (response.header.clone(), watcher.watch_id);
@@ -128,7 +129,7 @@ impl Coalescer {
         self.merge(id);
     }
 
-    /// All feeds of the member are up to date.
+    /// Handles the response to a progress request, which covers all feeds on the stream.
     pub(super) fn progress_of_all(&mut self, response: &Response) {
         let link = self.link.as_mut();
         if link.is_some_and(|link| std::mem::take(&mut link.marking)) {

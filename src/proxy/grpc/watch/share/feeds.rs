@@ -1,9 +1,10 @@
-//! The life of feeds: they begin for a watcher, join each other, and end with their last watcher.
+//! The life cycle of feeds: a feed is created for one watcher, may merge with another, and ends
+//! with its last watcher.
 
 use super::{Coalescer, Effect, Feed, FeedId};
 
 impl Coalescer {
-    /// Joins a feed with another feed of its scope, if none of their watchers loses an event by it.
+    /// Merges a feed with another feed of the same scope, if no watcher would miss an event.
     pub(super) fn merge(&mut self, id: FeedId) {
         let Some(feed) = self.feeds.get(&id) else { return };
         let Some(siblings) = self.scopes.get(&feed.scope).filter(|all| all.len() > 1) else {
@@ -14,7 +15,7 @@ impl Coalescer {
             if *other == id || one.watch_id.is_none() || two.watch_id.is_none() {
                 return None;
             }
-            // The larger stays; of two that are equal, the older.
+            // The feed with more watchers survives, or the older one on a tie.
             let order = |id: FeedId, feed: &Feed| (feed.watchers.len(), -id);
             let (small, large) = match order(id, one) < order(*other, two) {
                 true => (id, *other),
@@ -37,7 +38,7 @@ impl Coalescer {
         self.end_feed(small);
     }
 
-    /// Gives a watcher a feed of its own, from the watcher's position on.
+    /// Creates a new feed for a watcher, starting at the watcher's position.
     pub(super) fn begin_feed(&mut self, watcher: usize) {
         self.next_feed += 1;
         let id = self.next_feed;
@@ -68,7 +69,7 @@ impl Coalescer {
         }
     }
 
-    /// Takes a watcher from its feed, which ends with its last watcher.
+    /// Removes a watcher from its feed, and ends the feed if no watcher is left.
     pub(super) fn leave(&mut self, watcher: usize) {
         let state = &mut self.watchers[watcher];
         let Some(id) = state.feed.take() else { return };

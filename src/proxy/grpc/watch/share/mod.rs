@@ -1,16 +1,17 @@
-//! Decides which watchers of clients share a watcher at a member.
+//! Decides which client watchers share an upstream watcher.
 //!
-//! A watcher at a member is a *feed*. A new watcher begins with a feed of its own, so the member itself checks the
-//! permission and answers with the revision from which events follow. When the feed has come as far as another feed of
-//! the same range, they become one feed.
+//! An upstream watcher at a member is called a *feed*. A new client watcher starts with its own
+//! feed, so the member itself checks the permission and reports the start revision. Once the feed
+//! has caught up with another feed for the same range, the two are merged.
 //!
-//! **Invariant**: all events of a feed below its `next` have been passed on, and no event from `next` on. A watcher wants
-//! the events from its own `from` on. So it can join every feed that has not passed it, and loses nothing: events that it
-//! has are left out.
+//! **Invariant**: a feed has delivered all events below its `next` revision, and none from `next`
+//! on. A watcher needs the events from its own `from` revision on. So it can join any feed that has
+//! not passed `from` without missing an event, and events that it already has are filtered out.
 //!
-//! When the connection to the member is lost, each feed goes on from its `next` at another member. A watcher whose client
-//! does not read leaves its feed, and gets a new feed from its position when the client reads again. So nothing waits for
-//! a slow client, and only a compaction can come between. The client is then told so.
+//! When the connection to the member is lost, each feed resumes from its `next` on another member.
+//! A watcher whose client stops reading is detached from its feed, and gets a new feed from its
+//! position when the client reads again. So a slow client blocks nothing, and can lose events only
+//! to a compaction, which is then reported to it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -26,14 +27,14 @@ mod feeds;
 #[cfg(test)]
 mod model_tests;
 
-/// A stream of a client.
+/// The ID of a client's stream.
 pub type StreamId = u64;
-/// The number of a feed, and its watch ID at the member. It is used once.
+/// The ID of a feed, which is also its watch ID at the member. IDs are never reused.
 pub type FeedId = i64;
 
 const DUPLICATE: &[u8] = b"mvcc: duplicate watch ID provided on the WatchStream";
 
-/// What a feed delivers. Watchers with equal ranges can share a feed.
+/// The key range and options of a feed. Watchers with equal scopes can share a feed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Default)]
 pub struct Scope {
     pub key: Bytes,
@@ -43,23 +44,23 @@ pub struct Scope {
     pub no_delete: bool,
 }
 
-/// A watcher that a client asks for.
+/// A client's request to create a watcher.
 #[derive(Clone, Debug, Default)]
 pub struct WatchSpec {
     pub scope: Arc<Scope>,
-    /// 0: the next free number.
+    /// The watch ID, or 0 to assign the lowest free one.
     pub watch_id: i64,
-    /// 0: from now on.
+    /// The start revision, or 0 to start after the current revision.
     pub start: i64,
     pub progress: bool,
-    /// Responses are split into parts of this many bytes; 0: never.
+    /// The maximum size of a response fragment in bytes, or 0 for no fragmentation.
     pub part_max: usize,
 }
 
 /// An action for the caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Ask the member for a watcher.
+    /// Create a watcher at the member.
     Create {
         feed: FeedId,
         scope: Arc<Scope>,
@@ -83,7 +84,7 @@ pub struct Coalescer {
     scopes: FxHashMap<Arc<Scope>, Vec<FeedId>>,
     next_feed: FeedId,
     link: Option<UpstreamState>,
-    /// The last header of a member.
+    /// The last response header from a member.
     header: Bytes,
     effects: Vec<Effect>,
 }
@@ -91,25 +92,26 @@ pub struct Coalescer {
 /// The state of the watches at the current member.
 #[derive(Default)]
 struct UpstreamState {
-    /// Feeds that it has not answered, in the order in which it was asked. Some may be gone.
+    /// The feeds whose create requests are unanswered, in request order. Some may have ended since.
     asked: VecDeque<FeedId>,
-    /// Its watch IDs.
+    /// The created feeds, by their watch ID at the member.
     created: FxHashMap<i64, FeedId>,
-    /// The progress that was asked for is for the feeds themselves too.
+    /// Whether the pending progress request should also advance the feeds' positions.
     marking: bool,
 }
 
 #[derive(Default)]
 struct Stream {
     watchers: BTreeMap<i64, usize>,
-    /// No number below is free.
+    /// All watch IDs below this one are in use.
     lowest: i64,
-    /// Clients count the answers to their requests, so a refusal waits for the answers before it.
+    /// The pending create requests. Clients match responses to requests by order, so a refusal
+    /// waits for the responses before it.
     unanswered: VecDeque<PendingCreate>,
     is_full: bool,
-    /// Watchers that have left their feeds because the stream was full.
+    /// The watchers that were detached from their feeds because the stream's outbox was full.
     behind: Vec<usize>,
-    /// The client has asked for its progress, and has no answer.
+    /// Whether the client has an unanswered progress request.
     wants_progress: bool,
 }
 
@@ -122,28 +124,31 @@ struct Watcher {
     stream: StreamId,
     watch_id: i64,
     scope: Arc<Scope>,
-    /// It wants no event below; 0 until the member has said where it begins.
+    /// The lowest revision that the watcher still needs, or 0 until the member has reported the
+    /// start revision.
     from: i64,
-    /// The revision of the last header that the client was shown for it, or its start if that is higher. The client is
-    /// told no progress below: a watcher from a future revision on has not begun.
+    /// The revision of the last header sent to the client for this watcher, or the start revision
+    /// if that is higher. No lower progress is reported, because a watcher on a future revision has
+    /// not started yet.
     shown: i64,
     progress: bool,
     part_max: usize,
     is_announced: bool,
-    /// The client has cancelled it before it was created.
+    /// Whether the client cancelled the watcher before it was created.
     is_doomed: bool,
     feed: Option<FeedId>,
 }
 
 struct Feed {
     scope: Arc<Scope>,
-    /// See the invariant; 0 until the member has said where it begins.
+    /// The next revision to deliver (see the invariant), or 0 until the member has reported the
+    /// start revision.
     next: i64,
     watchers: Vec<usize>,
-    /// Its watch ID at the member, once created there.
+    /// The feed's watch ID at the member, once it has been created there.
     watch_id: Option<i64>,
-    /// The progress that a member has told when it was last asked. It counts from the next answer on: old releases of
-    /// etcd tell a progress that is a moment ahead of their events.
+    /// The revision of the previous progress response. It advances the feed only when the next
+    /// response arrives, because old etcd releases report progress slightly ahead of their events.
     mark: i64,
 }
 
@@ -154,7 +159,7 @@ impl Feed {
 }
 
 impl Coalescer {
-    /// The actions since the last call, in order.
+    /// Drains the pending effects, in order.
     pub fn effects(&mut self) -> std::vec::Drain<'_, Effect> {
         self.effects.drain(..)
     }
@@ -163,7 +168,7 @@ impl Coalescer {
         !self.streams.is_empty()
     }
 
-    /// Watchers of clients, and feeds.
+    /// Returns the numbers of client watchers and of feeds.
     pub fn counts(&self) -> (usize, usize) {
         (self.watchers.len(), self.feeds.len())
     }
@@ -172,7 +177,7 @@ impl Coalescer {
         self.streams.insert(stream, Stream::default());
     }
 
-    /// A client has gone.
+    /// Removes a client's stream and its watchers.
     pub fn close(&mut self, stream: StreamId) {
         let Some(closed) = self.streams.remove(&stream) else { return };
         for watcher in closed.watchers.into_values() {
@@ -181,7 +186,7 @@ impl Coalescer {
         }
     }
 
-    /// All clients have gone, or were sent away. Returns their streams.
+    /// Closes all client streams, and returns their IDs.
     pub fn close_all(&mut self) -> Vec<StreamId> {
         let all: Vec<StreamId> = self.streams.keys().copied().collect();
         all.iter().for_each(|stream| self.close(*stream));
@@ -226,13 +231,14 @@ impl Coalescer {
             self.reply(watcher, self.header.clone(), told);
             self.remove(watcher);
         } else {
-            // Its client waits for the answer to the creation first.
+            // Defer the cancellation, because the client expects the create response first.
             self.watchers[watcher].is_doomed = true;
         }
     }
 
-    /// A client asks how far its watchers are. As at a member, there is no answer while one of them catches up. The
-    /// member's next answer may be to another client, and come too early for this one.
+    /// Handles a client's progress request. As at a member, it gets no response while one of the
+    /// client's watchers is catching up. The member's next progress response may be for another
+    /// client's request, and arrive too early to answer this one.
     pub fn ask_progress(&mut self, stream: StreamId) {
         let Some(stream) = self.streams.get_mut(&stream) else { return };
         if !stream.watchers.is_empty() {
@@ -243,8 +249,8 @@ impl Coalescer {
         }
     }
 
-    /// Has the member tell how far the feeds are. An idle feed otherwise stays at its last event, and that may be
-    /// compacted when the connection breaks.
+    /// Requests progress from the member, to advance idle feeds. An idle feed would otherwise stay
+    /// at its last event, which may be compacted by the time the feed has to resume.
     pub fn mark_progress(&mut self) {
         if let Some(link) = &mut self.link
             && !link.created.is_empty()
@@ -254,14 +260,14 @@ impl Coalescer {
         }
     }
 
-    /// A client does not read its responses.
+    /// Marks a stream as full, because its client is not reading its responses.
     pub fn filled(&mut self, stream: StreamId) {
         if let Some(stream) = self.streams.get_mut(&stream) {
             stream.is_full = true;
         }
     }
 
-    /// A client has read its responses. Its watchers go on where they were.
+    /// Marks a stream as no longer full, and resumes its detached watchers where they stopped.
     pub fn drained(&mut self, stream: StreamId) {
         let Some(stream) = self.streams.get_mut(&stream) else { return };
         stream.is_full = false;
@@ -270,7 +276,7 @@ impl Coalescer {
         }
     }
 
-    /// The connection to the member is lost, and all that it knew.
+    /// Handles the loss of the upstream stream, and with it all watchers at the member.
     pub fn lost(&mut self) {
         self.link = None;
         for feed in self.feeds.values_mut() {
@@ -279,9 +285,9 @@ impl Coalescer {
         }
     }
 
-    /// There is a connection, maybe to another member. All feeds go on there. Clients that wait for their progress get
-    /// it after the next [`Coalescer::mark_progress`]: while a feed catches up, a member gives no answer, and an old
-    /// release of etcd gives a wrong one.
+    /// Resumes all feeds on a new upstream stream, possibly to another member. Pending progress
+    /// requests are answered only after the next [`Coalescer::mark_progress`], because while a feed
+    /// is catching up a member does not respond to one, and an old etcd release responds wrongly.
     pub fn connected(&mut self) {
         let mut link = UpstreamState::default();
         for (id, feed) in &self.feeds {
@@ -292,14 +298,15 @@ impl Coalescer {
         self.link = Some(link);
     }
 
-    /// Whether the next answer to a creation is for watchers that the client knows already.
+    /// Returns whether the next create response is for a resumed feed, whose watchers the clients
+    /// already know.
     pub fn resumes_next(&self) -> bool {
         let asked = self.link.as_ref().and_then(|link| link.asked.front());
         let feed = asked.and_then(|feed| self.feeds.get(feed));
         feed.is_some_and(|feed| feed.watchers.iter().any(|at| self.watchers[*at].is_announced))
     }
 
-    /// A response of the member.
+    /// Handles a response from the member.
     pub fn response(&mut self, response: Response) {
         let Some(link) = &mut self.link else { return };
         if response.revision > 0 {
@@ -320,7 +327,8 @@ impl Coalescer {
         if response.canceled {
             link.created.remove(&response.watch_id);
             if response.compact_revision > 0 {
-                // etcd keeps such a watcher until it is cancelled. Until then, it answers no question about progress.
+                // etcd keeps a compacted watcher until it is cancelled, and answers no progress
+                // request in the meantime.
                 self.effects.push(Effect::Cancel { watch_id: response.watch_id });
             }
             self.ended(feed, &response);
@@ -348,7 +356,8 @@ impl Coalescer {
         self.effects.push(Effect::Reply { stream, reply });
     }
 
-    /// The creation of a watcher was answered: the refusals behind it can go, and so can a watcher that was cancelled.
+    /// Completes a watcher's create request. Sends the refusals that were queued behind it, and
+    /// executes a deferred cancellation.
     fn answered(&mut self, watcher: usize) {
         let Watcher { stream, watch_id, is_doomed, is_announced, .. } = self.watchers[watcher];
         if let Some(state) = self.streams.get_mut(&stream) {
@@ -376,7 +385,7 @@ impl Coalescer {
 }
 
 impl Stream {
-    /// The lowest number that no watcher has.
+    /// Returns the lowest unused watch ID.
     fn free_number(&mut self) -> i64 {
         while self.watchers.contains_key(&self.lowest) {
             self.lowest += 1;

@@ -1,4 +1,5 @@
-//! Random clients, members and failures around [`Coalescer`]. Each client checks what a member promises its watchers.
+//! A model test of [`Coalescer`] with random clients, members and failures. Each client checks
+//! etcd's watch guarantees.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use super::*;
 
 const KEYS: u8 = 4;
 
-/// Changes of the store: revision and key, in order. A revision may have several.
+/// The store's changes as revision and key, in order. A revision may have several.
 #[derive(Default)]
 struct Store {
     changes: Vec<(i64, u8)>,
@@ -18,9 +19,9 @@ struct Store {
     compacted: i64,
 }
 
-/// A member as the proxy sees it: what it was asked for, and how far its watchers are.
+/// A model of a member: its pending responses and the positions of its watchers.
 struct Member {
-    /// It may lag behind the store.
+    /// The member's revision, which may lag behind the store's.
     revision: i64,
     watchers: BTreeMap<i64, Upstream>,
     next_id: i64,
@@ -33,12 +34,12 @@ struct Upstream {
     next: i64,
 }
 
-/// A client's watcher, and what it may still get.
+/// A client's watcher, and what it expects next.
 #[derive(Debug)]
 struct Client {
     scope: Arc<Scope>,
     start: i64,
-    /// The next event has at least this revision; `None` until it is created.
+    /// The lowest revision that the next event may have, or `None` until the watcher is created.
     from: Option<i64>,
     shown: i64,
     is_cancelled: bool,
@@ -50,7 +51,7 @@ struct World {
     member: Option<Member>,
     sharing: Coalescer,
     clients: BTreeMap<(StreamId, i64), Client>,
-    /// Requests that are not answered, in their order.
+    /// The unanswered create requests of each stream, in order.
     asked: BTreeMap<StreamId, VecDeque<(i64, Client)>>,
     full: Vec<StreamId>,
     next_stream: StreamId,
@@ -160,7 +161,7 @@ impl World {
             0 => self.random.i64(1..=self.store.revision + 3),
             _ => 0,
         };
-        // Clients may choose numbers, taken ones too.
+        // Clients may choose their watch IDs, including IDs that are in use.
         let watch_id = if self.random.u8(..8) == 0 { self.random.i64(1..4) } else { 0 };
         let progress = self.random.bool();
         let client =
@@ -205,7 +206,7 @@ impl World {
         }
     }
 
-    /// The member follows the store, and sends something that is due.
+    /// Advances the member towards the store's revision, and delivers some pending responses.
     fn member_works(&mut self) {
         let Some(member) = &mut self.member else { return };
         member.revision = self.random.i64(member.revision..=self.store.revision);
@@ -235,7 +236,7 @@ impl World {
         }
     }
 
-    /// Does what the core wants.
+    /// Executes the coalescer's pending effects.
     fn apply(&mut self) {
         let (watchers, feeds) = self.sharing.counts();
         self.shared |= watchers > 2 * feeds && feeds > 0;
@@ -267,7 +268,7 @@ impl World {
         }
     }
 
-    /// A client checks a response.
+    /// Checks a response as its client would.
     fn receive(&mut self, stream: StreamId, reply: &Reply) {
         let revision = pb::ResponseHeader::decode(reply.header.clone()).expect("a header").revision;
         match &reply.told {
@@ -332,7 +333,7 @@ impl World {
         }
     }
 
-    /// Without further failures, every watcher gets everything.
+    /// Runs without further failures, and checks that every watcher gets all its events.
     fn settle(&mut self) {
         self.drain();
         self.connect();
@@ -407,7 +408,7 @@ impl Member {
             store.changes.iter().filter(wanted).map(|(revision, _)| *revision).collect();
         revisions.dedup();
         let Some(&last) = revisions.get(batch.min(revisions.len()).wrapping_sub(1)) else {
-            // It is idle, and may tell its progress.
+            // The watcher is idle, so send a progress notification.
             let header = header(self.revision);
             self.answers.push_back(pb::WatchResponse { header, watch_id, ..Default::default() });
             return;
@@ -485,13 +486,14 @@ fn a_client_that_asks_for_progress_gets_an_answer() {
         sharing.ask_progress(stream);
     }
     answer(&mut sharing, 1, true);
-    // This answers the first client, while the watcher of the second is not created yet.
+    // This progress response answers only the first client, because the second client's watcher is
+    // not created yet.
     answer(&mut sharing, Reply::NO_WATCHER, false);
     assert_eq!(told(&mut sharing), [1]);
     answer(&mut sharing, 2, true);
     answer(&mut sharing, Reply::NO_WATCHER, false);
     assert_eq!(told(&mut sharing), [2]);
-    // Another member is asked again when it has the watchers.
+    // After a reconnect, progress is requested again once the new member has created the watchers.
     sharing.ask_progress(1);
     sharing.lost();
     sharing.connected();
@@ -504,7 +506,7 @@ fn a_client_that_asks_for_progress_gets_an_answer() {
     assert_eq!(told(&mut sharing), [1]);
 }
 
-/// etcd answers no question about progress while it has a watcher that a compaction has ended.
+/// etcd answers no progress request while it holds a watcher that a compaction has ended.
 #[test]
 fn a_feed_that_a_compaction_has_ended_is_cancelled_at_the_member() {
     let mut sharing = Coalescer::default();
