@@ -1,4 +1,5 @@
-//! How an engine describes itself, its promises and its options. The configuration and the list of engines use this.
+//! An engine's description, guarantees and options. Used by the configuration and the list of
+//! engines.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,13 +7,13 @@ use std::fmt;
 /// The events that a commit survives. Each value includes the values before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Survives {
-    /// Not even an orderly end of the process.
+    /// Not even a clean shutdown of the process.
     Nothing,
-    /// An orderly end of the process.
+    /// A clean shutdown of the process.
     OrderlyEnd,
     /// A process that is killed at any moment (SIGKILL, out of memory, a panic).
     Kill,
-    /// A machine that loses its power: unsynced writes are gone.
+    /// A power loss, which discards unsynced writes.
     PowerLoss,
 }
 
@@ -27,14 +28,14 @@ impl fmt::Display for Survives {
     }
 }
 
-/// The way in which [`Engine::reclaim`](crate::Engine::reclaim) gives space back.
+/// How [`Engine::reclaim`](crate::Engine::reclaim) returns free space to the file system.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reclaim {
-    /// Reads and commits go on meanwhile.
+    /// Reads and commits continue during the reclaim.
     Online,
-    /// There is nothing to give back: the space of deleted rows is free at once.
+    /// There is nothing to reclaim: the space of deleted rows is freed immediately.
     Needless,
-    /// The engine cannot; space is only reused.
+    /// The engine cannot shrink its files. Free space is only reused.
     Never,
 }
 
@@ -48,25 +49,27 @@ impl fmt::Display for Reclaim {
     }
 }
 
-/// An engine's promises and limits. The conformance suite holds each engine to its own.
+/// An engine's guarantees and limits. The conformance suite tests each engine against them.
 #[derive(Clone, Copy, Debug)]
 pub struct About {
-    /// The name under which the configuration selects it.
+    /// The name that selects the engine in the configuration.
     pub name: &'static str,
-    /// A line that describes the engine, and its best use.
+    /// A one-line description of the engine and what it is best for.
     pub summary: &'static str,
     /// The events that a [`Buffered`](crate::Durability::Buffered) commit survives.
     pub buffered_survives: Survives,
     /// The events that a [`Durable`](crate::Durability::Durable) commit survives.
     pub durable_survives: Survives,
     pub reclaim: Reclaim,
-    /// The largest length of a key in bytes; `None` if it exceeds any request.
+    /// The maximum key length in bytes, or `None` if every key that fits in a request can be
+    /// stored.
     pub key_bytes_max: Option<u64>,
-    /// The largest length of a value in bytes; `None` if it exceeds any request.
+    /// The maximum value length in bytes, or `None` if every value that fits in a request can be
+    /// stored.
     pub value_bytes_max: Option<u64>,
-    /// A line about the memory that the engine uses.
+    /// A one-line description of the engine's memory use.
     pub memory: &'static str,
-    /// A line about the files that the engine uses.
+    /// A one-line description of the engine's files.
     pub files: &'static str,
     pub options: &'static [OptionSpec],
 }
@@ -76,9 +79,9 @@ pub struct About {
 pub struct OptionSpec {
     pub name: &'static str,
     pub kind: OptionKind,
-    /// The value of an option that is not set, as an operator would write it.
+    /// The default value, as an operator would write it.
     pub default: &'static str,
-    /// A line about the effect of the option, and its risk.
+    /// A one-line description of the option's effect and risk.
     pub help: &'static str,
 }
 
@@ -89,7 +92,7 @@ pub enum OptionKind {
     Number { min: u64, max: u64, unit: &'static str },
     /// `true` or `false`.
     Flag,
-    /// A word of this list.
+    /// One of these words.
     Choice(&'static [&'static str]),
 }
 
@@ -97,7 +100,7 @@ impl OptionKind {
     fn takes(self, value: &str) -> bool {
         match self {
             OptionKind::Number { min, max, .. } => {
-                // `parse` alone would take a sign.
+                // `parse` alone would accept a leading sign.
                 value.bytes().all(|byte| byte.is_ascii_digit())
                     && value.parse().is_ok_and(|number: u64| (min..=max).contains(&number))
             }
@@ -122,7 +125,7 @@ impl fmt::Display for OptionKind {
     }
 }
 
-/// Why options cannot be used.
+/// An error from validating an engine's options.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 pub enum OptionError {
     #[error("unknown option {name:?} of engine {engine}; it has {valid}")]
@@ -139,10 +142,11 @@ pub struct Options {
 }
 
 impl Options {
-    /// Takes the given values, and the defaults of all other options.
+    /// Validates the given values, and fills in the defaults of all other options.
     ///
     /// # Errors
-    /// An unknown option, with a list of the engine's options, or a wrong value, with the rule for it.
+    /// Fails if an option is unknown or a value is invalid. The error lists the valid options or
+    /// values.
     pub fn new(about: &About, given: &BTreeMap<String, String>) -> Result<Self, OptionError> {
         let mut values: BTreeMap<&'static str, String> =
             about.options.iter().map(|spec| (spec.name, spec.default.to_owned())).collect();
@@ -168,28 +172,29 @@ impl Options {
         Ok(Options { values, alone: false })
     }
 
-    /// The defaults.
+    /// Returns the default options.
     ///
     /// # Panics
-    /// If a default of the engine is not one of the values that the option takes.
+    /// If one of the engine's defaults is not a valid value for its option.
     pub fn defaults(about: &About) -> Self {
         let defaults = about.options.iter().map(|spec| (spec.name.into(), spec.default.into()));
         Options::new(about, &defaults.collect()).expect("defaults within the bounds")
     }
 
-    /// The same options, for an engine that is filled, closed and opened again. Nobody else waits for the disk meanwhile,
-    /// so the engine may take all of its speed.
+    /// Marks the options as being for a bulk load, after which the engine is closed and reopened.
+    /// Nothing else waits for the disk during the load, so the engine may use the full disk
+    /// bandwidth.
     #[must_use]
     pub fn alone(self) -> Self {
         Options { alone: true, ..self }
     }
 
-    /// Whether the engine may take all of the disk's speed.
+    /// Whether the engine may use the full disk bandwidth.
     pub fn is_alone(&self) -> bool {
         self.alone
     }
 
-    /// The value of an option that is a number.
+    /// Returns the value of a numeric option.
     ///
     /// # Panics
     /// If the engine has no such option.
@@ -197,7 +202,7 @@ impl Options {
         self.word(name).parse().expect("an option that is a number")
     }
 
-    /// The value of an option that is true or false.
+    /// Returns the value of a boolean option.
     ///
     /// # Panics
     /// If the engine has no such option.
@@ -205,7 +210,7 @@ impl Options {
         self.word(name).parse().expect("an option that is true or false")
     }
 
-    /// The value of an option, as it was written.
+    /// Returns the value of an option as the unparsed string.
     ///
     /// # Panics
     /// If the engine has no such option.

@@ -1,9 +1,11 @@
-//! The interface between Quorate and a storage engine: ordered byte keys in a fixed set of tables, atomic batches that
-//! are committed one after the other, and views that no later batch changes.
+//! The interface between Quorate and a storage engine: ordered byte keys in a fixed set of tables,
+//! atomic batches that are committed serially, and views (read snapshots) that later batches do not
+//! change.
 //!
-//! After a crash, the write-ahead log has the truth, not the engine. An engine may lose batches that were committed as
-//! [`Durability::Buffered`]. It loses the newest batches first, and each batch as a whole. It must never lose a batch
-//! from the middle, tear a batch, or lose a batch that was committed as [`Durability::Durable`].
+//! After a crash, the write-ahead log is the source of truth, not the engine. An engine may lose
+//! batches that were committed as [`Durability::Buffered`], but only the newest ones, and only
+//! entire batches. It must never lose a batch from the middle, tear a batch, or lose a batch that
+//! was committed as [`Durability::Durable`].
 
 #![forbid(unsafe_code)]
 
@@ -81,7 +83,7 @@ pub enum Op {
 }
 
 impl Op {
-    /// Bytes of key and value, without overhead.
+    /// Returns the size of the key and value in bytes, without overhead.
     pub fn len(&self) -> usize {
         match self {
             Op::Put { key, value, .. } => key.len() + value.len(),
@@ -95,7 +97,8 @@ impl Op {
     }
 }
 
-/// Changes that take effect together, in order: plain data that can be compared, logged, mirrored.
+/// Changes that are applied atomically and in order. A batch is plain data, so it can be compared,
+/// logged and mirrored.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Batch {
     pub ops: Vec<Op>,
@@ -122,11 +125,12 @@ impl Batch {
         self.ops.len()
     }
 
-    /// Refuses an empty key. Not every backend can store one and etcd never writes one, so each
-    /// engine calls this at the start of [`Engine::commit`] and all behave alike.
+    /// Rejects a batch that contains an empty key. Not every backend can store an empty key and
+    /// etcd never writes one, so each engine calls this at the start of [`Engine::commit`] to
+    /// behave consistently.
     ///
     /// # Errors
-    /// `Unusable`, naming the operation's place in the batch.
+    /// `Unusable`, with the index of the offending operation.
     pub fn refuse_empty_keys(&self) -> Result<(), EngineError> {
         for (at, op) in self.ops.iter().enumerate() {
             let (Op::Put { table, key, .. } | Op::Delete { table, key }) = op;
@@ -140,8 +144,8 @@ impl Batch {
     }
 }
 
-/// Whether no key can lie within the bounds. An engine asks this first, because backends and standard maps treat
-/// inverted bounds differently: as an empty result, an error or a panic.
+/// Whether no key can lie within the bounds. Engines check this before a scan, because backends and
+/// standard maps treat inverted bounds differently: as an empty result, an error or a panic.
 pub fn is_empty_range(from: Bound<&[u8]>, to: Bound<&[u8]>) -> bool {
     match (from, to) {
         (Bound::Unbounded, Bound::Excluded(to)) => to.is_empty(),
@@ -152,10 +156,11 @@ pub fn is_empty_range(from: Bound<&[u8]>, to: Bound<&[u8]>) -> bool {
     }
 }
 
-/// The promise of a commit for a crash of the machine.
+/// What a commit guarantees if the machine crashes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Durability {
-    /// Visible at once; survives a crash only if a later durable commit returned.
+    /// The batch is visible immediately, but is only guaranteed to survive a crash once a later
+    /// durable commit has returned.
     Buffered,
     /// The batch is on disk when `commit` returns, with everything committed before it.
     Durable,
@@ -163,40 +168,42 @@ pub enum Durability {
 
 /// An ordered key/value store. One committer at a time; any number of views.
 pub trait Engine: Send + Sync + 'static {
-    /// The engine's description and promises.
+    /// Returns the engine's description and guarantees.
     fn about(&self) -> &'static About;
 
-    /// The name under which the configuration selects it.
+    /// Returns the name that selects the engine in the configuration.
     fn name(&self) -> &'static str {
         self.about().name
     }
 
-    /// Whether other programs read the engine's files, while they are in use or after a crash, and
-    /// without the WAL. A member then buffers no commit.
+    /// Whether other programs read the engine's files without replaying the WAL, either while the
+    /// member runs or after a crash. If so, the member makes no buffered commits.
     fn others_read(&self) -> bool {
         false
     }
 
-    /// The files from which views read their rows, or directories of such files. A member may open them, bring them into
-    /// the page cache in this order, and close them. So none of them may have a POSIX `fcntl` lock, which would end then.
+    /// Returns the files from which views read rows, or directories of such files. A member may
+    /// open them, prefetch them into the page cache in this order, and close them. None of them may
+    /// therefore hold a POSIX `fcntl` lock, which the close would release.
     fn row_files(&self) -> Vec<PathBuf> {
         Vec::new()
     }
 
-    /// A view of everything committed before this call. It blocks no commit; no later commit shows
-    /// in it. Views are meant to be short: an open one can keep space from being reused.
+    /// Returns a view of everything committed before this call. The view neither blocks nor sees
+    /// later commits. Views should be short-lived, because an open view can keep space from being
+    /// reused.
     ///
     /// # Errors
     /// `Io`, `Corrupt`, or `Poisoned` after a failed commit.
     fn view(&self) -> Result<Box<dyn View + '_>, EngineError>;
 
-    /// Applies `batch` whole or not at all, its operations in order. An empty batch with
+    /// Applies the operations of `batch` atomically and in order. An empty batch with
     /// [`Durability::Durable`] makes all earlier commits durable.
     ///
     /// # Errors
-    /// After `Io` or `Corrupt` every further commit returns `Poisoned`: the caller stops the
-    /// member. `Unusable` refuses the batch (an empty key, a value beyond the backend's limit) and
-    /// changes nothing.
+    /// After `Io` or `Corrupt`, every further commit returns `Poisoned`, and the caller stops the
+    /// member. `Unusable` means that the batch was rejected and nothing changed, because of an
+    /// empty key or a value above the backend's limit.
     fn commit(&self, batch: &Batch, durability: Durability) -> Result<(), EngineError>;
 
     /// Bytes that the engine occupies on disk (or in memory, if it has no file).
@@ -205,7 +212,7 @@ pub trait Engine: Send + Sync + 'static {
     /// `Io` if the file cannot be examined.
     fn size(&self) -> Result<u64, EngineError>;
 
-    /// Bytes of [`Engine::size`] that hold live data. The quota counts them.
+    /// Returns the bytes of [`Engine::size`] that hold live data. They count towards the quota.
     ///
     /// # Errors
     /// As [`Engine::view`].
@@ -221,17 +228,18 @@ pub trait Engine: Send + Sync + 'static {
         self.size_in_use()
     }
 
-    /// Whether commits use the bytes that a [`reclaim`](Engine::reclaim) would free before they take more of the disk.
+    /// Whether commits reuse the space that a [`reclaim`](Engine::reclaim) would free before they
+    /// grow the files.
     fn reuses_free_space(&self) -> bool {
         true
     }
 
-    /// Gives free space back to the file system, while views and commits go on. The result is
+    /// Returns free space to the file system without blocking views and commits. The result is
     /// durable. Returns the size before and after.
     ///
     /// # Errors
-    /// `Io` (a full disk: the engine goes on with its old file), `Cancelled`, `Poisoned`; `Unusable` from
-    /// an engine that promises [`Reclaim::Never`].
+    /// `Io`, `Cancelled` or `Poisoned`. If the disk is full, the error is `Io` and the engine keeps
+    /// using its old file. `Unusable` if the engine declares [`Reclaim::Never`].
     fn reclaim(&self) -> Result<Reclaimed, EngineError>;
 
     /// Like [`reclaim`](Engine::reclaim), but at the full speed of the disk. The caller must be the engine's only user.
@@ -242,20 +250,22 @@ pub trait Engine: Send + Sync + 'static {
         self.reclaim()
     }
 
-    /// Ends a running [`reclaim`](Engine::reclaim) soon, because the engine is about to be closed
-    /// or replaced. The reclaim returns `Cancelled`, unless it is almost complete. Later reclaims
+    /// Cancels a running [`reclaim`](Engine::reclaim), because the engine is about to be closed or
+    /// replaced. The reclaim soon returns `Cancelled`, unless it is almost complete. Later reclaims
     /// are not affected. An engine whose reclaim is always short need not implement this method.
     fn cancel_reclaim(&self) {}
 
-    // Checksums. An engine that wraps another has to pass these calls on.
+    // Checksums. An engine that wraps another engine must forward the calls below.
 
-    /// Whether checksums cover all rows now, so that a read returns what was committed or fails.
+    /// Whether checksums currently cover all rows, so that a read either returns what was committed
+    /// or fails.
     fn has_checksums(&self) -> bool {
         false
     }
 
-    /// Gives checksums to about `bytes` bytes of the rows that an earlier release wrote. Returns `Break` once nothing is
-    /// left to do. It counts as a buffered commit that changes no row: only the committer may call it.
+    /// Adds checksums to about `bytes` bytes of rows written by an earlier release. Returns `Break`
+    /// once nothing is left to do. The call counts as a buffered commit that changes no row, so
+    /// only the committer may make it.
     ///
     /// # Errors
     /// As [`Engine::commit`].
@@ -263,12 +273,13 @@ pub trait Engine: Send + Sync + 'static {
         Ok(ControlFlow::Break(()))
     }
 
-    /// Reads and verifies all data while commits go on, as far as possible from the files rather than from the engine's
-    /// cache. After each slice it calls `pace` with the bytes of this slice. No view is open then, so `pace` may wait.
-    /// If `pace` breaks, the scrub ends with `Ok`.
+    /// Reads and verifies all data without blocking commits, bypassing the engine's cache where
+    /// possible. Calls `pace` after each slice with the slice's size in bytes. No view is open
+    /// during that call, so `pace` may block. If `pace` returns `Break`, the scrub stops and
+    /// returns `Ok`.
     ///
     /// # Errors
-    /// `Corrupt` or `Io` for the first damage; `Poisoned`.
+    /// `Corrupt` or `Io` for the first corruption found, or `Poisoned`.
     fn scrub(&self, pace: &mut dyn FnMut(u64) -> ControlFlow<()>) -> Result<(), EngineError> {
         match self.scrub_files(pace)? {
             ControlFlow::Continue(()) => scan_in_slices(self, pace),
@@ -276,8 +287,8 @@ pub trait Engine: Send + Sync + 'static {
         }
     }
 
-    /// The first step of the default [`scrub`](Engine::scrub): drops the caches that would hide damage from a scan, or
-    /// verifies the files behind them. Returns `Break` if `pace` has.
+    /// The first step of the default [`scrub`](Engine::scrub): drops the caches that would hide
+    /// corruption from a scan, or verifies the underlying files. Returns `Break` if `pace` did.
     ///
     /// # Errors
     /// As `scrub`.
@@ -299,7 +310,7 @@ pub fn scan_in_slices(
 ) -> Result<(), EngineError> {
     const SLICE_BYTES: u64 = 1 << 20;
     for table in Table::ALL {
-        // A scan that followed new rows might never end.
+        // Stop at the current last key, because a scan that chased new rows might never end.
         let last = engine.view()?.last(table)?.map(|(key, _)| key);
         let to = last.as_deref().map_or(Bound::Unbounded, Bound::Included);
         let mut next = Some(Bound::Unbounded);
@@ -333,16 +344,17 @@ pub struct Reclaimed {
     pub after: u64,
 }
 
-/// A frozen state of all tables. A table that was never written is empty.
+/// An immutable snapshot of all tables. A table that was never written is empty.
 pub trait View {
-    /// The value of `key`, if present. A short value keeps no other rows in memory.
+    /// Returns the value of `key`, if present. Holding a small value does not keep other rows in
+    /// memory.
     ///
     /// # Errors
     /// `Io` or `Corrupt`.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
-    /// Calls `visit` with every key in the bounds in ascending byte order, until it breaks.
-    /// Bounds that exclude everything visit nothing.
+    /// Calls `visit` for every row within the bounds in ascending byte order of keys, until `visit`
+    /// returns `Break`. If the bounds are empty or inverted, no row is visited.
     ///
     /// # Errors
     /// `Io` or `Corrupt`.
@@ -354,7 +366,7 @@ pub trait View {
         visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
     ) -> Result<(), EngineError>;
 
-    /// The greatest key of the table and its value.
+    /// Returns the table's greatest key and its value.
     ///
     /// # Errors
     /// `Io` or `Corrupt`.
@@ -382,11 +394,11 @@ impl<V: View + ?Sized> View for Arc<V> {
     }
 }
 
-/// Why an engine cannot go on. All are local to this member: it stops serving.
+/// An engine error. All variants are local to this member, which stops serving.
 #[derive(thiserror::Error, Debug)]
 #[non_exhaustive]
 pub enum EngineError {
-    /// The operating system refused: `what` names the operation and the file.
+    /// A system call failed. `what` names the operation and the file.
     #[error("{what}: {source}")]
     Io {
         what: String,

@@ -1,4 +1,4 @@
-//! The list of storage engines that are built in. It says how each engine is opened, and where its files are.
+//! The registry of built-in storage engines: how to open each engine, and where its files are.
 
 #![forbid(unsafe_code)]
 
@@ -19,20 +19,21 @@ type Open = fn(&Path, &Options) -> Result<Arc<dyn Engine>, EngineError>;
 /// An engine that a configuration can name.
 pub struct BuiltIn {
     pub about: &'static About,
-    /// The engine's directory in the member's directory (`<data-dir>/member`); `None` if the engine has no files. In
+    /// The engine's subdirectory of `<data-dir>/member`, or `None` if the engine has no files. In
     /// [`SHARED`], which also holds the snapshots, only [`SHARED_FILE`] belongs to the engine.
     dir: Option<&'static str>,
     open: Open,
-    /// The options that size caches and write buffers, each with the memory that it takes in percent of its value.
+    /// The options that size caches and write buffers, each with its memory use as a percentage of
+    /// the option's value.
     memory: &'static [(&'static str, u64)],
 }
 
-/// The directory where etcd has its database, among the snapshots.
+/// The directory in which etcd keeps both its database and its snapshots.
 const SHARED: &str = "snap";
-/// etcd's database.
+/// The file name of etcd's database.
 const SHARED_FILE: &str = "db";
 
-/// The least size that engines accept for a cache or a write buffer.
+/// The minimum size that engines accept for a cache or a write buffer.
 const CACHE_BYTES_MIN: u64 = 1 << 20;
 
 /// The engine of a member whose configuration does not name one.
@@ -73,7 +74,8 @@ static BBOLT: BuiltIn = BuiltIn {
     open: |dir, options| Ok(Arc::new(engine_bbolt::Bbolt::open(dir, options)?)),
 };
 
-/// Adds row checksums. bbolt cannot have their hidden rows, because etcd reads its file.
+/// Wraps `engine` with row checksums. bbolt is not wrapped, because the checksums are stored as
+/// hidden rows and etcd must be able to read its file.
 fn checked(engine: impl Engine, dir: &Path) -> Result<Arc<dyn Engine>, EngineError> {
     Ok(Arc::new(engine_checked::Checked::open_in(Arc::new(engine), dir)?))
 }
@@ -81,21 +83,21 @@ fn checked(engine: impl Engine, dir: &Path) -> Result<Arc<dyn Engine>, EngineErr
 /// All built-in engines, the default first.
 pub static ALL: &[&BuiltIn] = &[&REDB, &LMDB, &FJALL, &BBOLT, &MEMORY];
 
-/// The engine of this name.
+/// Looks up an engine by name.
 pub fn find(name: &str) -> Option<&'static BuiltIn> {
     ALL.iter().copied().find(|engine| engine.name() == name)
 }
 
-/// The engine whose files are etcd's own, if it is built in.
+/// Returns the engine that uses etcd's own database file, if it is built in.
 pub fn etcds() -> Option<&'static BuiltIn> {
     ALL.iter().copied().find(|engine| engine.dir == Some(SHARED))
 }
 
-/// The engines that have files in a member of this data directory.
+/// Returns the engines that have files in this data directory.
 pub fn present(data_dir: &Path) -> std::io::Result<Vec<&'static BuiltIn>> {
     let mut present = Vec::new();
     for engine in ALL {
-        // An installation that was interrupted may have left the old files under their other name only.
+        // After an interrupted install, the old files may exist only under the `.replaced` name.
         if let Some(home) = engine.home(data_dir)
             && (home.exists()? || home.file.is_none() && home.replaced().try_exists()?)
         {
@@ -105,35 +107,39 @@ pub fn present(data_dir: &Path) -> std::io::Result<Vec<&'static BuiltIn>> {
     Ok(present)
 }
 
-/// The names of all, for messages.
+/// Returns the names of all engines, comma-separated, for use in messages.
 pub fn names() -> String {
     let names: Vec<&str> = ALL.iter().map(|engine| engine.name()).collect();
     names.join(", ")
 }
 
 impl BuiltIn {
-    /// The name under which the configuration selects it.
+    /// Returns the name that selects the engine in the configuration.
     pub fn name(&self) -> &'static str {
         self.about.name
     }
 
-    /// The directory to open the engine in, for a member with this data directory; `None` if the engine has no files.
+    /// Returns the directory in which to open the engine, given the data directory, or `None` if
+    /// the engine has no files.
     pub fn dir(&self, data_dir: &Path) -> Option<PathBuf> {
         self.home(data_dir).map(|home| home.dir)
     }
 
-    /// The place of the engine's files in a data directory; `None` if the engine has no files.
+    /// Returns the location of the engine's files in a data directory, or `None` if the engine has
+    /// no files.
     pub fn home(&self, data_dir: &Path) -> Option<Home> {
         self.home_in(&data_dir.join("member"))
     }
 
-    /// The place of the engine's files in a member's directory; `None` if the engine has no files.
+    /// Returns the location of the engine's files in a member directory, or `None` if the engine
+    /// has no files.
     pub fn home_in(&self, member_dir: &Path) -> Option<Home> {
         let dir = self.dir?;
         Some(Home { dir: member_dir.join(dir), file: (dir == SHARED).then_some(SHARED_FILE) })
     }
 
-    /// The `given` options. The defaults of caches and write buffers shrink in proportion until they fit into `bytes`.
+    /// Builds options from `given`. The default sizes of caches and write buffers are scaled down
+    /// proportionally to fit into `bytes`.
     pub fn options_within(
         &self,
         given: &BTreeMap<String, String>,
@@ -148,7 +154,7 @@ impl BuiltIn {
         Options::new(self.about, &all)
     }
 
-    /// The most memory that caches and write buffers take with these options.
+    /// Returns the maximum memory that caches and write buffers use with these options.
     pub fn memory_bytes(&self, options: &Options) -> u64 {
         self.memory
             .iter()
@@ -198,7 +204,7 @@ mod tests {
     fn names_are_unique_and_found() {
         for engine in ALL {
             assert_eq!(find(engine.name()), Some(*engine));
-            // The defaults hold.
+            // This panics if a default is invalid.
             Options::defaults(engine.about);
         }
         let mut names: Vec<&str> = ALL.iter().map(|engine| engine.name()).collect();

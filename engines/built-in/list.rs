@@ -1,4 +1,5 @@
-//! `quorate engines`: lists the engines for people and for programs, and makes the table of docs/engines.md.
+//! `quorate engines`: lists the engines as text or JSON, and generates the tables of
+//! docs/engines.md.
 
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
@@ -47,7 +48,7 @@ pub fn run(args: &[String]) -> ExitCode {
 }
 
 impl BuiltIn {
-    /// The place of the engine's files below the data directory, in words.
+    /// Returns the path of the engine's files relative to the data directory, or "none".
     fn place(&self) -> String {
         match self.home("".as_ref()) {
             Some(home) => home.path().display().to_string(),
@@ -64,13 +65,13 @@ fn default_of(spec: &OptionSpec) -> &str {
     if spec.default.is_empty() { "\"\"" } else { spec.default }
 }
 
-/// A block of lines for each engine, the default first.
+/// Formats a block of lines for each engine, the default engine first.
 fn table() -> String {
     let mut text = String::new();
     for engine in ALL {
         let about = engine.about;
         let default = if *engine == DEFAULT { " (default)" } else { "" };
-        // into a string, which cannot fail
+        // Writing to a string cannot fail.
         let _ = writeln!(text, "{}{default}: {}", about.name, about.summary);
         for (name, value) in [
             ("buffered survives", about.buffered_survives.to_string()),
@@ -139,7 +140,7 @@ fn json(engines: &[&BuiltIn]) -> Value {
     engines.iter().map(engine).collect()
 }
 
-/// The tables of docs/engines.md. A test keeps the page equal to this text.
+/// Generates the tables of docs/engines.md. A test checks that the page matches this text.
 pub fn markdown() -> String {
     let cell = |text: &str| text.replace('|', "\\|");
     let mut text = String::from(

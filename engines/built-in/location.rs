@@ -1,4 +1,5 @@
-//! The place of an engine's files: a directory of its own, or a single file in a directory of others.
+//! The location of an engine's files: a dedicated directory, or a single file in a shared
+//! directory.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -7,22 +8,24 @@ use std::path::{Path, PathBuf};
 use engine_bbolt::{CHECKSUMS_SUFFIX, NEXT_CHECKSUMS_SUFFIX};
 use engine_shared::replace::{beside, dir_of, follow_links};
 
-/// The place of an engine's files in a member's directory.
+/// The location of an engine's files in a member directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Home {
-    /// The directory that it is opened in.
+    /// The directory in which the engine is opened.
     pub dir: PathBuf,
-    /// The database file of the engine in the directory; `None` if the whole directory belongs to the engine.
+    /// The name of the engine's database file in `dir`, or `None` if the entire directory belongs
+    /// to the engine.
     pub file: Option<&'static str>,
 }
 
 impl Home {
-    /// A directory of the engine's own.
+    /// Returns the location of an engine that has `dir` to itself.
     pub fn own(dir: PathBuf) -> Self {
         Home { dir, file: None }
     }
 
-    /// The path that exists if the engine has been there.
+    /// Returns the path of the engine's database file, or else of its directory. The path exists
+    /// once the engine has been used.
     pub fn path(&self) -> PathBuf {
         match self.file {
             Some(file) => self.dir.join(file),
@@ -30,8 +33,9 @@ impl Home {
         }
     }
 
-    /// All files or directories of the engine, its data first. Not all of them need to exist. For a database file that
-    /// is a symlink, they are at its target, which may be on another file system.
+    /// Returns all files or directories of the engine, the data first. Some may not exist. If the
+    /// database file is a symlink, the paths are next to its target, which may be on another file
+    /// system.
     pub fn paths(&self) -> Vec<PathBuf> {
         if self.file.is_none() {
             return vec![self.dir.clone()];
@@ -40,12 +44,13 @@ impl Home {
         ["", CHECKSUMS_SUFFIX, NEXT_CHECKSUMS_SUFFIX].map(|suffix| beside(&file, suffix)).into()
     }
 
-    /// Whether the directory has files of the engine.
+    /// Whether the engine's files exist.
     pub fn exists(&self) -> io::Result<bool> {
         self.path().try_exists()
     }
 
-    /// The directory where the engine's successor is filled. It is on the file system of what it replaces.
+    /// Returns the staging directory in which a replacement engine is built. It is on the same file
+    /// system as the files to be replaced.
     pub fn installing(&self) -> PathBuf {
         let device = |path: &Path| Some(path.metadata().ok()?.dev());
         let is_mounted =
@@ -58,7 +63,8 @@ impl Home {
         }
     }
 
-    /// The directory of the old engine while a new engine takes its place.
+    /// Returns the path to which the old engine's directory is moved while a new engine replaces
+    /// it.
     pub fn replaced(&self) -> PathBuf {
         beside(&self.dir, ".replaced")
     }

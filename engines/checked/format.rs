@@ -1,4 +1,5 @@
-//! The hidden rows: their keys, and the bytes of root and nodes (docs/formats.md, "Row checksums").
+//! The format of the hidden rows: their keys, and the encoding of the root and the nodes
+//! (docs/formats.md, "Row checksums").
 
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use twox_hash::XxHash3_64;
 
 use crate::tree::{Entry, Node, Root, Target, Tree};
 
-/// The prefix of all hidden keys, and the first key behind them.
+/// The prefix of all hidden keys, and the exclusive end of their range.
 pub(crate) const HIDDEN: &[u8] = b"~quorate/";
 pub(crate) const HIDDEN_END: &[u8] = b"~quorate0";
 
@@ -18,15 +19,16 @@ pub(crate) const ROOT: &[u8] = HIDDEN;
 
 pub(crate) const VERSION: u8 = 1;
 
-/// The most entries of a node. A change rewrites a whole leaf, and each leaf takes memory.
+/// The maximum number of entries in a node. It is a trade-off: a change rewrites an entire leaf,
+/// but each leaf takes memory.
 pub(crate) const ENTRIES_MAX: usize = 64;
 
-/// Clients choose no key of these tables.
+/// Only tables whose keys clients cannot choose have hidden rows.
 pub(crate) fn has_hidden_rows(table: Table) -> bool {
     matches!(table, Table::Meta | Table::Members)
 }
 
-/// Whether the wrapper keeps this key of the inner engine for itself.
+/// Whether this key of the inner engine is reserved for the checksum wrapper.
 pub fn is_hidden(table: Table, key: &[u8]) -> bool {
     has_hidden_rows(table) && key.starts_with(HIDDEN)
 }
@@ -44,7 +46,8 @@ pub(crate) fn encode_node(entries: &[Entry]) -> Bytes {
     let mut out = Vec::with_capacity(32 + 16 * entries.len());
     let mut previous: &[u8] = &[];
     for Entry { key, target } in entries {
-        // Neighbouring revisions differ in a byte in their middle.
+        // Consecutive revision keys differ in a byte in the middle, so both the common prefix and
+        // the common suffix are elided.
         let prefix = common(key.iter(), previous.iter());
         let suffix = common(key[prefix..].iter().rev(), previous[prefix..].iter().rev());
         encode_varint(prefix as u64, &mut out);
@@ -59,7 +62,7 @@ pub(crate) fn encode_node(entries: &[Entry]) -> Bytes {
     out.into()
 }
 
-/// `None` if these bytes are no node of this height.
+/// Returns `None` if `bytes` is not a valid node of this height.
 pub(crate) fn decode_node(mut bytes: &[u8], height: u8) -> Option<Vec<Entry>> {
     let mut keys = Vec::with_capacity(2 * bytes.len());
     let mut entries = Vec::with_capacity(ENTRIES_MAX);
@@ -103,7 +106,8 @@ pub(crate) fn encode_root(root: &Root) -> Bytes {
     out.into()
 }
 
-/// The version and the body of a root; `None` if it does not match its checksum.
+/// Returns the version and the body of a root row, or `None` if the row does not match its
+/// checksum.
 pub(crate) fn verify_root(row: &[u8]) -> Option<(u8, &[u8])> {
     let (content, sum) = row.split_last_chunk()?;
     let (version, body) = content.split_first()?;

@@ -1,17 +1,21 @@
-//! Makes older releases refuse the engine. They would change rows without their checksums, or export hidden rows.
+//! Makes older releases refuse to use the engine's data. They would change rows without updating
+//! the checksums, or export hidden rows.
 //!
-//! Before it writes or exports, each of them parses the members or the storage version, and prints what it fails to parse.
+//! Every older release parses the members table or the storage version before it writes or exports,
+//! and prints the text that it fails to parse.
 
 use bytes::Bytes;
 use engine_api::{Op, Table};
 
-/// The key of an empty row in the table `members`. It also tells a lost root from an engine that never had one.
+/// The key of an empty row in the table `members`. The row also distinguishes a lost root from an
+/// engine that never had a root.
 pub(crate) const GUARD: &[u8] =
     b"~quorate/this directory is not damaged: it has format 9 and needs a newer release";
 
 pub(crate) const STORAGE_VERSION: &[u8] = b"storageVersion";
 
-/// The stored value if there is no storage version, and the prefix of the version otherwise.
+/// `ABSENT` is stored if there is no storage version. Otherwise the version is stored with the
+/// prefix `PRESENT`.
 const ABSENT: &[u8] = b"Quorate format 9";
 const PRESENT: &[u8] = b"Quorate format 9, etcd ";
 
@@ -29,7 +33,7 @@ pub(crate) fn locks_out(stored: &[u8]) -> bool {
     stored.starts_with(ABSENT)
 }
 
-/// The operation for the inner engine.
+/// Translates an operation into its stored form for the inner engine.
 pub(crate) fn encode(op: &Op) -> Op {
     match op {
         Op::Put { table, key, value } if is_version(*table, key) => put_version(Some(value)),
@@ -38,7 +42,8 @@ pub(crate) fn encode(op: &Op) -> Op {
     }
 }
 
-/// The value that readers get, which is a suffix of `stored`; `None` if they get no row.
+/// Returns the value that readers see, which is a suffix of `stored`, or `None` if the row is
+/// absent for readers.
 pub(crate) fn decode<'v>(table: Table, key: &[u8], stored: &'v [u8]) -> Option<&'v [u8]> {
     if !is_version(table, key) {
         return Some(stored);

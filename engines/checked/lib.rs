@@ -1,16 +1,17 @@
 //! Wraps an engine, so that a read returns what was committed or fails with `Corrupt`.
 //!
-//! The rows stay as they are. Each table has a Merkle B-tree of its keys and their checksums. Its nodes are hidden rows
-//! of the same engine, and change in the same commit as the rows. A checksum inside a row could not show that the row
-//! is missing or stale.
+//! Rows are stored unchanged. Each table has a Merkle B-tree of its keys and their checksums. The
+//! tree's nodes are hidden rows in the same engine, and are updated in the same commit as the rows.
+//! A checksum inside a row could not reveal that the row is missing or stale.
 //!
-//! The root is read on opening, and is in memory from then on. So no state but the last passes as valid while the engine
-//! is open. A closed engine can go back to an earlier commit as a whole, as it does in a crash.
+//! The root is read when the engine is opened and then kept in memory, so only the latest state
+//! passes verification while the engine is open. A closed engine can roll back entirely to an
+//! earlier commit, as it does in a crash.
 //!
 //! The wrapper has no thread and reads no clock, so the simulator can run it.
 //!
-//! Existing data gets its tree without a rewrite of the rows. `bbolt` is not wrapped: its file must
-//! hold only etcd's rows, so it has page checksums in a second file.
+//! The trees for existing data are built without rewriting the rows. `bbolt` is not wrapped: its
+//! file must hold only etcd's rows, so it keeps page checksums in a second file.
 
 #![forbid(unsafe_code)]
 
@@ -40,14 +41,16 @@ use tree::Root;
 use update::Update;
 use view::CheckedView;
 
-/// Bytes that the migration reads between two durable commits. An idle member makes no others.
+/// The number of bytes that the migration reads between two durable commits. On an idle member,
+/// these are the only durable commits.
 const MIGRATION_SYNC_BYTES: u64 = 128 << 20;
 
 /// An engine with checksums.
 pub struct Checked {
     inner: Arc<dyn Engine>,
     place: String,
-    /// Held while the root changes. It counts the bytes that were migrated since the migration's last durable commit.
+    /// Held while the root is updated. The value is the number of bytes migrated since the
+    /// migration's last durable commit.
     writer: Mutex<u64>,
     roots: RwLock<Roots>,
     damage: Damage,
@@ -58,11 +61,13 @@ pub struct Checked {
 #[derive(Clone)]
 struct Roots {
     current: Arc<Root>,
-    /// The root of the commit that is under way. A view may show this commit before it returns.
+    /// The root of the commit in progress. A view may see that commit before the commit call
+    /// returns.
     next: Option<Arc<Root>>,
 }
 
-/// The first damage that a read has found. The next commit fails with it, also if the reader has only logged it.
+/// The first corruption that a read has found. The next commit fails with this error, even if the
+/// reader only logged it.
 #[derive(Default)]
 struct Damage(OnceLock<(String, String)>);
 
@@ -80,7 +85,8 @@ impl Damage {
 }
 
 impl Checked {
-    /// Wraps `inner`, to which nobody else may commit from now on. It reads a few rows, and writes none.
+    /// Wraps `inner`, which must not be committed to directly afterwards. Opening reads a few rows
+    /// and writes none.
     ///
     /// # Errors
     /// `Corrupt` if the root of the checksums is damaged or lost; `Unusable` if a newer release wrote it.
@@ -89,7 +95,7 @@ impl Checked {
         Checked::named(inner, place)
     }
 
-    /// As [`Checked::open`], with the directory of `inner` for errors.
+    /// Like [`Checked::open`], but errors name `dir`, the directory of `inner`.
     pub fn open_in(inner: Arc<dyn Engine>, dir: &Path) -> Result<Checked, EngineError> {
         Checked::named(inner, dir.display().to_string())
     }
@@ -115,7 +121,7 @@ impl Checked {
         Arc::clone(&self.roots.read().current)
     }
 
-    /// Does `work` as the only writer. If it fails, no later commit may succeed.
+    /// Runs `work` under the writer lock. If `work` fails, no later commit may succeed.
     fn as_writer<T>(
         &self,
         work: impl FnOnce(&mut u64, &Root) -> Result<T, EngineError>,
@@ -129,7 +135,7 @@ impl Checked {
     fn write(&self, root: Root, batch: &Batch, durability: Durability) -> Result<(), EngineError> {
         let root = Arc::new(root);
         self.roots.write().next = Some(Arc::clone(&root));
-        // After an error, both roots stay: the inner engine may be in either state.
+        // On error, both roots are kept, because the inner engine may be in either state.
         self.inner.commit(batch, durability)?;
         *self.roots.write() = Roots { current: root, next: None };
         Ok(())
@@ -137,7 +143,7 @@ impl Checked {
 
     /// Verifies the root's row, and drops all cached nodes, so that the next scan verifies their rows too.
     fn reload(&self) -> Result<(), EngineError> {
-        // It is freed after the locks.
+        // Holding a reference defers freeing the old tree until the locks are released.
         let _old = self.root();
         let _writer = self.writer.lock();
         self.damage.check()?;
@@ -153,8 +159,8 @@ impl Checked {
         Ok(())
     }
 
-    /// Verifies all rows, and then reclaims. The inner engine copies rows and checksums as they are, so later damage
-    /// stays detectable.
+    /// Verifies all rows, and then reclaims. The inner engine copies rows and checksums unchanged,
+    /// so later corruption stays detectable.
     fn verify_and(
         &self,
         reclaim: impl FnOnce() -> Result<Reclaimed, EngineError>,
@@ -186,12 +192,13 @@ impl Engine for Checked {
     }
 
     fn view(&self) -> Result<Box<dyn View + '_>, EngineError> {
-        // Under the lock, so that the view has one of these roots.
+        // The view is opened under the lock, so that it matches one of these two roots.
         let (raw, Roots { current, next }) = {
             let roots = self.roots.read();
             (self.raw()?, roots.clone())
         };
-        // If the root's row is damaged, the choice may be wrong. Then rows do not match, and reads fail.
+        // If the root row is corrupt, the wrong root may be chosen. Rows then fail verification,
+        // and reads return an error.
         let root = match next {
             Some(next) if raw.rows.get(Table::Meta, ROOT)? == next.row => next,
             _ => current,
@@ -203,7 +210,7 @@ impl Engine for Checked {
         self.as_writer(|_, root| {
             batch.refuse_empty_keys()?;
             refuse_hidden_keys(batch)?;
-            // Only the migration changes the format of an old engine.
+            // An engine in the old format stays in that format until the migration starts.
             if batch.is_empty() || (root.row.is_none() && !root.is_complete()) {
                 return self.inner.commit(batch, durability);
             }
@@ -216,10 +223,10 @@ impl Engine for Checked {
         self.inner.size()
     }
 
-    /// Without the checksums, or their migration could exceed the quota.
+    /// Excludes the checksums, so that migrating to them cannot exceed the quota.
     fn size_in_use(&self) -> Result<u64, EngineError> {
         let (all, nodes) = (self.inner.size_in_use()?, self.root().node_bytes);
-        // A quarter more for pages that are not full. The bound is for an engine that compresses.
+        // Add a quarter for partly filled pages. The cap is for engines that compress their data.
         Ok(all - (nodes + nodes / 4).min(all / 2))
     }
 

@@ -15,7 +15,7 @@ pub(crate) const MISMATCH: &str = "the row does not match its checksum";
 pub(crate) const EXTRA: &str = "the row was deleted, or was never written";
 pub(crate) const UNORDERED: &str = "the row is out of order";
 
-/// The most bytes of a key in an error.
+/// The maximum number of key bytes shown in an error.
 const SHOWN_BYTES: usize = 128;
 
 pub(crate) struct RawView<'e> {
@@ -26,7 +26,7 @@ pub(crate) struct RawView<'e> {
 
 impl RawView<'_> {
     pub fn corrupt(&self, table: Table, key: &[u8], what: &str) -> EngineError {
-        // The text of the guard's key is meant for older releases.
+        // The guard key's text is a message for older releases, so it is not shown.
         let key = if key == GUARD { HIDDEN } else { &key[..key.len().min(SHOWN_BYTES)] };
         let at = format!("{}, table {table}, key {}", self.place, key.escape_ascii());
         EngineError::Corrupt { at, what: what.to_owned() }
@@ -40,7 +40,8 @@ impl RawView<'_> {
         }))
     }
 
-    /// Scans all rows but the hidden ones, with a visitor that may fail. Returns `Break` if the visitor has.
+    /// Scans all rows except the hidden ones, with a fallible visitor. Returns `Break` if the
+    /// visitor did.
     pub fn scan(
         &self,
         table: Table,
@@ -81,7 +82,8 @@ impl RawView<'_> {
             )));
         }
         let root = format::decode_root(body).ok_or_else(damaged)?;
-        // The row's checksum covers only what readers get.
+        // The storage version's checksum covers only the value that readers see, so its guard
+        // prefix is checked here.
         let stored = self.rows.get(Table::Meta, guard::STORAGE_VERSION)?;
         if !stored.as_deref().is_some_and(guard::locks_out) {
             return Err(self.corrupt(Table::Meta, guard::STORAGE_VERSION, MISMATCH));
@@ -93,7 +95,7 @@ impl RawView<'_> {
         }
     }
 
-    /// The root of an engine that is new, or that an earlier release wrote.
+    /// Returns the initial root for an engine that is new or was written by an earlier release.
     fn first_root(&self) -> Result<Root, EngineError> {
         let (mut has_rows, mut has_hidden) = (false, false);
         for table in Table::ALL {

@@ -19,7 +19,7 @@ mod conformance {
 
 type Rows = Vec<(Bytes, Bytes)>;
 
-/// The rows that the visitor has seen, also before an error.
+/// Returns the rows that the scan visited, even if it then failed, and the scan's result.
 fn scan(
     engine: &dyn Engine,
     table: Table,
@@ -58,7 +58,7 @@ fn revision(main: u64) -> Vec<u8> {
     [&main.to_be_bytes()[..], b"_", &[0; 8]].concat()
 }
 
-/// Keys on both sides of the hidden rows.
+/// Returns a random key, which may sort before or after the hidden rows.
 fn random_key(rng: &mut Rng) -> Vec<u8> {
     match rng.one_in(50) {
         true => STORAGE_VERSION.to_vec(),
@@ -85,7 +85,8 @@ struct Rig {
 }
 
 impl Rig {
-    /// An engine into which an earlier release has committed `old`.
+    /// Creates an engine that holds `old` without checksums, as an earlier release would have
+    /// written it.
     fn new(old: &Batch) -> Rig {
         let (disk, truth) = (Arc::new(Memory::new()), Memory::new());
         disk.commit(old, Durability::Buffered).unwrap();
@@ -102,7 +103,8 @@ impl Rig {
         self.truth.commit(batch, Durability::Buffered)
     }
 
-    /// Asserts that each kind of read returns the truth, or `Corrupt` if `may_fail`.
+    /// Asserts that each kind of read agrees with the reference engine, or returns `Corrupt` if
+    /// `may_fail`.
     fn read(&self, rng: &mut Rng, table: Table, key: &[u8], may_fail: bool) {
         let (view, truth) = (self.engine.view().unwrap(), self.truth.view().unwrap());
         let (got, last) = (view.get(table, key), view.last(table));
@@ -129,7 +131,7 @@ enum Fault {
     StaleWithNodes,
 }
 
-/// Returns the key that it has hit.
+/// Injects `fault` into a row of `table`, and returns the row's key.
 fn inject(rig: &Rig, rng: &mut Rng, table: Table, fault: Fault) -> Bytes {
     let all = rows(&rig.truth, table);
     let inside = rng.below(all.len() as u64) as usize;

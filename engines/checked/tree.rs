@@ -1,4 +1,4 @@
-//! The Merkle trees in memory, and lookups in them. Nodes never change, and are read when they are first needed.
+//! The in-memory Merkle trees, and lookups in them. Nodes are immutable and loaded lazily.
 
 use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
@@ -14,9 +14,9 @@ use crate::raw::{MISMATCH, MISSING, RawView};
 pub(crate) struct Root {
     pub trees: [Tree; Table::ALL.len()],
     pub next_id: u64,
-    /// The space of all nodes, for the quota.
+    /// The total size of all nodes, which is excluded from the quota.
     pub node_bytes: u64,
-    /// The row that holds all of the above; `None` until the first checksum is written.
+    /// The encoded row that stores the fields above, or `None` until the first checksum is written.
     pub row: Option<Bytes>,
 }
 
@@ -47,7 +47,8 @@ impl Tree {
         self.unchecked_from.as_deref().is_none_or(|from| key < from)
     }
 
-    /// Whether the leaf for `key` has this checksum. It covers the key, so no keys of leaves need to be in memory.
+    /// Whether the leaf for `key` contains this checksum. A checksum also covers the row's key, so
+    /// the keys of leaves need not be in memory.
     pub fn contains(&self, raw: &RawView<'_>, key: &[u8], sum: u64) -> Result<bool, EngineError> {
         let Some(mut node) = self.top.as_ref() else { return Ok(false) };
         while node.height > 0 {
@@ -61,7 +62,7 @@ impl Tree {
     }
 }
 
-/// In a leaf, a row. In a branch, a child with its first key.
+/// An entry of a node: a row in a leaf, or a child and its first key in a branch.
 #[derive(Clone)]
 pub(crate) struct Entry {
     pub key: Bytes,
@@ -91,20 +92,21 @@ impl Target {
     }
 }
 
-/// A link to a node's row, and what is cached of this row.
+/// A reference to a node's row, and the cached parts of that row.
 pub(crate) struct Node {
     pub id: u64,
     pub sum: u64,
     /// 0 for a leaf.
     pub height: u8,
-    /// Only for a branch.
+    /// The cached entries. Only set for a branch.
     pub content: OnceLock<Box<Content>>,
-    /// Only for a leaf. They save a `get` its second lookup in the engine.
+    /// The cached row checksums, which save `get` a second lookup in the engine. Only set for a
+    /// leaf.
     sums: OnceLock<Box<[u64]>>,
 }
 
 pub(crate) struct Content {
-    /// Ascending, and never empty.
+    /// Sorted by key, and never empty.
     pub entries: Vec<Entry>,
     pub encoded_bytes: usize,
 }
@@ -147,7 +149,7 @@ fn child_for(entries: &[Entry], key: &[u8]) -> usize {
     entries.partition_point(|entry| &entry.key[..] <= key).saturating_sub(1)
 }
 
-/// Lists the rows that a table must have, in order.
+/// Iterates in key order over the rows that a table should contain according to its tree.
 pub(crate) struct Cursor<'t> {
     raw: &'t RawView<'t>,
     /// The unvisited children of each branch above the leaf.

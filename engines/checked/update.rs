@@ -1,6 +1,7 @@
-//! Makes the next root, and the changes of the hidden rows that go with it.
+//! Computes the next root, and the corresponding changes to the hidden rows.
 //!
-//! A new checksum comes from the batch, and all others from verified nodes. So no commit makes a damaged row valid.
+//! New checksums are computed from the batch, and all others are copied from verified nodes. A
+//! commit therefore never makes a corrupt row look valid.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -13,24 +14,27 @@ use crate::guard::{self, GUARD, STORAGE_VERSION};
 use crate::raw::{RawView, UNORDERED};
 use crate::tree::{Content, Entry, Node, Root, Target};
 
-/// A node with fewer entries is merged with the next, or a compaction could leave a node for each row.
+/// A node with fewer entries is merged with the next node. Otherwise a compaction could leave one
+/// node per row.
 const ENTRIES_MIN: usize = ENTRIES_MAX / 4;
 
-/// Bytes of keys above which a node is split early. Names of users can be very long.
+/// The total key size above which a node is split early. User names can be very long.
 const KEY_BYTES_MAX: usize = 8 << 10;
 
-/// The space of a node beyond its value: its key, and an engine's overhead for a row.
+/// The space that a node takes besides its value: its key, and the engine's per-row overhead.
 const NODE_OVERHEAD: usize = 40;
 
-/// A key, and the checksum of its row; `None` deletes it.
+/// A key and the checksum of its row, or `None` to delete the key.
 type Change = (Bytes, Option<u64>);
 
 pub(crate) struct Update<'e> {
     raw: RawView<'e>,
     root: Root,
-    /// The rows of nodes by ID; `None` deletes one. New IDs come last, so that engines append them.
+    /// The node rows to write by ID, with `None` for a deletion. New IDs sort last, so that engines
+    /// can append them.
     writes: BTreeMap<u64, Option<Bytes>>,
-    /// The IDs of replaced nodes. To overwrite a row is cheaper than to delete one and add another.
+    /// The IDs of replaced nodes, for reuse. Overwriting a row is cheaper than deleting one and
+    /// adding another.
     free: Vec<u64>,
 }
 
@@ -39,10 +43,11 @@ impl<'e> Update<'e> {
         Update { raw, root, writes: BTreeMap::new(), free: Vec::new() }
     }
 
-    /// Returns the root after `batch`, and the batch with its hidden rows.
+    /// Returns the root after `batch`, and a copy of the batch that also updates the hidden rows.
     pub fn commit(mut self, batch: &Batch) -> Result<(Root, Batch), EngineError> {
         let mut changes: [Vec<Change>; Table::ALL.len()] = Default::default();
-        // Backwards, because the last operation on a key wins, and `dedup_by` keeps the first.
+        // Iterate backwards, because the last operation on a key wins and `dedup_by` keeps the
+        // first.
         for op in batch.ops.iter().rev() {
             let (table, key, value) = match op {
                 Op::Put { table, key, value } => (*table, key, Some(value)),
@@ -115,7 +120,8 @@ impl<'e> Update<'e> {
         Ok((self.root, batch))
     }
 
-    /// Applies ascending changes. Only once for each table, because the view lacks the new nodes.
+    /// Applies `changes`, which must be sorted by key. May be called only once per table, because
+    /// the view does not see the new nodes.
     fn apply(&mut self, table: Table, changes: &[Change]) -> Result<(), EngineError> {
         if changes.is_empty() {
             return Ok(());
@@ -137,7 +143,7 @@ impl<'e> Update<'e> {
         Ok(())
     }
 
-    /// Removes `node`, and appends its entries after the changes to `out`.
+    /// Removes `node`, applies `changes` to its entries, and appends the result to `out`.
     fn replace(
         &mut self,
         node: &Node,
@@ -194,7 +200,7 @@ impl<'e> Update<'e> {
         }
         let key_bytes: usize = entries.iter().map(|entry| entry.key.len()).sum();
         let nodes = entries.len().div_ceil(ENTRIES_MAX).max(key_bytes / KEY_BYTES_MAX);
-        // Several entries each, however large they are, so that the tree stays low.
+        // Each node gets several entries, however large they are, so that the tree stays shallow.
         for part in entries.chunks(entries.len().div_ceil(nodes).max(4)) {
             let id = self.free.pop().unwrap_or_else(|| {
                 self.root.next_id += 1;
@@ -203,13 +209,13 @@ impl<'e> Update<'e> {
             let row = encode_node(part);
             let node = Node::new(id, checksum(&node_key(id), &row), height);
             if height > 0 {
-                // It keeps what its unchanged children have cached.
+                // Caching the new branch preserves the caches of its unchanged children.
                 let content = Content { entries: part.to_vec(), encoded_bytes: row.len() };
                 node.content.get_or_init(|| Box::new(content));
             }
             self.root.node_bytes += (row.len() + NODE_OVERHEAD) as u64;
             self.writes.insert(id, Some(row));
-            // A copy: the key may share its buffer with a whole request.
+            // The key is copied, because it may share its buffer with an entire request.
             out.push(Entry {
                 key: Bytes::copy_from_slice(&part[0].key),
                 target: Target::Node(node),
@@ -219,7 +225,7 @@ impl<'e> Update<'e> {
     }
 }
 
-/// Appends the rows of a leaf after the changes to `out`.
+/// Applies `changes` to the rows of a leaf, and appends the result to `out`.
 fn merge(rows: Vec<Entry>, changes: &[Change], out: &mut Vec<Entry>) {
     let mut rows = rows.into_iter();
     for (key, sum) in changes {

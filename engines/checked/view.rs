@@ -1,4 +1,4 @@
-//! Compares the rows that the inner engine returns with the rows that it must have.
+//! Verifies the rows that the inner engine returns against the Merkle trees.
 
 use std::ops::Bound::{self, Included, Unbounded};
 use std::ops::ControlFlow;
@@ -70,7 +70,8 @@ impl CheckedView<'_> {
         Ok(())
     }
 
-    /// A scan from the inner engine's last row verifies this row, and that none is missing behind it.
+    /// Scans from the inner engine's last row, which verifies that row and that no later row is
+    /// missing.
     fn checked_last(&self, table: Table) -> Result<Option<(Bytes, Bytes)>, EngineError> {
         let claimed = match has_hidden_rows(table) {
             true => None,

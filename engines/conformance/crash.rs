@@ -1,8 +1,8 @@
-//! Kills a writer with `kill -9` at random moments. The test binary starts itself as the writer, kills it, and checks
-//! the files.
+//! Kills a writer with `kill -9` at random moments. The test binary spawns itself as the writer,
+//! kills that process, and checks the files.
 //!
-//! The work of batch `n`, and the content of all tables after it, follow from `n` alone. So the checker needs only the
-//! number that it finds in the file.
+//! The operations of batch `n`, and the content of all tables after it, are derived from `n` alone.
+//! The checker therefore needs only the batch number that it finds in the engine.
 
 use std::io::{BufRead, BufReader, Write, stdout};
 use std::ops::Range;
@@ -26,25 +26,27 @@ const DIR: &str = "ENGINE_CRASH_DIR";
 const RECLAIMS: &str = "ENGINE_CRASH_RECLAIMS";
 const BATCHES: &str = "ENGINE_CRASH_BATCHES";
 
-/// The writer's messages, each with the number of a batch: the batch that it found, the batch that it is about to
-/// commit, the batch that the engine has promised to keep.
+/// The writer's messages, each followed by a batch number: the last batch found on opening, the
+/// batch about to be committed, and a batch that the engine guarantees to keep.
 pub(crate) const OPEN: &str = "open";
 pub(crate) const BEGUN: &str = "begun";
 pub(crate) const KEPT: &str = "kept";
 
-/// Batches whose rows are still there after batch `n`; the rows of older ones have been deleted.
+/// Returns the batches whose rows still exist after batch `n`. The rows of older batches have been
+/// deleted.
 fn live(n: u64) -> Range<u64> {
     n.saturating_sub(39).max(1)..n + 1
 }
 
 fn rows_of(n: u64) -> Rows {
     let mut rng = Rng::new(n);
-    // beyond a small cache also in an engine that keeps large values apart
+    // A heavy batch overflows a small cache even in an engine that stores large values separately.
     let is_heavy = rng.one_in(40);
     (0..1 + rng.below(if is_heavy { 480 } else { 60 }))
         .map(|sub| {
             let len = match rng.below(1_000) {
-                // beyond a small cache, so that pages are written before a durable commit asks for it
+                // This overflows a small cache, so that pages are written out before a durable
+                // commit forces it.
                 0 => rng.below(800_000),
                 1..20 => 10_000,
                 20..30 => 17_000 + rng.below(20_000),
@@ -56,7 +58,7 @@ fn rows_of(n: u64) -> Rows {
         .collect()
 }
 
-/// A slot that batch `n` overwrites.
+/// Returns the key that batch `n` overwrites.
 fn slot(n: u64) -> Bytes {
     Bytes::from(format!("slot {}", n % 7))
 }
@@ -80,7 +82,8 @@ fn durability(n: u64) -> Durability {
     if Rng::new(!n).one_in(4) { Durability::Durable } else { Durability::Buffered }
 }
 
-/// Checks that the engine holds the state after some batch, and returns its number.
+/// Checks that the engine holds exactly the state after some batch, and returns that batch's
+/// number.
 pub(crate) fn check(engine: &impl Engine, context: &str) -> u64 {
     let view = engine.view().unwrap();
     let Some(n) = view.get(Table::Meta, b"n").unwrap() else {
@@ -99,7 +102,7 @@ pub(crate) fn check(engine: &impl Engine, context: &str) -> u64 {
     n
 }
 
-/// Whether an engine promises that the acknowledged batch `n` survives `crash`.
+/// Whether the engine guarantees that the acknowledged batch `n` survives `crash`.
 fn outlives(about: &About, n: u64, crash: Survives) -> bool {
     let survives = match durability(n) {
         Durability::Durable => about.durable_survives,
@@ -108,9 +111,10 @@ fn outlives(about: &About, n: u64, crash: Survives) -> bool {
     survives >= crash
 }
 
-/// The process that crashes. It commits batch after batch and reports the number of each acknowledged batch: on its
-/// output if the engine promises that the batch survives a kill, and in a mark if the batch survives a loss of power.
-/// Without the directory from its parent, it only prints that it does nothing.
+/// The process that crashes. It commits batches in a loop and reports the number of each
+/// acknowledged batch: on stdout if the engine guarantees that the batch survives a kill, and as a
+/// trace mark if the batch survives a power loss. If no parent process has passed a directory, it
+/// prints a notice and returns.
 pub fn writer<E: Engine>(open: impl Fn(&Path) -> E) {
     let Some(dir) = std::env::var_os(DIR).map(PathBuf::from) else {
         eprintln!("this test is a process that another test starts");
@@ -145,15 +149,16 @@ pub fn writer<E: Engine>(open: impl Fn(&Path) -> E) {
     });
 }
 
-/// Starts the test `crash_writer` of `module` on `dir`. It commits `batches` batches (`None`: until it is killed), and
-/// reclaims space `reclaims` times meanwhile.
+/// Returns a command that runs the test `crash_writer` of `module` on `dir`. The writer commits
+/// `batches` batches, or runs until killed if `None`, and concurrently reclaims space `reclaims`
+/// times.
 pub(crate) fn writer_command(
     module: &str,
     dir: &Path,
     batches: Option<u64>,
     reclaims: u64,
 ) -> Command {
-    // the test harness leaves the crate out of a test's name
+    // The test harness omits the crate name from test names.
     let (_, module) = module.split_once("::").expect("a module below the crate");
     let mut command = Command::new(std::env::current_exe().expect("the test binary's path"));
     command
@@ -167,18 +172,19 @@ pub(crate) fn writer_command(
     command
 }
 
-/// A writer that ends with its test, even if the test fails.
+/// A writer process that is killed on drop, so that it does not outlive a failed test.
 struct Writer(Child);
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        // usually the writer is gone, and both calls fail
+        // Usually the writer has already exited, and both calls fail.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Starts, kills and checks; `module` is where the test `crash_writer` is.
+/// Repeatedly starts a writer, kills it and checks the engine. `module` is the module of the test
+/// `crash_writer`.
 pub fn kill_keeps_what_was_acknowledged<E: Engine>(module: &str, open: impl Fn(&Path) -> E) {
     each_seed([1], |seed| kill_repeatedly(seed, module, &open));
 }
@@ -189,7 +195,7 @@ fn kill_repeatedly<E: Engine>(seed: u64, module: &str, open: &impl Fn(&Path) -> 
     let rounds = crash_rounds(ROUNDS);
     let mut batches = 0;
     for round in 0..rounds {
-        // reclaim in two rounds of three, so that kills land in each of its steps
+        // Two rounds in three run reclaims, so that kills hit every step of a reclaim.
         let reclaims = if round % 3 == 0 { 0 } else { u64::MAX };
         let mut command = writer_command(module, dir.path(), None, reclaims);
         command.stdout(Stdio::piped());
@@ -197,7 +203,7 @@ fn kill_repeatedly<E: Engine>(seed: u64, module: &str, open: &impl Fn(&Path) -> 
             let mut child = Writer(command.spawn().expect("the test binary starts again"));
             let stdout = child.0.stdout.take().expect("a pipe");
             let mut lines = BufReader::new(stdout).lines();
-            // the test harness speaks first
+            // The first line of output comes from the test harness.
             let _greeting = lines.next();
             (child, lines)
         });
@@ -210,7 +216,7 @@ fn kill_repeatedly<E: Engine>(seed: u64, module: &str, open: &impl Fn(&Path) -> 
                 false
             }
         };
-        // some progress, then a moment that falls anywhere within a commit
+        // Let the writer make some progress, then kill it at a random point within a commit.
         let mut wanted = rng.below(12);
         let moment = Duration::from_micros(rng.below(8_000));
         while wanted > 0 {
@@ -222,7 +228,7 @@ fn kill_repeatedly<E: Engine>(seed: u64, module: &str, open: &impl Fn(&Path) -> 
         }
         thread::sleep(moment);
         child.0.kill().expect("the writer is still there");
-        // the lines that it printed before its death count too
+        // The lines that the writer printed just before it died count too.
         for line in lines.map_while(Result::ok) {
             note(&line);
         }

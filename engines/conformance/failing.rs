@@ -1,4 +1,4 @@
-//! An engine that fails when a test tells it to.
+//! An engine wrapper that injects a commit failure.
 
 use std::io;
 use std::path::PathBuf;
@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use engine_api::{About, Batch, Durability, Engine, EngineError, Reclaimed, View};
 
-/// An engine for tests of the layers above. It passes every call on until the n-th commit, which fails with an I/O
-/// error and changes nothing. From then on every call answers `Poisoned`.
+/// An engine for testing higher layers. It forwards every call until the n-th commit, which fails
+/// with an I/O error and changes nothing. Later views, commits and reclaims return `Poisoned`.
 #[derive(Debug)]
 pub struct Failing<E> {
     inner: E,
-    /// Commits that still succeed; `BROKEN` after the failure.
+    /// The number of commits that will still succeed, or `BROKEN` after the failure.
     left: AtomicU64,
 }
 

@@ -16,23 +16,26 @@
 //! If an engine promises that buffered commits survive an orderly drop, add `buffered_survives_drop: true` to test this
 //! too.
 //!
-//! The crash cases kill a writer 15 times, and cut its power 30 times. The cases with random operations, and those with
-//! commits during a reclaim, have two or three rounds. More rounds take more time:
+//! By default, the crash cases kill a writer 15 times and simulate 30 power losses. The cases with
+//! random operations, and those with commits during a reclaim, run two or three rounds. To run more
+//! rounds, which takes longer:
 //!
 //! ```text
 //! ENGINE_CRASH_ROUNDS=500 cargo test -p 'engine-*' -- kill_keeps power_loss_keeps
 //! ENGINE_ROUNDS=50 cargo test -p 'engine-*' -- random_operations during_reclaim cancelled_reclaim
 //! ```
 //!
-//! `ENGINE_SEED` chooses other crashes and operations.
+//! Set `ENGINE_SEED` to get different crash points and operations.
 //!
-//! Some options change when an engine writes: a small cache, another way to sync. Test their crashes too, in a module
-//! with `suite!(open_so, crash_only: true)`.
+//! Some options change when an engine writes to disk, such as a small cache or another sync mode.
+//! Run the crash cases with those options too, in a module with
+//! `suite!(open_so, crash_only: true)`.
 //!
-//! [`numbered()`] batches and [`check_numbered`] serve an engine's own tests of full disks and damaged files.
+//! [`numbered()`] batches and [`check_numbered`] are helpers for an engine's own tests of full
+//! disks and corrupt files.
 //!
-//! [`Model`] is an engine too simple to be wrong, [`Mirror`] runs two engines and stops at the first difference,
-//! [`Failing`] breaks at a chosen commit.
+//! [`Model`] is a trivially correct reference engine. [`Mirror`] runs two engines and panics at the
+//! first difference. [`Failing`] fails at a chosen commit.
 
 #![forbid(unsafe_code)]
 
@@ -196,7 +199,7 @@ mod tests {
         );
     }
 
-    /// An engine whose files hold only short keys, as its description says.
+    /// Tests an engine that declares a small maximum key length.
     mod short_keys {
         use std::path::Path;
 

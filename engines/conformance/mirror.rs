@@ -7,18 +7,19 @@ use std::sync::{Mutex, PoisonError};
 use bytes::Bytes;
 use engine_api::{About, Batch, Durability, Engine, EngineError, Reclaimed, Table, View};
 
-/// Runs every call on both engines and panics at the first difference: for tests only. Answers and sizes are those of
-/// the first engine.
+/// A test engine that runs every call on two engines and panics at the first difference. It returns
+/// the results and sizes of the first engine.
 #[derive(Debug)]
 pub struct Mirror<A, B> {
     first: A,
     second: B,
-    /// Makes a commit on both, and a view of both, one step: else a view could fall between.
+    /// Makes committing to both engines atomic, and likewise opening both views. Otherwise a view
+    /// could be opened between the two commits.
     turn: Mutex<()>,
 }
 
 impl<A: Engine, B: Engine> Mirror<A, B> {
-    /// Engines with equal content, as a rule both empty.
+    /// The engines must have equal content. Usually both are empty.
     pub fn new(first: A, second: B) -> Self {
         Mirror { first, second, turn: Mutex::new(()) }
     }
@@ -39,8 +40,8 @@ fn both<T, U>(
     }
 }
 
-/// Compares the results of a reclaim. Only a cancelled reclaim may differ: one of the engines may have been almost
-/// done, or not yet begun.
+/// Compares the results of a reclaim. They may differ only if the reclaim was cancelled, because
+/// one engine may have been almost done or not yet started.
 fn reclaimed(
     first: Result<Reclaimed, EngineError>,
     second: Result<Reclaimed, EngineError>,

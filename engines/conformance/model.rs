@@ -1,4 +1,4 @@
-//! An engine that is too simple to be wrong.
+//! A trivially correct reference engine.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -25,8 +25,8 @@ const ABOUT: About = About {
 
 type Rows = BTreeMap<Table, BTreeMap<Bytes, Bytes>>;
 
-/// Plain maps. A view shares them until the next commit, which then copies everything: fine for
-/// tests, useless beyond.
+/// An engine made of plain maps. Views share the maps, and a commit copies everything while a view
+/// is open, so it is only suitable for tests.
 #[derive(Default, Debug)]
 pub struct Model {
     rows: Mutex<Arc<Rows>>,
@@ -34,7 +34,7 @@ pub struct Model {
 
 impl Model {
     fn rows(&self) -> MutexGuard<'_, Arc<Rows>> {
-        // a test thread that panicked cannot have left the maps half changed: nothing in between panics
+        // Poisoning is harmless, because nothing can panic while the maps are half updated.
         self.rows.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,5 +1,6 @@
-//! Batches that follow from their number. The content of an engine tells the number of its last batch, and whether any
-//! batch is torn. An engine's own tests of crashes, full disks and damaged files use them.
+//! Batches that are derived from their sequence number, so that an engine's content shows its last
+//! batch and whether any batch is torn. Engines use them in their own tests of crashes, full disks
+//! and corrupt files.
 
 use std::ops::{Bound, ControlFlow};
 
@@ -7,10 +8,10 @@ use engine_api::{Batch, Engine, Table};
 
 use crate::Rng;
 
-/// The number of rows that stay: each batch adds a row, and deletes the row of the batch this many batches before.
+/// The number of live rows. Batch `n` adds a row and deletes the row of batch `n - ROWS`.
 const ROWS: u64 = 20;
 
-/// Batch `n`, counted from 1: a row of its own, and the number in `meta`.
+/// Returns batch `n`, counted from 1. It adds one row and stores `n` in `meta`.
 pub fn numbered(n: u64) -> Batch {
     let mut batch = Batch::default();
     batch.put(Table::Key, n.to_be_bytes().to_vec(), numbered_value(n));
@@ -21,17 +22,17 @@ pub fn numbered(n: u64) -> Batch {
     batch
 }
 
-/// The value of the row of batch `n`; some are larger than a page.
+/// Returns the value of the row that batch `n` adds. Some values are larger than a page.
 pub fn numbered_value(n: u64) -> Vec<u8> {
     let mut rng = Rng::new(n);
     let len = rng.below(6_000) as usize;
     rng.bytes(len)
 }
 
-/// Checks that the engine holds exactly the batches up to some number, and returns it.
+/// Checks that the engine holds exactly the batches up to some number, and returns that number.
 ///
 /// # Panics
-/// If it does not, with `context`.
+/// If the check fails. The message includes `context`.
 pub fn check_numbered(engine: &dyn Engine, context: &str) -> u64 {
     let view = engine.view().unwrap();
     let n = view.get(Table::Meta, b"n").unwrap();

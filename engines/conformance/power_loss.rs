@@ -1,8 +1,10 @@
-//! Cuts the power at random moments. A writer is traced, and disks are built from its synced writes and parts of its
-//! unsynced writes. On each disk, the engine must find everything that it had promised to keep.
+//! Simulates power loss at random points. A writer is traced, and disk images are built from its
+//! synced writes and parts of its unsynced writes. On each image, the engine must find everything
+//! that it had guaranteed to keep.
 //!
-//! A life is a run of the writer. Its log gives many disks, and the next life begins on one of these disks. So power is
-//! also lost soon after, and during, the recovery from an earlier loss.
+//! A life is one run of the writer. Many images are built from its trace, and the next life starts
+//! on one of them. This also covers power loss during, and soon after, the recovery from an earlier
+//! loss.
 
 use std::io::Read;
 use std::path::Path;
@@ -20,10 +22,10 @@ use crate::spawn::spawning;
 
 const ROUNDS: u64 = 30;
 
-/// Disks that are examined of each life.
+/// The number of disk images checked per run of the writer.
 const ROUNDS_PER_LIFE: u64 = 10;
 
-/// A place in a log and how chance decided there: one disk.
+/// A crash point in the I/O trace, and the seed that picks which unsynced writes survive.
 #[derive(Clone, Copy)]
 struct Loss<'a> {
     log: &'a Log,
@@ -32,21 +34,23 @@ struct Loss<'a> {
 }
 
 impl Loss<'_> {
-    /// Returns how many changes were at stake.
+    /// Builds the disk image, and returns the number of unsynced changes that could have been lost.
     fn build(&self, into: &Path) -> usize {
-        // the harshest of disks: whatever survives there survives on those with a journal
+        // POSIX gives the weakest guarantees, so data that survives here also survives on a
+        // journalling file system.
         let outcomes = self.log.image(self.cut, &mut Rng::new(self.seed), Metadata::Posix, into);
         outcomes.expect("a disk can be built").all()
     }
 
-    /// The number in the last mark of a kind before the power went.
+    /// Returns the batch number in the last mark of this kind before the crash point.
     fn last(&self, kind: &str) -> Option<u64> {
         let marks = self.log.marks().take_while(|(at, _)| *at < self.cut);
         marks.filter_map(|(_, mark)| number_in(mark, kind)).last()
     }
 }
 
-/// Leaves the disk behind if the engine fails on it: a log that threads wrote does not repeat from a seed.
+/// Saves the disk image if the test panics, because a multi-threaded trace cannot be reproduced
+/// from a seed.
 struct Evidence<'a>(Loss<'a>);
 
 impl Drop for Evidence<'_> {
@@ -68,7 +72,8 @@ fn number_in(mark: &[u8], kind: &str) -> Option<u64> {
     Some(number.parse().expect("a number in a mark"))
 }
 
-/// Traces writers, builds disks and checks; `module` is where the test `crash_writer` is.
+/// Traces writers, builds disk images and checks them. `module` is the module of the test
+/// `crash_writer`.
 pub fn power_loss_keeps_what_was_durable<E: Engine>(module: &str, open: impl Fn(&Path) -> E) {
     each_seed([1], |seed| lose_repeatedly(seed, module, &open));
 }
@@ -98,7 +103,7 @@ fn lose_repeatedly<E: Engine>(seed: u64, module: &str, open: &impl Fn(&Path) -> 
             }
         }
     }
-    // otherwise the rounds have tested nothing
+    // Guard against rounds that tested nothing.
     assert!(risky >= rounds / 4, "something was at stake in {risky} of {rounds} losses only");
     assert!(kept >= rounds / 4, "only {kept} of {rounds} losses came after a durable commit");
 }
@@ -119,8 +124,8 @@ fn live(seed: u64, rng: &mut Rng, module: &str, disk: &Path) -> Log {
     log
 }
 
-/// A moment for the power to go: anywhere, but often while the engine opens, while it waits for a sync, and
-/// just when a commit has been acknowledged.
+/// Picks a crash point. It can be anywhere, but is often while the engine is opening, during a
+/// sync, or just after a commit was acknowledged.
 fn cut(log: &Log, rng: &mut Rng) -> usize {
     let places = |kind| -> Vec<usize> {
         log.marks()
@@ -139,8 +144,9 @@ fn cut(log: &Log, rng: &mut Rng) -> usize {
     chosen[rng.below(chosen.len() as u64) as usize]
 }
 
-/// Opens the engine on a disk that has lost its power, checks it and goes on with it. Returns the
-/// last batch in the engine. `base` is the last batch from before this run.
+/// Opens the engine on a disk image, checks its content, and checks that it is still usable.
+/// Returns the last batch found on opening. `base` is the last batch from before this run of the
+/// writer.
 fn examine<E: Engine>(
     loss: Loss<'_>,
     base: u64,
@@ -155,7 +161,7 @@ fn examine<E: Engine>(
     let begun = loss.last(BEGUN).unwrap_or(0).max(base);
     assert!(found >= kept, "{context}: batch {found} is the last, {kept} was durable");
     assert!(found <= begun, "{context}: batch {found} is there, {begun} was the last to begin");
-    // the engine can go on, and keeps its new promises
+    // The recovered engine must accept new commits and make them durable.
     let last = found + 3;
     for n in found + 1..=last {
         engine.commit(&batch(n), Durability::Durable).unwrap();

@@ -1,7 +1,7 @@
-//! Opens engines in a process that also starts other processes.
+//! Keeps the opening of engines from overlapping with the spawning of child processes.
 //!
-//! Between fork and exec, a child has copies of all open files, locks included. So an engine that has just been closed
-//! would seem to be open still.
+//! Between fork and exec, a child holds copies of all open file descriptors, including their locks.
+//! An engine that has just been closed would therefore still appear to be open.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -13,19 +13,21 @@ thread_local! {
     static OPENING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Starts a process, while no engine is opened. `spawn` returns when the process runs its own program for
-/// sure; that a call to start it has returned is not enough.
+/// Calls `spawn` while no engine is being opened. `spawn` must wait until the child is certain to
+/// be running its own program. The return of the call that starts the child does not guarantee
+/// that.
 pub(crate) fn spawning<T>(spawn: impl FnOnce() -> T) -> T {
-    // the lock guards only a period of time, no data
+    // The lock protects no data, so poisoning is harmless.
     let _alone = SPAWNING.write().unwrap_or_else(PoisonError::into_inner);
     spawn()
 }
 
-/// Opens as `open` does, but while no crash case starts a process. [`suite!`](crate::suite) does so by itself;
-/// for other tests beside the crash cases that open an engine again.
+/// Wraps `open` so that it never runs while a crash case is spawning a process.
+/// [`suite!`](crate::suite) does this automatically. Use it in other tests that reopen an engine
+/// and run alongside the crash cases.
 pub fn undisturbed<E>(open: impl Fn(&Path) -> E) -> impl Fn(&Path) -> E {
     move |dir| {
-        // a second lock in the same thread could wait for a thread that waits for the first lock
+        // Taking the read lock twice in one thread could deadlock with a waiting writer.
         let _shared =
             (!OPENING.get()).then(|| SPAWNING.read().unwrap_or_else(PoisonError::into_inner));
         let outer = OPENING.replace(true);

@@ -1,8 +1,9 @@
-//! The engine without files: persistent maps. A view is a copy that shares all nodes.
+//! The in-memory engine, built on persistent (copy-on-write) maps. A view is a copy that shares all
+//! nodes.
 //!
-//! A commit works on its own copy and publishes it in a single step. So a reader waits only for the exchange of a
-//! pointer, and the committer never waits for a reader. Everything is lost when the engine is dropped, whatever the
-//! durability. The engine is for tests, and is the upper bound in benchmarks.
+//! A commit works on its own copy and publishes it atomically, so a reader waits only for a pointer
+//! swap, and the committer never waits for a reader. Everything is lost when the engine is dropped,
+//! regardless of durability. The engine is for tests, and is the upper bound in benchmarks.
 
 #![forbid(unsafe_code)]
 
@@ -17,7 +18,7 @@ use engine_api::{
 };
 use imbl::OrdMap;
 
-/// The promises of the engine.
+/// The engine's guarantees.
 pub const ABOUT: About = About {
     name: "memory",
     summary: "everything in memory, rebuilt from the WAL at each start; for tests and comparisons",
@@ -31,8 +32,8 @@ pub const ABOUT: About = About {
     options: &[],
 };
 
-/// Estimated bytes of a row beyond its key and value: two handles of 32 bytes in a node that is on
-/// average three quarters full.
+/// The estimated per-row overhead in bytes: two 32-byte handles in a node that is on average three
+/// quarters full.
 const ROW_OVERHEAD: u64 = 88;
 
 type Rows = OrdMap<Bytes, Bytes>;
@@ -53,7 +54,8 @@ impl State {
         match op {
             Op::Put { table, key, value } => {
                 self.bytes += row_bytes(key.len(), value.len());
-                // copies: a handle that shares the request's buffer would keep all of it in memory
+                // Copy the bytes, because a handle into the request's buffer would keep the entire
+                // buffer in memory.
                 let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
                 let key_bytes = key.len();
                 if let Some(old) = self.tables[*table as usize].insert(key, value) {
@@ -73,10 +75,10 @@ fn row_bytes(key_bytes: usize, value_bytes: usize) -> u64 {
     (key_bytes + value_bytes) as u64 + ROW_OVERHEAD
 }
 
-/// An engine in memory only; empty at first.
+/// An in-memory engine, initially empty.
 #[derive(Default, Debug)]
 pub struct Memory {
-    /// Held by the only committer.
+    /// Serialises commits.
     turn: Mutex<()>,
     published: RwLock<Arc<State>>,
 }
@@ -117,12 +119,12 @@ impl Engine for Memory {
             &mut *self.published.write().unwrap_or_else(PoisonError::into_inner),
             state,
         );
-        // after the lock: the old nodes that no view shares are freed here
+        // Old nodes that no view shares are freed here, after the write lock is released.
         drop(old);
         Ok(())
     }
 
-    /// An estimate: keys, values and the maps' share.
+    /// Returns an estimate: the keys, the values and the maps' overhead.
     fn size(&self) -> Result<u64, EngineError> {
         Ok(self.published().bytes)
     }

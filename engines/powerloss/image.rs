@@ -1,8 +1,9 @@
-//! Builds the content that a disk may have after a loss of power.
+//! Builds a disk image that a power loss could have left behind.
 //!
-//! The page cache and the disk are replayed side by side. Each change reaches the cache. It reaches the disk if a sync
-//! made it durable, or else by chance. Sectors reach the disk *as they are in the cache at that moment*. So a disk
-//! holds a version of each sector since its last sync, never a mix of bytes.
+//! The page cache and the disk are replayed side by side. Every change reaches the cache. A change
+//! reaches the disk if a sync made it durable, and otherwise at random. Sectors are copied to the
+//! disk *as they are in the cache at that moment*, so each sector on disk holds a version that it
+//! had since its last sync, never a mix of versions.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File};
@@ -13,18 +14,18 @@ use crate::Rng;
 use crate::log::{Event, Kind, Log, Name, Node, ROOT, Scope};
 use crate::sparse::{SECTOR, SparseFile};
 
-/// The outcome of names that were created, renamed or removed and not synced.
+/// What happens to unsynced directory changes (create, rename, remove) in a power loss.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Metadata {
-    /// The guarantees of POSIX. The sync of a directory makes its names durable, the sync of a file does not. Any
-    /// combination of the other changes survives. A rename survives whole or not at all.
+    /// The guarantees of POSIX. Syncing a directory makes its entries durable, but syncing a file
+    /// does not. Any subset of the unsynced changes may survive. A rename is atomic.
     Posix,
-    /// The guarantees of a journal (ext4 in ordered mode, XFS). Names change on disk in the order of the changes, and
-    /// any sync makes all earlier changes durable.
+    /// The guarantees of a journalling file system (ext4 in ordered mode, XFS). Directory changes
+    /// reach the disk in order, and any sync makes all earlier ones durable.
     Journaled,
 }
 
-/// The outcomes of the changes that no sync had made durable.
+/// Counts the unsynced changes by outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct WriteOutcomes {
     pub kept: usize,
@@ -39,15 +40,16 @@ impl WriteOutcomes {
     }
 }
 
-/// The probability that changes are lost, drawn anew for each image: bugs hide at both ends.
+/// Selects which unsynced changes are lost. It is drawn anew for each image, because some bugs only
+/// show if almost all changes are lost, and others if almost none are.
 enum LossPolicy {
-    /// This many of eight changes are lost.
+    /// Each change is lost with this probability, in eighths.
     Lose(u64),
-    /// All but one reach the disk.
+    /// All changes but one reach the disk.
     LoseOne(usize),
     /// A single change reaches the disk.
     KeepOne(usize),
-    /// The disk writes in order, and only up to this change.
+    /// Changes reach the disk in order. This change and all later ones are lost.
     LoseFrom(usize),
 }
 
@@ -60,7 +62,8 @@ enum WriteOutcome {
 }
 
 impl Log {
-    /// Writes the possible content of a disk after a loss of power at `cut` to the empty directory `into`.
+    /// Writes a disk image that a power loss at `cut` could have left into the empty directory
+    /// `into`.
     ///
     /// # Panics
     /// If `cut` is not one of [`Log::cuts`].
@@ -83,7 +86,7 @@ impl Log {
         })
     }
 
-    /// Changes that had begun at `cut`, with what becomes of each.
+    /// Returns the changes that had begun at `cut`, each with its outcome.
     fn outcomes(
         &self,
         cut: usize,
@@ -146,8 +149,8 @@ impl Log {
         outcomes
     }
 
-    /// Removes impossible combinations: on no file system does a file get its older length back once a later change of
-    /// it is on disk, because bytes that are written later do not go to the blocks that were cut off.
+    /// Removes impossible combinations. No file system loses a truncation but keeps a later change
+    /// to the same file, because later writes do not go to the truncated blocks.
     fn keep_order_of_metadata(
         &self,
         outcomes: &mut [(usize, WriteOutcome)],
@@ -206,7 +209,7 @@ impl Log {
                         }
                         start += SECTOR - start % SECTOR;
                     }
-                    // the new length can be on disk before the bytes are
+                    // The new file length can reach the disk before the data does.
                     if matches!(outcome, WriteOutcome::Torn | WriteOutcome::Lost)
                         && end > disk.len()
                         && end <= cache.len()
@@ -233,12 +236,12 @@ impl Log {
     }
 }
 
-/// The events that are durable at a cut, because of the syncs that had ended before.
+/// The events that are durable at a crash point, because a sync covering them had completed.
 struct DurableEvents<'a> {
-    /// Events of a node below this are durable.
+    /// For each node, the event index below which its events are durable.
     nodes: HashMap<Node, usize>,
     all: usize,
-    /// The last sync of anything began here.
+    /// The event index at which the latest completed sync of any kind began.
     journal: usize,
     ranges: Vec<(usize, &'a Scope)>,
 }

@@ -1,10 +1,10 @@
-//! Cuts the power of a program, as often as a test wants.
+//! Simulates power loss for a program under test.
 //!
-//! [`trace`] runs a program, in whatever language it is written, and notes in a [`Log`] all its changes to the files
-//! below a directory: writes (also through memory maps), changes of length, names that are created, renamed and
-//! removed, and syncs. [`Log::image`] then builds the content that a disk may have after a loss of power at any place
-//! of the log. The same program is started on this disk. It has to find everything that it had reported as durable by
-//! [`mark`].
+//! [`trace`] runs a program, written in any language, and records in a [`Log`] all its changes to
+//! the files below a directory: writes (including those through memory maps), length changes,
+//! creates, renames, removals and syncs. [`Log::image`] then builds a disk image that a power loss
+//! at any point of the log (a cut) could have left. The program is restarted on that image, and
+//! must find everything that it had reported as durable with [`mark`].
 //!
 //! # The disk
 //!
@@ -19,12 +19,13 @@
 //! | a sector | a version that it had since its last sync, never a mix and never garbage: damage to a file at rest is another subject |
 //! | shortening a file | is done before anything later of the same file |
 //!
-//! A call that is under way at the loss of power counts as not synced. A sync covers the writes that had ended before
-//! it began. Some changes cannot be shown by the log and end the trace with an error: `io_uring`, cloned blocks,
-//! symbolic links.
+//! A call that is in progress at the power loss counts as unsynced. A sync covers the writes that
+//! had completed before it began. Some changes cannot be represented in the log and make the trace
+//! fail: `io_uring`, cloned blocks and symbolic links.
 //!
-//! It runs on Linux on x86-64 and aarch64. `ptrace` and seccomp filters of own children must be permitted, as they are
-//! by default in containers. Otherwise [`trace`] fails and says so.
+//! The crate runs on Linux on x86-64 and aarch64. The process must be allowed to use `ptrace` and
+//! seccomp filters on its own children, which containers allow by default. Otherwise [`trace`]
+//! fails with an error that explains this.
 
 mod rng;
 
@@ -42,14 +43,14 @@ pub use self::{
     tracer::{Tracee, trace},
 };
 
-/// Tells the traced program where its marks go.
+/// The environment variable that gives the traced program the file descriptor for its marks.
 const MARK_FD: &str = "POWERLOSS_MARK_FD";
 
-/// Puts a mark into the log of the tracer of this process. All calls that returned before stand before the mark.
-/// Without a tracer, this does nothing.
+/// Adds a mark to the log of this process's tracer. The mark is ordered after all system calls that
+/// have already returned. Does nothing if the process is not traced.
 ///
 /// # Panics
-/// If the mark cannot be written: a test must not go on without it.
+/// If the mark cannot be written, because a test must not continue without it.
 pub fn mark(mark: &[u8]) {
     if let Ok(fd) = std::env::var(MARK_FD) {
         let fd: std::os::fd::RawFd = fd.parse().expect("the number of a descriptor");

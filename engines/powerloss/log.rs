@@ -1,10 +1,10 @@
 //! The changes that a program made to the files of a directory, in order.
 
-/// A file or directory, whatever its names.
+/// Identifies a file or directory independently of its names, like an inode.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct Node(pub(crate) u32);
 
-/// The directory that is watched.
+/// The traced directory.
 pub(crate) const ROOT: Node = Node(0);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,7 +36,7 @@ pub(crate) enum Scope {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Event {
-    /// `durable`: on disk when the call returned (`O_DSYNC`).
+    /// `durable` is set if the data was on disk when the call returned (`O_DSYNC`).
     Write {
         file: Node,
         offset: u64,
@@ -48,11 +48,11 @@ pub(crate) enum Event {
         from: u64,
         to: u64,
     },
-    /// The new nodes of some names, which change all at once.
+    /// An atomic change of directory entries, with the node that each name refers to afterwards.
     Names(Vec<(Name, Option<Node>)>),
-    /// The start of a sync. The sync covers all earlier events, but only once it has ended.
+    /// The start of a sync. The sync covers all earlier events, but only once it has completed.
     SyncBegin(Scope),
-    /// The sync that began at this place has succeeded.
+    /// The sync that began at this event index has succeeded.
     SyncEnd(usize),
     /// A message from the program or from the test that traces it.
     Mark(Vec<u8>),
@@ -63,18 +63,19 @@ pub(crate) enum Event {
 pub struct Log {
     pub(crate) kinds: Vec<Kind>,
     pub(crate) events: Vec<Event>,
-    /// The number of events that describe the state at the start.
+    /// The number of leading events that describe the initial state.
     pub(crate) start: usize,
 }
 
 impl Log {
-    /// The places at which power can be lost: after this many events, while the next event is under
-    /// way.
+    /// Returns the possible crash points. At cut `n`, the first `n` events have completed and the
+    /// next is in progress.
     pub fn cuts(&self) -> std::ops::RangeInclusive<usize> {
         self.start..=self.events.len()
     }
 
-    /// The marks, each with its place: a cut above it comes after the mark.
+    /// Returns the marks with their event indexes. A cut greater than the index comes after the
+    /// mark.
     pub fn marks(&self) -> impl Iterator<Item = (usize, &[u8])> {
         self.events.iter().enumerate().filter_map(|(at, event)| match event {
             Event::Mark(mark) => Some((at, &mark[..])),
@@ -82,7 +83,7 @@ impl Log {
         })
     }
 
-    /// The cuts just before a sync succeeded, where most is at stake.
+    /// Returns the cuts just before each sync completed, where the most unsynced data can be lost.
     pub fn syncs(&self) -> impl Iterator<Item = usize> {
         let ends = self.events.iter().enumerate().skip(self.start);
         ends.filter(|(_, event)| matches!(event, Event::SyncEnd(_))).map(|(at, _)| at)

@@ -1,16 +1,16 @@
 //! Repeatable randomness, to choose test inputs.
 
-/// A generator whose every draw follows from its seed.
+/// A deterministic random number generator.
 #[derive(Clone, Debug)]
 pub struct Rng(fastrand::Rng);
 
 impl Rng {
-    /// A generator that draws the same numbers for the same `seed`.
+    /// Creates a generator. The same `seed` always gives the same sequence.
     pub fn new(seed: u64) -> Self {
         Rng(fastrand::Rng::with_seed(seed))
     }
 
-    /// A number out of all 64-bit numbers.
+    /// Returns a random `u64`.
     pub fn next_u64(&mut self) -> u64 {
         self.0.u64(..)
     }
@@ -28,7 +28,7 @@ impl Rng {
         self.below(n) == 0
     }
 
-    /// `len` bytes.
+    /// Returns `len` random bytes.
     pub fn bytes(&mut self, len: usize) -> Vec<u8> {
         let mut bytes = vec![0; len];
         self.0.fill(&mut bytes);

@@ -1,4 +1,4 @@
-//! The bytes of a file in memory, without its holes.
+//! An in-memory sparse file.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -6,12 +6,12 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::rc::Rc;
 
-/// The number of bytes that a disk writes whole or not at all.
+/// The number of bytes that a disk writes atomically.
 pub(crate) const SECTOR: u64 = 512;
 
 const PAGE: u64 = 4096;
 
-/// Pages that were never written are zeros. A copy shares the pages.
+/// The content of a file. Pages that were never written read as zeros. Clones share their pages.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct SparseFile {
     len: u64,
@@ -29,7 +29,7 @@ impl SparseFile {
         self.fill(offset, data);
     }
 
-    /// Replaces bytes whose pages may lie beyond the end, without a change of the length.
+    /// Overwrites bytes, possibly beyond the end of the file, without changing the length.
     fn fill(&mut self, mut offset: u64, mut data: &[u8]) {
         while !data.is_empty() {
             let from = (offset % PAGE) as usize;
@@ -42,7 +42,8 @@ impl SparseFile {
         }
     }
 
-    /// Cuts or extends the file like `ftruncate`: bytes that were cut off read as zeros after an extension.
+    /// Truncates or extends the file like `ftruncate`. Truncated bytes read as zeros after a later
+    /// extension.
     pub(crate) fn resize(&mut self, len: u64) {
         if len < self.len {
             self.pages.split_off(&len.div_ceil(PAGE));
@@ -53,7 +54,7 @@ impl SparseFile {
         self.len = len;
     }
 
-    /// Copies the sector around `offset` from `other`, up to the end of `other`.
+    /// Copies the sector that contains `offset` from `other`, up to the end of `other`.
     pub(crate) fn copy_sector(&mut self, other: &SparseFile, offset: u64) {
         let start = offset - offset % SECTOR;
         let end = (start + SECTOR).min(other.len);
@@ -64,7 +65,7 @@ impl SparseFile {
         self.fill(start, &page[from..from + SECTOR as usize]);
     }
 
-    /// Writes everything into an empty file; holes stay holes.
+    /// Writes the content to an empty file, preserving holes.
     pub(crate) fn store(&self, file: &File) -> io::Result<()> {
         file.set_len(self.len)?;
         for (&number, page) in &self.pages {
@@ -77,8 +78,8 @@ impl SparseFile {
         Ok(())
     }
 
-    /// Makes this the content of `file` and returns what differed, in pieces of whole sectors, and
-    /// whether the length did.
+    /// Updates `self` to match `file`. Returns the sectors that differed with their offsets, and
+    /// whether the length changed.
     pub(crate) fn catch_up(&mut self, file: &File) -> io::Result<(Vec<(u64, Box<[u8]>)>, bool)> {
         let len = file.metadata()?.len();
         let resized = len != self.len;

@@ -1,4 +1,4 @@
-//! The system calls of a tracer, each wrapped.
+//! Safe wrappers for the system calls that the tracer uses.
 
 use std::ffi::{CString, OsString};
 use std::io;
@@ -15,14 +15,16 @@ fn check(result: c_long) -> io::Result<c_long> {
     if result == -1 { Err(io::Error::last_os_error()) } else { Ok(result) }
 }
 
-/// A system call that stops the program: always, or only if its argument has one of the bits.
+/// A system call at which the tracee stops: always, or only if a given argument has one of the
+/// given bits set.
 #[derive(Clone, Copy)]
 pub(crate) struct SyscallFilter {
     pub(crate) number: c_long,
     pub(crate) bits: Option<(u32, u32)>,
 }
 
-/// The program for the kernel that stops at the calls and lets all others run at full speed.
+/// Builds the seccomp BPF program that stops at the given calls and lets all others run at full
+/// speed.
 fn filter(stops: &[SyscallFilter]) -> Vec<libc::sock_filter> {
     const LOAD: u16 = (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16;
     const EQUAL: u16 = (libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K) as u16;
@@ -40,7 +42,7 @@ fn filter(stops: &[SyscallFilter]) -> Vec<libc::sock_filter> {
             None => program.extend([step(EQUAL, 0, 1, number), trace]),
             Some((argument, bits)) => program.extend([
                 step(EQUAL, 0, 4, number),
-                // the low half: both architectures have it first
+                // Load the argument's low 32 bits, which come first on both architectures.
                 step(LOAD, 0, 0, ARGUMENTS_AT + 8 * argument),
                 step(ANY_BIT, 0, 1, bits),
                 trace,
@@ -52,13 +54,13 @@ fn filter(stops: &[SyscallFilter]) -> Vec<libc::sock_filter> {
     program
 }
 
-/// Makes `command` start a process that is traced by the thread that spawns it, stops at `stops`, and
-/// inherits `keep` open.
+/// Sets up `command` so that the process is traced by the thread that spawns it, stops at `stops`,
+/// and inherits the descriptor `keep`.
 pub(crate) fn traced(command: &mut Command, stops: &[SyscallFilter], keep: RawFd) {
     let mut program = filter(stops);
     let prepare = move || {
         let program = libc::sock_fprog { len: program.len() as u16, filter: program.as_mut_ptr() };
-        // SAFETY: plain system calls, with a program that lives until they return
+        // SAFETY: these are plain system calls, and `program` outlives them.
         unsafe {
             check(libc::fcntl(keep, libc::F_SETFD, 0).into())?;
             check(libc::ptrace(libc::PTRACE_TRACEME as _, 0, 0, 0))?;
@@ -74,12 +76,12 @@ pub(crate) fn traced(command: &mut Command, stops: &[SyscallFilter], keep: RawFd
     unsafe { command.pre_exec(prepare) };
 }
 
-/// Waits for any process or thread that this thread traces. Returns its ID, and its status as
-/// `waitpid` encodes it; `None` if there is none left.
+/// Waits for any process or thread that this thread traces. Returns its ID and its `waitpid`
+/// status, or `None` if no tracee is left.
 pub(crate) fn wait() -> io::Result<Option<(pid_t, c_int)>> {
     let mut status = 0;
     loop {
-        // SAFETY: the status is ours
+        // SAFETY: the pointer refers to the local `status`.
         let pid = unsafe { libc::waitpid(-1, &raw mut status, libc::__WALL | libc::__WNOTHREAD) };
         match check(pid.into()) {
             Ok(_) => return Ok(Some((pid, status))),
@@ -92,7 +94,8 @@ pub(crate) fn wait() -> io::Result<Option<(pid_t, c_int)>> {
     }
 }
 
-/// `false`: the process has been killed meanwhile.
+/// Checks the result of a `ptrace` call. Returns `false` if the tracee has been killed in the
+/// meantime.
 fn still_there(result: c_long) -> io::Result<bool> {
     match check(result) {
         Ok(_) => Ok(true),
@@ -109,16 +112,17 @@ pub(crate) fn follow(pid: pid_t) -> io::Result<bool> {
         | libc::PTRACE_O_TRACEVFORK
         | libc::PTRACE_O_TRACEEXEC
         | libc::PTRACE_O_EXITKILL;
-    // SAFETY: no memory is involved
+    // SAFETY: the call takes no pointers to memory.
     still_there(unsafe {
         libc::ptrace(libc::PTRACE_SETOPTIONS as _, pid, null_mut::<c_void>(), options as usize)
     })
 }
 
-/// Lets a stopped thread go on, up to the end of its system call or its next stop, with a signal (0 for no signal).
+/// Resumes a stopped thread until the end of its system call or until its next stop, delivering
+/// `signal` (0 for none).
 pub(crate) fn resume(pid: pid_t, to_end_of_call: bool, signal: c_int) -> io::Result<bool> {
     let request = if to_end_of_call { libc::PTRACE_SYSCALL } else { libc::PTRACE_CONT };
-    // SAFETY: no memory is involved
+    // SAFETY: the call takes no pointers to memory.
     still_there(unsafe { libc::ptrace(request as _, pid, null_mut::<c_void>(), signal as usize) })
 }
 
@@ -132,13 +136,14 @@ struct SyscallInfo {
     _arch: u32,
     _instruction: u64,
     _stack: u64,
-    /// At the start of a call, its number and arguments. At the end, its result, and whether this is an error.
+    /// On syscall entry, the call's number and arguments. On exit, its return value and an error
+    /// flag.
     words: [u64; 8],
 }
 
 fn info(pid: pid_t) -> io::Result<Option<SyscallInfo>> {
     let mut info = SyscallInfo::default();
-    // SAFETY: the kernel writes at most the size that it is told
+    // SAFETY: the kernel writes at most the size that is passed.
     let there = still_there(unsafe {
         libc::ptrace(
             libc::PTRACE_GET_SYSCALL_INFO as _,
@@ -150,7 +155,7 @@ fn info(pid: pid_t) -> io::Result<Option<SyscallInfo>> {
     Ok(there.then_some(info))
 }
 
-/// The call at whose start a thread stands.
+/// Returns the number and arguments of the system call that a stopped thread is entering.
 pub(crate) fn call(pid: pid_t) -> io::Result<Option<(c_long, [u64; 6])>> {
     const SECCOMP: u8 = 3;
     let Some(info) = info(pid)? else {
@@ -164,7 +169,8 @@ pub(crate) fn call(pid: pid_t) -> io::Result<Option<(c_long, [u64; 6])>> {
     Ok(Some((info.words[0] as c_long, arguments)))
 }
 
-/// The result of the call at whose end a thread stands; `Err` within: the call failed.
+/// Returns the result of the system call that a stopped thread is leaving. The inner `Err` means
+/// that the call failed.
 pub(crate) fn result(pid: pid_t) -> io::Result<Option<Result<u64, ()>>> {
     const EXIT: u8 = 2;
     let Some(info) = info(pid)? else {
@@ -173,12 +179,12 @@ pub(crate) fn result(pid: pid_t) -> io::Result<Option<Result<u64, ()>>> {
     if info.op != EXIT {
         return Err(io::Error::other(format!("a stop of kind {} instead of an exit's", info.op)));
     }
-    // the flag is a single byte; padding follows it
+    // The error flag is a single byte, followed by padding.
     let failed = info.words[1].to_le_bytes()[0] != 0;
     Ok(Some(if failed { Err(()) } else { Ok(info.words[0]) }))
 }
 
-/// Reads memory of another process: as much of it as there is.
+/// Reads up to `len` bytes from the memory of another process.
 pub(crate) fn read_memory(pid: pid_t, address: u64, len: usize) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0_u8; len];
     let local = libc::iovec { iov_base: bytes.as_mut_ptr().cast(), iov_len: len };
@@ -189,12 +195,12 @@ pub(crate) fn read_memory(pid: pid_t, address: u64, len: usize) -> io::Result<Ve
     Ok(bytes)
 }
 
-/// Reads a path out of another process.
+/// Reads a NUL-terminated path from the memory of another process.
 pub(crate) fn read_path(pid: pid_t, address: u64) -> io::Result<OsString> {
     const PAGE: u64 = 4096;
     let mut path = Vec::new();
     while path.len() <= libc::PATH_MAX as usize {
-        // never across a page, of which the next may not be there
+        // Never read across a page boundary, because the next page may be unmapped.
         let at = address + path.len() as u64;
         let bytes = read_memory(pid, at, (PAGE - at % PAGE) as usize)?;
         if let Some(end) = bytes.iter().position(|byte| *byte == 0) {
@@ -206,10 +212,10 @@ pub(crate) fn read_path(pid: pid_t, address: u64) -> io::Result<OsString> {
     Err(io::Error::other("a path without an end"))
 }
 
-/// A file without a name, that closes on exec.
+/// Creates an anonymous in-memory file that is closed on exec.
 pub(crate) fn nameless_file() -> io::Result<OwnedFd> {
     let name = CString::from(c"marks");
-    // SAFETY: the name ends with a zero; the descriptor is new and ours
+    // SAFETY: the name is NUL-terminated, and nothing else owns the new descriptor.
     unsafe {
         let fd = libc::memfd_create(name.as_ptr(), libc::MFD_CLOEXEC);
         check(fd.into())?;
@@ -218,7 +224,7 @@ pub(crate) fn nameless_file() -> io::Result<OwnedFd> {
 }
 
 pub(crate) fn write(fd: &impl AsRawFd, bytes: &[u8]) -> io::Result<()> {
-    // SAFETY: the buffer has that many bytes
+    // SAFETY: the pointer and the length come from the same slice.
     let written = unsafe { libc::write(fd.as_raw_fd(), bytes.as_ptr().cast(), bytes.len()) };
     match check(written as c_long)? {
         len if len as usize == bytes.len() => Ok(()),
@@ -231,11 +237,11 @@ pub(crate) fn executable(path: &Path) -> bool {
     let Ok(name) = CString::new(path.as_os_str().as_bytes()) else {
         return false;
     };
-    // SAFETY: the name ends with a zero
+    // SAFETY: the name is NUL-terminated.
     path.is_file() && unsafe { libc::access(name.as_ptr(), libc::X_OK) } == 0
 }
 
 pub(crate) fn kill(pid: pid_t) {
-    // SAFETY: no memory is involved. The process may be gone, which is as good.
+    // SAFETY: the call takes no pointers. It is fine if the process has already exited.
     unsafe { libc::kill(pid, libc::SIGKILL) };
 }

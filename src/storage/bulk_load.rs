@@ -8,20 +8,23 @@ use engine_api::{Batch, Durability, Table};
 use quorate_core::bbolt::{BboltError, ReadAt, Reader};
 use quorate_core::mvcc::saved_index::MARKS;
 
-/// Most operations, and about the most bytes, in an engine commit.
+/// The maximum number of operations, and the approximate maximum number of bytes, in one engine
+/// commit.
 const COMMIT_OPERATIONS: usize = 10_000;
 const COMMIT_BYTES: u64 = 8 << 20;
-/// Bytes after which a commit is durable, so that an engine never holds back more.
+/// A durable commit is made after this many bytes, which bounds the data that an engine buffers.
 const DURABLE_BYTES: u64 = 256 << 20;
 
-/// Short keys and values share buffers of this length. A buffer for each would take longer to get and to free than to fill.
+/// Short keys and values share buffers of this size. Allocating and freeing a buffer for each would
+/// take longer than the copy.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Takes a key and its value; returns whether to go on.
+/// A row visitor. It receives a key and its value, and returns whether to continue.
 pub type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'v;
 
-/// Copies all tables, without the marks of the saved indexes of another engine. `scan` visits the rows of a table, and
-/// `commit` puts a batch of them into the engine. All rows are durable when the last commit is.
+/// Copies all tables, except for the row that identifies the source engine's saved index files.
+/// `scan` visits the rows of a table, and `commit` writes a batch of rows to the target engine. The
+/// last commit makes all rows durable.
 ///
 /// # Errors
 /// The first error of `scan` or `commit`.
@@ -66,7 +69,8 @@ pub fn fill<E>(
     commit(batch, Durability::Durable)
 }
 
-/// The names of the buckets that are not etcd's: no engine has a table for them, so [`fill`] leaves them out.
+/// Returns the names of the buckets that etcd does not define. No engine has a table for them, so
+/// [`fill`] skips them.
 pub fn foreign_buckets(reader: &Reader<impl ReadAt>) -> Result<Vec<String>, BboltError> {
     let mut names = reader.buckets()?;
     names.retain(|name| Table::ALL.iter().all(|table| table.name().as_bytes() != name));

@@ -1,6 +1,7 @@
 //! Writes the content of an engine as a snapshot for another member: the reverse of [`install`](super::install).
 //!
-//! Index, term, configuration, members and data belong together, so all are read from a single view of the engine.
+//! The index, term, configuration, members and data must be consistent, so all are read from a
+//! single view of the engine.
 
 use engine_api::{Engine, EngineError, View};
 use quorate_core::apply::StoredState;
@@ -13,20 +14,23 @@ use quorate_telemetry::metrics::{InFlight, Metrics};
 
 use crate::outgoing::{Database, Producer};
 
-/// How many views are opened to find one whose entry is still known. Each takes microseconds, a batch a millisecond.
+/// The maximum number of retries to get a view at whose applied index the v2 state is still known.
+/// Opening a view takes microseconds, while a batch takes about a millisecond.
 const VIEWS_MAX: usize = 100;
 
 /// A snapshot for another member.
 #[derive(Debug)]
 pub struct ExportedSnapshot {
-    /// Position, configuration and, as JSON, the state of the v2 API with the members: all as of the file.
+    /// The index, term and configuration, and the v2 state including the members as JSON. All are
+    /// consistent with `db`.
     pub snapshot: raftpb::Snapshot,
     pub db: Database,
     /// Whether the state of the v2 API has keys, users or roles.
     pub has_v2_keys: bool,
 }
 
-/// Compares the CRC-32C of what was read from the temporary file or the stream of a snapshot with that of what was written.
+/// Checks that the CRC-32C of a snapshot as read back from its temporary file or stream matches the
+/// CRC-32C as written.
 pub fn verify_read_back(written: u32, read: u32) -> std::io::Result<()> {
     if written == read {
         return Ok(());
@@ -39,7 +43,7 @@ pub fn verify_read_back(written: u32, read: u32) -> std::io::Result<()> {
     Err(std::io::Error::new(std::io::ErrorKind::InvalidData, error))
 }
 
-/// Why there is no snapshot.
+/// Why a snapshot could not be exported.
 #[derive(thiserror::Error, Debug)]
 pub enum ExportError {
     #[error("member is stopping")]
@@ -80,9 +84,9 @@ pub fn produce_snapshot(
     })
 }
 
-/// Lets `write` make the database of a snapshot for another member from a view of `engine`. Returns the snapshot, and
-/// the result of `write`. `members` names the cluster. `v2_at` gives the state of the v2 API at the entry
-/// that the engine has applied.
+/// Calls `write` with a view of `engine` to produce the database of a snapshot for another member.
+/// Returns the snapshot and the result of `write`. `members` identifies the cluster. `v2_at`
+/// returns the v2 state at the engine's applied index.
 pub fn write_snapshot<T>(
     engine: &dyn Engine,
     members: &Membership,
@@ -94,7 +98,8 @@ pub fn write_snapshot<T>(
     })
 }
 
-/// Calls `read` with a view, and with the state at its entry.
+/// Calls `read` with a view, and with the stored state and the v2 state at the view's applied
+/// index.
 fn with_view<T>(
     engine: &dyn Engine,
     members: &Membership,
@@ -110,7 +115,8 @@ fn with_view<T>(
         if stored.applied == Index(0) {
             return Err(ExportError::Empty);
         }
-        // The engine may have been given more batches since the view was opened.
+        // Later batches may have been applied since the view was opened, in which case its v2 state
+        // is gone and a new view is needed.
         match v2_at(stored.applied) {
             Some(v2) => break (view, stored, v2),
             None if tries == 0 => return Err(ExportError::Passed(stored.applied)),

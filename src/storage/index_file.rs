@@ -1,7 +1,8 @@
-//! The file of a saved index, beside the engine. Its content is in `core::mvcc::saved_index`.
+//! The file next to the engine that holds the saved MVCC index. Its format is defined in
+//! `core::mvcc::saved_index`.
 //!
-//! A new file is written beside the old file and takes its name at the end. Nothing here waits for the disk, because a
-//! reader finds out whether the file is whole.
+//! A new file is written under a temporary name and then renamed over the old file. The replacement
+//! needs no fsync, because a reader detects an incomplete file.
 
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -9,7 +10,7 @@ use std::path::{Path, PathBuf};
 use super::disk::{DiskFile, OpenMode, SharedDisk};
 use quorate_core::mvcc::saved_index::{SavedIndex, SavedIndexError};
 
-/// The place of a saved index.
+/// The location of a saved index.
 #[derive(Clone, Debug)]
 pub struct IndexFile {
     disk: SharedDisk,
@@ -32,7 +33,7 @@ impl IndexFile {
         &self.path
     }
 
-    /// Reads the index; `None` if there is no file.
+    /// Reads the index. Returns `None` if there is no file.
     ///
     /// # Errors
     /// [`SavedIndexError`]: the file is of no use.
@@ -45,7 +46,7 @@ impl IndexFile {
         SavedIndex::read(&mut input).map(Some)
     }
 
-    /// Begins a new file.
+    /// Starts writing a new file under a temporary name.
     pub fn create(&self) -> io::Result<NewFile> {
         let mut path = self.path.clone().into_os_string();
         path.push(".new");
@@ -55,7 +56,8 @@ impl IndexFile {
     }
 }
 
-/// A file that is being written. Without [`NewFile::finish`] it is removed.
+/// An index file that is being written. It is removed on drop unless [`NewFile::finish`] was
+/// called.
 #[derive(Debug)]
 pub struct NewFile {
     of: IndexFile,
@@ -72,12 +74,13 @@ impl NewFile {
         Ok(())
     }
 
-    /// Sends what was appended to the disk, so that it does not pile up before a sync of the WAL.
+    /// Flushes the appended bytes to disk, so that dirty pages do not pile up and delay a WAL
+    /// fsync.
     pub fn send(&self) -> io::Result<()> {
         self.file.sync_data()
     }
 
-    /// Puts the file in the place of the old file; returns its length.
+    /// Renames the file over the old file, and returns its length.
     pub fn finish(mut self) -> io::Result<u64> {
         self.of.disk.rename(&self.path, &self.of.path)?;
         self.path = PathBuf::new();
@@ -88,7 +91,7 @@ impl NewFile {
 impl Drop for NewFile {
     fn drop(&mut self) {
         if !self.path.as_os_str().is_empty() {
-            // The next file takes the name anyway.
+            // A failure is harmless, because the next new file overwrites this one.
             self.of.disk.remove_file(&self.path).ok();
         }
     }

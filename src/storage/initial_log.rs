@@ -1,7 +1,7 @@
-//! The WAL that a member begins with, after a first start or a restore.
+//! The initial WAL of a member, written on its first start or by a restore.
 //!
-//! The IDs of a new cluster follow from its peer URLs and token. So each founder computes the same IDs by itself, and
-//! all logs begin with the same entries.
+//! The IDs of a new cluster are derived from its peer URLs and token, so each founding member
+//! computes the same IDs independently, and all logs begin with the same entries.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,15 +16,16 @@ use quorate_proto::{raftpb, walpb};
 use super::disk::SharedDisk;
 use super::wal::{WalError, WalLog, WalOptions};
 
-/// The term of the entries with which a founded or restored log begins. Any leader has a higher term.
+/// The term of the initial entries of a bootstrapped or restored log. Every leader has a higher
+/// term.
 pub const FOUNDING_TERM: u64 = 1;
 
-/// Whether a restore has written `state`. Nothing else votes in this term.
+/// Whether `state` was written by a restore. Only a restore records a vote in the founding term.
 pub fn is_of_restore(state: &raftpb::HardState) -> bool {
     state.term == FOUNDING_TERM && state.vote != 0
 }
 
-/// Why the founders of a cluster cannot get their IDs.
+/// Why the IDs of the founding members could not be computed.
 #[derive(thiserror::Error, Debug)]
 pub enum MemberIdError {
     #[error("member exists with identical ID {id} (members {name:?} and {other:?})")]
@@ -46,18 +47,17 @@ pub struct InitialLog {
     /// The other members, if the raft log does not contain them yet. This member may dial them
     /// before it has read the raft log.
     pub remotes: Vec<(MemberId, Vec<Url>)>,
-    /// That of the cluster which the member joins.
+    /// The lineage of the cluster that the member joins.
     pub lineage: Lineage,
 }
 
 impl InitialLog {
-    /// The member and the cluster that the WAL names.
+    /// Returns the WAL metadata: the member ID and the cluster ID.
     pub fn metadata(&self) -> walpb::Metadata {
         walpb::Metadata { node_id: Some(self.member_id.0), cluster_id: Some(self.cluster_id.0) }
     }
 
-    /// Writes the WAL that the member begins with to the disk. After a crash, the WAL is there
-    /// whole or not at all.
+    /// Writes the initial WAL to disk. After a crash, the WAL is either complete or absent.
     pub fn write_log(
         &self,
         disk: &SharedDisk,
@@ -70,7 +70,8 @@ impl InitialLog {
     }
 }
 
-/// The members that a configuration names, by the identities that they get.
+/// Computes the IDs of the members in an initial cluster configuration, and returns the members by
+/// ID.
 pub fn founders(
     initial: &BTreeMap<String, Vec<Url>>,
     token: &str,
@@ -92,8 +93,8 @@ pub fn founders(
     Ok(members)
 }
 
-/// The raft log that the founder `own` of a cluster begins with: an addition for each member, in
-/// the order of their IDs, all committed in term 1.
+/// Builds the initial raft log of the founding member `own`: one `AddNode` entry per member, in ID
+/// order, all committed in term 1.
 pub fn initial_log(members: &BTreeMap<MemberId, MemberRecord>, own: MemberId) -> InitialLog {
     let entries: Vec<raftpb::Entry> = (1..)
         .zip(members)
@@ -127,10 +128,10 @@ pub fn initial_log(members: &BTreeMap<MemberId, MemberRecord>, own: MemberId) ->
     }
 }
 
-/// The identity of the member called `name`.
+/// Returns the ID of the member called `name`.
 ///
 /// # Panics
-/// If no member has this name. The configuration was checked for it.
+/// If no member has this name, which config validation rules out.
 pub fn own(members: &BTreeMap<MemberId, MemberRecord>, name: &str) -> MemberId {
     let found = members.iter().find(|(_, member)| member.name == name);
     *found.expect("a checked configuration names its own member").0

@@ -1,7 +1,8 @@
-//! The files of a data directory beside the engine's own files: the write-ahead log, snapshot files, locks. This crate
-//! does not know actix: an actor owns each of these values, and calls it on a thread that may wait for a disk.
+//! The files of a data directory other than the engine's: the write-ahead log, snapshot files and
+//! locks. This crate does not depend on actix. Each of its objects is owned by an actor, which
+//! calls it on a thread that may block on disk I/O.
 //!
-//! [`offline`] checks, restores and converts the directory of a member that does not run.
+//! [`offline`] checks, restores and converts the directory of a stopped member.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -35,19 +36,19 @@ pub mod times_file;
 pub mod wal;
 pub mod witness_file;
 
-/// An operation that the operating system refused.
+/// A failed file operation, with its path.
 #[derive(thiserror::Error, Clone, Debug)]
 #[error("{operation} {}: {source}", path.display())]
 pub struct FileError {
     /// The failed operation, as a verb: "write".
     pub operation: &'static str,
     pub path: PathBuf,
-    /// Shared, because a poisoned log returns the same error again and again.
+    /// Shared, because a poisoned WAL returns the same error from every call.
     pub source: Arc<io::Error>,
 }
 
 impl FileError {
-    /// A function for `map_err`, which adds the operation and the path to an error.
+    /// Returns a closure for `map_err` that adds the operation and the path to an error.
     pub fn at(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FileError {
         move |source| FileError { operation, path: path.to_path_buf(), source: Arc::new(source) }
     }
@@ -58,8 +59,8 @@ impl FileError {
     }
 }
 
-/// The directory that holds the name of `path`. For a name alone, this is the working directory, which `Path::parent`
-/// calls the empty path.
+/// Returns the parent directory of `path`. For a bare file name that is `.`, where `Path::parent`
+/// returns the empty path.
 fn above(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
@@ -68,7 +69,7 @@ fn above(path: &Path) -> &Path {
     }
 }
 
-/// Makes the name of `path` durable.
+/// Makes the directory entry of `path` durable.
 fn sync_parent(disk: &dyn Disk, path: &Path) -> Result<(), FileError> {
     let parent = above(path);
     disk.sync_dir(parent).map_err(FileError::at("sync", parent))
@@ -76,7 +77,8 @@ fn sync_parent(disk: &dyn Disk, path: &Path) -> Result<(), FileError> {
 
 fn write_durably(disk: &dyn Disk, path: &Path, text: &str) -> Result<(), FileError> {
     let file = disk.open(path, OpenMode::Truncate).map_err(FileError::at("create", path))?;
-    // The name first, because an empty mark counts too, and fits on a full disk.
+    // Sync the directory entry first, because a marker file is effective even if empty, and an
+    // empty file fits on a full disk.
     sync_parent(disk, path)?;
     file.write_at(text.as_bytes(), 0).map_err(FileError::at("write", path))?;
     file.sync_all().map_err(FileError::at("sync", path))
@@ -99,7 +101,7 @@ fn remove(disk: &dyn Disk, path: &Path) -> Result<(), FileError> {
     sync_parent(disk, path)
 }
 
-/// Makes `dir` and the missing directories above it, and syncs their names.
+/// Creates `dir` and its missing ancestors, and makes their directory entries durable.
 fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> Result<(), FileError> {
     let parent = above(dir);
     if parent != dir && !disk.exists(parent).map_err(FileError::at("examine", parent))? {
@@ -107,14 +109,15 @@ fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> Result<(), FileError> {
     }
     disk.create_dir_all(dir).map_err(FileError::at("create", dir))?;
     match disk.sync_dir(parent) {
-        // Somebody else has made `dir` for this user, below a directory that the user may not read.
+        // Someone else has created `dir` for this user, in a parent directory that the user may not
+        // read.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         synced => synced.map_err(FileError::at("sync", parent)),
     }
 }
 
-/// Removes the files of `dir` that `matches` accepts, in the order of their names, until `keep` are left or a file is
-/// locked; 0 keeps all. Returns the removed files.
+/// Removes the files in `dir` that `matches` accepts, in name order, until `keep` are left or a
+/// locked file is reached. A `keep` of 0 keeps all files. Returns the removed files.
 fn purge(
     disk: &dyn Disk,
     dir: &Path,
@@ -130,7 +133,7 @@ fn purge(
     remove_until_locked(disk, names[..surplus].iter().map(|name| dir.join(name)))
 }
 
-/// Returns the removed files.
+/// Removes `paths` in order, stopping at the first locked file. Returns the removed files.
 fn remove_until_locked(
     disk: &dyn Disk,
     paths: impl Iterator<Item = PathBuf>,

@@ -1,4 +1,4 @@
-//! The file with the temporary rules of `quorate ctl limit add`, so that they outlast a restart.
+//! Persists the temporary rules of `quorate ctl limit add`, so that they survive a restart.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,7 +17,7 @@ const VERSION: u32 = 1;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SavedRule {
     pub expires: UnixMs,
-    /// As in a limits file.
+    /// The rule's settings, with the same names and values as in a limits file.
     pub settings: BTreeMap<String, String>,
 }
 
@@ -38,7 +38,7 @@ impl TemporaryLimitsFile {
         TemporaryLimitsFile { disk, path: data_dir.join("member").join(TEMPORARY_LIMITS) }
     }
 
-    /// A missing file has no rules.
+    /// Reads the rules. Returns no rules if the file is missing.
     pub fn read(&self) -> Result<Vec<SavedRule>, FileError> {
         let decode = |bytes: Vec<u8>| match serde_json::from_slice(&bytes)? {
             Content { version: VERSION, rules } => Ok(rules),

@@ -16,16 +16,16 @@ use crate::{FileError, above, create_dir_durably, remove, sync_parent, write_dur
 /// The name of the file in `member`.
 pub const LINEAGE: &str = "lineage";
 
-/// The content of the file. A member that has founded its cluster with others has the default, and
-/// no file.
+/// The content of the file. A member that founded its cluster together with other members has the
+/// default value, and no file.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct SavedLineage {
     pub lineage: Lineage,
-    /// The peers that have named the same restore.
+    /// The peers that have reported the same restore ID as this member.
     pub restored: BTreeSet<MemberId>,
-    /// The peers that name no restore, but were found to have joined since this one.
+    /// The peers that report no restore ID, but are known to have joined after the restore.
     pub joined: BTreeSet<MemberId>,
-    /// The member whose copy an operator has accepted in place of this one.
+    /// The member whose data an operator has accepted to replace this member's data.
     pub awaits: Option<MemberId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub founding: Option<Founding>,
@@ -50,7 +50,8 @@ impl LineageFile {
         LineageFile { disk, path: data_dir.join("member").join(LINEAGE) }
     }
 
-    /// A damaged file counts as none, so that it keeps no member from its start or its repair.
+    /// Reads the file. A corrupt file is treated as missing, so that it cannot prevent a start or a
+    /// repair.
     pub fn read(&self) -> Result<SavedLineage, FileError> {
         let saved =
             match read_file(&*self.disk, &self.path).map_err(FileError::at("read", &self.path)) {

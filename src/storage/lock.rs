@@ -1,8 +1,8 @@
-//! Lets a single process use a data directory.
+//! Ensures that only one process uses a data directory.
 //!
-//! `member/lock` is Quorate's own lock. It is held for as long as the member runs, and holds its process ID for the
-//! message to a second process. etcd does not know this file, so etcd's two locks are checked as well: the lock of the
-//! WAL segments and the lock of the `db` file.
+//! `member/lock` is Quorate's own lock. It is held for as long as the member runs, and contains the
+//! member's process ID for the error message of a second process. etcd does not know this file, so
+//! etcd's locks on the WAL segments and on the `db` file are checked as well.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ pub enum LockError {
     Held { dir: PathBuf, file: PathBuf },
 }
 
-/// A data directory that no other process uses; dropping gives it up.
+/// An exclusive lock on a data directory, released on drop.
 #[derive(Debug)]
 pub struct DataDirLock {
     /// The lock file. It stays open, because closing it unlocks.
@@ -32,11 +32,12 @@ pub struct DataDirLock {
 }
 
 impl DataDirLock {
-    /// Locks `data_dir`, whose WAL is in `wal_dir`. The segments are only tried, since the WAL
-    /// locks them itself when it is opened; `member/snap/db` stays locked, if it exists.
+    /// Locks `data_dir`, whose WAL is in `wal_dir`. The segment locks are only probed, because the
+    /// WAL takes them itself when it is opened. `member/snap/db` stays locked, if it exists.
     ///
     /// # Errors
-    /// `HeldBy` or `Held` if another process, ours or an etcd, uses the directory; `Io`.
+    /// `HeldBy` or `Held` if another Quorate or etcd process uses the directory. `Io` for other
+    /// failures.
     pub fn take(disk: &dyn Disk, data_dir: &Path, wal_dir: &Path) -> Result<Self, LockError> {
         let member = data_dir.join("member");
         disk.create_dir_all(&member).map_err(FileError::at("create", &member))?;
@@ -50,7 +51,7 @@ impl DataDirLock {
                 None => LockError::Held { dir, file: path },
             });
         }
-        // An unreadable file must not keep a member from its repair.
+        // An unreadable file must not prevent the member's repair.
         let lock_unless_unreadable = |file: PathBuf, kind| match try_lock(disk, &file, kind) {
             Ok(None) => Err(LockError::Held { dir: data_dir.to_path_buf(), file }),
             Err(error)
@@ -75,13 +76,14 @@ impl DataDirLock {
         let db = lock_unless_unreadable(member.join("snap").join("db"), LockKind::Whole)?;
 
         let pid = std::process::id().to_string();
-        // Only a message needs the number. A member whose disk is full has to start without it.
+        // The process ID is only used in an error message, and a member must be able to start on a
+        // full disk, so a failure is ignored.
         own.set_size(0).and_then(|()| own.write_at(pid.as_bytes(), 0)).ok();
         Ok(DataDirLock { _own: own, db })
     }
 
-    /// Gives up the lock of `member/snap/db`, for an engine that is about to lock the file itself or
-    /// to replace it.
+    /// Releases the lock on `member/snap/db`, for an engine that is about to lock or replace the
+    /// file itself.
     pub fn release_db(&mut self) {
         self.db = None;
     }
@@ -165,7 +167,7 @@ mod tests {
         assert!(!etcd.try_lock(LockKind::Whole).unwrap());
         lock.release_db();
         assert!(etcd.try_lock(LockKind::Whole).unwrap());
-        // The segments are left to the WAL.
+        // The segments stay unlocked, so that the WAL can lock them.
         assert!(disk.open(&segment, OpenMode::Write).unwrap().try_lock(LockKind::Range).unwrap());
     }
 }

@@ -1,7 +1,8 @@
-//! Brings files into the page cache, in the order of their bytes and without a copy of them.
+//! Prefetches files sequentially into the page cache, without copying their content to user space.
 //!
-//! A request that needs a page from the disk waits behind the pieces that are read ahead, and a transport thread reads such
-//! pages one after the other. So while other threads read from a disk, this one pauses for up to half of the time.
+//! A request that misses the page cache queues behind the read-ahead I/O, and a transport thread
+//! reads such pages one at a time. While other threads are reading from disk, the prefetching
+//! thread therefore pauses for up to half of the time.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -17,49 +18,52 @@ use nix::sys::resource::{UsageWho, getrusage};
 use super::FileError;
 use super::disk::data_from;
 
-/// Bytes of a step. A file is open only during a step, so one that is removed meanwhile soon gives back its space.
+/// The number of bytes prefetched per step. A file is open only during a step, so the space of a
+/// file that is deleted in the meantime is soon freed.
 const STEP_BYTES: u64 = 16 << 20;
 
-/// Bytes between two pauses for other threads.
+/// The number of bytes in a turn, after which the prefetch may pause for other threads.
 const TURN_BYTES: u64 = 2 << 20;
 
-/// The longest pause, also after a turn in which the disk has hung.
+/// The longest pause, even after a turn in which the disk stalled.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// The disk has up to two pieces to read, so it is not idle within a turn, and a sync of the WAL
-/// waits for little.
+/// Up to two reads of this size are in flight. That keeps the disk busy during a turn, and delays a
+/// WAL fsync only briefly.
 const PIECE_BYTES: u64 = 512 << 10;
 
-/// Linux cuts a larger read-ahead short on some disks. A plain read would make large pages, and
-/// each later write into such a page counts as a write of all of it.
+/// The size of each read-ahead request. On some disks Linux truncates larger requests. A plain read
+/// would create large pages, and a later write to such a page is accounted as a write of the entire
+/// page.
 const ADVICE_BYTES: u64 = 128 << 10;
 
-/// The rest of the files that are to be read.
+/// The files that remain to be prefetched.
 pub struct ReadAheadQueue {
     paths: VecDeque<PathBuf>,
-    /// The rest of the first file, once it is begun. What the engine appends later is left out.
+    /// The remaining range of the first file, once it has been started. Data that the engine
+    /// appends later is skipped.
     begun: Option<Range<u64>>,
     /// The bytes that may still be read.
     budget: u64,
 }
 
 impl ReadAheadQueue {
-    /// These files and the files below these directories, up to `bytes_max` in all.
+    /// Queues `paths`, which may be files or directories, and limits the prefetch to `bytes_max`
+    /// bytes in total.
     pub fn new(paths: Vec<PathBuf>, bytes_max: u64) -> Self {
         ReadAheadQueue { paths: paths.into(), begun: None, budget: bytes_max }
     }
 
-    /// Whether all is read, or as much as is allowed.
+    /// Whether all files are read or the byte limit is reached.
     pub fn is_empty(&self) -> bool {
         self.paths.is_empty() || self.budget == 0
     }
 
-    /// Brings some more bytes into the page cache, and returns their number. Holes and missing
-    /// files are left out.
+    /// Prefetches the next bytes, and returns how many. Holes and missing files are skipped.
     pub fn step(&mut self) -> Result<u64, FileError> {
         let Some(path) = self.paths.pop_front() else { return Ok(0) };
         match self.read(&path) {
-            // An engine removes files while it works.
+            // A running engine may delete files.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
             read => read.map_err(FileError::at("read", &path)),
         }
@@ -90,13 +94,15 @@ impl ReadAheadQueue {
     }
 }
 
-/// The blocks that the other threads of this process have read from disks. It stays 0 where the system counts none.
+/// Returns the number of blocks that the other threads of this process have read from disk. It
+/// stays 0 on systems that do not count block reads.
 fn read_by_others() -> i64 {
     let read = |who| getrusage(who).map_or(0, |usage| usage.block_reads());
     read(UsageWho::RUSAGE_SELF) - read(UsageWho::RUSAGE_THREAD)
 }
 
-/// Fetches these bytes. After each turn in which the count of `others` has grown, it pauses for as long as the turn took.
+/// Prefetches `bytes` in turns. After each turn in which the counter `others` has grown, pauses for
+/// as long as the turn took.
 fn fetch_in_turns(
     file: &File,
     bytes: Range<u64>,
@@ -113,7 +119,7 @@ fn fetch_in_turns(
     Ok(())
 }
 
-/// Lets the disk read these bytes, and waits for them.
+/// Starts read-ahead for `bytes`, and waits for it to complete.
 fn fetch(file: &File, bytes: Range<u64>) -> io::Result<()> {
     let wait_for = |at| file.read_at(&mut [0], at).map(drop);
     for at in bytes.clone().step_by(ADVICE_BYTES as usize) {
@@ -134,7 +140,8 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// Writes a MiB at each of these places, in MiB. Only the disk has them afterwards.
+    /// Writes 1 MiB at each of these offsets, given in MiB, and evicts the file from the page
+    /// cache.
     fn write(path: &Path, places: impl IntoIterator<Item = u64>) -> File {
         let file = File::create_new(path).unwrap();
         for place in places {
@@ -145,7 +152,7 @@ mod tests {
         file
     }
 
-    /// The MiB of each step that has read any.
+    /// Returns the MiB read by each step, omitting steps that read nothing.
     fn steps(mut unread: ReadAheadQueue) -> Vec<u64> {
         let steps = std::iter::from_fn(|| (!unread.is_empty()).then(|| unread.step().unwrap()));
         steps.filter(|bytes| *bytes > 0).map(|bytes| bytes / MIB).collect()
@@ -162,7 +169,7 @@ mod tests {
         if ahead == 0 {
             return needs::forbidden("this file system counts no reads");
         }
-        // Otherwise the system would read the holes ahead.
+        // Otherwise the kernel would read ahead into the holes.
         posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_RANDOM).unwrap();
         let mut bytes = vec![0; MIB as usize];
         let read = |place| file.read_exact_at(&mut bytes, place * MIB).unwrap();
@@ -194,7 +201,8 @@ mod tests {
 
     #[test]
     fn only_the_reads_of_other_threads_count() {
-        // Half of what is read: pages that are still on their way stay in the cache.
+        // The threshold is half of the file, because pages with I/O still in flight cannot be
+        // evicted.
         const BLOCKS: i64 = MIB as i64 / 512 / 2;
         let dir = tempfile::tempdir_in(needs::disk()).unwrap();
         let file = write(&dir.path().join("file"), 0..1);

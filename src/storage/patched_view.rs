@@ -1,4 +1,4 @@
-//! A view of an engine with a few rows put, while the engine stays as it is.
+//! A view that overlays a few rows on an engine's view, without modifying the engine.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow, RangeBounds};
@@ -8,7 +8,7 @@ use engine_api::{EngineError, Table, View};
 
 pub struct PatchedView<'a> {
     pub view: &'a dyn View,
-    /// They replace the rows of `view` with the same keys.
+    /// The overlay rows, which take precedence over rows of `view` with the same key.
     pub rows: BTreeMap<(Table, Bytes), Bytes>,
 }
 
@@ -55,7 +55,7 @@ impl View for PatchedView<'_> {
 
     fn last(&self, table: Table) -> Result<Option<(Bytes, Bytes)>, EngineError> {
         let own = self.rows_of(table).last().map(|(key, value)| (key.clone(), value.clone()));
-        // Among equal keys, the later one is taken.
+        // For equal keys, `max_by` returns the later element, which is the overlay row.
         Ok(self.view.last(table)?.into_iter().chain(own).max_by(|a, b| a.0.cmp(&b.0)))
     }
 }

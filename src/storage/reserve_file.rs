@@ -1,6 +1,7 @@
-//! A file without content that holds disk space, so that a member whose disk is full can start.
+//! A ballast file that reserves disk space, so that a member whose disk is full can start.
 //!
-//! It exists only on a disk with little free space. Before that, the WAL's spare segment does the same.
+//! The file exists only while the disk is low on space. Until then, the WAL's spare segment serves
+//! the same purpose.
 
 use std::path::{Path, PathBuf};
 
@@ -18,7 +19,7 @@ impl ReserveFile {
         ReserveFile { disk, path: data_dir.join("member/reserve") }
     }
 
-    /// Returns the file for a WAL that has a file system of its own.
+    /// Returns the reserve file for the WAL, or `None` unless the WAL is on a separate file system.
     pub fn of_wal(disk: SharedDisk, data_dir: &Path, wal_dir: &Path) -> Option<Self> {
         let device = |dir: &Path| Some(disk.locate(dir).ok()??.device);
         let is_apart = device(&data_dir.join("member"))? != device(wal_dir)?;
@@ -29,7 +30,7 @@ impl ReserveFile {
         self.disk.exists(&self.path).unwrap_or(false)
     }
 
-    /// Creates the file. After an error, it takes no space.
+    /// Creates the file and allocates `bytes` for it. The file is removed if the allocation fails.
     pub fn create(&self, bytes: u64) -> Result<(), FileError> {
         let file = self.disk.open(&self.path, OpenMode::Truncate);
         let allocated = file.map_err(FileError::at("create", &self.path))?.allocate(bytes);
@@ -44,7 +45,8 @@ impl ReserveFile {
     }
 }
 
-/// Removes a file if it exists and no process has locked it. Other large files are freed gradually.
+/// Removes a file and frees its space immediately, if it exists and no process has locked it. A
+/// normal removal frees large files gradually.
 pub(crate) fn free_at_once(disk: &dyn Disk, path: &Path) -> Result<(), FileError> {
     if !crate::exists(disk, path)? {
         return Ok(());

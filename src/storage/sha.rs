@@ -1,11 +1,11 @@
-//! SHA-256 by the library that TLS has anyway. It uses what the CPU offers, also where that has no instructions for
-//! SHA-256 itself. A snapshot of some GB takes most of its time here.
+//! SHA-256 from the crypto library that TLS already uses. The library has optimised code even for
+//! CPUs without SHA instructions. Hashing takes most of the time of a multi-gigabyte snapshot.
 
 use aws_lc_rs::digest::{Context, SHA256};
 
 use quorate_core::bbolt::{DIGEST_BYTES, Sha};
 
-/// A SHA-256 under way.
+/// An incremental SHA-256 hasher.
 pub struct FastSha(Context);
 
 impl Default for FastSha {

@@ -1,5 +1,5 @@
-//! What a member starts from if its newest snapshot file is missing or damaged. A start and `quorate utl check` both
-//! ask here, so they agree. Nothing is changed.
+//! Finds a snapshot to start from if the newest snapshot file is missing or damaged. Both startup
+//! and `quorate utl check` use this module, so they agree. It modifies no files.
 
 use std::path::Path;
 
@@ -20,7 +20,8 @@ pub enum Fallback {
     Older(walpb::Snapshot, raftpb::Snapshot),
 }
 
-/// Looks for a fallback for the snapshot of the record `lost`. The engine has applied the entry `applied`.
+/// Looks for a fallback for the snapshot of the record `lost`. `applied` is the engine's applied
+/// index.
 pub fn find(
     disk: &dyn Disk,
     snapshots: &SnapDir,
@@ -35,9 +36,10 @@ pub fn find(
         Err(wal::WalError::Io(error)) => Err(error),
         read => Ok(read.ok()),
     };
-    // An older file counts only with its record, which may be in any segment.
+    // An older snapshot file is usable only if its record is in the WAL, where it may be in any
+    // segment.
     let mut records = read_from(lost)?.map_or_else(Vec::new, |log| log.snapshots);
-    // The engine is not replaced, so it has to hold the older snapshot.
+    // The engine is not replaced, so it must already have applied the older snapshot's index.
     records.retain(|record| record.index() < lost.index() && record.index() <= applied);
     records.sort_by_key(walpb::Snapshot::index);
     let (record, snapshot) = loop {
@@ -46,14 +48,15 @@ pub fn find(
             break (record, snapshot);
         }
     };
-    // An entry with the index and the term of the lost snapshot proves that all entries before it are the cluster's:
-    // a snapshot that a leader has sent may have replaced others.
+    // The WAL must have an entry with the lost snapshot's index and term, which proves that all
+    // earlier entries match the cluster's log. Without it, a snapshot from the leader may have
+    // superseded them.
     let is_proof = |entry: &raftpb::Entry| (entry.index, entry.term) == (lost.index(), lost.term());
     let leads_there = read_from(&record)?.is_some_and(|log| log.entries.iter().any(is_proof));
     Ok(leads_there.then_some(Fallback::Older(record, snapshot)))
 }
 
-/// The way out if the newest snapshot file is lost, and nothing can take its place.
+/// Returns the advice for an operator whose newest snapshot file is lost and has no fallback.
 pub fn lost_snapshot_remedy() -> String {
     format!(
         "It has no sound copy, and the WAL does not reach back to an older one. Keys of the v2 API were only \

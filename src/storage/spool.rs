@@ -11,28 +11,30 @@ use engine_shared::files::free_bytes;
 
 use quorate_core::bbolt::{ExportTarget, HEAD_BYTES, WriteError, write_tables_without_head};
 
-/// Bytes gathered before they are written.
+/// The size of the write buffer.
 const BUFFER_BYTES: usize = 1 << 20;
-/// A snapshot's file is synced after this many bytes. Gigabytes of dirty pages would be written at
-/// once, and hold up the syncs of the WAL for seconds.
+/// A snapshot's file is synced after this many bytes. Otherwise gigabytes of dirty pages would be
+/// flushed at once, and stall the WAL's fsyncs for seconds.
 pub(crate) const SYNC_BYTES: u64 = 8 << 20;
-/// The space that is left to the WAL and the engine. A member that cannot write them stops.
+/// The free space that a spool leaves for the WAL and the engine. A member that cannot write to
+/// them stops.
 pub(crate) const RESERVE_BYTES: u64 = 128 << 20;
 
 /// A complete database.
 #[derive(Debug)]
 pub struct SpoolFile {
-    /// At its beginning. It has no name.
+    /// The unlinked temporary file, positioned at its start.
     pub file: File,
     pub size: u64,
-    /// As it was written. Whoever reads the file has to compare it.
+    /// The checksum of the bytes as written. The reader of the file must verify it.
     pub crc32c: u32,
 }
 
-/// Writes `view` to a file in `dir`, as long as it `is_wanted`. Each row is read once. `free` returns the free space there.
+/// Writes `view` to a temporary file in `dir`, reading each row once. Aborts if `is_wanted` returns
+/// false. `free` returns the free space in `dir`.
 ///
 /// # Errors
-/// `Io` also if the file is no longer wanted, or would fill the disk. No file is left.
+/// `Io` is also returned if the spool is cancelled or would fill the disk. No file is left.
 pub(crate) fn spool(
     view: &dyn View,
     whom: ExportTarget,
@@ -70,10 +72,11 @@ pub(crate) fn spool(
     })
 }
 
-/// Adds `bytes` to a temporary file in `dir` that has `size` bytes, with the same care for the WAL as `spool`.
+/// Appends `bytes` to a temporary file in `dir` whose current length is `size`. Like `spool`, it
+/// protects the WAL by syncing periodically and leaving free space.
 ///
 /// # Errors
-/// The disk's; `StorageFull` before the disk is.
+/// I/O errors. `StorageFull` is returned before the disk is actually full.
 pub fn append(file: &File, size: u64, bytes: &[u8], dir: &Path) -> io::Result<()> {
     let free = || free_bytes(dir);
     Body { out: file, bytes: size, crc32c: 0, is_wanted: &|| true, free: &free }.write_all(bytes)
@@ -83,7 +86,7 @@ pub(crate) fn receiver_gone() -> io::Error {
     io::Error::other("its receiver is gone")
 }
 
-/// The pages behind the head of the file.
+/// A writer for the pages that follow the file's header.
 struct Body<'a> {
     out: &'a File,
     bytes: u64,

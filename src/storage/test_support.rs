@@ -1,4 +1,4 @@
-//! For tests: an installer of snapshots in a directory, and what a thread reads and writes.
+//! Test helpers: a snapshot installer for a directory, and per-thread I/O counters.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,7 +14,8 @@ pub fn version() -> Version {
     Version::parse("3.7.1").expect("a version")
 }
 
-/// Opens redb in a directory. It gives space back so slowly that a test can see it under way.
+/// Opens redb in a directory, with a reclaim rate so low that a test can observe a reclaim in
+/// progress.
 pub fn open_redb() -> OpenEngine {
     Arc::new(|dir| {
         let slow = [("reclaim-mib-per-second".to_owned(), "1".to_owned())].into();
@@ -23,7 +24,7 @@ pub fn open_redb() -> OpenEngine {
     })
 }
 
-/// An installer for `dir`, like the installer of a member there.
+/// Returns an installer for `dir`, set up as a member would set it up.
 pub fn installer(disk: SharedDisk, dir: &Path, persistent: bool) -> Installer {
     let snaps = SnapDir::open(disk.clone(), &dir.join("snap")).expect("a directory");
     let open: OpenEngine = match persistent {
@@ -34,7 +35,8 @@ pub fn installer(disk: SharedDisk, dir: &Path, persistent: bool) -> Installer {
     Installer::new(disk, snaps, engine, open, version())
 }
 
-/// The bytes that Linux adds to this counter of the thread during `work`. A file system in memory counts none.
+/// Returns how much the thread's Linux I/O counter `counter` grows during `work`. I/O on an
+/// in-memory file system is not counted.
 pub fn counted(counter: &str, work: impl FnOnce()) -> u64 {
     let now = || {
         let counts = std::fs::read_to_string("/proc/thread-self/io").unwrap_or_default();

@@ -1,4 +1,5 @@
-//! The file with a member's [`RevisionTimes`]. It is not synced: any start of it is still true.
+//! The file with a member's [`RevisionTimes`]. It is not synced, because any prefix of it is still
+//! valid.
 
 use std::path::{Path, PathBuf};
 
@@ -22,8 +23,8 @@ impl TimesFile {
         TimesFile { disk, path: data_dir.join("member").join(REVISION_TIMES) }
     }
 
-    /// Returns the record, or an empty one. The file of another raft log is removed, because it
-    /// could look valid once this log has grown.
+    /// Loads the revision times, or returns an empty record. A file that belongs to another raft
+    /// log is removed, because it could look valid once this log has grown.
     pub fn load(&self, identity: Identity, log_has: impl Fn(Position) -> bool) -> RevisionTimes {
         let times = self.read().and_then(|bytes| RevisionTimes::decode(identity, &bytes));
         times.filter(|times| log_has(times.applied())).unwrap_or_else(|| {
@@ -45,7 +46,8 @@ impl TimesFile {
 
     pub fn write(&self, FileWrite { offset, bytes }: &FileWrite) -> Result<(), FileError> {
         let mode = if *offset == 0 {
-            // Unlike a truncation, this is durable: discarded times must not come back.
+            // The file is removed because, unlike a truncation, the removal is durable. Discarded
+            // times must not reappear after a crash.
             self.remove()?;
             OpenMode::Truncate
         } else {

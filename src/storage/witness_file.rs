@@ -1,7 +1,7 @@
 //! The file with a member's [`Ledger`].
 //!
-//! It is overwritten in place, mostly only in the page cache. Up to 11 peers fit a sector, so a power loss leaves an
-//! older ledger, which is still true.
+//! The file is overwritten in place, usually without a sync. A ledger with up to 11 peers fits into
+//! one sector, so a power loss leaves an older ledger, which is still valid.
 
 use std::path::{Path, PathBuf};
 
@@ -25,7 +25,7 @@ impl WitnessFile {
         WitnessFile { disk, path: data_dir.join("member").join(WITNESSED) }
     }
 
-    /// `None` if the file is missing, unreadable or damaged.
+    /// Reads the ledger. Returns `None` if the file is missing, unreadable or corrupt.
     pub fn read(&self) -> Option<Ledger> {
         Ledger::decode(&read_file(&*self.disk, &self.path).ok()?)
     }
@@ -34,8 +34,9 @@ impl WitnessFile {
         &self.path
     }
 
-    /// The ledger of a member that goes on with a log that ends at `log_end`. That of another log is set aside, or it
-    /// would become valid as this log grows.
+    /// Loads the ledger if it belongs to this raft log, which ends at `log_end`. Otherwise renames
+    /// the file and returns an empty ledger, because another log's ledger would appear valid as
+    /// this log grows.
     pub fn load(&self, log_end: Position) -> Result<Ledger, FileError> {
         let Some(ledger) = self.read() else { return Ok(Ledger::default()) };
         if log_end.term.0 > FOUNDING_TERM && log_end.reaches(ledger.own) {
@@ -44,7 +45,8 @@ impl WitnessFile {
         self.set_aside().map(|()| Ledger::default())
     }
 
-    /// Renames the file, which may be the only evidence of a later state.
+    /// Renames the file rather than deleting it, because it may be the only evidence of a later
+    /// state.
     pub fn set_aside(&self) -> Result<(), FileError> {
         let Some(ledger) = self.read() else { return Ok(()) };
         let Position { term, index } = ledger.own;

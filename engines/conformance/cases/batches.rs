@@ -1,4 +1,4 @@
-//! Batches and views: each view sees whole batches, and keeps its moment.
+//! Tests that batches are atomic, and that a view is not affected by later commits.
 
 use super::*;
 
@@ -122,7 +122,7 @@ pub fn view_outlives_many_commits<E: Engine>(open: impl Fn(&Path) -> E) {
     });
     let view = engine.view().unwrap();
     let before = all_rows(&*view, Table::Key);
-    // every row is rewritten and deleted, in small commits of both kinds
+    // Every row is rewritten and deleted, in small commits that are a mix of buffered and durable.
     for round in 0..100 {
         let durability = if round % 10 == 9 { Durability::Durable } else { Durability::Buffered };
         commit(&engine, durability, |batch| {
@@ -165,8 +165,8 @@ pub fn views_of_several_ages_agree_with_their_moment<E: Engine>(open: impl Fn(&P
     }
 }
 
-/// One thread commits numbered batches; the other threads check that each view ends with a whole batch, and that views
-/// never go back.
+/// One thread commits numbered batches. The other threads check that no view sees a partial batch,
+/// and that views never go back in time.
 pub fn threads_see_whole_batches_in_order<E: Engine>(open: impl Fn(&Path) -> E) {
     const BATCHES: u64 = 300;
     const KEYS: u64 = 20;

@@ -1,4 +1,4 @@
-//! Files: what an engine keeps when it is closed and opened again, and who may read it.
+//! Tests what survives closing and reopening an engine, and who may read its files.
 
 use super::*;
 
@@ -42,11 +42,12 @@ pub fn buffered_survives_an_orderly_drop<E: Engine>(open: impl Fn(&Path) -> E) {
     }
 }
 
-/// Not part of [`suite!`](crate::suite), because other projects run the suite on their own engines. Only Quorate's
-/// engines promise this.
+/// Not part of [`suite!`](crate::suite), because other projects run the suite on their own engines.
+/// Only Quorate's engines guarantee this behaviour.
 ///
-/// New files are private. Opening also makes existing files private. Only files that other programs read keep their
-/// modes, because an operator may have set them for these programs.
+/// New files are accessible only to their owner, and opening the engine restricts existing files
+/// too. Files that other programs read keep their modes, because an operator may have set the modes
+/// for those programs.
 pub fn only_the_owner_may_use_the_files<E: Engine>(open: impl Fn(&Path) -> E) {
     let parent = temp_dir();
     let dir = parent.path().join("engine");
@@ -69,9 +70,11 @@ pub fn only_the_owner_may_use_the_files<E: Engine>(open: impl Fn(&Path) -> E) {
     assert_eq!(get(&engine, Table::Key, b"k").unwrap(), "v");
 }
 
-/// Not part of [`suite!`](crate::suite): an engine need not name its [`row_files`](Engine::row_files).
+/// Not part of [`suite!`](crate::suite), because an engine need not implement
+/// [`row_files`](Engine::row_files).
 ///
-/// The files have small and large values, also after a reclaim has replaced them. No lock file is among them.
+/// Checks that the row files contain both small and large values, even after a reclaim has replaced
+/// the files, and that none is a lock file.
 pub fn the_row_files_have_the_rows<E: Engine>(open: impl Fn(&Path) -> E) {
     let dir = temp_dir();
     let engine = open(dir.path());
@@ -86,7 +89,7 @@ pub fn the_row_files_have_the_rows<E: Engine>(open: impl Fn(&Path) -> E) {
     let mut content = Vec::new();
     for (path, _) in engine.row_files().iter().flat_map(|path| modes(path)) {
         assert!(!path.to_string_lossy().ends_with("lock"), "{}", path.display());
-        // A directory has no content.
+        // Reading a directory fails, so it counts as empty.
         content.extend(fs::read(path).unwrap_or_default());
     }
     for value in values {
@@ -99,7 +102,7 @@ fn modes(dir: &Path) -> Vec<(PathBuf, u32)> {
     let mut entries = vec![dir.to_path_buf()];
     let mut modes = Vec::new();
     while let Some(path) = entries.pop() {
-        // an engine's threads may remove a file meanwhile
+        // An engine's background threads may remove a file concurrently.
         let Ok(metadata) = fs::metadata(&path) else { continue };
         if metadata.is_dir() {
             entries.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
@@ -109,10 +112,11 @@ fn modes(dir: &Path) -> Vec<(PathBuf, u32)> {
     modes
 }
 
-/// Not part of [`suite!`](crate::suite): only Quorate's engines promise this text.
+/// Not part of [`suite!`](crate::suite), because only Quorate's engines guarantee this error
+/// message.
 ///
-/// An engine that is open cannot be opened a second time, also after its files have changed places. The error names the
-/// directory.
+/// An open engine cannot be opened a second time, even after a reclaim has swapped its files. The
+/// error names the directory.
 pub fn second_opening_is_refused_also_after_reclaim<E: Engine>(
     open: impl Fn(&Path) -> Result<E, EngineError>,
 ) {

@@ -66,7 +66,7 @@ fn get(engine: &impl Engine, table: Table, key: &[u8]) -> Option<Bytes> {
     engine.view().unwrap().get(table, key).unwrap()
 }
 
-/// A revision key as etcd writes it: ascending with `main`.
+/// Returns a revision key in etcd's encoding, which sorts by `main`.
 pub(crate) fn revision_key(main: u64, sub: u64) -> Bytes {
     let mut key = Vec::with_capacity(17);
     key.extend_from_slice(&main.to_be_bytes());

@@ -1,4 +1,4 @@
-//! Random operations, compared with a simple twin.
+//! Runs random operations, and compares the results with a simple model.
 
 use super::*;
 
@@ -41,7 +41,7 @@ impl Twin {
     }
 }
 
-/// Few tables and short keys, so that operations meet.
+/// Uses few tables and short keys, so that operations often hit the same key.
 fn random_key(rng: &mut Rng) -> (Table, Bytes) {
     let table =
         [Table::Key, Table::Key, Table::Key, Table::Lease, Table::Meta][rng.below(5) as usize];
@@ -75,7 +75,7 @@ fn random_batch(rng: &mut Rng, next_main: &mut u64) -> Batch {
     batch
 }
 
-/// Seeds of a case. `ENGINE_ROUNDS` overrides it.
+/// The number of seeds per case. `ENGINE_ROUNDS` overrides it.
 const SEEDS: u64 = 2;
 
 fn random_operations<E: Engine>(open: impl Fn(&Path) -> E, seed: u64, reopen: bool) {

@@ -1,4 +1,4 @@
-//! Sizes, and giving space back.
+//! Tests the reported sizes and the reclaiming of free space.
 
 use engine_shared::reclaim::BETWEEN_SLICES;
 
@@ -43,7 +43,7 @@ pub fn sizes_follow_the_content<E: Engine>(open: impl Fn(&Path) -> E) {
     assert!(half > empty + (3 << 20), "4 MiB of rows take {} bytes", half - empty);
 }
 
-/// Fills, then deletes all but each 16th row.
+/// Fills the engine, then deletes all but every 16th row.
 fn fill_and_thin(engine: &impl Engine) -> Rows {
     let rows = fill(engine);
     commit(engine, Durability::Durable, |batch| {
@@ -66,12 +66,12 @@ pub fn reclaim_gives_space_back<E: Engine>(open: impl Fn(&Path) -> E) {
     let kept = fill_and_thin(&engine);
     let before = engine.size().unwrap();
     let reclaimed = engine.reclaim().unwrap();
-    // an engine that merges tables at its own time has up to twice as much meanwhile
+    // An engine that merges tables in the background temporarily takes up to twice the space.
     assert!(
         (before / 2..=before * 2).contains(&reclaimed.before),
         "{reclaimed:?} where size says {before}"
     );
-    // a file system may count its own blocks late
+    // A file system may account for its own blocks with a delay.
     let near = |a: u64, b: u64| a.abs_diff(b) <= a / 8;
     let after = engine.size().unwrap();
     assert!(near(reclaimed.after, after), "{reclaimed:?} where size says {after}");
@@ -81,7 +81,7 @@ pub fn reclaim_gives_space_back<E: Engine>(open: impl Fn(&Path) -> E) {
     assert!(all_rows(&*view, Table::Key) == kept, "rows differ after reclaim");
     assert_eq!(view.get(Table::Meta, b"consistent_index").unwrap().unwrap(), "12345678");
     assert_eq!(view.get(Table::Alarm, b"alarm").unwrap(), Some(Bytes::new()));
-    // and it goes on
+    // The engine is still usable after the reclaim.
     buffered(&engine, |batch| batch.put(Table::Key, revision_key(1 << 40, 0), "later"));
     assert_eq!(engine.view().unwrap().last(Table::Key).unwrap().unwrap().1, "later");
     engine.reclaim().unwrap();
@@ -92,7 +92,7 @@ pub fn reclaim_of_an_empty_engine<E: Engine>(open: impl Fn(&Path) -> E) {
     let dir = temp_dir();
     let engine = open(dir.path());
     let reclaimed = engine.reclaim().unwrap();
-    // a page more or less
+    // The size may differ by a page or so.
     assert!(reclaimed.after <= reclaimed.before + (1 << 20), "{reclaimed:?}");
     assert!(all_rows(&*engine.view().unwrap(), Table::Key).is_empty());
     buffered(&engine, |batch| batch.put(Table::Key, "a", "1"));
@@ -117,7 +117,7 @@ pub fn reclaimed_state_survives_reopening<E: Engine>(open: impl Fn(&Path) -> E) 
     let (kept, size) = {
         let engine = open(dir.path());
         let kept = fill_and_thin(&engine);
-        // the batches that were only buffered are durable afterwards
+        // The reclaim makes buffered batches durable.
         buffered(&engine, |batch| batch.put(Table::Lease, "lease", "1"));
         (kept, engine.reclaim().unwrap().after)
     };
@@ -127,11 +127,11 @@ pub fn reclaimed_state_survives_reopening<E: Engine>(open: impl Fn(&Path) -> E) 
     assert_eq!(get(&engine, Table::Lease, b"lease").unwrap(), "1");
 }
 
-/// A committer appends, overwrites and deletes, and readers check what they see, while reclaim runs again and again; no
-/// row is lost, torn or resurrected.
+/// While reclaims run repeatedly, a committer appends, overwrites and deletes rows, and readers
+/// check what they see. No row may be lost, torn or resurrected.
 pub fn commits_and_reads_go_on_during_reclaim<E: Engine>(open: impl Fn(&Path) -> E) {
     const BATCHES_MIN: u64 = 200;
-    // each takes more than a second beside commits
+    // Each reclaim takes more than a second while commits are running.
     let reclaims = rounds(3);
     let dir = temp_dir();
     let engine = open(dir.path());
@@ -164,7 +164,7 @@ pub fn commits_and_reads_go_on_during_reclaim<E: Engine>(open: impl Fn(&Path) ->
                 let n = u64::from_be_bytes(value[..].try_into().unwrap());
                 assert!(n >= acknowledged, "batch {acknowledged} is missing: at {n}");
                 if n > 0 {
-                    // each batch appends this row, and the next batch leaves it alone
+                    // Each batch appends one such row, and later batches do not touch it.
                     let row = view.get(Table::Key, &revision_key(rows + n, 0)).unwrap();
                     assert_eq!(row.unwrap(), n.to_be_bytes().to_vec());
                     let next = view.get(Table::Key, &revision_key(rows + n + 1, 0)).unwrap();
@@ -197,8 +197,9 @@ pub fn commits_and_reads_go_on_during_reclaim<E: Engine>(open: impl Fn(&Path) ->
     eprintln!("{} batches were committed while reclaim ran", during_reclaim.into_inner());
 }
 
-/// For an engine whose reclaim keeps to a rate, and which `open` sets to 16 MiB a second. Beside commits, the reclaim
-/// copies at a quarter of the rate, and commits and reads go on. A caller that has the engine alone does not wait.
+/// Tests an engine whose reclaim is rate-limited. `open` must set the limit to 16 MiB per second.
+/// While commits are running, the reclaim copies at a quarter of that rate, and commits and reads
+/// continue. `reclaim_alone` is not throttled.
 pub fn reclaim_keeps_to_its_rate<E: Engine>(open: impl Fn(&Path) -> E) {
     let dir = temp_dir();
     let engine = open(dir.path());
@@ -229,17 +230,18 @@ pub fn reclaim_keeps_to_its_rate<E: Engine>(open: impl Fn(&Path) -> E) {
                 batches += 1;
                 committed.send(()).ok();
                 assert!(get(&engine, Table::Key, &kept[0].0).unwrap() == kept[0].1);
-                // otherwise there would soon be more new rows than old rows
+                // Without this pause, the new rows would soon outnumber the old rows.
                 thread::sleep(Duration::from_micros(100));
             }
             reclaim.join().expect("reclaim does not panic").unwrap()
         });
         let committed = batches - before;
-        // 8 MiB, less the slices before the first wait and after the last
+        // The throttle applies to 8 MiB, minus the slices before the first pause and after the
+        // last.
         if took.as_secs_f64() > 1.5 && committed > 100 {
             break;
         }
-        // Another engine does not wait for the commits, and a busy machine may hold them up.
+        // A third-party engine does not wait for the commits, and a busy machine may delay them.
         assert!(attempt < 5, "{took:?}, and {committed} batches were committed meanwhile");
     }
     for context in ["at its rate", "alone"] {
@@ -251,8 +253,8 @@ pub fn reclaim_keeps_to_its_rate<E: Engine>(open: impl Fn(&Path) -> E) {
     }
 }
 
-/// A reclaim that is cancelled, again and again until it returns, ends with `Cancelled` or completes; the
-/// engine goes on with all its data either way, and the next reclaim is not affected.
+/// A reclaim that is cancelled repeatedly either returns `Cancelled` or completes. Either way the
+/// engine keeps all its data, and the next reclaim is not affected.
 pub fn cancelled_reclaim_changes_nothing<E: Engine>(open: impl Fn(&Path) -> E) {
     let rounds = rounds(2);
     let dir = temp_dir();
@@ -266,7 +268,7 @@ pub fn cancelled_reclaim_changes_nothing<E: Engine>(open: impl Fn(&Path) -> E) {
         let kept = all_rows(&*engine.view().unwrap(), Table::Key);
         let result = thread::scope(|scope| {
             let reclaim = scope.spawn(|| engine.reclaim());
-            // a cancel before the start of the reclaim has no effect
+            // Cancel repeatedly, because a cancel before the reclaim starts has no effect.
             while !reclaim.is_finished() {
                 engine.cancel_reclaim();
                 thread::yield_now();

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Keys in ascending byte order, chosen where a comparison that is not byte by byte goes wrong.
+/// Keys in ascending byte order, chosen to expose comparisons that are not bytewise.
 const ORDERED: [&[u8]; 11] = [
     b"\x00",
     b"\x00\x00",
@@ -19,7 +19,7 @@ const ORDERED: [&[u8]; 11] = [
 
 fn put_ordered(engine: &impl Engine) {
     buffered(engine, |batch| {
-        // neither ascending nor descending
+        // The insertion order is neither ascending nor descending.
         for at in [5, 0, 10, 3, 8, 1, 6, 9, 2, 7, 4] {
             batch.put(Table::Key, ORDERED[at], vec![at as u8]);
         }
@@ -40,7 +40,8 @@ pub fn scan_respects_every_kind_of_bound<E: Engine>(open: impl Fn(&Path) -> E) {
     let engine = open(dir.path());
     put_ordered(&engine);
     let view = engine.view().unwrap();
-    // bounds on keys, between keys, outside all keys; equal and inverted pairs come with it
+    // The bounds lie on keys, between keys and outside all keys. Trying every pair also covers
+    // equal and inverted bounds.
     let mut points: Vec<&[u8]> = ORDERED.to_vec();
     points.extend([&b""[..], b"\x00\x80", b"Z", b"ab", b"\xff\xff\xff\xff"]);
     let mut bounds = vec![Unbounded];
@@ -130,9 +131,9 @@ pub fn keys_may_hold_any_byte<E: Engine>(open: impl Fn(&Path) -> E) {
     assert_eq!(found, ordered);
 }
 
-/// Keys of any length are kept, because the raft log may bring them. The lengths lie around the
-/// limits of the files. Many keys differ only near their end. An engine that names a largest key
-/// gets none above it.
+/// Keys of any length must be stored, because the raft log may contain them. The lengths tested are
+/// close to the limits of the file formats, and many keys differ only near their end. If an engine
+/// declares a maximum key length, no key exceeds it.
 pub fn long_keys_are_kept<E: Engine>(open: impl Fn(&Path) -> E) {
     let dir = temp_dir();
     let engine = open(dir.path());
@@ -223,7 +224,7 @@ pub fn empty_keys_are_refused<E: Engine>(open: impl Fn(&Path) -> E) {
     assert_eq!(get(&engine, Table::Key, b""), None);
     let expected: Rows = vec![("a".into(), "1".into())];
     assert_eq!(all_rows(&*engine.view().unwrap(), Table::Key), expected);
-    // the refusal did not stop the engine
+    // The rejected batches did not poison the engine.
     buffered(&engine, |batch| batch.put(Table::Key, "b", "2"));
     assert_eq!(get(&engine, Table::Key, b"b").unwrap(), "2");
 }
@@ -250,7 +251,8 @@ pub fn large_values_are_kept<E: Engine>(open: impl Fn(&Path) -> E) {
     assert_eq!(lens, values.iter().map(Bytes::len).collect::<Vec<_>>());
 }
 
-/// Revision keys rise, so engines append them by a short cut: it must see where it does not apply.
+/// Revision keys are ascending, so engines have a fast path for appends. Tests that engines detect
+/// when the fast path does not apply.
 pub fn appends_mix_with_other_writes<E: Engine>(open: impl Fn(&Path) -> E) {
     let dir = temp_dir();
     let engine = open(dir.path());
@@ -261,7 +263,8 @@ pub fn appends_mix_with_other_writes<E: Engine>(open: impl Fn(&Path) -> E) {
             let main = round * 40 + n;
             batch.put(Table::Key, revision_key(main, 0), format!("{main}"));
             match (round + n) % 11 {
-                // a row of another table in between, the same key again, a lower key, a delete of the last key
+                // Interrupt the appends with a row of another table, the same key again, a lower
+                // key, or a delete of the last key.
                 0 => batch.put(Table::Meta, "consistent_index", main.to_be_bytes().to_vec()),
                 1 => batch.put(Table::Key, revision_key(main, 0), "again"),
                 2 => batch.put(Table::Key, revision_key(main / 2, 1), "between"),

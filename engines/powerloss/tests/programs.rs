@@ -1,4 +1,5 @@
-//! Programs that are careful with their files, which must never be caught, and careless programs, which must.
+//! Runs programs that sync correctly and must never lose data, and programs that do not and must be
+//! caught losing data.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -40,7 +41,7 @@ const PROGRAMS: &[(&str, fn(&Path))] = &[
     ("renames", |dir| {
         write_synced(&dir.join("file.new"));
         fs::rename(dir.join("file.new"), dir.join("file")).unwrap();
-        // brings the names along only where a journal keeps them in order
+        // This sync makes the rename durable only on a journalling file system.
         write_synced(&dir.join("other"));
         mark(b"done");
     }),
@@ -75,7 +76,7 @@ const PROGRAMS: &[(&str, fn(&Path))] = &[
         let file = File::create(dir.join("file")).unwrap();
         sync(dir);
         let part = libc::iovec { iov_base: NEW.as_ptr() as *mut _, iov_len: NEW.len() };
-        // SAFETY: the vector has one part, which is there
+        // SAFETY: the vector has one element, which points to valid memory.
         let written = unsafe {
             let fd = file.as_raw_fd();
             libc::syscall(libc::SYS_pwritev2, fd, &raw const part, 1, 0, 0, libc::RWF_DSYNC)
@@ -89,7 +90,7 @@ const PROGRAMS: &[(&str, fn(&Path))] = &[
     }),
     ("writes to memory and syncs", |dir| {
         through_memory(dir, |at, len| {
-            // SAFETY: the mapping is there
+            // SAFETY: the mapping is still valid.
             let result = unsafe { libc::msync(at, len, libc::MS_SYNC) };
             assert_eq!(result, 0);
         });
@@ -111,11 +112,11 @@ const PROGRAMS: &[(&str, fn(&Path))] = &[
     ("does anything", |dir| {
         let seed = fs::read_to_string(dir.join("seed")).unwrap().parse().unwrap();
         anything(dir, &mut Rng::new(seed));
-        // SAFETY: no memory is involved
+        // SAFETY: the call takes no pointers.
         unsafe { libc::sync() };
     }),
     ("traces", |dir| {
-        // a process has a single tracer, and this process and its children have one already
+        // A process can have only one tracer, and this process and its children already have one.
         let error = trace(Command::new("/bin/true"), dir).unwrap_err();
         assert!(error.to_string().contains("must permit ptrace"), "{error}");
     }),
@@ -148,8 +149,8 @@ fn through_memory(dir: &Path, finish: impl FnOnce(*mut libc::c_void, usize)) {
     file.set_len(NEW.len() as u64).unwrap();
     file.sync_all().unwrap();
     sync(dir);
-    // first only to be read, as some do
-    // SAFETY: the file is as long as the mapping, and nobody else has it
+    // The file is mapped read-only and made writable later, as some programs do.
+    // SAFETY: the file is as long as the mapping, and nothing else uses the file.
     unsafe {
         let (fd, len) = (file.as_raw_fd(), NEW.len());
         let at = libc::mmap(ptr::null_mut(), len, libc::PROT_READ, libc::MAP_SHARED, fd, 0);
@@ -160,7 +161,7 @@ fn through_memory(dir: &Path, finish: impl FnOnce(*mut libc::c_void, usize)) {
     }
 }
 
-/// Changes of every kind that is traced, at random.
+/// Makes random changes of every kind that the tracer handles.
 fn anything(dir: &Path, rng: &mut Rng) {
     fs::create_dir(dir.join("below")).unwrap();
     for _ in 0..150 {
@@ -197,7 +198,8 @@ fn anything(dir: &Path, rng: &mut Rng) {
                     (0, len),
                     (libc::FALLOC_FL_ZERO_RANGE, len * 2),
                 ] {
-                    // SAFETY: no memory is involved. Not every file system can do it all.
+                    // SAFETY: the call takes no pointers. Errors are ignored, because not every
+                    // file system supports every mode.
                     unsafe { libc::fallocate(file.as_raw_fd(), mode, at as i64, 700) };
                 }
             }
@@ -208,7 +210,7 @@ fn anything(dir: &Path, rng: &mut Rng) {
             }
             (11, Ok(file)) if file.metadata().unwrap().len() > 0 => {
                 let len = file.metadata().unwrap().len() as usize;
-                // SAFETY: the mapping is as long as the file, which nobody else has
+                // SAFETY: the mapping is as long as the file, which nothing else uses.
                 unsafe {
                     let (fd, access) = (file.as_raw_fd(), libc::PROT_READ | libc::PROT_WRITE);
                     let at = libc::mmap(ptr::null_mut(), len, access, libc::MAP_SHARED, fd, 0);
@@ -254,7 +256,7 @@ fn run(program: &str, dir: &Path) -> Log {
     log
 }
 
-/// Every file below `dir` with its bytes, and every directory.
+/// Returns every file below `dir` with its content, and every directory.
 fn content(dir: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
     fn collect(dir: &Path, base: &Path, found: &mut BTreeMap<PathBuf, Option<Vec<u8>>>) {
         for entry in fs::read_dir(dir).unwrap() {
@@ -289,7 +291,7 @@ fn mark_at(log: &Log, name: &str) -> usize {
     marks.next().unwrap_or_else(|| panic!("no mark {name:?}")).0
 }
 
-/// The content of `file` in many images of a disk that lost its power after the mark.
+/// Returns the content of `file` in many disk images for a power loss just after the mark.
 fn files_after(program: &str, old: Option<&[u8]>, metadata: Metadata) -> Vec<Option<Vec<u8>>> {
     let dir = tempfile::tempdir().unwrap();
     if let Some(old) = old {
@@ -368,7 +370,8 @@ fn a_write_tears_between_sectors_only() {
     assert!(torn > 10, "only {torn} images are torn");
 }
 
-/// If no change is lost, the image equals the directory. So the tracer misses no change and misunderstands none.
+/// If no change is lost, the image equals the directory. This shows that the tracer records every
+/// change correctly.
 #[test]
 fn the_log_tells_all_that_happened() {
     for seed in 1..=8 {
@@ -459,7 +462,7 @@ fn a_program_that_is_killed_leaves_its_log() {
     assert!(fs::read(into.path().join("file")).unwrap() == NEW);
 }
 
-/// A container may forbid tracing. The test must not seem to pass then.
+/// A container may forbid tracing. A test must then fail rather than appear to pass.
 #[test]
 fn a_system_that_does_not_permit_to_trace_is_an_error() {
     run("traces", tempfile::tempdir().unwrap().path());

@@ -1,4 +1,5 @@
-//! The system calls that change files: which calls to stop at, what a call is about to do, and what it has done.
+//! Handles the system calls that change files: selects the calls to stop at, decodes each call on
+//! entry, and records its effect on exit.
 
 use std::fs;
 use std::io;
@@ -10,7 +11,8 @@ use super::{HERE, Mapping, Tracer, identity, of_fd, untraceable};
 use crate::log::{Event, Name, Node, ROOT, Scope};
 use crate::sys::{self, SyscallFilter};
 
-/// The system calls that change files, and the calls that could change files unseen.
+/// Returns the system calls that change files, and those that could change files without the tracer
+/// noticing.
 pub(super) fn stops() -> Vec<SyscallFilter> {
     let always = [
         libc::SYS_openat2,
@@ -68,9 +70,10 @@ pub(super) fn stops() -> Vec<SyscallFilter> {
     stops
 }
 
-/// A system call between its start and its end: the facts to use when it has ended.
+/// A system call in progress, with the data needed to record it on exit.
 pub(super) enum Call {
-    /// Writes at `offset`; `whole`: this many bytes, whatever the call answers.
+    /// A write at `offset`. If `whole` is set, it is the number of bytes written, regardless of the
+    /// call's return value.
     Write {
         file: Node,
         offset: u64,
@@ -106,12 +109,12 @@ impl Call {
     }
 }
 
-/// The kind of a system call, known at its start.
+/// How the tracer handles a system call, decided on entry.
 pub(super) enum Start {
-    /// The call does not concern the disk.
+    /// The call does not affect the traced directory.
     Ignore,
     Follow(Call),
-    /// Another call must end first.
+    /// The call must wait until another call that changes files has finished.
     Wait,
 }
 
@@ -121,7 +124,7 @@ impl Tracer {
         Ok(Start::Follow(Call::Sync { begin: self.push(Event::SyncBegin(scope)) }))
     }
 
-    /// Finds out the effect of a call that is about to start.
+    /// Decodes a system call on entry, and decides how to handle it.
     pub(super) fn start(&mut self, pid: pid_t, number: c_long, a: [u64; 6]) -> io::Result<Start> {
         let fd = |argument: usize| a[argument] as i32;
         let call = match number {
@@ -208,7 +211,8 @@ impl Tracer {
         self.sync(scope)
     }
 
-    /// A call that changes something of ours.
+    /// Decodes a call that may change files. Returns `None` if it does not change the traced
+    /// directory.
     fn start_change(&self, pid: pid_t, number: c_long, a: [u64; 6]) -> io::Result<Option<Call>> {
         let fd = |argument: usize| a[argument] as i32;
         let names = |places: &[(i32, usize)]| -> io::Result<Option<Call>> {
@@ -222,7 +226,7 @@ impl Tracer {
             libc::SYS_write | libc::SYS_writev => self.start_write(pid, fd(0), None, 0),
             libc::SYS_pwrite64 | libc::SYS_pwritev => self.start_write(pid, fd(0), Some(a[3]), 0),
             libc::SYS_pwritev2 => {
-                // an offset of -1 stands for the file's position
+                // An offset of -1 means the file's current position.
                 let offset = (a[3] as i64 != -1).then_some(a[3]);
                 self.start_write(pid, fd(0), offset, a[5] as c_int)
             }
@@ -302,7 +306,7 @@ impl Tracer {
         let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
         let opened = c_int::from_str_radix(field("flags:")?, 8).map_err(invalid)?;
         let len = self.len(file)?;
-        // also a write at an offset goes to the end of a file that is opened so
+        // In append mode, even a write with an explicit offset goes to the end of the file.
         let append = opened & libc::O_APPEND != 0 || flags & libc::RWF_APPEND != 0;
         let offset = match offset {
             _ if append => len,
@@ -364,7 +368,8 @@ impl Tracer {
                     self.handle(file).read_exact_at(&mut data, offset)?;
                     self.push(Event::Write { file, offset, data: data.into(), durable });
                 }
-                // zeros may reach beyond the end, which they need not move
+                // A zeroed range may reach past the end of the file without necessarily extending
+                // the file.
                 if whole.is_some() && now != len.max(end) {
                     self.push(Event::Resize { file, from: len.max(end), to: now });
                 }
@@ -408,7 +413,7 @@ impl Tracer {
         Ok(())
     }
 
-    /// Notes what names stand for now.
+    /// Records which node each of `names` currently refers to.
     fn names(&mut self, names: Vec<Name>) -> io::Result<()> {
         let mut now = Vec::with_capacity(names.len());
         for name in names {

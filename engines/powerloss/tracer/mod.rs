@@ -1,9 +1,9 @@
-//! Runs a program under `ptrace` and notes its changes to the files of a directory.
+//! Runs a program under `ptrace` and records its changes to the files of a directory.
 //!
-//! A filter in the kernel stops the program only at calls that change files. So reading and computing run at full
-//! speed, and no library can go past the filter. Calls that change files run one at a time, whatever the number of
-//! threads. So their order in the log is the order in which they happened, and written bytes can be read back. Syncs
-//! may overlap with them, as on a real disk.
+//! A seccomp filter stops the program only at calls that change files, so reading and computing run
+//! at full speed, and no library can bypass the tracer. Calls that change files are serialised
+//! across all threads, so the log has them in their true order, and written bytes can be read back.
+//! Syncs may overlap with those calls, as on a real disk.
 
 mod calls;
 
@@ -44,10 +44,11 @@ pub struct Tracee {
 /// `dir`, which stands for the disk. The files that exist at the start count as durable.
 ///
 /// # Errors
-/// If the program cannot be started or the system does not permit to trace it.
+/// If the program cannot be started or the system does not permit tracing.
 pub fn trace(mut command: Command, dir: &Path) -> io::Result<Tracee> {
     let program = Path::new(command.get_program());
-    // A program that cannot be executed could not report it: the filter stands between already.
+    // Check this up front, because the seccomp filter is installed before exec and would keep the
+    // child from reporting a failed exec.
     if !sys::executable(program) {
         let what = format!("{} is not the path of a program", program.display());
         return Err(io::Error::new(io::ErrorKind::NotFound, what));
@@ -56,7 +57,7 @@ pub fn trace(mut command: Command, dir: &Path) -> io::Result<Tracee> {
     let events = Arc::new(Mutex::new(Vec::new()));
     let shared = Arc::clone(&events);
     let (started, start) = mpsc::channel();
-    // only the thread that starts a traced process is its tracer
+    // Only the thread that spawns a traced process can act as its tracer.
     let tracer = std::thread::Builder::new().name("tracer".into()).spawn(move || {
         let marks = sys::nameless_file()?;
         command.env(MARK_FD, marks.as_raw_fd().to_string());
@@ -67,13 +68,14 @@ pub fn trace(mut command: Command, dir: &Path) -> io::Result<Tracee> {
             io::Error::new(error.kind(), format!("start a traced process: {error} ({hint})"))
         })?;
         let pid = child.id() as pid_t;
-        // the process stands at the start of its program, and has closed all files that it should not have
+        // At this stop the child has executed its program, so it has closed all descriptors that it
+        // should not inherit.
         tracer.expect_start(pid)?;
-        // a receiver that is gone has panicked, and says so itself
+        // The receiver is only gone if its thread has panicked, which is reported anyway.
         let _ = started.send((pid, child.stdin.take(), child.stdout.take(), child.stderr.take()));
         let result = tracer.run(pid);
         if result.is_err() {
-            // whatever is left of it would wait for ever
+            // Without its tracer, the tracee would stay stopped forever.
             sys::kill(pid);
         }
         Ok((tracer.into_log(), result?))
@@ -91,17 +93,17 @@ pub fn trace(mut command: Command, dir: &Path) -> io::Result<Tracee> {
 }
 
 impl Tracee {
-    /// The process that was started.
+    /// Returns the ID of the process that was started.
     pub fn id(&self) -> u32 {
         self.pid as u32
     }
 
-    /// Puts a mark into the log. All calls that ended before stand before the mark.
+    /// Adds a mark to the log, after all system calls that have already completed.
     pub fn mark(&self, mark: &[u8]) {
         lock(&self.events).push(Event::Mark(mark.into()));
     }
 
-    /// Ends the program as `kill -9` does.
+    /// Kills the program with SIGKILL.
     pub fn kill(&self) {
         sys::kill(self.pid);
     }
@@ -109,7 +111,8 @@ impl Tracee {
     /// Waits until the program and its children have ended.
     ///
     /// # Errors
-    /// If the program did what cannot be traced (named), or tracing failed.
+    /// If the program performed an untraceable operation, which the error names, or if tracing
+    /// failed.
     pub fn wait(mut self) -> io::Result<(Log, ExitStatus)> {
         self.stdin = None;
         let tracer = self.tracer.take().expect("waiting happens once");
@@ -121,24 +124,25 @@ impl Drop for Tracee {
     fn drop(&mut self) {
         if let Some(tracer) = self.tracer.take() {
             self.kill();
-            // no caller is left that needs the log or its error
+            // No caller is left that needs the log or the error.
             let _ = tracer.join();
         }
     }
 }
 
 fn lock(events: &Mutex<Vec<Event>>) -> MutexGuard<'_, Vec<Event>> {
-    // pushing cannot leave the events half changed
+    // Poisoning is harmless, because a push cannot leave the events half updated.
     events.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A file or directory below the watched directory. It stays open, so that no other file gets its inode number.
+/// A file or directory below the traced directory. It is kept open, so that its inode number is not
+/// reused.
 struct TrackedFile {
     handle: File,
     kind: Kind,
 }
 
-/// A part of a file in the memory of the program.
+/// A range of a file that the program has memory-mapped.
 struct Mapping {
     address: u64,
     len: u64,
@@ -153,13 +157,13 @@ struct Tracer {
     marks: File,
     events: Arc<Mutex<Vec<Event>>>,
     start: usize,
-    /// Files that are mapped to be written, as they were when we last looked.
+    /// Shadow copies of the files that are mapped writable, as of the last comparison.
     shadows: HashMap<Node, SparseFile>,
     mappings: Vec<Mapping>,
     calls: HashMap<pid_t, Call>,
-    /// The thread whose call is changing something.
+    /// The thread that is currently in a call that changes files.
     changing: Option<pid_t>,
-    /// Threads that want to change something meanwhile.
+    /// The threads that are stopped until that call has finished.
     waiting: VecDeque<pid_t>,
     threads: HashSet<pid_t>,
 }
@@ -205,14 +209,14 @@ impl Tracer {
         Log { kinds, events: std::mem::take(&mut lock(&self.events)), start: self.start }
     }
 
-    /// Returns the place of the event.
+    /// Appends `event` to the log, and returns its index.
     fn push(&self, event: Event) -> usize {
         let mut events = lock(&self.events);
         events.push(event);
         events.len() - 1
     }
 
-    /// Makes a file or directory known, with its content.
+    /// Starts tracking a file or directory, and logs a file's current content.
     fn learn(&mut self, path: &Path) -> io::Result<Node> {
         let handle = File::open(path)?;
         let metadata = handle.metadata()?;
@@ -262,21 +266,21 @@ impl Tracer {
         Ok(self.handle(file).metadata()?.len())
     }
 
-    /// The file behind a descriptor, if it is one of ours.
+    /// Returns the node behind a descriptor of the tracee, if the node is tracked.
     fn node_of_fd(&self, pid: pid_t, fd: i32) -> Option<Node> {
-        // a descriptor that is not open: the call will fail
+        // If the descriptor is not open, the traced call will fail anyway.
         let metadata = fs::metadata(of_fd(pid, fd)).ok()?;
         self.nodes.get(&identity(&metadata)).copied()
     }
 
-    /// The name that a path stands for, if its directory is one of ours.
+    /// Resolves a path argument of the tracee to a directory entry, if the directory is tracked.
     fn name(&self, pid: pid_t, fd: i32, address: u64) -> io::Result<Option<Name>> {
         let path = sys::read_path(pid, address)?;
         let mut full = match fd {
             HERE => format!("/proc/{pid}/cwd").into(),
             fd => of_fd(pid, fd),
         };
-        // an absolute path replaces the path so far
+        // If `path` is absolute, it replaces `full`.
         full.push(path);
         let (Some(parent), Some(name)) = (full.parent(), full.file_name()) else {
             return Ok(None);
@@ -288,7 +292,7 @@ impl Tracer {
         Ok(dir.map(|dir| Name { dir, name: name.into() }))
     }
 
-    /// The current path of a name on the disk.
+    /// Returns a path through which the tracer can currently reach `name`.
     fn path(&self, name: &Name) -> PathBuf {
         let dir = self.handle(name.dir).as_raw_fd();
         PathBuf::from(format!("/proc/self/fd/{dir}")).join(&name.name)
@@ -302,7 +306,7 @@ impl Tracer {
         }
     }
 
-    /// Waits for the stop in which the process begins.
+    /// Waits for the tracee's initial stop.
     fn expect_start(&mut self, first: pid_t) -> io::Result<()> {
         match sys::wait()? {
             Some((pid, status)) if pid == first && libc::WIFSTOPPED(status) => {
@@ -314,8 +318,8 @@ impl Tracer {
         }
     }
 
-    /// Resumes `first`, which stands at its start, and traces it and all its children; returns its
-    /// exit status.
+    /// Resumes `first` from its initial stop, and traces it and all its children. Returns the exit
+    /// status of `first`.
     fn run(&mut self, first: pid_t) -> io::Result<ExitStatus> {
         let mut ended = None;
         sys::resume(first, false, 0)?;
@@ -340,14 +344,14 @@ impl Tracer {
                     self.end(pid)?;
                     sys::resume(pid, false, 0)?;
                 }
-                // the stop in which a thread or child begins
+                // This is the initial stop of a new thread or child.
                 0 if new && signal == libc::SIGSTOP => {
                     sys::resume(pid, self.calls.contains_key(&pid), 0)?;
                 }
                 0 => {
                     sys::resume(pid, self.calls.contains_key(&pid), signal)?;
                 }
-                // a thread or child was started, or another program
+                // This is a clone, fork or exec event.
                 _ => {
                     sys::resume(pid, false, 0)?;
                 }
@@ -361,7 +365,7 @@ impl Tracer {
             return Ok(());
         };
         let start = match self.start(pid, number, arguments) {
-            // the process was killed meanwhile
+            // The process was killed in the meantime.
             Err(_) if sys::call(pid)?.is_none() => return Ok(()),
             start => start?,
         };
@@ -381,7 +385,8 @@ impl Tracer {
         Ok(())
     }
 
-    /// The change under way is over: the next change may begin.
+    /// Marks the file-changing call in progress as finished, and lets the next waiting thread begin
+    /// its call.
     fn changed(&mut self) -> io::Result<()> {
         self.changing = None;
         while self.changing.is_none() {
@@ -410,11 +415,12 @@ impl Tracer {
         Ok(())
     }
 
-    /// Records writes through memory maps, which only this function sees: the bytes of mapped files that have changed.
+    /// Records writes through memory maps, by comparing each mapped file with its shadow copy. No
+    /// system call reveals such writes.
     fn look_at_mappings(&mut self) -> io::Result<()> {
         for (&file, shadow) in &mut self.shadows {
             let handle = &self.known[file.0 as usize].handle;
-            // a change of length is another call's, which notes it
+            // A length change is ignored here, because the system call that caused it records it.
             for (offset, data) in shadow.catch_up(handle)?.0 {
                 lock(&self.events).push(Event::Write { file, offset, data, durable: false });
             }
@@ -422,7 +428,7 @@ impl Tracer {
         Ok(())
     }
 
-    /// Begins to look for writes to the file through memory.
+    /// Creates a shadow copy of `file`, to detect later writes through memory maps.
     fn shadow(&mut self, file: Node) -> io::Result<()> {
         if !self.shadows.contains_key(&file) {
             let mut shadow = SparseFile::default();
@@ -432,7 +438,8 @@ impl Tracer {
         Ok(())
     }
 
-    /// A call has changed the file and its event is in the log: a mapping has not.
+    /// Updates the shadow copy after a logged system call has changed `file`, so that the change is
+    /// not logged again as a write through a mapping.
     fn follow_shadow(&mut self, file: Node) -> io::Result<()> {
         if let Some(shadow) = self.shadows.get_mut(&file) {
             shadow.catch_up(&self.known[file.0 as usize].handle)?;

@@ -1,10 +1,11 @@
 //! Appends to a file with direct I/O (`O_DIRECT`).
 //!
-//! A log or a snapshot is written once, and read only at the next start. In the cache, each page has to be allocated,
-//! filled, found again by the sync, and freed, and it pushes out pages of the engine.
+//! A WAL segment or a snapshot is written once, and read only at the next start. In the page cache,
+//! each of its pages would have to be allocated, filled, looked up again by the sync and freed, and
+//! would evict a page of the engine.
 //!
-//! Such a write covers whole blocks. So it repeats the bytes that its first block already has, and fills its last block with
-//! zeros. The cache writes the same bytes to the disk.
+//! A direct write must cover entire blocks, so it rewrites the existing bytes of its first block
+//! and pads its last block with zeros. The page cache would write the same bytes to the disk.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -13,32 +14,34 @@ use std::os::unix::fs::FileExt;
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 
-/// Offset, length and buffer address of a write are multiples of this. A disk with larger blocks refuses the write.
+/// The alignment of a write's offset, length and buffer address. A disk with larger blocks rejects
+/// the write.
 pub const BLOCK: usize = 4096;
-/// The largest write.
+/// The maximum size of a single write.
 const PIECE_MAX: usize = 2 << 20;
 
 thread_local! {
-    /// Not a field of each file, because full WAL segments stay open and would keep their buffers.
+    /// The buffer is per thread rather than per file, because full WAL segments stay open and would
+    /// keep their buffers.
     static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// What appends know about a file.
+/// The direct I/O state of an open file.
 #[derive(Default, Debug)]
 pub(super) struct DirectIo {
-    /// Whether the open file is set to pass the cache.
+    /// Whether `O_DIRECT` is currently set on the file.
     is_on: bool,
-    /// Whether the file system has refused it.
+    /// Whether the file system has rejected direct I/O.
     is_refused: bool,
     /// The end of the last append, if nothing else has changed the file since.
     end: Option<u64>,
-    /// The bytes of the last block, up to `end`.
+    /// The content of the partial last block, up to `end`.
     begun: Vec<u8>,
 }
 
 impl DirectIo {
-    /// Writes `bytes` at `at`, then at least `zeros` zeros. The answer is `false` if the file can only be written through
-    /// the cache.
+    /// Writes `bytes` at `at`, followed by at least `zeros` zeros. Returns `false` if the file can
+    /// only be written through the page cache.
     pub fn append(&mut self, file: &File, bytes: &[u8], at: u64, zeros: u64) -> io::Result<bool> {
         if self.is_refused {
             return Ok(false);
@@ -52,7 +55,7 @@ impl DirectIo {
         }
     }
 
-    /// Prepares the file for any other use.
+    /// Turns direct I/O off, so that the file can be used for something other than appends.
     pub fn leave(&mut self, file: &File) -> io::Result<()> {
         self.end = None;
         self.switch(file, false)
@@ -115,7 +118,7 @@ fn write_blocks(
     Ok(())
 }
 
-/// `length` bytes of `buffer` that are aligned to [`BLOCK`]. The buffer grows as needed.
+/// Returns `length` bytes of `buffer` that are aligned to [`BLOCK`]. The buffer grows as needed.
 fn aligned(buffer: &mut Vec<u8>, length: usize) -> &mut [u8] {
     if buffer.len() < length + BLOCK {
         *buffer = vec![0; length.next_power_of_two() + BLOCK];
@@ -130,7 +133,7 @@ mod tests {
 
     use super::*;
 
-    /// Appends of every length and at every place in a block, among the other uses of a file.
+    /// Mixes appends of various lengths and block offsets with other operations on the file.
     #[test]
     fn a_file_holds_what_was_appended() {
         needs::require!(Slow);
@@ -180,7 +183,8 @@ mod tests {
         }
     }
 
-    /// An unaligned write would fail no other test: it falls back to the page cache.
+    /// No other test would catch a misaligned buffer, because the write falls back to the page
+    /// cache.
     #[test]
     fn the_buffer_stays_aligned_as_it_grows() {
         let mut buffer = Vec::new();

@@ -1,4 +1,4 @@
-//! What a member needs to know about its file systems.
+//! Queries the mounts, free space and type of a member's file systems.
 
 use std::fs;
 use std::io;
@@ -12,7 +12,7 @@ use quorate_core::repair::mounts::{Mount, Mounts};
 
 use super::{Disk, Location};
 
-/// ZFS is not part of Linux, so `libc` lacks its number.
+/// ZFS is not part of Linux, so `libc` lacks its magic number.
 const ZFS_SUPER_MAGIC: FsType = FsType(0x2fc1_2fc1);
 
 /// The mounts of a member's directories, which need not exist yet.
@@ -33,7 +33,7 @@ pub fn space_for(disk: &dyn Disk, dir: &Path) -> Option<Space> {
     disk.space(&nearest(disk, dir).ok()??.0)
 }
 
-/// `dir`, or the nearest directory above it that exists.
+/// Returns `dir`, or else its nearest existing ancestor, with its location.
 pub(super) fn nearest(disk: &dyn Disk, dir: &Path) -> io::Result<Option<(PathBuf, Location)>> {
     for path in Path::new(".").join(dir).ancestors() {
         if let Some(location) = disk.locate(path)? {
@@ -43,11 +43,13 @@ pub(super) fn nearest(disk: &dyn Disk, dir: &Path) -> io::Result<Option<(PathBuf
     Ok(None)
 }
 
-/// Whether syncs in `dir` are much cheaper in blocks that were filled with zeros before. `dir` need not exist yet.
+/// Whether an fsync in `dir` is much cheaper if the written blocks were zero-filled beforehand.
+/// `dir` need not exist yet.
 ///
-/// The first write to a preallocated block changes metadata, so its sync commits the file system's journal. Without a
-/// journal it only writes the inode, which costs fewer bytes than the zeros. A copy-on-write file
-/// system allocates a new block for every write, whatever the old block holds.
+/// The first write to a preallocated block changes metadata, so the following fsync has to commit
+/// the file system's journal. Without a journal, the fsync only writes the inode, which is less I/O
+/// than the zeros. A copy-on-write file system allocates a new block for every write, so
+/// zero-filling does not help.
 pub fn gains_from_zeros(dir: &Path) -> bool {
     let file_system =
         |dir: &Path| Some((statfs(dir).ok()?.filesystem_type(), fs::metadata(dir).ok()?.dev()));

@@ -1,8 +1,8 @@
-//! A file system in memory that tests crash.
+//! An in-memory file system for tests, with simulated crashes.
 //!
-//! After [`MemDisk::crash`], the file system holds the same as a real disk after a power failure. Synced bytes and
-//! synced names are there. Every other sector of 512 bytes has its old content, or its content at any moment since,
-//! independently of other sectors. Of the changes to directories, the first few are there, in order.
+//! [`MemDisk::crash`] returns what a real disk could hold after a power failure. Synced data and
+//! synced directory entries survive. Every other 512-byte sector independently has its content from
+//! the last sync or from any later moment. A prefix of the unsynced directory changes survives.
 
 use quorate_core::disk_space::Space;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -16,16 +16,16 @@ use fastrand::Rng;
 
 const SECTOR_BYTES: u64 = 512;
 
-/// The fault that begins at some operation.
+/// A fault to inject from a chosen operation onwards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
-    /// Calls that need space fail with ENOSPC, a write after its first half.
+    /// Calls that need space fail with ENOSPC. A failing write still writes its first half.
     NoSpace,
     /// Calls that change the disk fail with EIO.
     Io,
 }
 
-/// A file system in memory. Clones share it.
+/// An in-memory file system. Clones share the same state.
 #[derive(Clone, Default, Debug)]
 pub struct MemDisk(Arc<Mutex<State>>);
 
@@ -39,10 +39,10 @@ struct State {
     /// Changes that are in `names` and not in `durable_names`, oldest first.
     pending_names: Vec<NameChange>,
     next_id: u64,
-    /// Operations so far that change something.
+    /// The number of mutating operations so far.
     changes: u64,
     fault: Option<(u64, Fault)>,
-    /// Whether `fault` has struck.
+    /// Whether `fault` has made an operation fail.
     has_failed: bool,
     /// The time that a write takes.
     delay: Duration,
@@ -69,9 +69,9 @@ struct Inode {
     durable: Vec<u8>,
     pending: Vec<Change>,
     locks: HashMap<LockKind, u64>,
-    /// Whether the file was read since it was last forgotten.
+    /// Whether the file was read since the last call of `forget`, which models the page cache.
     is_kept: bool,
-    /// A read of this byte fails with EIO, until the byte is overwritten or cut off.
+    /// Reading the byte at this offset fails with EIO, until the byte is overwritten or truncated.
     unreadable: Option<u64>,
 }
 
@@ -95,13 +95,14 @@ impl MemDisk {
         Self::default()
     }
 
-    /// Operations so far that change the disk: writes, sizes, allocations, syncs, names.
+    /// Returns the number of mutating operations so far: writes, resizes, allocations, syncs and
+    /// directory changes.
     pub fn changes(&self) -> u64 {
         self.state().changes
     }
 
-    /// Lets `fault` strike all operations from the `n`-th change on, counted as by
-    /// [`MemDisk::changes`] from 0.
+    /// Injects `fault` into all operations from the `n`-th change onwards. Changes are numbered
+    /// from 0, as counted by [`MemDisk::changes`].
     pub fn fail_from(&self, n: u64, fault: Fault) {
         self.state().fault = Some((n, fault));
     }
@@ -111,14 +112,16 @@ impl MemDisk {
         self.state().has_failed
     }
 
-    /// Lets reads of byte `at` of a file fail with EIO, also after a crash. `None` lets them succeed again.
+    /// Makes reads of byte `at` of a file fail with EIO, even after a crash. `None` makes them
+    /// succeed again.
     pub fn fail_reads(&self, path: &Path, at: Option<u64>) {
         if let Some(inode) = self.state().inode_at(path) {
             inode.unreadable = at;
         }
     }
 
-    /// Changes a file for good, without the knowledge of programs: `damage` gets its synced and its present content.
+    /// Silently and permanently corrupts a file, by applying `damage` to both its synced and its
+    /// current content.
     pub fn damage(&self, path: &Path, damage: impl Fn(&mut Vec<u8>)) {
         if let Some(inode) = self.state().inode_at(path) {
             damage(&mut inode.durable);
@@ -126,7 +129,7 @@ impl MemDisk {
         }
     }
 
-    /// Removes a file or a directory for good, without the knowledge of programs.
+    /// Silently and permanently removes a file or directory.
     pub fn lose(&self, path: &Path) {
         let (mut state, removal) = (self.state(), NameChange::Remove(path.to_path_buf()));
         removal.apply(&mut state.durable_names);
@@ -140,29 +143,30 @@ impl MemDisk {
         }
     }
 
-    /// Lets each write block its thread for this time.
+    /// Makes each write block its thread for `delay`.
     pub fn delay_writes(&self, delay: Duration) {
         self.state().delay = delay;
     }
 
-    /// Sets the space that this disk reports, also after a crash.
+    /// Sets the space that this disk reports. The setting survives a crash.
     pub fn report_space(&self, space: Option<Space>) {
         self.state().space = space;
     }
 
-    /// Lets everything succeed again.
+    /// Clears the injected fault.
     pub fn heal(&self) {
         self.state().fault = None;
     }
 
-    /// Whether a real system would keep content of the file at `path` in memory because somebody has read it.
+    /// Whether a real system would have the file at `path` in its page cache because the file was
+    /// read.
     pub fn keeps(&self, path: &Path) -> bool {
         let state = self.state();
         matches!(state.names.get(path), Some(Node::File(id)) if state.inodes[id].is_kept)
     }
 
-    /// The disk as a power failure at this moment could leave it, chosen by `seed`: 0 keeps only synced data, 1 keeps
-    /// everything. This disk continues undisturbed.
+    /// Returns a copy of the disk as a power failure at this moment could leave it. `seed` picks
+    /// which unsynced changes survive: 0 keeps none, and 1 keeps all. `self` is not affected.
     #[must_use]
     pub fn crash(&self, seed: u64) -> MemDisk {
         let state = self.state();
@@ -195,9 +199,9 @@ impl MemDisk {
         })))
     }
 
-    /// Flips a bit in a file below `dir` for good, and returns the file's path. `seed` chooses file
-    /// and bit. Zeros at the end of a file are never chosen. `None` if the files hold nothing, or
-    /// if `spare` accepts the chosen byte.
+    /// Permanently flips a bit in a file below `dir`, and returns the file's path. `seed` picks the
+    /// file and the bit, never in a file's trailing zeros. Returns `None` if no file has data, or
+    /// if `spare` returns true for the chosen byte.
     pub fn flip(
         &self,
         dir: &Path,
@@ -234,13 +238,13 @@ impl MemDisk {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // A test that panicked elsewhere does not make the bytes less true.
+        // Poisoning is ignored, because a panic elsewhere in a test does not invalidate the data.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl State {
-    /// Counts a change, or fails it.
+    /// Counts a mutating operation, and fails it if the injected fault applies.
     fn change(&mut self, needs_space: bool) -> io::Result<()> {
         let n = self.changes;
         self.changes += 1;
@@ -296,7 +300,7 @@ impl NameChange {
         }
     }
 
-    /// The directories whose content it changes.
+    /// Whether this change modifies the entries of `dir`.
     fn touches(&self, dir: &Path) -> bool {
         match self {
             NameChange::Add(path, _) | NameChange::Remove(path) => path.parent() == Some(dir),
@@ -304,7 +308,7 @@ impl NameChange {
         }
     }
 
-    /// Changes the paths of this change after a directory above them was renamed.
+    /// Updates the paths in this change after an ancestor directory was renamed.
     fn follow(&mut self, old: &Path, new: &Path) {
         match self {
             NameChange::Add(path, _) | NameChange::Remove(path) => {
@@ -364,14 +368,15 @@ impl Inode {
                     let last = at + bytes.len() as u64 - 1;
                     touched.extend(at / SECTOR_BYTES..=last / SECTOR_BYTES);
                 }
-                // The bytes behind a cut may still be there. The cut changes only a part of its own sector.
+                // Truncated bytes may still be on disk. A truncation rewrites only part of the
+                // sector that contains the new end.
                 Change::Size(size) => {
                     touched.insert(size / SECTOR_BYTES);
                 }
                 Change::Write { .. } => {}
             }
         }
-        // The length, as of some moment since the last sync.
+        // The file gets the length that it had at some moment since the last sync.
         let moment = pick(self.pending.len());
         let mut size = self.durable.len() as u64;
         for change in &self.pending[..moment] {
@@ -381,7 +386,7 @@ impl Inode {
             };
         }
         result.resize(size as usize, 0);
-        // Each sector has its content of another moment.
+        // Each sector gets its content from an independently chosen moment.
         for sector in touched {
             let from = sector * SECTOR_BYTES;
             let mut content = [0u8; SECTOR_BYTES as usize];
@@ -550,7 +555,7 @@ impl MemFile {
             match (&outcome, change) {
                 (Ok(()), change) => inode.make(change),
                 (Err(_), Change::Write { at, mut bytes }) => {
-                    // Systems fail between blocks, not within a sector.
+                    // A real write fails at a block boundary, not within a sector.
                     let half = (at + bytes.len() as u64 / 2) / SECTOR_BYTES * SECTOR_BYTES;
                     bytes.truncate(half.saturating_sub(at) as usize);
                     inode.make(Change::Write { at, bytes });

@@ -1,9 +1,9 @@
-//! Files, behind a trait with the operations that the WAL, the snapshots and the locks need. There
-//! is the operating system's file system, and a file system in memory for tests, which forgets
-//! unsynced writes at a crash.
+//! A file system abstraction with the operations that the WAL, the snapshots and the locks need. It
+//! is implemented by the real file system, and by an in-memory one for tests, which loses unsynced
+//! writes in a crash.
 //!
-//! A path is synced in two steps, as on any Unix: the bytes by [`DiskFile::sync_data`], the name by [`Disk::sync_dir`]
-//! on the directory that holds it.
+//! As on any Unix, making a file durable takes two steps: [`DiskFile::sync_data`] for its content,
+//! and [`Disk::sync_dir`] on its parent for its directory entry.
 
 use std::fmt;
 use std::io;
@@ -27,22 +27,22 @@ pub use pinned::{DirectoryMoved, PinnedDisk};
 /// How [`Disk::open`] treats an existing file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OpenMode {
-    /// An existing file, only to be read.
+    /// Opens an existing file read-only.
     Read,
-    /// An existing file, to be read and written.
+    /// Opens an existing file for reading and writing.
     Write,
-    /// A file to be read and written, made with mode 0600 if it does not exist.
+    /// Opens a file for reading and writing, and creates it with mode 0600 if it does not exist.
     WriteOrCreate,
-    /// As [`OpenMode::WriteOrCreate`], and the file is emptied.
+    /// Like [`OpenMode::WriteOrCreate`], but also truncates the file.
     Truncate,
 }
 
-/// Where a path leads.
+/// The device, inode and mount that a path resolves to.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Location {
     pub device: u64,
     pub inode: u64,
-    /// The ID of the mount, or 0 if the kernel does not tell it.
+    /// The mount ID, or 0 if the kernel does not report it.
     pub mount: u64,
 }
 
@@ -51,22 +51,24 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     /// Opens a file.
     ///
     /// # Errors
-    /// The system's; `NotFound` for a missing file or directory.
+    /// Any OS error. `NotFound` if the file or its directory is missing.
     fn open(&self, path: &Path, how: OpenMode) -> io::Result<Box<dyn DiskFile>>;
 
-    /// Makes a directory with mode 0700, and the missing directories above it. An existing directory is no error.
+    /// Creates a directory and its missing ancestors with mode 0700. Succeeds if the directory
+    /// already exists.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
 
-    /// The names in a directory, ascending in byte order; names that are not UTF-8 are left out.
+    /// Lists the names in a directory in ascending byte order, skipping names that are not UTF-8.
     ///
     /// # Errors
-    /// The system's; `NotFound` for a missing directory.
+    /// Any OS error. `NotFound` if the directory is missing.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
 
     /// Whether there is a file or directory of this name.
     fn exists(&self, path: &Path) -> io::Result<bool>;
 
-    /// Where `path` leads now, or `None` if nothing is there. The default suits a disk without mounts.
+    /// Returns what `path` currently resolves to, or `None` if it does not exist. The default
+    /// implementation suits a disk without mounts.
     fn locate(&self, path: &Path) -> io::Result<Option<Location>> {
         Ok(self.exists(path)?.then(Location::default))
     }
@@ -76,94 +78,102 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
         None
     }
 
-    /// Gives a file or directory another name, replacing a file or empty directory of that name.
+    /// Renames a file or directory, replacing any file or empty directory at `to`.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Removes a file's name.
+    /// Unlinks a file.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
 
-    /// Removes a directory and all below it.
+    /// Removes a directory recursively.
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
 
-    /// Makes durable which names the directory holds.
+    /// Makes the directory's entries durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 }
 
-/// An open file. Closing it, by dropping, gives up its locks.
+/// An open file. Dropping it closes the file and releases its locks.
 pub trait DiskFile: fmt::Debug + Send + Sync {
     /// The length in bytes.
     fn size(&self) -> io::Result<u64>;
 
-    /// A number that tells this file from its copies, if the file system has one.
+    /// Returns a number that distinguishes this file from copies of it, if the file system provides
+    /// one.
     fn fingerprint(&self) -> Option<u64> {
         None
     }
 
-    /// A place from which the file has only zeros, as far as that is known without a read.
+    /// Returns an offset after which the file is known to hold only zeros, without reading the
+    /// file.
     fn data_end(&self) -> io::Result<u64> {
         self.size()
     }
 
-    /// Reads bytes from `at` on into `buffer`. If there are fewer bytes than `buffer` holds, the file has ended.
+    /// Reads into `buffer` from offset `at`. A short read means that the end of the file was
+    /// reached.
     fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<usize>;
 
-    /// Writes all of `bytes` at `at`. After an error any part of them may have been written.
+    /// Writes all of `bytes` at `at`. After an error, any part of `bytes` may have been written.
     fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()>;
 
-    /// Writes `bytes` at `at`, and then `zeros` zeros, to a file that is not read again soon. The file has no gap before
-    /// `at`, and only zeros behind it. It may get up to 4 KiB of further zeros.
+    /// Writes `bytes` at `at`, followed by `zeros` zeros, to a file that will not be read again
+    /// soon. The file must have no gap before `at`, and only zeros after it. Up to 4 KiB of extra
+    /// zeros may be written as padding.
     ///
-    /// This may wait for the disk. Only a sync makes the bytes durable all the same.
+    /// The call may block on the disk, but the bytes are still only durable after a sync.
     fn append_at(&self, bytes: &[u8], at: u64, zeros: u64) -> io::Result<()> {
         append_cached(self, bytes, at, zeros)
     }
 
-    /// Cuts the file, or lengthens it with zeros that take no space.
+    /// Truncates the file, or extends it with a hole.
     fn set_size(&self, bytes: u64) -> io::Result<()>;
 
-    /// Takes space for `bytes` from the beginning, lengthening the file with zeros if it is shorter;
-    /// where the file system cannot do that, only lengthens it.
+    /// Allocates disk space for the first `bytes` bytes, extending the file with zeros if it is
+    /// shorter. If the file system cannot preallocate, the file is only extended.
     ///
     /// # Errors
-    /// The system's; `StorageFull` if there is not enough.
+    /// Any OS error. `StorageFull` if there is not enough space.
     fn allocate(&self, bytes: u64) -> io::Result<()>;
 
-    /// Makes the bytes durable, and the length as far as it is needed to read them.
+    /// Makes the data durable, along with the length if it is needed to read the data
+    /// (`fdatasync`).
     ///
     /// # Errors
-    /// Errors of the system. Bytes that were not yet durable may then be lost, even if a later sync succeeds.
+    /// Any OS error. Data that was not yet durable may then be lost, even if a later sync succeeds.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// [`DiskFile::sync_data`], and every attribute.
+    /// Like [`DiskFile::sync_data`], but also syncs all metadata (`fsync`).
     fn sync_all(&self) -> io::Result<()>;
 
-    /// Lets the system drop what it keeps of the file in memory, as far as the disk has it. Only a hint.
+    /// Evicts the file's clean pages from the page cache. This is only a hint.
     fn forget(&self);
 
-    /// Takes the exclusive lock of this kind on the whole file; false if another open file has it.
+    /// Tries to take an exclusive lock of this kind on the entire file. Returns `false` if another
+    /// open file holds the lock.
     fn try_lock(&self, kind: LockKind) -> io::Result<bool>;
 }
 
 /// The two kinds of lock that etcd takes. They do not exclude each other.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum LockKind {
-    /// The lock of an open file description (`F_OFD_SETLK`): WAL segments.
+    /// An open file description lock (`F_OFD_SETLK`), used for WAL segments.
     Range,
-    /// The lock of a whole file (`flock`): the bbolt file.
+    /// A whole-file lock (`flock`), used for the bbolt file.
     Whole,
 }
 
 /// A disk that several parts of a member share.
 pub type SharedDisk = Arc<dyn Disk>;
 
-/// [`DiskFile::append_at`] through the system's cache, which does not wait for the disk.
+/// Like [`DiskFile::append_at`], but writes through the page cache, so it does not wait for the
+/// disk.
 pub fn append_cached(
     file: &(impl DiskFile + ?Sized),
     bytes: &[u8],
     at: u64,
     zeros: u64,
 ) -> io::Result<()> {
-    // Linux keeps the pages of a single write together, and each later write into them looks at all of them.
+    // Zeros are written in small chunks. Linux groups the pages of a single write, and each later
+    // write to any of them processes the entire group.
     static ZEROS: [u8; 32 << 10] = [0; 32 << 10];
     if !bytes.is_empty() {
         file.write_at(bytes, at)?;

@@ -1,4 +1,4 @@
-//! The operating system's files.
+//! The `Disk` implementation for the real file system.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -35,10 +35,10 @@ impl OsFile {
         OsFile { file, direct_io: Mutex::default(), has_tried_locks: AtomicBool::new(false) }
     }
 
-    /// Sets a lock of [`LockKind::Range`], or ends it with `F_UNLCK`.
+    /// Sets a lock of [`LockKind::Range`], or releases it if `to` is `F_UNLCK`.
     fn set_range_lock(&self, to: libc::c_int) -> nix::Result<()> {
-        // The lock reaches from byte 0 to the end, wherever the end will be. Type and whence are narrower in the
-        // structure than as constants.
+        // A length of 0 locks the entire file, however it grows. The casts are needed because
+        // `l_type` and `l_whence` are narrower than the constants.
         let lock = libc::flock {
             l_type: to as libc::c_short,
             l_whence: libc::SEEK_SET as libc::c_short,
@@ -51,8 +51,9 @@ impl OsFile {
 }
 
 impl Drop for OsFile {
-    /// Unlocks the file. Closing it is not enough: a child process that was started at this moment shares the file until
-    /// its own program is loaded. If unlocking fails, closing unlocks the file in the end.
+    /// Unlocks the file explicitly. Closing it is not enough, because a child process that was just
+    /// forked shares the file until its exec. If unlocking fails, closing still releases the lock
+    /// eventually.
     fn drop(&mut self) {
         if *self.has_tried_locks.get_mut() {
             self.set_range_lock(libc::F_UNLCK).ok();
@@ -116,7 +117,7 @@ impl Disk for OsDisk {
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        // Segments of a log and received databases are large.
+        // WAL segments and received databases are large, so their space is freed gradually.
         deferred_delete::remove(path)
     }
 
@@ -129,18 +130,19 @@ impl Disk for OsDisk {
     }
 }
 
-/// The next bytes from `at` on that are no hole, in a file of `size` bytes.
+/// Returns the start and end of the next data range (not a hole) at or after `at`, in a file of
+/// `size` bytes.
 pub fn data_from(file: &File, at: u64, size: u64) -> io::Result<Option<(u64, u64)>> {
     if at >= size {
         return Ok(None);
     }
     let from = i64::try_from(at).map_err(|_| io::ErrorKind::FileTooLarge)?;
     let begin = match lseek(file, from, Whence::SeekData) {
-        // The file has grown meanwhile.
+        // The data found lies beyond `size`, so the file has grown in the meantime.
         Ok(begin) if begin as u64 >= size => return Ok(None),
         Ok(begin) => begin,
         Err(Errno::ENXIO) => return Ok(None),
-        // The file system does not know holes: the rest of the file is data.
+        // The file system cannot report holes, so the rest of the file counts as data.
         Err(Errno::EINVAL | Errno::EOPNOTSUPP) => return Ok(Some((at, size))),
         Err(errno) => return Err(errno.into()),
     };
@@ -155,13 +157,15 @@ impl DiskFile for OsFile {
 
     fn fingerprint(&self) -> Option<u64> {
         let found = self.file.metadata().ok()?;
-        // A copy that is unpacked in the place of its original often gets the same inode.
+        // The creation time is included, because a copy that is unpacked in place of its original
+        // often gets the same inode number.
         let created = found.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         Some(found.ino().rotate_left(32) ^ created.unwrap_or_default().as_nanos() as u64)
     }
 
     fn data_end(&self) -> io::Result<u64> {
-        // Space that was never written counts as data while its zeros are in the system's memory.
+        // Evict the cached pages first, because unwritten space counts as data while its zeros are
+        // in the page cache.
         self.forget();
         let (size, mut end) = (self.size()?, 0);
         while let Some((_, next)) = data_from(&self.file, end, size)? {
@@ -216,7 +220,8 @@ impl DiskFile for OsFile {
         }
     }
 
-    // After a failure, the next start must not take for durable what only the system's memory holds.
+    // A failed sync evicts the cached pages, so that the next start does not mistake data that is
+    // only in the page cache for durable data.
     fn sync_data(&self) -> io::Result<()> {
         self.file.sync_data().inspect_err(|_| write_back::forget(&self.file))
     }
@@ -240,7 +245,8 @@ impl DiskFile for OsFile {
             LockKind::Range => match self.set_range_lock(libc::F_WRLCK) {
                 Ok(()) => Ok(true),
                 Err(Errno::EAGAIN | Errno::EACCES) => Ok(false),
-                // A file system without them: etcd falls back in the same way.
+                // The file system does not support OFD locks. etcd falls back to `flock` in the
+                // same way.
                 Err(Errno::EINVAL | Errno::ENOSYS) => self.try_lock(LockKind::Whole),
                 Err(errno) => Err(errno.into()),
             },

@@ -1,8 +1,9 @@
-//! A disk that refuses to work once a member's paths lead to other directories.
+//! A `Disk` wrapper that fails all path operations once a member's paths resolve to different
+//! directories.
 //!
-//! A mount, a rename or a new symlink leaves open files where they are, while paths lead elsewhere.
-//! The member would acknowledge writes that its next start does not find, and would purge or
-//! overwrite files that it has never read.
+//! After a mount, a rename or a new symlink, open files stay in the old directory while paths
+//! resolve to the new one. The member would acknowledge writes that its next start cannot find, and
+//! would purge or overwrite files that it has never read.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,7 +24,8 @@ use super::{Disk, DiskFile, Location, OpenMode, SharedDisk};
 )]
 pub struct DirectoryMoved(PathBuf);
 
-/// Checks the directories before each operation on a path. Open files pay nothing.
+/// Checks the pinned directories before each operation on a path. Operations on open files have no
+/// overhead.
 #[derive(Debug)]
 pub struct PinnedDisk {
     disk: SharedDisk,
@@ -31,17 +33,18 @@ pub struct PinnedDisk {
     moved: OnceLock<DirectoryMoved>,
 }
 
-/// A directory, or the nearest one above it until it is created.
+/// A pinned directory. Until the directory is created, its nearest existing ancestor is pinned
+/// instead.
 #[derive(Debug)]
 struct Pin {
     path: PathBuf,
     location: Location,
-    /// Keeps the inode's number from being used again.
+    /// Keeps the inode number from being reused.
     _open: Option<Box<dyn DiskFile>>,
 }
 
 impl PinnedDisk {
-    /// Pins the directories to which the paths lead now.
+    /// Pins the directories that the paths currently resolve to.
     pub fn new(disk: SharedDisk, data_dir: &Path, wal_dir: &Path) -> Arc<Self> {
         let pins = [data_dir.join("member"), wal_dir.to_owned()];
         let pins = pins.map(|dir| (Path::new(".").join(dir), Mutex::new(None)));
@@ -50,12 +53,13 @@ impl PinnedDisk {
         Arc::new(pinned)
     }
 
-    /// Once it has failed, it always does. A path that cannot be examined has not moved: the
-    /// operation itself reports such an error.
+    /// Fails if a pinned directory has moved, and keeps failing from then on. A path that cannot be
+    /// examined does not count as moved, because the operation itself reports that error.
     pub fn check(&self) -> Result<(), DirectoryMoved> {
         for (dir, pin) in &self.pins {
             let mut pin = pin.lock();
-            // Before the old pin is compared, so that a mount in between is noticed.
+            // Look up the new pin before checking the old one, so that a mount between the two
+            // steps is noticed.
             let is_final = pin.as_ref().is_some_and(|pin| pin.path == *dir);
             let nearer = if is_final { None } else { nearest(&*self.disk, dir).ok().flatten() };
             if pin.as_ref().is_some_and(|pin| self.has_moved(pin)) {
@@ -68,7 +72,7 @@ impl PinnedDisk {
         self.moved().map_or(Ok(()), Err)
     }
 
-    /// The result of the checks so far. It does not wait for a disk.
+    /// Returns the result of the checks so far, without any disk I/O.
     pub fn moved(&self) -> Option<DirectoryMoved> {
         self.moved.get().cloned()
     }

@@ -1,6 +1,7 @@
-//! Puts a database that a leader has sent in the place of the engine.
+//! Replaces the engine with a database received from the leader.
 //!
-//! A new engine is filled beside the old engine and takes its name when all of it is on disk:
+//! A new engine is filled in a directory next to the old engine, and is renamed into place once it
+//! is durable:
 //!
 //! ```text
 //! engine-redb.installing   filled, durable                        removed at start
@@ -8,12 +9,11 @@
 //!                                                                 no engine-redb, else removed
 //! ```
 //!
-//! If an engine shares its directory with other files, only its own file changes places: the new file is renamed over
-//! the old file.
+//! If an engine shares its directory with other files, only its own file is replaced, by renaming
+//! the new file over the old file.
 //!
-//! A crash at any point leaves the old engine or the new engine. If it leaves the old engine, the
-//! WAL says that this engine is behind. The received database is still there, and the start
-//! installs it again.
+//! A crash at any point leaves either the old engine or the new engine. With the old engine, the
+//! WAL shows that the engine is behind, and the next start installs the received database again.
 
 use std::ops::{Bound, ControlFlow};
 use std::path::{Path, PathBuf};
@@ -43,7 +43,8 @@ use crate::disk::{OpenMode, SharedDisk};
 /// Opens the configured engine in a directory, which an engine without files ignores.
 pub type OpenEngine = Arc<dyn Fn(&Path) -> Result<Arc<dyn Engine>, EngineError> + Send + Sync>;
 
-/// Why a received database does not take the engine's place. The engine is unchanged, or the member has to start again.
+/// Why a received database could not be installed. Either the engine is unchanged, or the member
+/// has to restart.
 #[derive(thiserror::Error, Debug)]
 pub enum InstallError {
     #[error(transparent)]
@@ -80,16 +81,16 @@ pub enum InstallError {
 pub struct Installer {
     disk: SharedDisk,
     snaps: SnapDir,
-    /// The engine's files; `None` for an engine that has none.
+    /// The location of the engine's files, or `None` if the engine has no files.
     home: Option<Home>,
     open: OpenEngine,
-    /// Opens an engine that is filled while no WAL is written.
+    /// Opens an engine for a bulk load during which no WAL is written.
     open_alone: OpenEngine,
     server: Version,
 }
 
 impl Installer {
-    /// An installer for the engine at `home` that `open` opens.
+    /// Creates an installer for the engine at `home`, which is opened with `open`.
     pub fn new(
         disk: SharedDisk,
         snaps: SnapDir,
@@ -111,21 +112,23 @@ impl Installer {
         self.home.is_some()
     }
 
-    /// The place of the engine's saved index. An engine that shares its directory has none: other programs use its file,
-    /// and would neither keep nor forget the marks in it.
+    /// Returns the engine's saved index file. An engine that shares its directory has none, because
+    /// other programs use its database file and would neither maintain nor remove the saved index's
+    /// marks in it.
     pub fn index_file(&self) -> Option<IndexFile> {
         let home = self.home.as_ref().filter(|home| home.file.is_none())?;
         Some(IndexFile::beside(self.disk.clone(), &home.dir))
     }
 
-    /// Opens the engine as it is. Call [`Installer::clean`] before, which removes the rest of an interrupted
-    /// installation.
+    /// Opens the existing engine. Call [`Installer::clean`] first, to remove the leftovers of an
+    /// interrupted install.
     pub fn open(&self) -> Result<Arc<dyn Engine>, InstallError> {
         let dir = self.home.as_ref().map_or(Path::new(""), |home| &home.dir);
         Ok((self.open)(dir)?)
     }
 
-    /// The path at which the engine's files are missing. `None` if they are there, or if the engine has no files.
+    /// Returns the expected path of the engine's files if they are missing. `None` if they exist,
+    /// or if the engine has no files.
     pub fn missing(&self) -> Result<Option<PathBuf>, InstallError> {
         let Some(path) = self.home.as_ref().map(Home::path) else { return Ok(None) };
         Ok((!self.exists(&path)?).then_some(path))
@@ -142,7 +145,7 @@ impl Installer {
         self.clear(home)
     }
 
-    /// Removes the directories beside the engine.
+    /// Removes the `.replaced` and `.installing` directories.
     fn clear(&self, home: &Home) -> Result<(), InstallError> {
         let mut removed = false;
         for path in [home.replaced(), home.installing()] {
@@ -152,7 +155,7 @@ impl Installer {
             }
         }
         if removed {
-            // The file's new name has to be on disk before the removals are.
+            // The rename of the database file must be durable before the removals are.
             if home.file.is_some() {
                 self.sync(&home.dir)?;
             }
@@ -166,15 +169,16 @@ impl Installer {
         Ok(self.snaps.received_db(index)?.is_some())
     }
 
-    /// Makes an engine of the database received for `snapshot`, and puts it in the place of the old engine. Readers
-    /// keep the old engine until they are done. The call blocks for as long as the disk takes.
+    /// Builds an engine from the database received for `snapshot`, and replaces the old engine with
+    /// it. Readers keep using the old engine until they are done. The call blocks on disk I/O.
     ///
-    /// From now on, the old engine must get no writes, and must not give space back.
+    /// Once this is called, the old engine must not be written to or reclaimed.
     pub fn install(&self, snapshot: &raftpb::Snapshot) -> Result<Arc<dyn Engine>, InstallError> {
         self.install_with(&self.open, snapshot)
     }
 
-    /// As [`Installer::install`], at the full speed of the disk. For a start, which has no WAL syncs to hold up.
+    /// Like [`Installer::install`], but unthrottled. For use at startup, when there are no WAL
+    /// syncs to delay.
     pub fn install_alone(
         &self,
         snapshot: &raftpb::Snapshot,
@@ -201,12 +205,13 @@ impl Installer {
         self.clear(home)?;
         let engine = open_new(&aside)?;
         self.fill(&*engine, &path, snapshot)?;
-        // An engine knows its files by their names, which change now.
+        // Close the engine before the rename, because it refers to its files by path.
         drop(engine);
         if let Some(file) = home.file {
-            // Its readers go on in the old file, which has no name any more.
+            // Readers of the old engine keep using the old file after it is unlinked.
             let place = follow_links(&home.path()).map_err(FileError::at("find", &home.path()))?;
-            // Both files have their checksums at every step. The opening keeps those that fit.
+            // Both database files keep their checksum files at every step. Opening the engine keeps
+            // the checksum file that matches.
             let checksums = beside(&aside.join(file), CHECKSUMS_SUFFIX);
             if self.exists(&checksums)? {
                 self.rename(&checksums, &beside(&place, NEXT_CHECKSUMS_SUFFIX))?;
@@ -226,7 +231,7 @@ impl Installer {
         Ok(engine)
     }
 
-    /// As [`Installer::copy`], if the database is as it was received.
+    /// Like [`Installer::copy`], but fails if the database has changed since it was received.
     fn fill(
         &self,
         engine: &dyn Engine,
@@ -234,7 +239,8 @@ impl Installer {
         snapshot: &raftpb::Snapshot,
     ) -> Result<(), InstallError> {
         let copied = self.copy(engine, path, snapshot);
-        // Afterwards, so that it covers damage during the copy. Damage also explains any other error.
+        // The database is verified after the copy, to catch corruption during the copy too.
+        // Corruption takes precedence over any other error, since it may be the cause.
         match self.snaps.db_is_intact(index_of(snapshot), &mut |_| ControlFlow::Continue(()))? {
             true => copied,
             false => Err(InstallError::Database { path: path.into(), source: BboltError::Changed }),
@@ -285,7 +291,8 @@ impl Installer {
         Ok(())
     }
 
-    /// Refuses a database that its snapshot cannot stand for.
+    /// Rejects a database that is behind the snapshot's index or has an unsupported storage
+    /// version.
     fn check<R: quorate_core::bbolt::ReadAt>(
         &self,
         reader: &Reader<R>,

@@ -15,7 +15,7 @@ use super::*;
 use crate::disk::{Disk, DiskFile, OsDisk};
 use crate::test_support::{installer, open_redb, version};
 
-/// A disk that stops doing anything to directories after some operations, as if the power had failed.
+/// A disk on which directory operations fail after a given count, as if the power had failed.
 #[derive(Debug)]
 struct Halting(AtomicUsize);
 
@@ -78,7 +78,8 @@ fn content(index: u64, members: &[MemberRecord], meta: &[(&'static [u8], &'stati
     batch
 }
 
-/// Puts a database with `batch` where one for `index` would be received.
+/// Stores a database with the content of `batch` as if it had been received for the snapshot at
+/// `index`.
 fn receive(dir: &Path, index: u64, batch: &Batch) {
     let engine = engine_memory::Memory::new();
     engine.commit(batch, Durability::Buffered).unwrap();
@@ -103,7 +104,7 @@ fn stored(engine: &dyn Engine) -> StoredState {
     StoredState::read(&*engine.view().unwrap(), blank).unwrap()
 }
 
-/// A bbolt file has no space for such a key.
+/// The longest of these names exceed bbolt's key size limit.
 #[test]
 fn a_name_of_any_length_comes_with_a_snapshot() {
     let dir = tempfile::tempdir().unwrap();
@@ -158,7 +159,7 @@ fn a_crash_at_any_step_leaves_the_old_engine_or_the_new_one() {
         let engine = open_redb()(&dir.join("engine-redb")).unwrap();
         engine.commit(&content(3, &[member(1, false)], &[]), Durability::Durable).unwrap();
         drop(engine);
-        // What an earlier attempt has left half done.
+        // Simulate the leftovers of an earlier attempt.
         std::fs::create_dir(dir.join("engine-redb.installing")).unwrap();
         std::fs::write(dir.join("engine-redb.installing/data.redb"), "half").unwrap();
 
@@ -213,7 +214,7 @@ fn a_crash_at_any_step_leaves_the_file_of_an_engine_that_shares_its_directory() 
         receive(dir, 9, &content(9, &[member(1, false)], &[]));
         let old = installer(Arc::new(OsDisk)).open().unwrap();
         old.commit(&content(3, &[member(1, false)], &[]), Durability::Durable).unwrap();
-        // What an earlier attempt has left half done.
+        // Simulate the leftovers of an earlier attempt.
         std::fs::create_dir(home.installing()).unwrap();
         std::fs::write(home.installing().join("db.tmp"), "half").unwrap();
 
@@ -246,7 +247,8 @@ fn a_crash_at_any_step_leaves_the_file_of_an_engine_that_shares_its_directory() 
 fn what_an_older_release_left_out_is_taken_from_the_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    // 3.4 knows no term, has 2 still for a learner, and has not forgotten 9.
+    // The database from etcd 3.4 has no term, still lists member 2 as a learner, and still lists
+    // the removed member 9.
     let stale = [member(1, false), member(2, true), member(9, false)];
     receive(dir, 9, &content(9, &stale, &[]));
     let installer = installer(Arc::new(OsDisk), dir, false);
@@ -256,13 +258,13 @@ fn what_an_older_release_left_out_is_taken_from_the_snapshot() {
     assert_eq!(found.term.0, 4);
     assert_eq!(found.members.conf_state().voters, [1, 2]);
     assert_eq!(found.members.removed().collect::<Vec<_>>(), [MemberId(9)]);
-    // Nobody tells where a member is.
+    // Neither the database nor the snapshot has the peer URLs of member 5.
     let error = installer.install(&snapshot(9, &[1, 5], &[])).err().unwrap();
     assert!(matches!(error, InstallError::Members { .. }), "{error}");
     assert!(error.to_string().contains("the cluster has member 5, but neither"), "{error}");
 }
 
-/// Keeps the lines that are logged.
+/// A log sink that collects the logged lines.
 #[derive(Clone, Default)]
 struct Lines(Arc<Mutex<Vec<String>>>);
 

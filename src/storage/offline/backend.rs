@@ -1,4 +1,4 @@
-//! Opens the rows of a member that does not run: the engine of a data directory, or a bbolt file.
+//! Opens the data of a stopped member: the engine of a data directory, or a bbolt file.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -46,14 +46,15 @@ impl NamedEngine {
         self.engine.view().map_err(|error| self.failed(error))
     }
 
-    /// Copies the rows that `scan` visits into this engine, which is empty. They are durable when this returns. While a
-    /// thread commits a batch of rows, the calling thread reads the next batch.
+    /// Copies the rows that `scan` visits into this engine, which must be empty. The rows are
+    /// durable on return. A second thread commits each batch while the calling thread reads the
+    /// next.
     pub fn fill(
         &self,
         scan: &mut dyn FnMut(Table, &mut Visit<'_>) -> Result<(), OfflineError>,
         job: &Job<'_>,
     ) -> Result<(), OfflineError> {
-        // It has no capacity, so at most two batches are in memory.
+        // The channel is unbuffered, so at most two batches are in memory.
         let (sender, batches) = mpsc::sync_channel::<(Batch, Durability)>(0);
         let (scanned, committed) = std::thread::scope(|scope| {
             let committing = scope.spawn(move || -> Result<(), OfflineError> {
@@ -66,7 +67,8 @@ impl NamedEngine {
                 Ok(())
             });
             let scanned = fill(scan, &mut |batch, durability| {
-                // It fails only after an error of the thread, which is the one to tell.
+                // The send only fails after the commit thread has failed, and that thread's error
+                // is reported instead.
                 sender.send((batch, durability)).map_err(|_| OfflineError::Interrupted)
             });
             drop(sender);
@@ -81,18 +83,18 @@ impl NamedEngine {
     }
 }
 
-/// The engine of a data directory that no member uses meanwhile.
+/// The engine of a data directory, which is locked so that no member can use it.
 pub struct LockedEngine {
     pub opened: NamedEngine,
     _lock: DataDirLock,
-    // Last, because an engine may create files while it closes.
+    // This field is dropped last, because an engine may create files while it closes.
     _owner: Option<AsOwner>,
 }
 
-/// The engine whose files a data directory holds.
+/// Returns the engine whose files are in `data_dir`.
 ///
 /// # Errors
-/// `Refused` if there is none, or more than one; `File`.
+/// `Refused` if there is no engine or more than one. `File` for I/O errors.
 pub fn engine_of(data_dir: &Path) -> Result<&'static BuiltIn, OfflineError> {
     let dir = data_dir.display();
     let member = data_dir.join("member");
@@ -116,14 +118,15 @@ pub fn engine_of(data_dir: &Path) -> Result<&'static BuiltIn, OfflineError> {
 }
 
 impl LockedEngine {
-    /// Opens the engine of a data directory. Waits for a member that uses it.
+    /// Opens the engine of a data directory. If a member is using the directory, waits for the
+    /// lock.
     pub fn open(data_dir: &Path, job: &Job<'_>) -> Result<Self, OfflineError> {
         let built_in = engine_of(data_dir)?;
         let home = built_in.home(data_dir).expect("its files are there");
         let member = data_dir.join("member");
         let owner = AsOwner::of(&[&member, &home.path()], job);
-        // A directory of etcd has no lock file. Whoever can open its database has to be able to open that too. If it
-        // cannot be created, taking the lock says why.
+        // An etcd data directory has no lock file, so one is created that the owner of the database
+        // can open too. If that fails, taking the lock reports the error.
         if home.file.is_some()
             && let Ok(lock) = private_file().write(true).create_new(true).open(member.join("lock"))
         {
@@ -149,7 +152,7 @@ impl LockedEngine {
     }
 }
 
-/// A file that no program writes while it is open.
+/// A file with a shared lock, so that no server writes to it while it is open.
 #[derive(Debug)]
 pub struct LockedFile(File);
 
@@ -176,12 +179,13 @@ impl ReadAt for LockedFile {
 pub struct Database {
     pub path: PathBuf,
     pub reader: Arc<Reader<LockedFile>>,
-    /// Whether it has page checksums, which all pages have matched.
+    /// Whether the file has page checksums. If so, all pages were verified on opening.
     pub(super) has_checksums: bool,
 }
 
 impl Database {
-    /// Opens a file to read it. Waits for a server that writes it. If it has page checksums, all are verified first.
+    /// Opens a database file for reading, waiting for any server that has it locked. If the file
+    /// has page checksums, all are verified first.
     pub fn open(path: &Path, job: &Job<'_>) -> Result<Self, OfflineError> {
         let file = open_locked(path, job)?;
         let path = path.to_path_buf();
@@ -199,7 +203,7 @@ impl Database {
     }
 }
 
-/// Opens a file that a server may write to, when no server does.
+/// Opens a file with a shared lock, waiting until no server has it locked for writing.
 pub fn open_locked(path: &Path, job: &Job<'_>) -> Result<LockedFile, OfflineError> {
     let file = File::open(path).map_err(FileError::at("open", path))?;
     if file.metadata().is_ok_and(|found| found.is_dir()) {
@@ -211,7 +215,7 @@ pub fn open_locked(path: &Path, job: &Job<'_>) -> Result<LockedFile, OfflineErro
     let locked = job.wait_for_lock(|| match file.try_lock_shared() {
         Ok(()) => Ok(Some(())),
         Err(TryLockError::WouldBlock) => Ok(None),
-        // A file system without locks.
+        // The file system does not support locks.
         Err(TryLockError::Error(error)) if error.kind() == io::ErrorKind::Unsupported => {
             Ok(Some(()))
         }
@@ -226,7 +230,7 @@ pub fn open_locked(path: &Path, job: &Job<'_>) -> Result<LockedFile, OfflineErro
     }
 }
 
-/// The rows at a path.
+/// A source of rows: a database file, or the engine of a data directory.
 pub enum Backend {
     File(Database),
     Directory(LockedEngine),
@@ -241,7 +245,7 @@ impl Backend {
         }
         let engine = engine_of(path)?;
         match engine.home(path) {
-            // etcd's own file can be read without an engine, which would write to it.
+            // etcd's database file is read directly, because opening an engine would write to it.
             Some(home) if home.file.is_some() => {
                 Ok(Backend::File(Database::open(&home.path(), job)?))
             }
@@ -257,7 +261,7 @@ impl Backend {
         }
     }
 
-    /// All tables.
+    /// Returns a view of all tables.
     pub fn view(&self) -> Result<Box<dyn View + '_>, OfflineError> {
         match self {
             Backend::File(database) => Ok(Box::new(LONG_KEYS.view(database.reader.clone()))),
@@ -265,7 +269,7 @@ impl Backend {
         }
     }
 
-    /// The error for a failed read.
+    /// Converts a read error into an `OfflineError` that names this backend.
     pub fn unreadable(&self, source: ReadError) -> OfflineError {
         match (self, source) {
             (Backend::File(database), ReadError::Storage(source)) => {
@@ -289,7 +293,8 @@ mod tests {
     #[test]
     fn the_first_error_of_either_thread_ends_a_fill() {
         let job = Job::silent();
-        // Fills an engine that fails at a commit with numbers; returns how many were read.
+        // Writes `numbers` rows to an engine that fails at commit `failing_at`. Returns the result,
+        // the number of rows read and the last key.
         let fill = |failing_at, numbers: u64, end: Result<(), OfflineError>| {
             let engine = Arc::new(Failing::new(Memory::new(), failing_at));
             let new = NamedEngine { engine, name: "failing", dir: PathBuf::new() };

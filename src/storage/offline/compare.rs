@@ -1,4 +1,4 @@
-//! Checks that two engines hold the same rows: row by row, and by the hash that members compare.
+//! Checks that two engines hold the same rows, both row by row and by `HashKV`.
 
 use std::fmt;
 use std::ops::{Bound, ControlFlow};
@@ -8,7 +8,7 @@ use engine_api::{EngineError, Table, View};
 use quorate_core::mvcc::hash::KvHash;
 use quorate_core::mvcc::{ReadError, Store};
 
-/// Rows, and bytes of rows, that are held from the source while the copy is read.
+/// The limits, in rows and in bytes, on the source rows that are buffered while the copy is read.
 const CHUNK_ROWS: usize = 8192;
 const CHUNK_BYTES: usize = 4 << 20;
 
@@ -26,11 +26,11 @@ impl fmt::Display for Difference {
     }
 }
 
-/// Rows, each directly behind the row before it.
+/// Rows packed back to back in one buffer.
 #[derive(Default)]
 struct Chunk {
     bytes: Vec<u8>,
-    /// The ends of key and value in each row.
+    /// The end offsets of each row's key and value.
     ends: Vec<(usize, usize)>,
 }
 
@@ -53,8 +53,8 @@ impl Chunk {
     }
 }
 
-/// Reads a table of source and copy whole, and returns the first row in which they differ. `read`
-/// gets the number of bytes that were compared, and returns whether to go on.
+/// Compares `table` in `source` and `copy`, and returns the first row that differs. `read` is
+/// called with the number of bytes compared in each chunk, and returns whether to continue.
 pub fn first_difference(
     source: &dyn View,
     copy: &dyn View,
@@ -104,7 +104,7 @@ pub fn first_difference(
 /// `HashKV` of the current revision, computed as a member computes it after a start.
 ///
 /// # Errors
-/// `Corrupt` if the rows cannot come from a member; errors of the view.
+/// `Corrupt` if no member could have written the rows, or any error from the view.
 pub fn hash_kv(view: &dyn View) -> Result<KvHash, ReadError> {
     let restored = Store::restore(view).map_err(ReadError::Storage)?;
     restored.store.now().hash_kv(view, 0)

@@ -1,7 +1,7 @@
-//! Makes a data directory for another engine.
+//! Converts a data directory to another engine, by writing a new directory.
 //!
-//! Opening an engine can write to its files: it takes its lock, or repairs damage from a crash. So the source's files
-//! are copied first, and the copy is opened:
+//! Opening an engine can write to its files, to take its lock or to recover from a crash. The
+//! source's files are therefore copied first, and the copy is opened:
 //!
 //! ```text
 //! TO/member.converting/source/     a copy of the source's engine; gone in the end
@@ -42,7 +42,7 @@ use super::directory::target::{CONVERSION, Target};
 use crate::offline::error::OfflineError;
 use crate::offline::job::Job;
 
-/// Bytes that are read between two looks at whether to go on.
+/// The number of bytes read between two checks for an interrupt.
 const LOOK_BYTES: u64 = 8 << 20;
 
 /// The plan of a conversion.
@@ -50,11 +50,11 @@ const LOOK_BYTES: u64 = 8 << 20;
 pub struct Plan {
     /// The data directory to read.
     pub from: PathBuf,
-    /// Its WAL, if that is not `member/wal`.
+    /// The source's WAL directory, if it is not `member/wal`.
     pub from_wal: Option<PathBuf>,
-    /// Settings that its engine is opened with, beside the defaults.
+    /// Options for opening the source engine, which override the defaults.
     pub from_options: BTreeMap<String, String>,
-    /// The data directory to make.
+    /// The data directory to create.
     pub to: PathBuf,
     pub engine: &'static BuiltIn,
     pub options: Options,
@@ -68,23 +68,25 @@ pub struct Converted {
     pub from_engine: &'static str,
     pub to_dir: PathBuf,
     pub to_engine: &'static str,
-    /// Rows of all tables, and bytes of their keys and values.
+    /// The number of rows in all tables, and the total size of their keys and values.
     pub rows: u64,
     pub bytes: u64,
-    /// `HashKV` of both at this revision.
+    /// The `HashKV` of both source and copy at `revision`.
     pub hash: u32,
     pub revision: i64,
     pub compact_revision: i64,
-    /// Entries of the WAL that the engine has not applied yet, as a crash leaves them: the member
-    /// does it when it starts.
+    /// The number of WAL entries that the engine has not applied yet, as after a crash. The member
+    /// applies them when it starts.
     pub log_entries: u64,
-    /// The corrected members, which an older etcd keeps wrong.
+    /// Describes the corrections to the membership, which older etcd versions may store
+    /// incorrectly.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mended: Option<String>,
     /// Bytes that the new engine occupies.
     pub size: u64,
     pub seconds: f64,
-    /// Buckets of etcd's database that are not etcd's: no engine has a place for them.
+    /// The buckets in the source database that etcd does not define. They are skipped, because no
+    /// engine has a table for them.
     pub left_out: Vec<String>,
 }
 
@@ -113,7 +115,7 @@ impl fmt::Display for Converted {
     }
 }
 
-/// Makes the data directory of `plan`.
+/// Creates the data directory that `plan` describes.
 ///
 /// # Errors
 /// [`OfflineError`]; the new directory is removed.
@@ -140,7 +142,8 @@ pub fn convert(plan: &Plan, job: &Job<'_>) -> Result<Converted, OfflineError> {
     if fixtures.is_dir() {
         others.add(&fixtures, &target.fixtures(), None)?;
     }
-    // The new engine has only the live rows. How much they take is known when the old engine is open.
+    // This checks the space for the file copies only. The new engine holds just the live rows,
+    // whose size is not known until the old engine is open.
     check_free_space(target.dir(), engine_files.bytes() + others.bytes(), "conversion")?;
     job.progress.step("copying", engine_files.bytes() + others.bytes());
     engine_files.copy(false, job)?;
@@ -201,7 +204,7 @@ pub fn convert(plan: &Plan, job: &Job<'_>) -> Result<Converted, OfflineError> {
     })
 }
 
-/// Rows and bytes of all tables.
+/// Counts the rows and bytes of all tables.
 fn count(old: &NamedEngine, view: &dyn View, job: &Job<'_>) -> Result<(u64, u64), OfflineError> {
     let about = old.engine.size_in_use().map_err(|error| old.failed(error))?;
     job.progress.step("reading", about);
@@ -224,9 +227,9 @@ fn count(old: &NamedEngine, view: &dyn View, job: &Job<'_>) -> Result<(u64, u64)
     Ok((rows, bytes))
 }
 
-/// Refuses a directory on which no member would start. Gives `old`, which is a copy, the members
-/// that snapshot and log make. Returns how many entries of the WAL it has not applied, and a text
-/// about corrected members. `snap` has the copies of the snapshots.
+/// Rejects a directory on which no member would start. Corrects the membership in `old`, which is a
+/// copy, to match the snapshot and the WAL. Returns the number of unapplied WAL entries and a
+/// description of any corrections. `snap` is the directory with the copied snapshots.
 fn settle(
     source: &Source,
     old: &NamedEngine,
@@ -275,7 +278,8 @@ fn copy(
     )
 }
 
-/// The buckets of etcd's database that are left out, if the engine's file at `home` is one.
+/// If the engine at `home` uses etcd's database file, returns the buckets that the conversion
+/// skips.
 fn left_out(home: &Home) -> Result<Vec<String>, OfflineError> {
     if home.file.is_none() {
         return Ok(Vec::new());
@@ -300,7 +304,7 @@ fn compare(
             !(job.interrupted)()
         };
         let difference = first_difference(old_view, new_view, table, &mut read)
-            // Which of the two it was, the error itself tells where it can.
+            // Either engine may have failed. The error itself says which, where it can.
             .map_err(|error| {
                 OfflineError::Refused(format!(
                     "comparing engine {} with engine {}: {error}",
@@ -315,8 +319,8 @@ fn compare(
     Ok(())
 }
 
-/// Gives the new files to the owner of the source, if this user may do so. Otherwise a member could not read what root
-/// has converted.
+/// Changes the owner of the new files to the owner of the source, if permitted. Otherwise a member
+/// could not read a directory that root has converted.
 fn keep_owner(source: &Source, target: &Target<'_>) -> Result<(), FileError> {
     let owner = |path: &Path| {
         let found = fs::metadata(path).map_err(FileError::at("examine", path))?;

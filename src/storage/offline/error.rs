@@ -13,7 +13,8 @@ use crate::lock::LockError;
 use crate::snap_dir::SnapError;
 use crate::wal::WalError;
 
-/// A job that fails leaves no new directory, and has not changed the files that it reads.
+/// The error of an offline job. A failed job leaves no new directory, and has not changed the files
+/// that it reads.
 #[derive(thiserror::Error, Debug)]
 pub enum OfflineError {
     #[error("{0}")]

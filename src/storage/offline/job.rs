@@ -1,26 +1,26 @@
-//! What an offline job needs from its caller: a place for its progress, and the rules for giving up.
+//! What the caller provides to an offline job: progress reporting, cancellation and a lock timeout.
 
 use std::time::{Duration, Instant};
 
 use crate::offline::error::OfflineError;
 
-/// Hears how a job goes.
+/// Receives the progress of a job.
 pub trait Progress: Sync {
-    /// A step over this many bytes begins.
+    /// Starts a step that will process `bytes` bytes.
     fn step(&self, name: &'static str, bytes: u64);
-    /// This many more bytes of the step are done.
+    /// Reports that `bytes` more bytes of the current step are done.
     fn add(&self, bytes: u64);
-    /// The job goes on, but the operator should know this.
+    /// Reports a non-fatal problem that the operator should know about.
     fn warn(&self, warning: String);
 }
 
-/// The caller's side of a job.
+/// The caller's context for a job.
 #[derive(Clone, Copy)]
 pub struct Job<'a> {
     pub progress: &'a dyn Progress,
-    /// The job gives up soon after this returns true.
+    /// The job aborts soon after this returns true.
     pub interrupted: &'a (dyn Fn() -> bool + Sync),
-    /// How long to wait for a process that uses the files; zero waits for ever.
+    /// How long to wait for another process to release the files. Zero waits forever.
     pub lock_timeout: Duration,
 }
 
@@ -29,7 +29,7 @@ impl Job<'_> {
         if (self.interrupted)() { Err(OfflineError::Interrupted) } else { Ok(()) }
     }
 
-    /// Repeats `attempt` until it has the lock. `None` after the timeout.
+    /// Retries `attempt` until it gets the lock. Returns `None` on timeout.
     pub fn wait_for_lock<T>(
         &self,
         mut attempt: impl FnMut() -> Result<Option<T>, OfflineError>,
@@ -47,7 +47,7 @@ impl Job<'_> {
         }
     }
 
-    /// A job that shows nothing, is never interrupted, and waits briefly.
+    /// Returns a job that reports no progress, is never interrupted, and has a short lock timeout.
     #[cfg(test)]
     pub(crate) fn silent() -> Self {
         struct Silent;

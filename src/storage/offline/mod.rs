@@ -1,9 +1,9 @@
-//! Jobs on the data directory of a member that does not run: [`check`], [`restore`] and [`convert`].
+//! Jobs on the data directory of a stopped member: [`check`], [`restore`] and [`convert`].
 //!
-//! They lie below the server, so that a member can call them as well as `quorate utl`. Progress and
-//! interrupts come from the caller, as a `Job`.
+//! The jobs are in a layer below the server, so that both a member and `quorate utl` can call them.
+//! The caller supplies progress reporting and cancellation through a `Job`.
 //!
-//! A restore has no WAL to hold up. So it fills its engine at the full speed of the disk
+//! A restore has no WAL syncs to delay, so it fills its engine at the full speed of the disk
 //! (`Options::alone`), while other threads read the backup and compute its SHA-256.
 
 pub mod backend;

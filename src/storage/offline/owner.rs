@@ -1,7 +1,8 @@
-//! Lets root create files in the name of a member's user.
+//! Lets root create files that are owned by the member's user.
 //!
-//! A `chown` at the end would not happen if the tool is killed, and engines create files wherever they like. So the
-//! thread changes its file system IDs, which the kernel gives to each new file. Threads that it starts inherit them.
+//! A final `chown` would be skipped if the tool were killed, and engines create files wherever they
+//! like. The thread therefore changes its file system UID and GID, which the kernel assigns to each
+//! new file. Threads that it spawns inherit these IDs.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -11,14 +12,16 @@ use rustix::thread::{capabilities, set_capabilities};
 
 use crate::offline::job::Job;
 
-/// While this lives, the new files of its thread belong to another user. It has to be dropped on that thread.
+/// A guard that makes the current thread create files as another user. It must be dropped on the
+/// same thread.
 pub struct AsOwner {
     before: (Uid, Gid),
 }
 
 impl AsOwner {
-    /// Takes the owner of the first of `paths` that exists and is not root's, or else such a group. `None` if there is
-    /// none, or if the process is not root's.
+    /// Switches to the owner of the first existing path in `paths` whose user is not root, or
+    /// failing that, whose group is not root. Returns `None` if there is no such path, or if the
+    /// process is not running as root.
     pub fn of(paths: &[&Path], job: &Job<'_>) -> Option<AsOwner> {
         if !geteuid().is_root() {
             return None;
@@ -28,7 +31,8 @@ impl AsOwner {
         let (uid, gid) = ids.min_by_key(|(uid, _)| *uid == 0)?;
         let owner = (Uid::from_raw(uid), Gid::from_raw(gid));
         let before = switch_to(owner);
-        // The calls report no failure, only the IDs that were in force.
+        // `setfsuid` and `setfsgid` report no errors and only return the previous IDs, so a second
+        // call checks the result.
         if switch_to(owner) != owner {
             job.progress.warn(format!(
                 "cannot create files as {uid}:{gid} without CAP_SETUID and CAP_SETGID: run `chown -R \
@@ -45,12 +49,13 @@ impl Drop for AsOwner {
     }
 }
 
-/// Returns the previous IDs.
+/// Sets the thread's file system IDs, and returns the previous IDs.
 fn switch_to((uid, gid): (Uid, Gid)) -> (Uid, Gid) {
     let rights = capabilities(None);
     let before = (setfsuid(uid), setfsgid(gid));
-    // The switch suspends root's access to all files, which it needs for a backup in its home directory. If this fails,
-    // the error for such a file says `Permission denied`.
+    // The switch drops the capabilities that let root access all files, so they are restored here.
+    // Root needs them to read a backup in its home directory. If this fails, opening such a file
+    // reports `Permission denied`.
     let _ = rights.and_then(|rights| set_capabilities(None, rights));
     before
 }

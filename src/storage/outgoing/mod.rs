@@ -1,4 +1,4 @@
-//! The database of a snapshot on its way to a member or a client.
+//! The database of a snapshot that is being sent to a member or a client.
 //!
 //! It is [spooled](crate::spool) if the disk has space, so that a slow receiver keeps no view of
 //! the engine open. Otherwise it is streamed from the view. The receiver cannot tell the
@@ -24,7 +24,8 @@ use crate::spool::{RESERVE_BYTES, SpoolFile, spool};
 /// A transfer whose receiver reads nothing for this long has failed.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A bbolt file to be read once. Reads block. If its bytes do not match `crc32c`, the last read fails.
+/// A bbolt file that can be read once, with blocking reads. The last read fails if the bytes do not
+/// match `crc32c`.
 #[derive(Debug)]
 pub struct Database {
     pub size: u64,
@@ -53,7 +54,7 @@ impl Database {
     /// Returns the next `bytes_max` bytes, or all that remain.
     ///
     /// # Errors
-    /// The disk's, a wrong checksum, or the reason for which a stream was given up.
+    /// Fails on an I/O error or a checksum mismatch, or with the reason why the stream was aborted.
     pub fn read_chunk(&mut self, bytes_max: usize) -> io::Result<Bytes> {
         let mut chunk = vec![0; self.remaining().min(bytes_max as u64) as usize];
         self.read_exact(&mut chunk)?;
@@ -84,26 +85,27 @@ impl Read for Database {
     }
 }
 
-/// Makes a [`Database`] from a view.
+/// Produces a [`Database`] from a view.
 pub struct Producer<'a> {
     pub target: ExportTarget,
     /// The directory for a temporary file, on the engine's disk.
     pub dir: &'a Path,
     /// The free space in `dir`, if it is known.
     pub free_bytes: &'a dyn Fn() -> Option<u64>,
-    /// The engine's live data, from which the size of the file is estimated.
+    /// The size of the engine's live data, from which the size of the file is estimated.
     pub live_bytes: u64,
     pub stall_timeout: Duration,
-    /// Asked until the database is delivered. After that, dropping the database ends the work.
+    /// Polled for cancellation until the database is delivered. After that, dropping the database
+    /// cancels the work.
     pub is_wanted: &'a dyn Fn() -> bool,
 }
 
 impl Producer<'_> {
-    /// Passes the database to `deliver`, and returns when `view` is no longer needed. A streamed database is written
-    /// in between, so another thread has to read it.
+    /// Passes the database to `deliver`, and returns when `view` is no longer needed. A streamed
+    /// database is written after `deliver` returns, so another thread must read it.
     ///
     /// # Errors
-    /// The engine's and the disk's. The reader of a delivered database gets the error too.
+    /// Engine and I/O errors. If the database was already delivered, its reader gets the error too.
     pub fn run(&self, view: &dyn View, deliver: impl FnOnce(Database)) -> Result<(), WriteError> {
         let needed = copy_bytes(self.live_bytes).saturating_add(RESERVE_BYTES);
         let free = (self.free_bytes)();

@@ -1,8 +1,8 @@
 //! Streams a database from a view of the engine, without a file.
 //!
-//! The head of a bbolt file, its size and its checksum are sent first but depend on all rows, so the view is read twice.
-//! While it is open, the engine cannot reuse freed pages and grows with each write. So the stream is given up if its
-//! reader stalls, or before the disk is full.
+//! The size, checksum and header of a bbolt file are sent first but depend on all rows, so the view
+//! is read twice. While the view is open, the engine cannot reuse freed pages and grows with each
+//! write. The stream is therefore aborted if its reader stalls, or before the disk fills up.
 
 use std::io::{self, BufWriter, ErrorKind, Read, Write};
 use std::sync::mpsc::{self, Receiver, SyncSender, TrySendError};
@@ -19,13 +19,14 @@ use crate::spool::{RESERVE_BYTES, receiver_gone};
 
 const CHUNK_BYTES: usize = 128 << 10;
 const QUEUED_CHUNKS: usize = 8;
-/// How often a writer that waits for its reader checks the disk.
+/// How often a writer that is blocked on its reader checks the free disk space.
 const POLL: Duration = Duration::from_millis(100);
-/// Without a lower bound, one try after the other would halve the free space until the next WAL segment has none.
+/// The lower bound of the reserve. Without it, each retry would halve the free space until the next
+/// WAL segment no longer fits.
 const RESERVE_BYTES_MIN: u64 = 72 << 20;
 
-/// The free space below which a stream is given up, if it began with `free` bytes. A stream takes no space by itself,
-/// so it may begin on any disk.
+/// Returns the free space below which a stream is aborted, given `free` bytes at its start. A
+/// stream takes no space itself, so it may start however full the disk is.
 pub(super) fn reserve(free: u64) -> u64 {
     (free / 2).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES).min(free)
 }
@@ -68,11 +69,11 @@ struct Writer<'a> {
 type ChunkVisitor<'a> = dyn FnMut(&[u8]) -> io::Result<()> + 'a;
 
 impl Writer<'_> {
-    /// Visits all of the file but its head, and returns the head.
+    /// Passes the entire file except its header to `visit`, and returns the header.
     fn pass(&self, view: &dyn View, visit: &mut ChunkVisitor<'_>) -> Result<Vec<u8>, WriteError> {
         let mut out = BufWriter::with_capacity(CHUNK_BYTES, Chunks(visit));
         let head = write_tables_without_head(view, self.producer.target, &mut out);
-        // After an error, a plain drop would try the failed write again.
+        // Discard the buffer, because after an error a plain drop would retry the failed write.
         drop(out.into_parts());
         head
     }
@@ -121,14 +122,16 @@ impl Write for Chunks<'_, '_> {
     }
 }
 
-/// The caller knows the size, so the end of the stream is always an error.
+/// The reading end of a stream. The caller knows the size and never reads past it, so end of stream
+/// is always an error.
 #[derive(Debug)]
 pub(super) struct Reader {
     chunk: Bytes,
     chunks: Receiver<Bytes>,
-    /// Woken when the queue has capacity: std's channel has no send with a timeout.
+    /// The writer thread, which is unparked when the queue has room, because std's channel has no
+    /// send with a timeout.
     writer: Thread,
-    /// Beside the queue, which may be full when the writer gives up.
+    /// The writer's error. It bypasses the queue, which may be full when the writer aborts.
     failure: Arc<OnceLock<String>>,
 }
 

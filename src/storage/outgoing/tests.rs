@@ -9,7 +9,8 @@ use super::*;
 
 const MIB: u64 = 1 << 20;
 
-/// More data than a stream's queue holds, with values above and below the size of a chunk.
+/// Returns an engine with more data than a stream's queue holds, and with values both larger and
+/// smaller than a chunk.
 fn engine() -> Memory {
     let (engine, mut batch) = (Memory::default(), Batch::default());
     for row in 0..40_usize {
@@ -19,7 +20,7 @@ fn engine() -> Memory {
     engine
 }
 
-/// Its directory does not exist, so any attempt to spool fails.
+/// Returns a producer whose directory does not exist, so any attempt to spool fails.
 fn producer(free_bytes: &dyn Fn() -> Option<u64>) -> Producer<'_> {
     Producer {
         target: ExportTarget::Member,
@@ -47,7 +48,7 @@ fn is_streamed(producer: &Producer<'_>) -> bool {
     reader.unwrap().join().unwrap()
 }
 
-/// Reads nothing until `producer` has given up, and returns the reader's error.
+/// Reads nothing until `producer` has aborted, and then returns the reader's error.
 fn failure(producer: &Producer<'_>, on_delivery: impl FnOnce()) -> String {
     let mut delivered = None;
     let result = producer.run(&*engine().view().unwrap(), |db| {

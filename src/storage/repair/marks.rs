@@ -1,4 +1,4 @@
-//! The files that keep a damaged member from starting before its repair.
+//! The marker files that keep a damaged member from starting until it is repaired.
 
 use std::path::{Path, PathBuf};
 
@@ -8,8 +8,8 @@ use super::{exists, remove, sync_parent, write_durably};
 use crate::FileError;
 use crate::disk::{SharedDisk, read_file};
 
-/// A file for each kind of damage, with the cause as text. Only the name counts, so no damage can undo a mark, and a
-/// signal handler or an operator can set it.
+/// One marker file per kind of damage, containing the cause as text. Only the file's existence
+/// matters, so corruption cannot undo a mark, and a signal handler or an operator can set one.
 #[derive(Clone, Debug)]
 pub struct Marks {
     disk: SharedDisk,
@@ -25,11 +25,12 @@ impl Marks {
         self.dir.join(format!("damaged.{}", kind.name()))
     }
 
-    /// Sets the mark of `finding` durably.
+    /// Durably writes the marker file for `finding`.
     pub fn record(&self, finding: &Finding) -> Result<(), FileError> {
         crate::create_dir_durably(&*self.disk, &self.dir)?;
         let (path, text) = (self.path(finding.kind), format!("{finding}\n"));
-        // A crash must not leave the mark of a rollback without its text, which tells it from a checksum finding.
+        // A rollback's marker is written atomically, because only its text distinguishes it from a
+        // checksum finding, and a crash must not leave it empty.
         let new = self.dir.join("mark.new");
         let replace = || {
             write_durably(&*self.disk, &new, &text).is_ok() && self.disk.rename(&new, &path).is_ok()
@@ -40,12 +41,12 @@ impl Marks {
         write_durably(&*self.disk, &path, &text)
     }
 
-    /// The worst finding that is marked.
+    /// Returns the most severe recorded finding.
     pub fn read(&self) -> Result<Option<Finding>, FileError> {
         Ok(self.read_all()?.pop())
     }
 
-    /// All findings that are marked, the worst last.
+    /// Returns all recorded findings, the most severe last.
     pub fn read_all(&self) -> Result<Vec<Finding>, FileError> {
         let mut findings = Vec::new();
         for kind in DamageKind::ALL {
@@ -61,12 +62,13 @@ impl Marks {
         Ok(findings)
     }
 
-    /// Removes the mark of `kind` alone.
+    /// Removes only the marker of `kind`.
     pub fn remove(&self, kind: DamageKind) -> Result<(), FileError> {
         remove(&*self.disk, &self.path(kind))
     }
 
-    /// Removes the marks that a repair of `kind` settles.
+    /// Removes the markers that a repair of `kind` resolves: its own, and those of less severe
+    /// kinds.
     pub(super) fn clear(&self, kind: DamageKind) -> Result<(), FileError> {
         let mut settled = DamageKind::ALL.into_iter().filter(|it| *it <= kind);
         settled.try_for_each(|kind| self.remove(kind))

@@ -1,4 +1,5 @@
-//! The files of a repair: the marks of findings, what a damaged directory still tells, and its replacement by a copy.
+//! The on-disk side of a repair: records damage in marker files, salvages cluster information from
+//! a damaged directory, and replaces the directory's data with a peer's copy.
 
 mod marks;
 mod replace;
@@ -30,7 +31,7 @@ pub struct DamagedDir {
     pub data_dir: PathBuf,
     pub wal_dir: PathBuf,
     pub snapshots: SnapDir,
-    /// `None` for an engine without files.
+    /// The location of the engine's files, or `None` if the engine has no files.
     pub home: Option<Home>,
 }
 
@@ -55,14 +56,15 @@ impl DamagedDir {
     }
 }
 
-/// Whether the device or the file system could not give the stored bytes back. ext4 and XFS report failed checksums of
-/// their own as `EBADMSG` and `EUCLEAN`; direct I/O reports a medium error as `ENODATA`.
+/// Whether the device or the file system failed to read stored data. ext4 and XFS report their own
+/// checksum failures as `EBADMSG` and `EUCLEAN`. Direct I/O reports a medium error as `ENODATA`.
 pub fn is_read_error(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EIO | libc::EBADMSG | libc::EUCLEAN | libc::ENODATA))
 }
 
 impl FileError {
-    /// Whether stored bytes are lost. A failed write loses nothing that was acknowledged.
+    /// Whether the error means that stored data is lost. A failed write does not count, because it
+    /// loses nothing that was acknowledged.
     pub fn is_unreadable(&self) -> bool {
         self.operation == "read" && is_read_error(&self.source)
     }
@@ -76,12 +78,12 @@ impl WalError {
     }
 }
 
-/// The file with the past repairs of `data_dir`.
+/// Returns the path of the repair history file in `data_dir`.
 pub fn history_path(data_dir: &Path) -> PathBuf {
     data_dir.join("member").join("repairs")
 }
 
-/// The past repairs of `data_dir`, as far as they can be read.
+/// Returns the repair history of `data_dir`, as far as it can be read.
 pub fn history(disk: &dyn Disk, data_dir: &Path) -> History {
     let bytes = read_file(disk, &history_path(data_dir)).unwrap_or_default();
     History::parse(&String::from_utf8_lossy(&bytes))

@@ -1,5 +1,5 @@
-//! Replaces damaged files by a peer's copy. The result looks like a member that crashed right after it had received a
-//! snapshot, so the next start installs the database.
+//! Replaces damaged files with a peer's copy. The result looks like a member that crashed right
+//! after receiving a snapshot, so the next start installs the database.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,10 +19,10 @@ use crate::times_file::TimesFile;
 use crate::wal::{self, InspectedWal, WalError, WalLog, WalOptions};
 use crate::{FileError, above, create_dir_durably};
 
-/// The directory in `member` with the last damaged engine, under its old path.
+/// The directory in `member` that keeps the last damaged engine, under its original relative path.
 pub const DAMAGED: &str = "damaged";
-/// The directory with the last damaged WAL. It lies among the segments, which may have a disk of their own. etcd skips
-/// names that end in `.tmp`.
+/// The directory that keeps the last damaged WAL. It is inside the WAL directory, which may be on a
+/// separate disk. etcd skips names that end in `.tmp`.
 const DAMAGED_WAL: &str = "damaged.tmp";
 
 /// A peer's snapshot, whose database is in the snapshot directory.
@@ -33,11 +33,11 @@ pub struct ReceivedCopy {
     /// The donor's term after it had taken the snapshot.
     pub term: Term,
     pub snapshot: raftpb::Snapshot,
-    /// The donor's.
+    /// The donor's lineage.
     pub lineage: Lineage,
 }
 
-/// Why a copy did not take the place of the damaged files. The next start tries again.
+/// Why the damaged files could not be replaced. The next start retries.
 #[derive(thiserror::Error, Debug)]
 pub enum ReplaceError {
     #[error(transparent)]
@@ -53,11 +53,12 @@ impl DamagedDir {
         Marks::new(self.disk.clone(), &self.data_dir)
     }
 
-    /// Puts `copy` in the place of what `finding` is about. For a WAL, the copy must hold a barrier, or be the one
-    /// that an operator has accepted. Otherwise it must not be older than the WAL's newest snapshot.
+    /// Replaces the data that `finding` reports as damaged with `copy`. For a damaged WAL, the copy
+    /// must include a barrier entry or be the copy that an operator has accepted. For other damage,
+    /// the copy must not be older than the WAL's newest snapshot.
     ///
     /// # Panics
-    /// If the snapshot has no position or no configuration.
+    /// If the snapshot has no metadata or no configuration.
     pub fn replace(
         &self,
         finding: &Finding,
@@ -71,13 +72,15 @@ impl DamagedDir {
         let options = WalOptions { prepare_ahead: false, ..options };
         let near = self.newest_snapshot().index();
 
-        // The steps below pass through states that would look like a sound member with a short WAL.
+        // Record the finding first, because the intermediate states below would look like a healthy
+        // member with a short WAL.
         self.marks().record(finding)?;
-        // The copies of failed attempts would fill the disk.
+        // Databases from failed attempts would otherwise fill the disk.
         self.snapshots.release_dbs(index)?;
         self.snapshots.save(&copy.snapshot)?;
         self.keep_engine()?;
-        // The copy may have other changes under the same revisions.
+        // The revision times become invalid, because the copy may have different changes at the
+        // same revisions.
         TimesFile::new(self.disk.clone(), &self.data_dir).remove()?;
         match finding.kind {
             DamageKind::Wal => {
@@ -126,12 +129,14 @@ impl DamagedDir {
             self.witness_file().set_aside()?;
         }
         self.keep_later_snapshots(SnapName { term: log_end.term.0, index: log_end.index.0 })?;
-        // Otherwise the next start could take the new WAL for a rollback.
+        // Loading sets aside a ledger that does not match the new WAL. Otherwise the next start
+        // could mistake the new WAL for a rollback.
         self.witness_file().load(log_end)?;
         file.write(&lineage.into())
     }
 
-    /// Moves aside the snapshots of an abandoned log that sort after `newest`. A purge would keep them in its place.
+    /// Moves aside the snapshots of an abandoned log that sort after `newest`. Otherwise a purge
+    /// would keep them instead of `newest`.
     fn keep_later_snapshots(&self, newest: SnapName) -> Result<(), FileError> {
         let (dir, kept) =
             (self.snapshots.dir(), self.data_dir.join("member").join(DAMAGED).join("snap"));
@@ -140,7 +145,8 @@ impl DamagedDir {
         later.try_for_each(|name| self.move_over(&dir.join(name), &kept.join(name)))
     }
 
-    /// Adds `record` to the sound WAL, by raft's rules for a snapshot from a leader of `term`.
+    /// Appends `record` to the intact WAL, following raft's rules for a snapshot from the leader of
+    /// `term`.
     fn continue_wal(
         &self,
         term: Term,
@@ -168,11 +174,11 @@ impl DamagedDir {
         log.close()
     }
 
-    /// Moves the engine's files aside, over those of an earlier repair.
+    /// Moves the engine's files aside, replacing those kept by an earlier repair.
     fn keep_engine(&self) -> Result<(), FileError> {
         let Some(home) = &self.home else { return Ok(()) };
         self.remove_saved_index()?;
-        // A start would take this for the engine.
+        // A start would otherwise restore the `.replaced` directory as the engine.
         remove(&*self.disk, &home.replaced())?;
         let member = self.data_dir.join("member");
         for mut path in home.paths() {
@@ -181,7 +187,8 @@ impl DamagedDir {
                 Err(_) => beside(&path, ".damaged"),
             };
             if home.file.is_some() {
-                // A link stays, so that the new file is where the operator has put the old file.
+                // A symlink is left in place, so that the new file goes where the operator had put
+                // the old file.
                 path = follow_links(&path).map_err(FileError::at("find", &path))?;
             }
             match self.move_over(&path, &kept) {
@@ -219,8 +226,8 @@ impl DamagedDir {
         sync_parent(disk, from)
     }
 
-    /// Marks a directory without WAL and engine. Otherwise wiped members could found an empty cluster, once the peer that
-    /// knows of their past is down.
+    /// Records `finding` if the directory has neither a WAL nor an engine. Otherwise wiped members
+    /// could bootstrap an empty cluster while the peer that knows their history is down.
     pub fn mark_if_wiped(&self, finding: &Finding) -> Result<(), ReplaceError> {
         if !self.has_engine()?
             && !wal::has_log(&*self.disk, &self.wal_dir)?
@@ -252,8 +259,9 @@ impl DamagedDir {
         dirs.into_iter().filter(|dir| self.disk.exists(dir).unwrap_or(false)).collect()
     }
 
-    /// Replaces the mark of a damaged engine by a check: without its saved index, each start reads all rows. So the
-    /// member starts again once the disk answers, or the operator has put sound files back.
+    /// Clears the marker of a damaged engine and removes the saved index, which makes each start
+    /// read and check all rows. The member can thus start again once the disk recovers, or the
+    /// operator has put intact files back.
     pub fn recheck_engine(&self) -> Result<(), FileError> {
         if !exists(&*self.disk, &self.marks().path(DamageKind::Engine))? {
             return Ok(());

@@ -1,4 +1,5 @@
-//! Reads what a damaged directory still tells about its cluster. The engine stays closed, because it may crash.
+//! Salvages information about the cluster from a damaged directory. The engine is not opened,
+//! because it might crash.
 
 use prost::Message;
 use quorate_core::cluster::membership::{MemberRecord, Membership};
@@ -12,7 +13,8 @@ use super::DamagedDir;
 use crate::initial_log::{FOUNDING_TERM, is_of_restore};
 use crate::wal::{self, RecoveredWal, WalError};
 
-/// Hints at the cluster. The members may be outdated or incomplete, so they only tell whom to ask.
+/// What is still known about the cluster. The member list may be outdated or incomplete, so it only
+/// indicates which peers to contact.
 #[derive(Clone, Default, Debug)]
 pub struct Survey {
     pub cluster_id: Option<ClusterId>,
@@ -20,20 +22,22 @@ pub struct Survey {
     pub members: Vec<MemberRecord>,
     /// The members whose removal is committed.
     pub removed: Vec<MemberId>,
-    /// Whether the WAL is whole, and begins with the restore of a backup.
+    /// Whether the WAL is intact and was created by restoring a backup.
     pub is_restored: bool,
-    /// Whether the members go back to a snapshot, or to all founders.
+    /// Whether `members` was built from a snapshot, or from a log that still has the entries of all
+    /// founding members.
     pub has_all_members: bool,
-    /// Whether a start can read the WAL, and that has more than a first start writes.
+    /// Whether a start can read the WAL, and the WAL holds more than a first start writes.
     pub has_whole_wal: bool,
-    /// Whether there is no WAL but that of a first start, and none that a repair has moved aside.
+    /// Whether the WAL is missing or holds only what a first start writes, and no repair has moved
+    /// a WAL aside.
     pub is_empty: bool,
     /// The highest term of an entry or a snapshot.
     pub last_term: Term,
 }
 
 impl Survey {
-    /// Whether no other member can hold a vote.
+    /// Whether this member is known to be the only voter.
     pub fn is_sole_voter(&self) -> bool {
         let voters = self.members.iter().filter(|member| !member.is_learner);
         self.has_all_members && voters.map(|voter| Some(MemberId(voter.id))).eq([self.member_id])
@@ -41,12 +45,12 @@ impl Survey {
 }
 
 impl DamagedDir {
-    /// Reads the WAL as a start does, without a change.
+    /// Reads the WAL as a start does, without modifying it.
     pub fn read_wal(&self) -> Result<RecoveredWal, WalError> {
         wal::read_near(&*self.disk, &self.wal_dir, self.newest_snapshot().index(), wal::newest)
     }
 
-    /// The position in the name of the newest snapshot file.
+    /// Returns the index and term from the name of the newest snapshot file.
     pub fn newest_snapshot(&self) -> walpb::Snapshot {
         let name = self.snapshots.newest_name().ok().flatten();
         let (index, term) = name.map(|name| (name.index, name.term)).unzip();
@@ -71,7 +75,8 @@ impl DamagedDir {
         let (mut changes, mut unbroken_until, mut has_founders) = (Vec::new(), 0, false);
         let mut last_term = newest.term();
         let read = wal::dump(&*self.disk, &self.wal_dir, |record| match record.kind {
-            // No checksum covers the type, so a later one may be a hard state with a flipped bit.
+            // No checksum covers the record type, so a later metadata record may really be a hard
+            // state with a flipped bit.
             RecordKind::Metadata if metadata.is_some() => {}
             RecordKind::Metadata => metadata = walpb::Metadata::decode(record.data).ok(),
             RecordKind::State => {
@@ -85,7 +90,7 @@ impl DamagedDir {
                     unbroken_until = entry.index;
                     has_founders |= entry.term > FOUNDING_TERM;
                 }
-                // An entry overwrites all from its index on.
+                // An entry overwrites all entries from its index onwards.
                 changes.retain(|(index, _)| *index < entry.index);
                 if entry.r#type == raftpb::EntryType::EntryConfChange as i32
                     && entry.index > known_until
@@ -98,11 +103,13 @@ impl DamagedDir {
         });
         for (index, change) in changes {
             if index <= state.commit || change.r#type != raftpb::ConfChangeType::RemoveNode as i32 {
-                // A change that was refused then is refused now.
+                // A change that was rejected when it was first applied is rejected again here, so
+                // the error is ignored.
                 members.apply(&change).ok();
             }
         }
-        // A wiped founder has computed its first ID again, but it may have been replaced since.
+        // A wiped founding member recomputes its original ID, which cannot be trusted because the
+        // member may have been replaced since.
         let is_founder = read.is_ok() && state.term == FOUNDING_TERM && !is_restored;
         let log = self.read_wal();
         let is_blank = match &log {

@@ -27,7 +27,8 @@ fn dir_on(disk: &MemDisk) -> DamagedDir {
     }
 }
 
-/// Member 1, with ten entries of term 2, in which it has voted for member 3.
+/// Creates the directory of member 1, with ten entries of term 2 and a vote for member 3 in that
+/// term.
 fn member() -> (MemDisk, DamagedDir) {
     let disk = MemDisk::new();
     crate::create_dir_durably(&disk, Path::new(ENGINE)).unwrap();

@@ -1,10 +1,12 @@
 //! The directory `member/snap`: snapshot files, databases received from a leader, and the remains of both after a
 //! crash. An engine may have its `db` file in the same directory. This module does not touch that file.
 //!
-//! A file gets its name when its content is on disk, so a name always has its whole content.
+//! A file is renamed to its final name only after its content is durable, so a file with a final
+//! name is always complete.
 //!
-//! The newest snapshot has a copy beside the directory, `member/snap.copy`, unless it is large. Only a snapshot tells
-//! whether there are keys of the v2 API, so a member cannot start without it even if there are none.
+//! The newest snapshot is also copied to `member/snap.copy`, unless it is large. Only a snapshot
+//! shows whether there are v2 keys, so a member cannot start without its snapshot even if there are
+//! none.
 
 mod scrub;
 
@@ -32,17 +34,17 @@ use super::FileError;
 use crate::disk::{DiskFile, OpenMode, SharedDisk, read_file};
 use crate::spool::SYNC_BYTES;
 
-/// Larger data goes to the disk piece by piece, past the system's cache. Otherwise its sync would
-/// write all of it at once, and each sync of the WAL would wait for that.
+/// Larger snapshot data is written in chunks that bypass the page cache. Otherwise the final fsync
+/// would flush all of it at once, and stall the WAL's fsyncs.
 const CACHED_MAX: u64 = 1 << 20;
-/// The bytes in such a piece, of data that is in memory.
+/// The chunk size for writing snapshot data that is in memory.
 const PIECE: usize = 256 << 10;
 
-/// Larger data gets no copy, which would double the work of a snapshot. Only keys of the v2 API
-/// make it this large.
+/// A snapshot with more data than this gets no copy, which would double the work. Only v2 keys can
+/// make a snapshot this large.
 const COPIED_MAX: u64 = 1 << 20;
 
-/// Why snapshots cannot be kept or read.
+/// Why a snapshot could not be saved or read.
 #[derive(thiserror::Error, Clone, Debug)]
 pub enum SnapError {
     #[error(transparent)]
@@ -58,7 +60,7 @@ pub struct SnapDir {
     dir: PathBuf,
 }
 
-/// A snapshot file that was written, and how long parts of that took.
+/// The path of a saved snapshot file, and how long its encoding and its fsync took.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SavedSnapshot {
     pub path: PathBuf,
@@ -66,10 +68,11 @@ pub struct SavedSnapshot {
     pub sync: Duration,
 }
 
-/// Data for a snapshot. It hands its bytes over piece by piece, and can do so again.
+/// A source of snapshot data. It passes the bytes to a callback in chunks, and can be called more
+/// than once.
 pub type Data<'d> = dyn Fn(&mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> + 'd;
 
-/// The data of a snapshot in its file.
+/// A reader for the data section of a snapshot file.
 #[derive(Debug)]
 pub struct SavedData {
     pub name: SnapName,
@@ -89,17 +92,17 @@ impl ReadAt for SavedData {
     }
 }
 
-/// The newest snapshot that can be used, and the damaged snapshots that were put aside before it.
+/// The newest usable snapshot, and the corrupt files that were moved aside while looking for it.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct LoadedSnapshot {
     pub snapshot: Option<raftpb::Snapshot>,
-    /// Files that were not snapshots, under their old names, now ending in `.broken`.
+    /// The original paths of the corrupt files, which were renamed to end in `.broken`.
     pub broken: Vec<(PathBuf, SnapDamage)>,
 }
 
 impl SnapDir {
-    /// The snapshots in `dir`, which is made if it does not exist; half-made files of an earlier
-    /// process are removed.
+    /// Opens the snapshot directory `dir`, creating it if needed. Removes unfinished files left by
+    /// an earlier process.
     pub fn open(disk: SharedDisk, dir: &Path) -> Result<Self, SnapError> {
         disk.create_dir_all(dir).map_err(FileError::at("create", dir))?;
         for name in disk.list(dir).map_err(FileError::at("list", dir))? {
@@ -111,13 +114,14 @@ impl SnapDir {
         Ok(SnapDir::at(disk, dir))
     }
 
-    /// The snapshots in `dir` as they are, for a reader.
+    /// Returns a handle for reading the snapshots in `dir`, without creating or cleaning the
+    /// directory.
     pub fn at(disk: SharedDisk, dir: &Path) -> Self {
         SnapDir { disk, dir: dir.to_path_buf() }
     }
 
-    /// Writes the file for `snapshot`; it is on disk when this returns. The WAL's snapshot record may
-    /// be written only afterwards.
+    /// Durably writes the file for `snapshot`. The WAL's snapshot record may be written only
+    /// afterwards.
     ///
     /// # Errors
     /// `Io`; nothing has changed then.
@@ -129,7 +133,8 @@ impl SnapDir {
         self.save_data(metadata, data.len() as u64, &|add| data.chunks(PIECE).try_for_each(add))
     }
 
-    /// As [`SnapDir::save`], without the data in memory as a whole. It has about `length` bytes.
+    /// Like [`SnapDir::save`], but streams the data instead of holding it all in memory. `length`
+    /// is the data's approximate size.
     pub fn save_data(
         &self,
         metadata: &raftpb::SnapshotMetadata,
@@ -163,8 +168,9 @@ impl SnapDir {
         Ok(SavedSnapshot { path, encoding, sync })
     }
 
-    /// Copies the snapshot file at `path`, whose data has about `length` bytes. The copy needs no sync, and may fail:
-    /// it has a checksum, and a start writes it again.
+    /// Copies the snapshot file at `path`, whose data has about `length` bytes. The copy is not
+    /// synced and a failure is only logged, because the copy has a checksum and a start rewrites
+    /// it.
     fn write_copy(&self, path: &Path, length: u64) {
         if length > COPIED_MAX {
             return;
@@ -177,19 +183,21 @@ impl SnapDir {
         }
     }
 
-    /// Copies the sound file of `record`, which holds `data`, unless it has a sound copy.
+    /// Copies the intact snapshot file of `record`, which holds `data`, unless an intact copy
+    /// already exists.
     pub fn ensure_copy(&self, record: &walpb::Snapshot, data: &SavedData) {
         if !matches!(self.load_copy(record), Ok(Some(_))) {
             self.write_copy(&self.path_of(record), data.place.end - data.place.start);
         }
     }
 
-    /// The snapshot that the WAL's `record` is about, if its file is sound.
+    /// Loads the snapshot that the WAL's `record` refers to. Returns `None` if its file is missing
+    /// or corrupt.
     pub fn load(&self, record: &walpb::Snapshot) -> Result<Option<raftpb::Snapshot>, SnapError> {
         self.load_from(&self.path_of(record), record)
     }
 
-    /// As [`SnapDir::load`], from the copy.
+    /// Like [`SnapDir::load`], but reads the copy.
     pub fn load_copy(
         &self,
         record: &walpb::Snapshot,
@@ -209,18 +217,19 @@ impl SnapDir {
         }
     }
 
-    /// The file of the snapshot that the WAL's `record` is about.
+    /// Returns the path of the snapshot file that the WAL's `record` refers to.
     pub fn path_of(&self, record: &walpb::Snapshot) -> PathBuf {
         self.dir.join(SnapName { term: record.term(), index: record.index() }.to_string())
     }
 
-    /// Outside of the directory, because etcd warns of unknown files there.
+    /// The copy is outside the snapshot directory, because etcd warns about unknown files there.
     fn copy_path(&self) -> PathBuf {
         self.dir.with_extension("copy")
     }
 
-    /// The snapshot that the WAL's `record` is about, without its data, and the data in its file.
-    /// `None` if there is no sound file: [`SnapDir::of_record`] looks further.
+    /// Opens the snapshot that the WAL's `record` refers to. Returns the snapshot without its data,
+    /// and a reader for the data. Returns `None` if the file is missing or corrupt, a case that
+    /// [`SnapDir::of_record`] handles.
     pub fn open_record(
         &self,
         record: &walpb::Snapshot,
@@ -241,8 +250,8 @@ impl SnapDir {
         Ok(self.names(".snap")?.iter().rev().find_map(|name| SnapName::parse(name)))
     }
 
-    /// The data in the newest file. Nothing is checked: the file may be damaged, or have no record
-    /// in the WAL.
+    /// Opens the data of the newest snapshot file without any checks. The file may be corrupt, or
+    /// have no record in the WAL.
     pub fn open_newest_unchecked(&self) -> Result<Option<SavedData>, SnapError> {
         let Some(name) = self.newest_name()? else { return Ok(None) };
         let path = self.dir.join(name.to_string());
@@ -251,12 +260,12 @@ impl SnapDir {
         Ok(place.map(|place| SavedData { name, file, place }))
     }
 
-    /// The newest snapshot among `valid`, the WAL's valid snapshot records. A damaged file is renamed to
-    /// `<name>.broken`. A file without a WAL record is left out, because its member stopped before the snapshot
-    /// counted.
+    /// Loads the newest snapshot that has a record in `valid`, the WAL's valid snapshot records. A
+    /// corrupt file is renamed to `<name>.broken`. A file without a WAL record is skipped, because
+    /// the member stopped before that snapshot took effect.
     ///
     /// # Errors
-    /// `Io`: a file that cannot be read does not count as damaged.
+    /// `Io` if a file cannot be read. Such a file does not count as corrupt.
     pub fn load_newest(&self, valid: &[walpb::Snapshot]) -> Result<LoadedSnapshot, SnapError> {
         let mut loaded = LoadedSnapshot::default();
         for name in self.names(".snap")?.iter().rev() {
@@ -283,8 +292,8 @@ impl SnapDir {
         Ok(loaded)
     }
 
-    /// The snapshot that the WAL's `record` is about: its file, or the record itself where that
-    /// file is not sound. `valid` are all records that may be started from.
+    /// Loads the snapshot that the WAL's `record` refers to. If its file is missing or corrupt,
+    /// returns a snapshot with only the record's fields. `valid` lists all valid snapshot records.
     pub fn of_record(
         &self,
         record: &walpb::Snapshot,
@@ -305,7 +314,7 @@ impl SnapDir {
         }))
     }
 
-    /// Begins to receive the backend for the snapshot at `index`.
+    /// Starts receiving the database for the snapshot at `index`.
     pub fn receive_db(&self, index: u64) -> Result<DbReceiver, SnapError> {
         let aside = self.dir.join(format!("tmp.{}", db_name(index)));
         let file =
@@ -321,8 +330,8 @@ impl SnapDir {
         Ok(there.then_some(path))
     }
 
-    /// The members in the database received for the snapshot at `index`, as the data of a snapshot.
-    /// From 3.8 on, etcd sends its snapshots without data.
+    /// Builds snapshot data from the membership in the database received for the snapshot at
+    /// `index`. From 3.8 on, etcd sends its snapshots without data.
     pub fn data_of_db(&self, index: u64) -> Result<Vec<u8>, FileError> {
         let path = self.dir.join(db_name(index));
         let read = || {
@@ -335,7 +344,8 @@ impl SnapDir {
         read().map_err(FileError::at("read the members in", &path))
     }
 
-    /// Removes received databases for snapshots below `index`, and their checksums. Returns the databases.
+    /// Removes the received databases for snapshots below `index`, and their checksum files.
+    /// Returns the removed databases.
     pub fn release_dbs(&self, index: u64) -> Result<Vec<PathBuf>, SnapError> {
         let mut removed = Vec::new();
         for name in self.disk.list(&self.dir).map_err(FileError::at("list", &self.dir))? {
@@ -349,10 +359,10 @@ impl SnapDir {
         Ok(removed)
     }
 
-    /// Removes the oldest snapshots until `keep` remain, and the oldest received databases in the
-    /// same way; 0 keeps all. `recorded` is the index of the newest snapshot in the WAL. This
-    /// snapshot always stays, as do its database and all later files, which do not count. Returns
-    /// the removed files.
+    /// Removes the oldest snapshots until `keep` remain, and likewise the oldest received
+    /// databases. A `keep` of 0 keeps all. `recorded` is the index of the newest snapshot in the
+    /// WAL. That snapshot and its database are never removed, and later files are neither removed
+    /// nor counted. Returns the removed files.
     pub fn purge(&self, keep: usize, recorded: u64) -> Result<Vec<PathBuf>, SnapError> {
         // A start does not use a later file, because its record is missing.
         let known = |name: &str| SnapName::parse(name).is_some_and(|of| of.index <= recorded);
@@ -367,7 +377,7 @@ impl SnapDir {
         &self.dir
     }
 
-    /// Ascending.
+    /// Returns the names of the finished files that end in `suffix`, in ascending order.
     fn names(&self, suffix: &str) -> Result<Vec<String>, SnapError> {
         let mut names = self.disk.list(&self.dir).map_err(FileError::at("list", &self.dir))?;
         names.retain(|name| name.ends_with(suffix) && is_finished(name));
@@ -380,12 +390,13 @@ impl SnapDir {
     }
 }
 
-/// Whether a member gives this name to a snapshot or to a received database.
+/// Whether `name` is the final name of a snapshot or a received database.
 fn is_finished(name: &str) -> bool {
     SnapName::parse(name).is_some() || parse_db_name(name).is_some()
 }
 
-/// Whether a member gives this name to a file that it is still writing. etcd's names end in a random number.
+/// Whether `name` is the temporary name of a file that a member is still writing. etcd's temporary
+/// names end in a random number.
 fn is_unfinished(name: &str) -> bool {
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     name.strip_prefix("tmp.").is_some_and(is_finished)
@@ -393,7 +404,7 @@ fn is_unfinished(name: &str) -> bool {
         || name.strip_prefix("db.tmp.").is_some_and(|end| end == "reclaim" || is_number(end))
 }
 
-/// Whether a snapshot is the one that a record is about.
+/// Whether `snapshot` has the index and term of `record`.
 fn is_of(snapshot: &raftpb::Snapshot, record: &walpb::Snapshot) -> bool {
     let metadata = snapshot.metadata.as_ref();
     metadata.is_some_and(|m| (m.index, m.term) == (record.index(), record.term()))
@@ -406,13 +417,14 @@ fn write_all(
     length: u64,
     data: &Data<'_>,
 ) -> io::Result<()> {
-    // The place of the data follows from the data: before it are its length, twice, and a checksum, which has 5 bytes
-    // in 15 of 16 files. If the place was wrong, all is written again.
+    // The data's offset depends on the data itself: the header holds the length twice, and a varint
+    // checksum that takes 5 bytes in 15 of 16 files. Guess the offset, and rewrite the file if the
+    // guess was wrong.
     let mut begin = 8 + 2 * encoded_len_varint(length) as u64;
     let is_long = length > CACHED_MAX;
     loop {
         if is_long {
-            // An append needs a file that ends where it begins.
+            // An append requires the file to end at the append's offset.
             file.set_size(0)?;
             file.append_at(&[], 0, begin)?;
         }
@@ -436,7 +448,7 @@ fn write_all(
     }
 }
 
-/// A backend on its way from a leader. Dropping it unfinished removes it.
+/// Receives a database from the leader. Dropping the receiver unfinished removes the partial file.
 #[derive(Debug)]
 pub struct DbReceiver {
     snaps: SnapDir,
@@ -450,7 +462,7 @@ pub struct DbReceiver {
 }
 
 impl DbReceiver {
-    /// Takes the next bytes.
+    /// Appends `bytes` to the database.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), SnapError> {
         self.file.write_at(bytes, self.at).map_err(FileError::at("write", &self.aside))?;
         self.crc = crc32c::crc32c_append(self.crc, bytes);
@@ -466,7 +478,8 @@ impl DbReceiver {
         self.at
     }
 
-    /// Makes the backend durable under its name, with its checksum.
+    /// Makes the database and its checksum file durable, and renames the database to its final
+    /// name.
     pub fn finish(mut self) -> Result<PathBuf, SnapError> {
         let (metrics, syncing) = (Metrics::global(), Instant::now());
         self.file.sync_all().map_err(FileError::at("sync", &self.aside))?;
@@ -570,7 +583,7 @@ mod tests {
         assert_eq!(snaps.load_copy(&record(1, 20)).unwrap(), Some(snapshot(1, 20)));
         assert_eq!(snaps.load_copy(&record(2, 20)).unwrap(), None);
         assert_eq!(snaps.load_copy(&record(1, 10)).unwrap(), None);
-        // A crash came before the record of the later snapshot.
+        // Simulate a crash before the later snapshot's WAL record was written.
         let (_, data) = snaps.open_record(&record(1, 10)).unwrap().unwrap();
         snaps.ensure_copy(&record(1, 10), &data);
         assert_eq!(snaps.load_copy(&record(1, 10)).unwrap(), Some(snapshot(1, 10)));
@@ -582,7 +595,7 @@ mod tests {
         for (index, length) in (1..).zip([1, 127, 128, 16_383, 16_384, 600_000]) {
             let saved = raftpb::Snapshot { data: vec![b'x'; length].into(), ..snapshot(1, index) };
             let metadata = saved.metadata.as_ref().unwrap();
-            // The expected length may be wrong.
+            // The length passed below is deliberately wrong.
             let data = |add: &mut dyn FnMut(&[u8]) -> io::Result<()>| {
                 saved.data.chunks(1000).try_for_each(add)
             };
@@ -601,7 +614,8 @@ mod tests {
     fn data_that_is_written_with_direct_io_makes_the_same_file() {
         let dir = tempfile::tempdir().unwrap();
         let snaps = SnapDir::open(Arc::new(OsDisk), dir.path()).unwrap();
-        // With the last two lengths, the head is shorter and longer than expected. Then all is written again.
+        // With the last two lengths, the header is respectively shorter and longer than guessed,
+        // which forces a rewrite.
         for (index, length) in (1..).zip([(1 << 20) + 7, 300, (2 << 20) + 4096]) {
             let mut random = fastrand::Rng::with_seed(index);
             let data = std::iter::repeat_with(|| random.u8(1..)).take(length).collect();
@@ -654,7 +668,7 @@ mod tests {
         let path = receiver.finish().unwrap();
         assert_eq!(snaps.received_db(7).unwrap(), Some(path.clone()));
         assert_eq!(read_file(&mem.crash(0), &path).unwrap(), b"new");
-        // A download that is given up leaves nothing.
+        // An aborted download leaves no file.
         let mut receiver = snaps.receive_db(8).unwrap();
         receiver.write(b"half").unwrap();
         drop(receiver);
@@ -711,7 +725,7 @@ mod tests {
             snaps.receive_db(index).unwrap().finish().unwrap();
         }
         assert_eq!(snaps.purge(0, 9).unwrap(), Vec::<PathBuf>::new());
-        // A crash came before the records of the later snapshots.
+        // Simulate a crash before the later snapshots' WAL records were written.
         assert_eq!(snaps.purge(1, 1).unwrap(), Vec::<PathBuf>::new());
         assert_eq!(snaps.purge(3, 4).unwrap().len(), 1);
         assert_eq!(snaps.purge(3, 5).unwrap().len(), 1);

@@ -1,8 +1,10 @@
 //! Verifies snapshot files and received databases.
 //!
-//! etcd's database has no checksum, so an empty file beside it has one in its name. A leader may send the same index
-//! twice, with other bytes. Each receipt adds its name before it replaces the database, and any of the names counts. So
-//! neither a crash nor a concurrent reader finds a sound database without its checksum.
+//! etcd's database format has no checksum, so the checksum is stored in the name of an empty file
+//! next to the database. A leader may send the same index twice with different bytes. Each transfer
+//! adds its checksum file before it replaces the database, and a match with any checksum file
+//! counts. Neither a crash nor a concurrent reader can therefore see an intact database without its
+//! checksum.
 
 use std::path::Path;
 
@@ -13,21 +15,21 @@ use crate::scrub::{DamagedFile, Pace, cause_of, unless_gone};
 use quorate_core::bbolt::BboltError;
 use quorate_core::snap::{SnapName, db_name, decode, outline, parse_db_name};
 
-/// The last damaged file that [`SnapDir::discard`] has moved aside.
+/// The name under which [`SnapDir::discard`] keeps the last damaged file.
 pub const DAMAGED_SNAPSHOT: &str = "damaged.snap.broken";
 
 pub(super) fn checksum_name(index: u64, crc: u32) -> String {
     format!("{}.crc-{crc:08x}", db_name(index))
 }
 
-/// The index of the database whose checksum has this name.
+/// Parses the snapshot index from the name of a checksum file.
 pub fn checksum_index(name: &str) -> Option<u64> {
     parse_db_name(name.split_once(".crc-")?.0)
 }
 
 impl SnapDir {
-    /// Whether the database for `index` is as it was received. One that etcd or an earlier release has received has no
-    /// checksum, and passes.
+    /// Whether the database for `index` is unchanged since it was received. A database received by
+    /// etcd or an earlier release has no checksum, and always passes.
     pub fn db_is_intact(&self, index: u64, pace: &mut Pace<'_>) -> Result<bool, FileError> {
         let path = self.dir.join(db_name(index));
         let file = self.disk.open(&path, OpenMode::Read).map_err(FileError::at("open", &path))?;
@@ -47,10 +49,10 @@ impl SnapDir {
         }
     }
 
-    /// Says what is wrong with the database for `index`, if anything.
+    /// Verifies the database for `index`, and returns a description of any damage.
     ///
     /// # Errors
-    /// `Io`, unless it means damage.
+    /// `Io` for I/O errors that do not indicate damage.
     pub fn scrub_db(&self, index: u64, pace: &mut Pace<'_>) -> Result<Option<String>, SnapError> {
         let path = self.dir.join(db_name(index));
         Ok(match self.db_is_intact(index, pace) {
@@ -60,12 +62,12 @@ impl SnapDir {
         })
     }
 
-    /// Reads the snapshot files from the disk, and returns the damaged ones by their indexes. With
-    /// the index of the newest `recorded` snapshot, its file has to be there, and later files do
-    /// not count.
+    /// Reads the snapshot files from disk, and returns the damaged ones, identified by index. If
+    /// `recorded`, the index of the newest snapshot in the WAL, is given, that snapshot's file must
+    /// exist, and later files are ignored.
     ///
     /// # Errors
-    /// `Io`, unless it means damage.
+    /// `Io` for I/O errors that do not indicate damage.
     pub fn scrub(
         &self,
         recorded: Option<u64>,
@@ -82,7 +84,7 @@ impl SnapDir {
                 Ok(Ok(bytes)) if pace(bytes).is_break() => return Ok(damaged),
                 Ok(Ok(_)) => None,
                 Ok(Err(what)) => Some(format!("{} is damaged ({what})", path.display())),
-                // It was purged.
+                // The file was purged in the meantime.
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
                 Err(error) => Some(cause_of(FileError::at("read", &path)(error))?),
             };
@@ -112,7 +114,7 @@ impl SnapDir {
         })
     }
 
-    /// Moves the snapshot file for `index` aside. A later snapshot has to be on record.
+    /// Moves the snapshot file for `index` aside. The WAL must already record a later snapshot.
     pub fn discard(&self, index: u64) -> Result<(), SnapError> {
         for name in self.snapshot_names()?.iter().filter(|name| name.index == index) {
             let path = self.dir.join(name.to_string());

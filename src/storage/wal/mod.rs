@@ -1,20 +1,21 @@
-//! The write-ahead log on a disk, in etcd's files (docs/etcd/formats.md, "Log records").
+//! The on-disk write-ahead log, in etcd's file format (docs/etcd/formats.md, "Log records").
 //!
-//! A single value owns the tail. [`WalLog::append`] puts records into a buffer. [`WalLog::sync`] writes them and waits
-//! for the disk, once for all appended records. Records that a returned sync covers survive any crash. Other records
-//! may survive in part, never with a hole.
+//! A single `WalLog` owns the tail segment. [`WalLog::append`] buffers records. [`WalLog::sync`]
+//! writes all buffered records and fsyncs them together. Records covered by a completed sync
+//! survive any crash. Of the later records, a prefix may survive, never with a gap.
 //!
-//! Segments are allocated whole before they are used. A thread of the WAL fills them with zeros: a
-//! write into such a file changes no metadata, which saves the sync a journal commit. The first
-//! segment, and a segment that an earlier process began, are not filled in advance. The segment
-//! after them gets zeros only for what this process writes. Where zeros are missing, they are
-//! written some way ahead of the data. A large sync gets no zeros, because they would take the disk
-//! as long as its data.
+//! Segments are fully preallocated before use, and a background thread fills them with zeros. A
+//! write into zero-filled blocks changes no metadata, which saves the fsync a journal commit. The
+//! first segment, and a segment begun by an earlier process, are not zero-filled in advance. The
+//! next segment is zero-filled only in step with the bytes that this process writes. Where a
+//! segment is not zero-filled, appends write zeros some distance ahead of the data. Large syncs
+//! skip this, because writing the zeros would take as long as writing the data.
 //!
-//! On a low disk the WAL *saves space*: its segments have an eighth of the size, and none is made ahead.
+//! When the disk is low on space, the WAL *saves space*: its segments are an eighth of the size,
+//! and no spare segment is prepared.
 //!
-//! After any I/O error the WAL is poisoned, because the state of the tail is unknown. Each further
-//! call returns the first error. Opening the WAL again finds everything that was synced.
+//! After any I/O error the WAL is poisoned, because the state of the tail is unknown. Every later
+//! call returns the first error. Reopening the WAL recovers everything that was synced.
 
 mod open;
 mod preallocate;
@@ -48,14 +49,14 @@ use quorate_core::wal::{
     Damage, Encoder, SEGMENT_BYTES, SegmentName, SegmentsError, SyncMark, must_sync,
 };
 
-/// The buffer is written without waiting for a sync when it has grown to this. Each write waits for the disk, so there
-/// are few of them.
+/// The buffer is flushed before the sync once it reaches this size. Each write blocks on the disk,
+/// so the size is large to keep writes few.
 const BUFFER_BYTES: usize = 1 << 20;
-/// Bytes in a sync from which zeros cost more than they save. A buffer that is written before the sync has more.
+/// The sync size from which zero-filling costs more than it saves. A buffer that is flushed before
+/// the sync is always larger.
 const LONG_SYNC_BYTES: u64 = 256 << 10;
 
-/// Why the WAL cannot be used. Each of these errors concerns this member alone, which stops
-/// serving.
+/// A WAL error. All variants are local to this member, which stops serving.
 #[derive(thiserror::Error, Clone, Debug)]
 pub enum WalError {
     #[error(transparent)]
@@ -91,36 +92,39 @@ pub enum WalError {
 }
 
 impl WalError {
-    /// Whether the files do not hold what was written to them.
+    /// Whether the error means that the WAL's files are corrupt or incomplete.
     pub fn is_damage(&self) -> bool {
         matches!(self, Self::Corrupt { .. } | Self::Truncated { .. } | Self::Segments { .. })
     }
 }
 
-/// How a log is written. The defaults make etcd's files.
+/// Options for writing a WAL. With the defaults, the files match etcd's.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WalOptions {
-    /// Bytes after which a segment ends, and that are allocated for each.
+    /// The size at which a segment is cut, and the space preallocated for each segment.
     pub segment_bytes: u64,
-    /// How far zeros are written ahead of the data, in a segment that is not filled with zeros. With `prepare_ahead`,
-    /// a log of small writes goes twice as far. 0 writes no zeros, not to the next segment either.
+    /// How far ahead of the data zeros are written in a segment that is not zero-filled. With
+    /// `prepare_ahead`, the distance doubles while writes are small. 0 disables zero-filling,
+    /// including that of the next segment.
     pub zero_ahead_bytes: u64,
-    /// Whether a thread makes the next segment ahead of time. Otherwise the segment is made when it is needed,
-    /// without zeros.
+    /// Whether a background thread prepares the next segment. Otherwise the segment is created on
+    /// demand, without zero-filling.
     pub prepare_ahead: bool,
-    /// Whether writes go through the system's cache. That costs more, but only a sync waits for the disk then.
+    /// Whether writes go through the page cache. That is more expensive, but then only a sync
+    /// blocks on the disk.
     pub cached: bool,
     /// See [`WalLog::save_space`].
     pub saves_space: bool,
 }
 
 impl WalOptions {
-    /// The bytes after which a segment ends now.
+    /// Returns the size at which a segment is cut, which depends on `saves_space`.
     pub fn segment_end(&self) -> u64 {
         self.segment_bytes / if self.saves_space { 8 } else { 1 }
     }
 
-    /// Takes the space for a segment. A small one can do without, and uses what is left.
+    /// Preallocates a segment. When saving space on a full disk, the file is only extended, and
+    /// uses whatever space is left.
     fn allocate(&self, file: &dyn DiskFile) -> io::Result<()> {
         match file.allocate(self.segment_end()) {
             Err(error) if self.saves_space && error.kind() == io::ErrorKind::StorageFull => {
@@ -130,7 +134,7 @@ impl WalOptions {
         }
     }
 
-    /// Writes `bytes`, and zeros behind them, at the end of the data in a segment.
+    /// Writes `bytes`, followed by `zeros` zeros, at the end of a segment's data.
     fn append(&self, file: &dyn DiskFile, bytes: &[u8], at: u64, zeros: u64) -> io::Result<()> {
         match self.cached {
             true => append_cached(file, bytes, at, zeros),
@@ -157,22 +161,22 @@ pub struct WalLog {
     disk: SharedDisk,
     dir: PathBuf,
     options: WalOptions,
-    /// Encoded, because all segments must hold the same bytes.
+    /// The metadata is kept encoded, because all segments must hold the same bytes.
     metadata: Bytes,
     encoder: Encoder,
     /// The segments that are still locked, oldest first; the last is the tail. Never empty.
     segments: VecDeque<Segment>,
-    /// The place in the tail where the buffer will be written.
+    /// The offset in the tail segment at which the buffer will be written.
     tail_at: u64,
-    /// Up to here the tail is known to be made of written zeros.
+    /// The offset up to which the tail segment is known to be zero-filled.
     tail_zeroed: u64,
     buffer: Vec<u8>,
-    /// Bytes of the tail that no sync covers.
+    /// The number of bytes written to the tail since the last sync.
     unsynced: u64,
-    /// The time that the disk has taken for the writes of the next sync.
+    /// The time spent so far on writes that the next sync will cover.
     waited: Duration,
-    /// Bytes of the tail that an earlier process wrote, or that were written in large syncs. The
-    /// next segment gets no zeros for them.
+    /// The number of bytes in the tail that were written by an earlier process or in large syncs.
+    /// They do not count towards zero-filling the next segment.
     unmatched: u64,
     /// Whether an append since the last sync has to be durable before it is acknowledged.
     sync_needed: bool,
@@ -193,16 +197,18 @@ struct Segment {
 }
 
 impl WalLog {
-    /// Puts `entries` and then `hard_state`, unless it is all zero, behind the records that were appended before. No
-    /// part of it may be acknowledged before [`WalLog::sync`] has returned. A segment that is full afterwards is closed
-    /// and synced, and the next segment begins.
+    /// Appends `entries`, and then `hard_state` unless it is all zero. Nothing may be acknowledged
+    /// until [`WalLog::sync`] has returned. If the segment is full afterwards, it is synced and
+    /// closed, and the next segment is started.
     ///
-    /// `entries[0].index` is at most the last index + 1; a lower one voids the entries from it on.
+    /// `entries[0].index` must be at most the last index + 1. A lower index overwrites the entries
+    /// from that index onwards.
     ///
     /// # Errors
-    /// `Io`: the tail is unknown, nothing may be acknowledged, the member stops.
+    /// `Io`, after which the state of the tail is unknown. Nothing may be acknowledged, and the
+    /// member stops.
     /// # Panics
-    /// If the entries leave a gap: the raft node never asks for that.
+    /// If the entries would leave a gap, which the raft node never causes.
     pub fn append(
         &mut self,
         entries: &[raftpb::Entry],
@@ -237,19 +243,20 @@ impl WalLog {
         self.keep(outcome)
     }
 
-    /// Makes all appended records durable, with a write and a sync. Does nothing if there are no
-    /// new records. Returns how long the disk took for the records: their writes and the sync.
+    /// Makes all appended records durable, with a write and an fsync. Does nothing if there are no
+    /// new records. Returns the time spent writing and syncing the records.
     pub fn sync(&mut self) -> Result<Duration, WalError> {
         self.check()?;
         let outcome = self.sync_tail();
         self.keep(outcome)
     }
 
-    /// Records that the snapshot file for `snapshot` is on disk, durably. The last index becomes at
-    /// least that of the snapshot.
+    /// Durably records that the snapshot file for `snapshot` is on disk. The last index is raised
+    /// to the snapshot's index if it is lower.
     ///
     /// # Panics
-    /// If the index is above 0 and the configuration is missing: etcd refuses to read that.
+    /// If the index is above 0 and the configuration is missing, because etcd refuses to read such
+    /// a record.
     pub fn save_snapshot(&mut self, snapshot: &walpb::Snapshot) -> Result<Duration, WalError> {
         assert!(
             snapshot.index() == 0 || snapshot.conf_state.is_some(),
@@ -262,9 +269,10 @@ impl WalLog {
         self.keep(outcome)
     }
 
-    /// Replaces all entries by a snapshot from the leader, whose file is on disk. The commit index moves with it. A
-    /// snapshot record above the commit index does not count, so a crash leaves either the snapshot or the old log.
-    /// As after [`WalLog::append`], the caller has to sync.
+    /// Replaces all entries with a snapshot from the leader, whose file must already be on disk,
+    /// and raises the commit index to the snapshot's index. Recovery ignores a snapshot record
+    /// above the commit index, so a crash leaves either the snapshot or the old log. As after
+    /// [`WalLog::append`], the caller must sync.
     ///
     /// # Panics
     /// If the record has no configuration, because etcd refuses to read such a record.
@@ -281,15 +289,15 @@ impl WalLog {
         Ok(())
     }
 
-    /// Gives up the locks of segments that hold only entries below `index`, so that [`purge`] may
-    /// remove them; the segment with the entry itself is kept.
+    /// Unlocks the segments that hold only entries below `index`, so that [`purge`] may remove
+    /// them. The segment that contains `index` stays locked.
     pub fn release_to(&mut self, index: u64) {
         while self.segments.get(1).is_some_and(|next| next.name.index < index) {
             self.segments.pop_front();
         }
     }
 
-    /// Writes the appended records, and says what the files hold then.
+    /// Flushes the buffer, and returns the extent of the data in the segment files.
     pub fn extent(&mut self) -> Result<Extent, WalError> {
         self.check()?;
         let outcome = self.flush();
@@ -298,20 +306,21 @@ impl WalLog {
         Ok(Extent { needed, offset: self.tail_at, crc: self.encoder.crc() })
     }
 
-    /// Begins a new segment if the damaged segment `seq` is still the tail.
+    /// Cuts a new segment if the damaged segment `seq` is still the tail.
     pub fn close_segment(&mut self, seq: u64) -> Result<(), WalError> {
         self.check()?;
         if self.tail().name.seq != seq {
             return Ok(());
         }
-        // Whatever has removed or replaced the segment may have done the same to the mark.
+        // Reopen the sync mark, because whatever removed or replaced the segment may have done the
+        // same to the mark's file.
         self.mark = MarkFile::open(&*self.disk, &self.dir)?;
         let outcome = self.cut();
         self.keep(outcome)
     }
 
-    /// Changes to small segments without a spare one, or back. A new segment begins, which frees
-    /// the unused end of the last one.
+    /// Switches space saving on or off. While it is on, segments are small and there is no spare
+    /// segment. Switching cuts a new segment, which frees the unused end of the current one.
     pub fn save_space(&mut self, saves_space: bool) -> Result<(), WalError> {
         self.check()?;
         if std::mem::replace(&mut self.options.saves_space, saves_space) == saves_space {
@@ -324,18 +333,18 @@ impl WalLog {
         Ok(())
     }
 
-    /// Gives up the segment that is made ahead of time, before the WAL is closed.
+    /// Stops the preallocator and discards the spare segment. Called before the WAL is closed.
     pub fn stop_preparing(&mut self) {
         self.preallocator = None;
     }
 
-    /// Makes all records and their sync mark durable, at an orderly stop.
+    /// Makes all records and the sync mark durable, for a clean shutdown.
     pub fn sync_with_mark(&mut self) -> Result<(), WalError> {
         self.sync()?;
         Ok(self.mark.sync()?)
     }
 
-    /// Writes and syncs the rest of the buffer, and gives up the locks.
+    /// Writes and syncs the rest of the buffer, and releases the locks.
     pub fn close(mut self) -> Result<(), WalError> {
         self.sync_with_mark()
     }
@@ -345,8 +354,8 @@ impl WalLog {
         self.hard_state
     }
 
-    /// Whether the appended records may be acknowledged only after a sync. A commit index that moved alone need not
-    /// be durable.
+    /// Whether the appended records must be synced before they are acknowledged. A change of only
+    /// the commit index need not be durable.
     pub fn sync_needed(&self) -> bool {
         self.sync_needed
     }
@@ -356,7 +365,7 @@ impl WalLog {
         self.last_index
     }
 
-    /// Bytes of records appended since the WAL was opened, with their frames.
+    /// Returns the bytes appended since the WAL was opened, including record framing.
     pub fn written_bytes(&self) -> u64 {
         self.written_bytes + self.buffer.len() as u64
     }
@@ -389,7 +398,8 @@ impl WalLog {
         }
     }
 
-    /// Writes the appended records without a sync. They then survive the end of this process, but no loss of power.
+    /// Writes the appended records without a sync. They then survive a process crash, but not a
+    /// power loss.
     pub fn flush(&mut self) -> Result<(), WalError> {
         if self.buffer.is_empty() {
             return Ok(());
@@ -410,7 +420,7 @@ impl WalLog {
         let outcome = self.options.append(&*tail.file, &self.buffer, self.tail_at, zeros);
         outcome.map_err(FileError::at("write", &tail.path))?;
         self.buffer.clear();
-        // A huge entry must not hold its memory for ever.
+        // Shrink the buffer, so that one huge entry does not pin its memory forever.
         self.buffer.shrink_to(2 * BUFFER_BYTES);
         self.tail_at = end;
         self.written_bytes += data_bytes;
@@ -424,7 +434,8 @@ impl WalLog {
         Ok(())
     }
 
-    /// Writes records that a sync is going to cover. With direct I/O, a disk does most of the sync's work here, or all of it.
+    /// Flushes the buffer, and counts the time towards the next sync. With direct I/O, most or all
+    /// of the disk's work for a sync happens here.
     fn flush_for_sync(&mut self) -> Result<(), WalError> {
         let begun = Instant::now();
         self.flush()?;
@@ -447,14 +458,14 @@ impl WalLog {
         Ok(std::mem::take(&mut self.waited) + begun.elapsed())
     }
 
-    /// Notes that all written records are on disk.
+    /// Advances the sync mark to the end of the written records, all of which must be durable.
     fn mark_synced(&self) -> Result<(), WalError> {
         debug_assert_eq!(self.unsynced, 0);
         Ok(self.mark.write(SyncMark { segment: self.tail().name, offset: self.tail_at })?)
     }
 
-    /// Closes the tail and begins the next segment. At no moment is there a name that leads to a
-    /// segment without its header.
+    /// Closes the tail segment and starts the next one. The new segment gets its final name only
+    /// after its header is durable.
     fn cut(&mut self) -> Result<(), WalError> {
         self.flush()?;
         let tail = self.tail();
@@ -469,7 +480,7 @@ impl WalLog {
         let name = SegmentName { seq, index: self.last_index + 1 };
         let path = self.dir.join(name.to_string());
         let prepared = match self.preallocator.as_mut().and_then(Preallocator::take) {
-            // Somebody may have deleted it.
+            // The spare file may have been deleted externally.
             Some(prepared) if self.disk.exists(&prepared.path).unwrap_or(true) => prepared,
             _ => prepare(&*self.disk, &self.dir.join(SPARES[0]), &self.options)?,
         };
@@ -482,7 +493,7 @@ impl WalLog {
         prepared.file.sync_data().map_err(FileError::at("sync", &prepared.path))?;
         self.disk.rename(&prepared.path, &path).map_err(FileError::at("rename", &prepared.path))?;
         self.disk.sync_dir(&self.dir).map_err(FileError::at("sync", &self.dir))?;
-        // The lock belongs to the open file and went along with the new name.
+        // The lock belongs to the open file, so it survives the rename.
         self.segments.push_back(Segment { name, path, file: prepared.file });
         self.tail_at = header_bytes;
         self.tail_zeroed = prepared.zeroed;
@@ -494,17 +505,19 @@ impl WalLog {
     }
 }
 
-/// Whether a file of this name in a log's directory is part of the closed log. The user may have other files there.
+/// Whether a file with this name in a WAL directory belongs to the closed WAL. The directory may
+/// also contain the user's own files.
 pub fn is_part(name: &str) -> bool {
     let segment = name.strip_suffix(".broken").unwrap_or(name);
     SegmentName::parse(segment).is_some() || name == SYNC_MARK
 }
 
-/// Removes the oldest segments that no log holds locked, until `keep` remain; 0 keeps all. Returns the removed files.
+/// Removes the oldest unlocked segments until `keep` remain. A `keep` of 0 keeps all. Returns the
+/// removed files.
 ///
-/// `recorded` is the index of a snapshot whose record is on disk. The segments that a start reads
-/// from there on stay in any case. Locks alone do not protect them, because a member that stops
-/// closes its WAL while other threads still run.
+/// `recorded` is the index of a snapshot whose WAL record is durable. The segments needed to start
+/// from that snapshot are always kept. Locks alone do not protect them, because a stopping member
+/// closes its WAL while other threads are still running.
 pub fn purge(
     disk: &dyn Disk,
     dir: &Path,
@@ -521,14 +534,15 @@ pub fn purge(
     Ok(super::remove_until_locked(disk, old.map(|pair| dir.join(pair[0].to_string())))?)
 }
 
-/// The least index of a snapshot that lets all segments but the last be removed. `None` if there is only one.
+/// Returns the lowest snapshot index that allows removing all segments but the last. `None` if
+/// there is only one segment.
 pub fn releasing_index(disk: &dyn Disk, dir: &Path) -> Result<Option<u64>, WalError> {
     let names = disk.list(dir).map_err(FileError::at("list", dir))?;
     let segments = names.iter().filter_map(|name| SegmentName::parse(name));
     Ok(segments.skip(1).last().map(|tail| tail.index + 1))
 }
 
-/// Frees the segments that an earlier process has made ahead of time.
+/// Removes the spare segments that an earlier process has preallocated.
 pub fn remove_spares(disk: &dyn Disk, dir: &Path) -> Result<(), FileError> {
     SPARES.iter().try_for_each(|name| crate::reserve_file::free_at_once(disk, &dir.join(name)))
 }

@@ -1,4 +1,4 @@
-//! Creates a log, or opens it after a stop or a crash.
+//! Creates a WAL, or opens it after a shutdown or a crash.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -17,8 +17,8 @@ use crate::{FileError, create_dir_durably};
 use quorate_core::wal::{Encoder, SegmentName};
 
 impl WalLog {
-    /// Makes a new log in `dir`, which is created if it is missing. Other files in it stay, and so does the directory
-    /// itself: it may be a mount point or a symlink.
+    /// Creates a new WAL in `dir`, creating the directory if needed. Other files in `dir` are left
+    /// alone, and `dir` itself is never replaced, because it may be a mount point or a symlink.
     ///
     /// # Errors
     /// `Exists` if there is a log already; `Io`.
@@ -30,7 +30,7 @@ impl WalLog {
         Self::create_with(disk, dir, metadata, WalOptions::default())
     }
 
-    /// [`WalLog::create`] with other than the usual options.
+    /// Like [`WalLog::create`], with custom options.
     pub fn create_with(
         disk: SharedDisk,
         dir: &Path,
@@ -40,9 +40,9 @@ impl WalLog {
         Self::create_holding(disk, dir, metadata, &[], &raftpb::HardState::default(), options)
     }
 
-    /// As [`WalLog::create_with`], for a log that begins with `entries`, from index 1 on, and
-    /// `hard_state`. All of it is on disk when this returns. After a crash, the WAL is there whole
-    /// or not at all.
+    /// Like [`WalLog::create_with`], but the WAL initially holds `entries`, starting at index 1,
+    /// and `hard_state`. Everything is durable on return. After a crash, the WAL is either complete
+    /// or absent.
     pub fn create_holding(
         disk: SharedDisk,
         dir: &Path,
@@ -59,7 +59,8 @@ impl WalLog {
         create_dir_durably(&*disk, dir)?;
         let PreallocatedSegment { path, file, .. } =
             prepare(&*disk, &dir.join(SPARES[0]), &options)?;
-        // Another process may have finished its WAL before this one had the lock.
+        // Check again, because another process may have created a WAL before this process took the
+        // lock.
         refuse_existing()?;
         let mark = MarkFile::create(&*disk, dir)?;
 
@@ -107,7 +108,7 @@ impl WalLog {
     }
 }
 
-/// A log that is locked and read, but not changed yet. So its reader can still refuse it.
+/// A WAL that is locked and read but not yet modified, so that the caller can still reject it.
 #[derive(Debug)]
 pub struct InspectedWal {
     disk: SharedDisk,
@@ -117,13 +118,13 @@ pub struct InspectedWal {
 }
 
 impl InspectedWal {
-    /// Locks and reads the WAL in `dir`. `choose` gets the snapshot records that the member may
-    /// start from, in the order of the WAL. It returns the record to start from
-    /// (docs/etcd/formats.md, "Starting point"), or the default value for the beginning.
+    /// Locks and reads the WAL in `dir`. `choose` receives the valid snapshot records in WAL order.
+    /// It returns the record to start from (docs/etcd/formats.md, "Starting point"), or the default
+    /// value to start from the beginning.
     ///
-    /// The newest snapshot record is expected at the index `near`. Older segments are not read: `choose` does not get
-    /// their records, and their damage is not found. All segments are read if `near` is 0, or if the newest record needs
-    /// an older segment after all.
+    /// `near` is the expected index of the newest snapshot record. Older segments are skipped, so
+    /// `choose` does not see their records, and damage in them is not detected. All segments are
+    /// read if `near` is 0, or if the newest record turns out to need an older segment.
     ///
     /// # Errors
     /// `Corrupt` and `Truncated` for damage that no crash explains. `Missing`, `Segments`, `Locked`, `Io`.
@@ -148,7 +149,7 @@ impl InspectedWal {
         &self.reading.recovered
     }
 
-    /// Cuts a torn tail off, and makes the WAL ready for more. The torn record is copied to
+    /// Truncates a torn tail, and opens the WAL for appending. The torn record is copied to
     /// `<name>.broken` first.
     pub fn open(self, options: WalOptions) -> Result<(WalLog, RecoveredWal), WalError> {
         let InspectedWal { disk, ref dir, segments, mut reading } = self;
@@ -158,8 +159,8 @@ impl InspectedWal {
         }
         allocate_tail(tail, &options)?;
         let mark = MarkFile::open(&*disk, dir)?;
-        // The member vouches for all that was read. A process that was killed may have left records, and the name of
-        // the last segment, in the system's memory only.
+        // The member will treat everything that was read as durable. A killed process may have left
+        // records, and the last segment's directory entry, only in the page cache.
         disk.sync_dir(dir).map_err(FileError::at("sync", dir))?;
 
         let RecoveredWal { hard_state, last_index, .. } = reading.recovered;
@@ -177,7 +178,8 @@ impl InspectedWal {
             buffer: Vec::new(),
             unsynced: 0,
             waited: Duration::ZERO,
-            // Otherwise the first append would ask for zeros for all of them in a single run.
+            // Recovered bytes do not count towards zero-filling the next segment, or the first
+            // append would cause a burst.
             unmatched: reading.tail_at,
             sync_needed: false,
             hard_state,
@@ -186,8 +188,8 @@ impl InspectedWal {
             failed: None,
         };
         if log.tail_at == 0 {
-            // A crash came before the segment's header was written. Without a header, the segment would depend on the
-            // segments before it.
+            // The process crashed before it wrote the segment's header. Without a header, the
+            // segment would depend on the segments before it.
             log.header();
             log.sync_tail()?;
         }

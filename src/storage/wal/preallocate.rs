@@ -1,7 +1,7 @@
-//! Makes the next segment, on a thread of its own, while the current segment is written.
+//! Prepares the next WAL segment on a background thread while the current segment is being written.
 //!
-//! It is filled with zeros only as fast as the current segment fills. Zeroing it in one run would
-//! keep the disk busy while the WAL waits for it.
+//! The next segment is zero-filled only as fast as the current segment fills up. Zeroing it all at
+//! once would keep the disk busy and delay the WAL's syncs.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,28 +13,28 @@ use super::{WalError, WalOptions};
 use crate::FileError;
 use crate::disk::{Disk, DiskFile, LockKind, OpenMode, SharedDisk};
 
-/// etcd's names for a segment that is not complete yet.
+/// etcd's temporary names for a segment that is being prepared.
 pub(super) const SPARES: [&str; 2] = ["0.tmp", "1.tmp"];
 
-/// Zeros mostly go in slices of this size, because a sync of the WAL waits for the slice that the
-/// disk is writing.
+/// The usual size of a write of zeros. It is small, because a WAL fsync has to wait for the slice
+/// that the disk is writing.
 const SLICE_BYTES: u64 = 256 << 10;
 
-/// Zeros are synced after this many bytes. Where they go through the cache, the disk gets them only
-/// then.
+/// Zeros are synced after this many bytes. If they are written through the page cache, they only
+/// reach the disk at that sync.
 const SYNC_BYTES: u64 = 4 * SLICE_BYTES;
 
-/// If the WAL takes at least this many writes for [`SLICE_BYTES`], slices have [`SYNC_BYTES`].
-/// About one sync in a thousand then waits for zeros. With short slices, such syncs would be a
-/// large part of the slowest 1% (p99).
+/// If the WAL needs at least this many writes to fill [`SLICE_BYTES`], the slices grow to
+/// [`SYNC_BYTES`]. Only about one sync in a thousand then waits for zeros. With small slices, such
+/// syncs would make up much of the slowest 1% (p99).
 const SMALL_WRITES: u64 = 256;
 
-/// A segment to be: empty, allocated, locked, under a temporary name.
+/// A spare segment: empty, allocated and locked, under a temporary name.
 #[derive(Debug)]
 pub(super) struct PreallocatedSegment {
     pub(super) path: PathBuf,
     pub(super) file: Box<dyn DiskFile>,
-    /// The end of the written zeros in the file.
+    /// The offset up to which the file is zero-filled.
     pub(super) zeroed: u64,
 }
 
@@ -44,7 +44,8 @@ pub(super) fn prepare(
     options: &WalOptions,
 ) -> Result<PreallocatedSegment, FileError> {
     let file = disk.open(path, OpenMode::WriteOrCreate).map_err(FileError::at("create", path))?;
-    // Before the file is emptied: two new members may have been given the same directory.
+    // Lock the file before truncating it, because two new members may have been given the same
+    // directory.
     if !file.try_lock(LockKind::Range).map_err(FileError::at("lock", path))? {
         let held = std::io::Error::from(std::io::ErrorKind::ResourceBusy);
         return Err(FileError::at("lock", path)(held));
@@ -54,49 +55,51 @@ pub(super) fn prepare(
     Ok(PreallocatedSegment { path: path.to_path_buf(), file, zeroed: 0 })
 }
 
-/// The thread that makes the next segment while the current one is written.
+/// A handle to the thread that prepares the next segment.
 #[derive(Debug)]
 pub(super) struct Preallocator {
-    /// A message for each call of [`Preallocator::proceed`]; `None` if the segment could not be made.
+    /// Yields one message per call of [`Preallocator::proceed`]: the segment, or `None` if it could
+    /// not be created.
     ready: Receiver<Option<PreallocatedSegment>>,
     disk: SharedDisk,
     go: Option<SyncSender<()>>,
     shared: Arc<PreallocatorShared>,
     thread: Option<JoinHandle<()>>,
-    /// The writes of the WAL since it last passed a multiple of [`SLICE_BYTES`].
+    /// The number of WAL writes since the used size last crossed a multiple of [`SLICE_BYTES`].
     writes: u64,
 }
 
 #[derive(Default, Debug)]
 struct PreallocatorShared {
-    /// The number of segments that have been asked for. If it includes the segment in progress, that segment is needed
-    /// at once.
+    /// The number of segments that the WAL has requested with `take`. If it includes the segment
+    /// being prepared, that segment is needed immediately.
     wanted: AtomicU64,
-    /// The used bytes of the segment before it, without `WalLog::unmatched`: zeros are written no faster than they are
-    /// needed, and no more of them.
+    /// The used bytes of the WAL's current segment, excluding `WalLog::unmatched`. This paces the
+    /// zero-filling, so that zeros are written no earlier and no further than needed.
     used: AtomicU64,
-    /// What the same number was at the end of the segment before that; `u64::MAX` if this process
-    /// has ended none. After a segment of large syncs, few zeros are written ahead, because more
-    /// large syncs are likely.
+    /// The final value of `used` for the previous segment, or `u64::MAX` if this process has not
+    /// finished a segment. After a segment of large syncs, few zeros are written ahead, because
+    /// more large syncs are likely.
     used_before: AtomicU64,
     /// See [`SMALL_WRITES`].
     has_small_writes: AtomicBool,
     stop: AtomicBool,
 }
 
-/// How much further the next segment is filled with zeros than the current segment with data. If
-/// the whole segment were zeroed at once, the disk would be busy while the WAL waits for it, and an
-/// idle log would use the disk for nothing.
+/// How far the zero-filling of the next segment runs ahead of the data in the current segment.
+/// Zeroing an entire segment at once would delay the WAL's syncs, and would waste disk I/O on an
+/// idle WAL.
 const PREPARE_AHEAD_BYTES: u64 = 4 << 20;
 
 impl PreallocatorShared {
-    /// The zeros that the next segment needs by now.
+    /// Returns the offset up to which the next segment should be zero-filled by now.
     fn zeros_wanted(&self) -> u64 {
         let ahead = PREPARE_AHEAD_BYTES.min(self.used_before.load(Ordering::Relaxed));
         self.used.load(Ordering::Relaxed) + ahead
     }
 
-    /// The end of the slice that begins at `from`. No slice goes beyond the place of a sync.
+    /// Returns the end of the slice that begins at `from`. No slice crosses a multiple of
+    /// `SYNC_BYTES`.
     fn slice_end(&self, from: u64) -> u64 {
         let has_small_writes = self.has_small_writes.load(Ordering::Relaxed);
         (from + 1).next_multiple_of(if has_small_writes { SYNC_BYTES } else { SLICE_BYTES })
@@ -138,10 +141,10 @@ impl Preallocator {
         Ok(Some(preallocator))
     }
 
-    /// Asks for another segment.
+    /// Tells the thread to start preparing another segment.
     pub(super) fn proceed(&mut self) {
-        // The worker is idle and its queue of one message is empty. If the worker has gone, `take`
-        // returns `None`.
+        // The send cannot find the channel full, because the worker is idle and its single-slot
+        // queue is empty. If the worker has exited, `take` returns `None`.
         if let Some(go) = &self.go
             && go.try_send(()).is_err()
         {
@@ -149,7 +152,8 @@ impl Preallocator {
         }
     }
 
-    /// Tells after each write how many bytes of the current segment are used, without `WalLog::unmatched`.
+    /// Called after each WAL write with the used bytes of the current segment, excluding
+    /// `WalLog::unmatched`.
     pub(super) fn advance(&mut self, used: u64) {
         let before = self.shared.used.swap(used, Ordering::Relaxed);
         self.writes += u64::from(used != before);
@@ -160,7 +164,8 @@ impl Preallocator {
         }
     }
 
-    /// Whether zeros are better written rarely and in long runs: see [`SMALL_WRITES`].
+    /// Whether the WAL's writes are small, so that zeros should be written rarely and in long runs.
+    /// See [`SMALL_WRITES`].
     pub(super) fn has_small_writes(&self) -> bool {
         self.shared.has_small_writes.load(Ordering::Relaxed)
     }
@@ -181,7 +186,7 @@ impl Preallocator {
         }
     }
 
-    /// The segment asked for, without the rest of its zeros if it is not finished.
+    /// Returns the prepared segment, cutting its zero-filling short if it is not finished.
     pub(super) fn take(&mut self) -> Option<PreallocatedSegment> {
         self.shared.wanted.fetch_add(1, Ordering::Relaxed);
         let used = self.shared.used.swap(0, Ordering::Relaxed);
@@ -198,12 +203,12 @@ impl Drop for Preallocator {
         self.wake();
         self.go = None;
         if let Some(thread) = self.thread.take() {
-            // A panic has been reported by the thread itself, and nothing depends on it any more.
+            // The thread has reported any panic itself, and nothing depends on the thread any more.
             thread.join().ok();
         }
         if let Ok(Some(unused)) = self.ready.try_recv() {
-            // The file has not become a segment. If it stays, it does no harm: a log ignores the name when it is
-            // opened, and empties the file before it is used.
+            // Remove the unused spare file. A failure is harmless, because opening a WAL ignores
+            // the name, and the file is truncated before reuse.
             self.disk.remove_file(&unused.path).ok();
         }
     }
@@ -220,10 +225,10 @@ impl Worker {
     fn run(&self, go: &Receiver<()>, ready: &SyncSender<Option<PreallocatedSegment>>) {
         let mut count = 0;
         while go.recv().is_ok() {
-            // The file before may not have got its final name yet, so two names take turns.
+            // Two names alternate, because the previous file may not have been renamed yet.
             let path = self.dir.join(SPARES[(count % 2) as usize]);
-            // The WAL can do without this segment. It makes the segment itself when it needs it,
-            // and reports any error then.
+            // A failure is ignored, because the WAL then creates the segment itself when needed,
+            // and reports any error at that point.
             let prepared = self.make(&path, count).ok();
             if prepared.is_none() {
                 // On a disk that is nearly full, the file may have taken the last space before the failure.
@@ -253,7 +258,7 @@ impl Worker {
             let written = self.options.append(&*prepared.file, &[], prepared.zeroed, slice);
             written.map_err(FileError::at("write", path))?;
             prepared.zeroed = end;
-            // The rest is synced with the segment's header.
+            // Any remaining zeros are synced together with the segment's header.
             if prepared.zeroed.is_multiple_of(SYNC_BYTES) {
                 prepared.file.sync_data().map_err(FileError::at("sync", path))?;
             }

@@ -1,4 +1,4 @@
-//! Reads a log back from its segments, and repairs the torn end that a crash has left.
+//! Reads a WAL from its segments, and repairs a torn tail left by a crash.
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -16,23 +16,23 @@ use quorate_core::wal::{
     Damage, Decoder, RecordKind, Replay, SegmentName, SnapshotScan, Step, SyncMark, first_segment,
 };
 
-/// Bytes in a single read while the WAL is opened.
+/// The size of each read while the WAL is being opened.
 const READ_BYTES: usize = 256 << 10;
 
-/// The content of a log at its opening.
+/// The content recovered from a WAL.
 #[derive(Clone, Debug)]
 pub struct RecoveredWal {
-    /// The identities of member and cluster.
+    /// The member ID and the cluster ID.
     pub metadata: walpb::Metadata,
     /// The last hard state in the WAL, or all zero if there is none. Its commit index can be behind
     /// the engine's applied index, because it is synced only together with other records.
     pub hard_state: raftpb::HardState,
-    /// The last entry of `start`, if the WAL holds it.
+    /// The entry at the index of `start`, if the WAL holds it.
     pub start_entry: Option<raftpb::Entry>,
-    /// The entries after `start`, without holes, committed or not.
+    /// The entries after `start`, without gaps, whether committed or not.
     pub entries: Vec<raftpb::Entry>,
-    /// Snapshot records that may be started from, in the order of the WAL. Older ones may be
-    /// missing after [`InspectedWal::read`](super::InspectedWal::read).
+    /// The valid snapshot records, in WAL order. Older records may be missing after
+    /// [`InspectedWal::read`](super::InspectedWal::read).
     pub snapshots: Vec<walpb::Snapshot>,
     /// The chosen snapshot record.
     pub start: walpb::Snapshot,
@@ -54,14 +54,15 @@ impl RecoveredWal {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TornWrite {
     pub segment: PathBuf,
-    /// The end of the last sound record, in bytes from the beginning of the segment.
+    /// The offset in the segment at which the last valid record ends.
     pub at: u64,
-    /// The copy of the torn end. `None` if the WAL was opened only to be read, or if the disk was
-    /// full.
+    /// The path of the saved copy of the torn tail. `None` if the WAL was opened read-only, or if
+    /// the disk was full.
     pub copy: Option<PathBuf>,
 }
 
-/// The record to start from: the WAL before it may have been replaced.
+/// Picks the snapshot record with the highest index. A member starts from that record, because the
+/// snapshot may have superseded the entries before it.
 pub fn newest(valid: &[walpb::Snapshot]) -> walpb::Snapshot {
     valid.iter().max_by_key(|record| record.index()).cloned().unwrap_or_default()
 }
@@ -71,8 +72,8 @@ pub fn has_log(disk: &dyn Disk, dir: &Path) -> Result<bool, WalError> {
     Ok(!segment_names(disk, dir)?.is_empty())
 }
 
-/// Reads a log without changing anything or taking locks, also while a server writes it; a record
-/// cut short at the end is left out. `choose` as for [`InspectedWal::read`](super::InspectedWal::read).
+/// Reads a WAL without modifying or locking it, so a server may be writing to it. A torn last
+/// record is skipped. `choose` is as for [`InspectedWal::read`](super::InspectedWal::read).
 ///
 /// # Errors
 /// As [`InspectedWal::read`](super::InspectedWal::read), but never `Locked`.
@@ -91,13 +92,14 @@ pub fn read_near(
     near: u64,
     choose: impl FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot,
 ) -> Result<RecoveredWal, WalError> {
-    // The mark first, because a running member moves it on.
+    // Read the sync mark before the segments, because a running member keeps advancing it.
     let synced = sync_mark::read(disk, dir)?;
     let segments = open_segments(disk, dir, OpenMode::Read)?;
     Ok(read_segments(dir, &segments, synced, near, Box::new(choose))?.recovered)
 }
 
-/// The indexes from the newest snapshot to the last entry, by the segments alone: the sync mark may be another log's.
+/// Returns the index range from the newest snapshot to the last entry. The sync mark is ignored,
+/// because it may belong to another WAL.
 ///
 /// # Errors
 /// As [`read`], but never `Truncated`.
@@ -105,7 +107,7 @@ pub fn indexes(disk: &dyn Disk, dir: &Path) -> Result<RangeInclusive<u64>, WalEr
     read_unmarked(disk, dir).map(|log| log.start.index()..=log.last_index)
 }
 
-/// Reads the WAL behind its newest snapshot, and ignores the sync mark.
+/// Reads the WAL from its newest snapshot onwards, ignoring the sync mark.
 pub fn read_unmarked(disk: &dyn Disk, dir: &Path) -> Result<RecoveredWal, WalError> {
     let segments = open_segments(disk, dir, OpenMode::Read)?;
     Ok(read_segments(dir, &segments, None, 0, Box::new(newest))?.recovered)
@@ -125,20 +127,22 @@ pub fn verify_tail(disk: &dyn Disk, dir: &Path) -> Result<raftpb::HardState, Wal
         Ok(())
     });
     match tail {
-        // A running member may be writing there. Whoever holds the lock judges this part.
+        // The corruption is past the sync mark, where a running member may be writing. Only the
+        // lock holder can judge that part.
         Err(WalError::Corrupt { at, .. }) if check_reaches(&last, at, synced).is_ok() => {}
         tail => check_reaches(&last, tail?.at, synced)?,
     }
     Ok(state)
 }
 
-/// Whether the WAL ends before its sync mark as the copy of a running member does: the mark is a
-/// copy, and nothing follows the record at which the WAL ends. Behind a hole there is more.
+/// Whether the WAL ends before its sync mark because it was copied from a running member. That is
+/// assumed if the mark file is a copy, and only zeros follow the record at which the WAL ends.
+/// After a hole caused by corruption, more data would follow.
 pub fn is_live_copy(disk: &dyn Disk, dir: &Path) -> bool {
     let ends_there = || {
         let Err(WalError::Truncated { at, .. }) = verify_tail(disk, dir) else { return None };
         let last = open_segments(disk, dir, OpenMode::Read).ok()?.pop()?;
-        // The eighth byte of a frame's head is about its padding.
+        // The eighth byte of a frame header describes the padding, not the length.
         let mut length = [0; 8];
         last.file.read_at(&mut length[..7], at).ok()?;
         only_zeros(&last, at + 8 + u64::from_le_bytes(length)).ok()
@@ -146,7 +150,8 @@ pub fn is_live_copy(disk: &dyn Disk, dir: &Path) -> bool {
     sync_mark::is_copied(disk, dir) && ends_there() == Some(true)
 }
 
-/// Refuses a log whose sound records end at byte `at` of `last`, if more than that was synced.
+/// Fails if the valid records end at byte `at` of `last` but the sync mark shows that more was
+/// synced.
 fn check_reaches(last: &Segment, at: u64, synced: Option<SyncMark>) -> Result<(), WalError> {
     match synced.filter(|synced| SyncMark { segment: last.name, offset: at } < *synced) {
         Some(synced) => Err(WalError::Truncated { path: last.path.clone(), at, synced }),
@@ -154,20 +159,20 @@ fn check_reaches(last: &Segment, at: u64, synced: Option<SyncMark>) -> Result<()
     }
 }
 
-/// A record, as [`dump`] shows it.
+/// A record, as passed to the callback of [`dump`].
 #[derive(Debug)]
 pub struct Record<'a> {
     pub segment: &'a Path,
-    /// Bytes from the beginning of the segment to the record's frame.
+    /// The offset of the record's frame in the segment.
     pub at: u64,
     pub kind: RecordKind,
     pub data: &'a [u8],
-    /// The checksum of the WAL up to here.
+    /// The running checksum of the WAL up to this record.
     pub crc: u32,
 }
 
-/// Shows every record of a log in order, the first to last segment that exists; for tools. Returns
-/// where the WAL ends in a record cut short, if it does.
+/// Calls `show` with every record of all existing segments, in order. Intended for tools. Returns
+/// the position of a torn last record, if there is one.
 pub fn dump(
     disk: &dyn Disk,
     dir: &Path,
@@ -192,7 +197,7 @@ pub(super) fn segment_names(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentNa
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
         Err(error) => return Err(FileError::at("list", dir)(error).into()),
     };
-    // The order of the names as text is the order of their numbers.
+    // Sorting the names as text also sorts them by sequence number.
     Ok(names.iter().filter_map(|name| SegmentName::parse(name)).collect())
 }
 
@@ -204,7 +209,8 @@ pub(super) fn open_segments(
     open_listed(disk, dir, segment_names(disk, dir)?, how)
 }
 
-/// A tool may read beside a running member, which may have purged some of `names` since they were listed.
+/// Opens the segments in `names`, and lists the directory again if the oldest has been purged
+/// since. That can happen when a tool reads the WAL of a running member.
 pub(super) fn open_listed(
     disk: &dyn Disk,
     dir: &Path,
@@ -228,10 +234,10 @@ pub(super) fn open_listed(
     Err(WalError::Missing { dir: dir.to_path_buf() })
 }
 
-/// A segment read in pieces from the front.
+/// A buffered sequential reader for a segment.
 pub(super) struct Reader<'a> {
     segment: &'a Segment,
-    /// Nothing is read beyond this.
+    /// The offset at which reading stops.
     pub(super) size: u64,
     buffer: Vec<u8>,
     /// The position in the file at which the buffer begins.
@@ -244,7 +250,8 @@ impl<'a> Reader<'a> {
         Ok(Reader { segment, size, buffer, buffer_at: 0 })
     }
 
-    /// The bytes from `at` on that are at hand, at least `need` of them if the file has as many.
+    /// Returns the buffered bytes from offset `at`, reading more if there are fewer than `need`.
+    /// The result is shorter than `need` only at the end of the file.
     pub(super) fn window(&mut self, at: u64, need: usize) -> Result<&[u8], WalError> {
         let held = at
             .checked_sub(self.buffer_at)
@@ -263,7 +270,7 @@ impl<'a> Reader<'a> {
 
 /// The end of a log's data.
 struct Tail {
-    /// The place in the last segment.
+    /// The offset in the last segment.
     at: u64,
     torn: bool,
 }
@@ -314,14 +321,14 @@ fn read_all(
 #[derive(Debug)]
 pub(super) struct ReadResult {
     pub(super) recovered: RecoveredWal,
-    /// Position of the first segment that is needed.
+    /// The position, in the segment list, of the first segment that is needed.
     pub(super) first: usize,
     pub(super) metadata: Bytes,
     pub(super) crc: u32,
     pub(super) tail_at: u64,
 }
 
-/// The snapshot records in `segments` that may be started from, and the end of the WAL.
+/// Returns the valid snapshot records in `segments`, and the end of the WAL.
 fn scan(segments: &[Segment]) -> Result<(Vec<walpb::Snapshot>, Tail), WalError> {
     let mut scan = SnapshotScan::default();
     let tail =
@@ -329,16 +336,18 @@ fn scan(segments: &[Segment]) -> Result<(Vec<walpb::Snapshot>, Tail), WalError> 
     Ok((scan.valid(), tail))
 }
 
-/// As [`scan`], but without the segments before the one at `from` if the newest record does not need them.
+/// Like [`scan`], but skips the segments before position `from`, unless the newest record needs
+/// them.
 fn scan_from(segments: &[Segment], from: usize) -> Result<(Vec<walpb::Snapshot>, Tail), WalError> {
     let (snapshots, tail) = scan(&segments[from..])?;
-    // A segment is named after the index that follows the WAL before it, snapshots included. So an
-    // earlier segment has no valid record that is newer than this one.
+    // A segment's name holds the index that follows everything before it in the WAL, including
+    // snapshots. If a record has at least that index, no earlier segment can have a newer valid
+    // record.
     let is_enough = snapshots.iter().any(|record| record.index() >= segments[from].name.index);
     if is_enough || from == 0 { Ok((snapshots, tail)) } else { scan(segments) }
 }
 
-/// Reads twice: first for the snapshot records, then for the entries. `near` as for
+/// Reads the segments twice: first for the snapshot records, then for the entries. `near` is as for
 /// [`InspectedWal::read`](super::InspectedWal::read).
 pub(super) fn read_segments(
     dir: &Path,
@@ -387,9 +396,9 @@ pub(super) fn read_segments(
     })
 }
 
-/// Keeps a copy of the torn end, and cuts the segment back to its sound part. Returns the path of
-/// the copy. On a full disk there is no copy, because the member has to start there, too. That
-/// takes a sync mark: without one, nothing says that the end was never acknowledged.
+/// Saves a copy of the torn tail, and truncates the segment to its valid part. Returns the path of
+/// the copy. On a full disk the copy is skipped, so that the member can still start. Skipping it
+/// requires a sync mark, without which nothing proves that the tail was never acknowledged.
 pub(super) fn repair(
     disk: &dyn Disk,
     dir: &Path,
@@ -414,7 +423,8 @@ pub(super) fn repair(
     Ok(copy)
 }
 
-/// Copies a segment from `at` on. Every byte keeps its place, so the copy begins with a hole. Zeros take no space either.
+/// Copies a segment from offset `at` onwards. Offsets are preserved, so the copy begins with a
+/// hole. Runs of zeros are left as holes too.
 fn copy_end(disk: &dyn Disk, tail: &Segment, at: u64, path: &Path) -> Result<(), FileError> {
     let copy = disk.open(path, OpenMode::Truncate).map_err(FileError::at("create", path))?;
     let mut buffer = vec![0; READ_BYTES];
@@ -434,24 +444,26 @@ fn copy_end(disk: &dyn Disk, tail: &Segment, at: u64, path: &Path) -> Result<(),
     copy.sync_all().map_err(FileError::at("sync", path))
 }
 
-/// Gives the last segment space up to the usual size. The segment is on the disk when this returns.
+/// Preallocates the last segment up to the normal size, and syncs it.
 pub(super) fn allocate_tail(tail: &Segment, options: &super::WalOptions) -> Result<(), WalError> {
     let size = tail.file.size().map_err(FileError::at("examine", &tail.path))?;
     if size < options.segment_end() {
         options.allocate(&*tail.file).map_err(FileError::at("allocate", &tail.path))?;
     }
     tail.file.sync_all().map_err(FileError::at("sync", &tail.path))?;
-    // Linux keeps pages together that it has read together, up to 2 MiB of them. Each later write into them would look
-    // at all of them.
+    // Evict the cached pages. Linux groups up to 2 MiB of pages that were read together, and each
+    // later write to any of them would process the entire group.
     tail.file.forget();
     Ok(())
 }
 
 pub(super) fn only_zeros(tail: &Segment, mut at: u64) -> Result<bool, WalError> {
-    // Slices are compared many bytes at a time, and a start may have a segment's worth of them.
+    // Comparing with a slice of zeros is much faster than a byte loop, and a start may have to
+    // check an entire segment.
     static ZEROS: [u8; READ_BYTES] = [0; READ_BYTES];
     let mut buffer = vec![0; READ_BYTES];
-    // To read the space that was only allocated would take most of a small member's start.
+    // Skip space that was allocated but never written. Reading it would dominate the startup time
+    // of a small member.
     let end = tail.file.data_end().map_err(FileError::at("examine", &tail.path))?;
     while at < end {
         let read = tail.file.read_at(&mut buffer, at);

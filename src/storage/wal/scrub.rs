@@ -1,7 +1,8 @@
-//! Verifies each segment of a WAL, also while it is written, and removes damaged segments.
+//! Verifies each segment of a WAL, even while it is being written, and removes damaged segments.
 //!
-//! A segment is sound if its records match their checksums, and the last checksum is the one that the next segment
-//! begins with. The writer knows that of the tail. So a segment that was cut or replaced is found as well.
+//! A segment is intact if its records match their checksums, and its last checksum equals the one
+//! that the next segment begins with. For the tail segment, the writer supplies the expected last
+//! checksum. This also detects a segment that was truncated or replaced.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -13,36 +14,38 @@ use crate::disk::{Disk, OpenMode};
 use crate::scrub::{DamagedFile, Pace, cause_of, unless_gone};
 use quorate_core::wal::{Damage, Decoder, SegmentName, Step, check_kind};
 
-/// The last damaged segment that [`discard_through`] has moved aside. etcd skips names that end in `.tmp`.
+/// The name under which [`discard_through`] keeps the last damaged segment. etcd skips names that
+/// end in `.tmp`.
 pub const DAMAGED_SEGMENT: &str = "damaged.wal.tmp";
 
 const SLICE_BYTES: u64 = 1 << 20;
 
-/// What the writer of a log has written.
+/// The segments and the end position of a WAL, as reported by its writer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Extent {
     /// The segments that a start may need, oldest first. The last is the tail.
     pub needed: Vec<SegmentName>,
     /// The end of the records in the tail.
     pub offset: u64,
-    /// The checksum of the WAL up to there.
+    /// The running checksum of the WAL at `offset`.
     pub crc: u32,
 }
 
 impl Extent {
-    /// The lowest index of a snapshot that releases the closed segment `seq`; 0 if it is released.
+    /// Returns the lowest snapshot index that releases the closed segment `seq`, or 0 if the
+    /// segment is already released.
     pub fn releasing_index(&self, seq: u64) -> u64 {
         let successors = self.needed.iter().skip(1).filter(|name| name.seq - 1 <= seq);
         successors.map(|name| name.index + 1).max().unwrap_or(0)
     }
 }
 
-/// Reads the segments from the disk, and returns the damaged ones by their numbers, newest first.
-/// Without an `extent`, the last segment may be torn. A segment that is purged meanwhile counts as
-/// missing: see [`drop_purged`].
+/// Reads the segments from disk, and returns the damaged ones, identified by sequence number,
+/// newest first. Without an `extent`, the last segment is allowed to be torn. A segment that is
+/// purged during the scrub is reported as missing. See [`drop_purged`].
 ///
 /// # Errors
-/// `Io`, unless it means damage.
+/// `Io` for I/O errors that do not indicate damage.
 pub fn scrub(
     disk: &dyn Disk,
     dir: &Path,
@@ -91,7 +94,7 @@ struct End {
     may_be_torn: bool,
 }
 
-/// Returns the checksum that the segment begins with.
+/// Verifies one segment, and returns the checksum that it begins with.
 fn verify_file(
     disk: &dyn Disk,
     dir: &Path,
@@ -143,7 +146,8 @@ fn verify_records(
     Ok(pace(at - paced).continue_value().and(first_crc))
 }
 
-/// Drops the findings about segments that were purged. `extent` was taken after the scrub.
+/// Drops the findings about segments that were purged. `extent` must have been taken after the
+/// scrub.
 pub fn drop_purged(
     disk: &dyn Disk,
     dir: &Path,
@@ -155,7 +159,8 @@ pub fn drop_purged(
     Ok(())
 }
 
-/// Moves the released segment `seq` aside. All older segments are removed first, because etcd refuses a gap.
+/// Moves the released segment `seq` aside. All older segments are removed first, because etcd
+/// rejects a gap in the sequence.
 pub fn discard_through(disk: &dyn Disk, dir: &Path, seq: u64) -> Result<(), WalError> {
     for name in segment_names(disk, dir)?.into_iter().take_while(|name| name.seq <= seq) {
         let path = dir.join(name.to_string());

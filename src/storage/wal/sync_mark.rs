@@ -1,15 +1,17 @@
-//! The file beside the segments that holds their [`SyncMark`].
+//! The file in the WAL directory that holds the [`SyncMark`], the position up to which the WAL was
+//! synced.
 //!
-//! The mark is written after each sync of the WAL, before anything is acknowledged, but only into
-//! the page cache. So it costs no second sync, and it is never ahead of the WAL. It is exact after
-//! the end of the process. After a power loss it is as old as the kernel's last writeback.
+//! The mark is written after each WAL sync and before anything is acknowledged, but only to the
+//! page cache. It therefore costs no second fsync, and is never ahead of the WAL. After a process
+//! exit or crash, the mark is exact. After a power loss, it is as old as the kernel's last
+//! writeback.
 //!
-//! The mark tells a hole in the WAL from a torn tail. The bytes alone cannot, because the sectors
-//! of an unsynced write reach the disk in any order. A start checks the mark before it opens any
-//! file for writing.
+//! The mark distinguishes a hole in the WAL from a torn tail. The segment's bytes alone cannot,
+//! because the sectors of an unsynced write reach the disk in any order. A start checks the mark
+//! before it opens any file for writing.
 //!
-//! A copy of a running member may have read the mark later than the segments. So the file also holds
-//! its own fingerprint, which a copy does not match.
+//! When a running member's directory is copied, the mark may be read later than the segments. To
+//! detect that case, the file also stores its own fingerprint, which a copy does not match.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,10 +20,12 @@ use crate::FileError;
 use crate::disk::{Disk, DiskFile, OpenMode};
 use quorate_core::wal::SyncMark;
 
-/// The name of the file. etcd warns of any file in this directory that is no segment, unless it ends in `.tmp`.
+/// The name of the file. etcd warns about any file in the WAL directory that is not a segment,
+/// unless its name ends in `.tmp`.
 pub const SYNC_MARK: &str = "synced.tmp";
 
-/// The mark of the WAL in `dir`. `None` if there is no sound mark, as in a directory of etcd.
+/// Reads the sync mark of the WAL in `dir`. Returns `None` if there is no valid mark, as in a
+/// directory written by etcd.
 pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<SyncMark>, FileError> {
     let path = dir.join(SYNC_MARK);
     let mut bytes = [0; SyncMark::BYTES];
@@ -32,7 +36,7 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<SyncMark>, File
     }
 }
 
-/// Whether the mark in `dir` was written to another file, and copied from there.
+/// Whether the mark file in `dir` is a copy, rather than the file that the member wrote.
 pub(super) fn is_copied(disk: &dyn Disk, dir: &Path) -> bool {
     let Ok(file) = disk.open(&dir.join(SYNC_MARK), OpenMode::Read) else { return false };
     let mut stored = [0; STAMP_BYTES];
@@ -41,31 +45,31 @@ pub(super) fn is_copied(disk: &dyn Disk, dir: &Path) -> bool {
     stored == stamp(original) && file.fingerprint().is_some_and(|own| own != original)
 }
 
-/// Removes the mark in `dir`, so that the WAL counts as far as it is sound.
+/// Removes the sync mark in `dir`, so that the WAL is accepted up to its last valid record.
 pub fn remove_mark(disk: &dyn Disk, dir: &Path) -> Result<(), FileError> {
     crate::remove(disk, &dir.join(SYNC_MARK))
 }
 
 const STAMP_BYTES: usize = 12;
 
-/// A fingerprint and its CRC.
+/// Encodes a fingerprint followed by its CRC.
 fn stamp(fingerprint: u64) -> [u8; STAMP_BYTES] {
     let number = fingerprint.to_le_bytes();
     let crc = crc32c::crc32c(&number).to_le_bytes();
     [&number[..], &crc].concat().try_into().expect("8 and 4 bytes")
 }
 
-/// Writes the mark. A full disk is no error here: an older mark is still true, and the WAL has its
-/// space already.
+/// Writes the sync mark. A full disk is not an error here, because an older mark is still valid and
+/// the WAL's space is already allocated.
 #[derive(Debug)]
 pub(super) struct MarkFile {
     path: PathBuf,
-    /// `None` if the disk had no space for it.
+    /// `None` if the file could not be created because the disk was full.
     file: Option<Box<dyn DiskFile>>,
 }
 
 impl MarkFile {
-    /// The file for a new log. The mark of an earlier log is gone for good when this returns.
+    /// Creates the file for a new WAL, and durably erases any mark of an earlier WAL.
     pub(super) fn create(disk: &dyn Disk, dir: &Path) -> Result<Self, FileError> {
         let path = dir.join(SYNC_MARK);
         let file = disk.open(&path, OpenMode::Truncate).map_err(FileError::at("create", &path))?;

@@ -1,4 +1,4 @@
-//! Reads all rows of an engine without a change to its files.
+//! Reads all rows of an engine without modifying its files.
 
 use std::fs::Permissions;
 use std::ops::ControlFlow;
@@ -23,7 +23,8 @@ pub(super) struct EngineFiles {
     engine: &'static BuiltIn,
     path: PathBuf,
     pub(super) bytes: u64,
-    /// An engine writes to its directory when it opens. Only etcd's database can be read without its engine.
+    /// A temporary copy to open instead, because opening an engine writes to its directory. etcd's
+    /// database needs no copy, because it can be read without its engine.
     copy: Option<TempDir>,
 }
 
@@ -60,7 +61,7 @@ impl EngineFiles {
         Ok(EngineFiles { engine, path, bytes: tree.bytes(), copy })
     }
 
-    /// Verifies all rows, and hands them to `then`.
+    /// Verifies all rows, and calls `then` with a view of them.
     pub(super) fn read(
         &self,
         job: &Job<'_>,
@@ -122,19 +123,19 @@ impl EngineFiles {
         self.copy.as_ref().map_or(&self.path, TempDir::path)
     }
 
-    /// `text` with the paths of the member's own files in the place of the copy's.
+    /// Replaces the paths of the temporary copy in `text` with the paths of the member's own files.
     pub(super) fn with_own_paths(&self, text: &str) -> String {
         text.replace(&*self.opened_at().to_string_lossy(), &self.path.to_string_lossy())
     }
 
-    /// The problem if the reader of these files has ended as `how` says.
+    /// Returns the problem text for a crash while reading these files. `how` describes the crash.
     pub(super) fn crashed(&self, how: &str) -> String {
         format!("engine {} in {} cannot be read: {how}", self.engine.name(), self.path.display())
     }
 }
 
 fn copy(dir: &Path, job: &Job<'_>) -> Result<TempDir, OfflineError> {
-    /// For what the engine writes when it opens.
+    /// Headroom for what the engine writes when it opens.
     const SPARE_BYTES: u64 = 128 << 20;
     let mut builder = tempfile::Builder::new();
     let copy =

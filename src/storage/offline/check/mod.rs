@@ -1,4 +1,4 @@
-//! Reads all of a data directory, and says what is damaged and what to do.
+//! Reads an entire data directory, and reports what is damaged and how to fix it.
 
 mod engine;
 
@@ -33,7 +33,7 @@ use crate::wal::{self, newest};
 const SELF_REPAIR: &str =
     "a member with sound peers repairs itself at its next start, unless --auto-repair=false";
 
-/// Damage, and the way out.
+/// A description of some damage, and its remedy.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Problem {
     pub what: String,
@@ -45,7 +45,7 @@ pub struct Problem {
 #[serde(rename_all = "camelCase")]
 pub struct Report {
     pub dir: PathBuf,
-    /// The parts that are in order, with a line each.
+    /// One line for each part that is intact.
     pub found: Vec<String>,
     /// The faults that the next start corrects by itself.
     pub notes: Vec<String>,
@@ -57,7 +57,8 @@ impl Report {
         self.problems.push(Problem { what: what.to_string(), remedy: remedy.to_string() });
     }
 
-    /// Takes an error of the engine as damage, unless it is about this process or machine.
+    /// Reports an engine error as damage. If this process or machine is the cause (permissions,
+    /// resources), returns the error instead.
     fn problem_unless_local(
         &mut self,
         error: OfflineError,
@@ -80,7 +81,7 @@ impl Report {
         Ok(())
     }
 
-    /// The report for people.
+    /// Formats the report as human-readable text.
     pub fn text(&self) -> String {
         let mut text = String::new();
         let mut line = |line: &str| writeln!(text, "{line}").expect("a String grows");
@@ -97,19 +98,20 @@ impl Report {
     }
 }
 
-/// How isolated work has ended without an answer.
+/// Describes how an isolated task ended without returning a result.
 #[derive(Debug)]
 pub struct Crash(pub String);
 
-/// Does work that a damaged engine may crash, or keep busy beyond the given time.
+/// Runs a task in isolation and with a timeout, because a corrupt engine may crash or hang.
 pub type Isolate =
     dyn Fn(Duration, &dyn Fn() -> String) -> Result<Result<String, Crash>, OfflineError>;
 
-/// Checks the data directory `dir`, whose log is in `wal` or in its usual place. Waits for a member that uses the
-/// directory.
+/// Checks the data directory `dir`, whose WAL is in `wal` or at the default location. If a member
+/// is using the directory, waits for the lock.
 ///
 /// # Errors
-/// `File` and `Refused` if `dir` is not a data directory, `Lock` if it is in use. Damage is no error.
+/// `File` or `Refused` if `dir` is not a data directory, and `Lock` if it is in use. Damage goes
+/// into the report and is not an error.
 pub fn check(
     dir: &Path,
     wal: Option<&Path>,
@@ -165,7 +167,8 @@ fn unpaced(_: u64) -> ControlFlow<()> {
     ControlFlow::Continue(())
 }
 
-/// Reads all rows, and compares them with a log that is sound from `start` on.
+/// Reads all rows. If the WAL is intact, `start` is its newest snapshot record, and the rows are
+/// also checked against the WAL.
 fn check_engine(
     dir: &Path,
     wal: &Path,
@@ -179,7 +182,7 @@ fn check_engine(
         Ok(files) => files,
         Err(error) => return report.problem_unless_local(error, dir),
     };
-    // Far more than the slowest disk needs.
+    // The timeout is far longer than the slowest disk needs.
     let limit = Duration::from_secs(120 + (files.bytes >> 20));
     let answer = isolate(limit, &|| {
         let mut part = Report::default();
@@ -233,7 +236,8 @@ fn check_agreement(
     }
 }
 
-/// Checks the files of the snapshot `start`, as far as an engine at the entry `applied` needs them.
+/// Checks those files of the snapshot `start` that are needed by an engine with the applied index
+/// `applied`.
 fn check_start(dir: &Path, wal: &Path, start: &walpb::Snapshot, applied: u64, report: &mut Report) {
     let snapshots = snapshots_of(dir);
     if let Err(error) = check_newest_snapshot(&snapshots, wal, start, applied, report) {
@@ -247,8 +251,8 @@ fn check_start(dir: &Path, wal: &Path, start: &walpb::Snapshot, applied: u64, re
     }
 }
 
-/// The number of the first segment that a start reads, if the newest snapshot file in `snap` and
-/// the WAL behind it are sound.
+/// Returns the sequence number of the first segment that a start reads. `None` unless the newest
+/// snapshot file in `snap` and the WAL after it are intact.
 fn first_needed(wal: &Path, snap: &Path) -> Option<u64> {
     let near = snapshot_names(snap).ok()?.last()?.index;
     let start = wal::read_near(&OsDisk, wal, near, newest).ok()?.start;
@@ -257,7 +261,7 @@ fn first_needed(wal: &Path, snap: &Path) -> Option<u64> {
     Some(names[first_segment(&names, start.index()).ok()?].seq)
 }
 
-/// Reads the whole log; returns its newest snapshot record if all of it is sound.
+/// Reads the entire WAL. Returns its newest snapshot record if the WAL is intact.
 fn check_log(
     wal: &Path,
     dir: &Path,
@@ -328,7 +332,8 @@ fn check_snapshots(snap: &Path, report: &mut Report) -> Result<(), OfflineError>
     Ok(())
 }
 
-/// A start needs only the snapshot file of the newest `record`, or its fallback.
+/// Checks the snapshot file of the newest `record`, or else its fallback. A start needs no other
+/// snapshot file.
 fn check_newest_snapshot(
     snapshots: &SnapDir,
     wal: &Path,
@@ -356,7 +361,8 @@ fn check_newest_snapshot(
     Ok(())
 }
 
-/// The snapshot in the file of the record. Without the file, the snapshot has only the fields of the record.
+/// Loads the snapshot for `record`. If its file cannot be loaded, returns a snapshot with only the
+/// record's fields.
 fn snapshot_of(dir: &Path, record: &walpb::Snapshot) -> raftpb::Snapshot {
     let read = SnapDir::at(Arc::new(OsDisk), dir).load(record).ok().flatten();
     read.unwrap_or_else(|| raftpb::Snapshot {

@@ -1,4 +1,5 @@
-//! Finds out whether engine, log and snapshots of a data directory fit together, as a member does when it starts.
+//! Checks that the engine, WAL and snapshots of a data directory are consistent, as a member does
+//! at startup.
 
 use std::path::Path;
 
@@ -15,7 +16,7 @@ use crate::disk::OsDisk;
 use crate::offline::error::OfflineError;
 use crate::wal;
 
-/// A data directory, and its names in messages.
+/// The paths of a data directory, and its engine's name for messages.
 pub struct DataDir<'a> {
     pub dir: &'a Path,
     pub wal: &'a Path,
@@ -28,18 +29,19 @@ pub struct Consistency {
     pub applied: u64,
     /// Entries of the WAL that the engine has not applied yet.
     pub waiting: u64,
-    /// The facts in the snapshot and the WAL that the engine lacks.
+    /// The changes that add what the engine lacks from the snapshot and the WAL.
     pub changes: Batch,
-    /// The votes in the engine and those that snapshot and log make, where they differ.
+    /// The voters and learners according to the engine, and according to the snapshot and the WAL,
+    /// if the two differ.
     pub mended: Option<(Votes, Votes)>,
 }
 
-/// Finds the snapshot for a record of the WAL; the second argument are all records that may be
-/// started from.
+/// Finds the snapshot for a WAL snapshot record. The second argument lists all valid snapshot
+/// records.
 pub type FindSnapshot<'f> =
     dyn Fn(&walpb::Snapshot, &[walpb::Snapshot]) -> Result<raftpb::Snapshot, OfflineError> + 'f;
 
-/// Compares the tables that `view` shows with the WAL and the snapshots of `place`.
+/// Compares the tables in `view` with the WAL and the snapshots of `place`.
 ///
 /// # Errors
 /// If no member would start on the directory: `Refused`, `Wal`, `Members`, `Engine`.

@@ -1,5 +1,4 @@
-//! Copies files and directories. Holes stay holes. If the file system can share blocks between files, the copy shares
-//! them.
+//! Copies files and directories, preserving holes. Uses reflinks if the file system supports them.
 
 use std::fs::{self, File};
 use std::io;
@@ -20,18 +19,20 @@ use crate::disk::data_from;
 use crate::offline::error::OfflineError;
 use crate::offline::job::Job;
 
-/// Bytes that are read and written at once; between two of them an interrupt is noticed.
+/// The size of each read and write. Interrupts are checked between chunks.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Chunks that a copy may be ahead of the disk. It writes them within seconds.
+/// The number of chunks by which a copy may run ahead of writeback. A disk writes that much within
+/// seconds.
 const AHEAD_MAX: usize = 1 << 10;
-/// Directories in directories: no engine nests as deep, so that a link to above ends.
+/// The maximum directory depth, which stops symlink loops. No engine nests its directories this
+/// deep.
 const DEPTH_MAX: usize = 16;
 
 /// A file to be copied.
 pub struct Item {
     pub from: PathBuf,
     pub to: PathBuf,
-    /// Bytes that it occupies.
+    /// The file's size on disk.
     pub bytes: u64,
 }
 
@@ -89,13 +90,13 @@ impl Tree {
         Ok(())
     }
 
-    /// Bytes that the files occupy.
+    /// Returns the total size of the files on disk.
     pub fn bytes(&self) -> u64 {
         self.files.iter().map(|item| item.bytes).sum()
     }
 
-    /// Makes the directories and copies the files. With `kept`, all of them are on disk when this returns, except for
-    /// the names of the topmost directories.
+    /// Creates the directories and copies the files. If `kept` is set, everything is durable on
+    /// return, except for the directory entries of the topmost directories.
     pub fn copy(&self, kept: bool, job: &Job<'_>) -> Result<(), OfflineError> {
         for dir in &self.dirs {
             create_dir(dir)?;
@@ -103,7 +104,7 @@ impl Tree {
         let mut buffer = vec![0; CHUNK_BYTES];
         for Item { from, to, bytes } in &self.files {
             job.check()?;
-            // The disk writes while the rest is copied.
+            // Start writeback early, so that the disk writes while the rest is copied.
             copy_file(from, to, *bytes, kept, &mut buffer, &write_back::begin, job)?;
         }
         if kept {
@@ -115,8 +116,9 @@ impl Tree {
     }
 }
 
-/// Copies the first bytes of a file, which has as many, and does `next` when the copy is there. Meanwhile a thread lets
-/// the disk write the copy: the system holds up whoever gives a busy disk more to do. The copy is durable after a sync.
+/// Copies the first `bytes` bytes of a file, which must be at least that long, and then calls
+/// `next`. A second thread starts the writeback of the copy, because the kernel blocks a thread
+/// that submits I/O to a busy disk. The copy is only durable after a sync.
 pub fn copy_part<T>(
     from: &Path,
     to: &Path,
@@ -139,10 +141,10 @@ pub fn copy_part<T>(
                 }
             }
         };
-        // Without a thread, the sync sends all.
+        // If the thread cannot be spawned, the later sync writes everything.
         let _ = thread::Builder::new().name("writing".into()).spawn_scoped(scope, write);
         let wrote = |_: &File, at, bytes| {
-            // This fails only without the thread.
+            // The send only fails if the thread could not be spawned.
             let _ = sender.send((at, bytes));
         };
         let copied = copy_file(from, to, bytes, false, &mut vec![0; CHUNK_BYTES], &wrote, job);
@@ -151,14 +153,15 @@ pub fn copy_part<T>(
             copy.set_len(bytes).map_err(FileError::at("truncate", to))?;
             next()
         });
-        // What was not sent yet is either durable by now or no longer wanted.
+        // Stop the thread. Whatever it has not yet submitted is either durable by now or no longer
+        // needed.
         over.store(true, Ordering::Relaxed);
         drop(sender);
         done
     })
 }
 
-/// Copies a file, and tells `wrote` which bytes of the copy are written: their place and their number.
+/// Copies a file, and calls `wrote` with the offset and length of each range written.
 fn copy_file(
     from: &Path,
     to: &Path,
@@ -213,18 +216,18 @@ fn copy_file(
     Ok(())
 }
 
-/// Makes a directory, and the missing directories above it.
+/// Creates a directory and its missing ancestors.
 pub fn create_dir(dir: &Path) -> Result<(), FileError> {
     let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
     made.map_err(FileError::at("create", dir))
 }
 
-/// Makes durable which names a directory holds.
+/// Makes the entries of a directory durable.
 pub fn sync_dir(dir: &Path) -> Result<(), FileError> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(FileError::at("sync", dir))
 }
 
-/// Makes durable the names in all directories below `dir`, and in `dir`.
+/// Makes the entries of `dir` and of all its subdirectories durable.
 pub fn sync_below(dir: &Path) -> Result<(), FileError> {
     for entry in fs::read_dir(dir).map_err(FileError::at("list", dir))? {
         let path = entry.map_err(FileError::at("list", dir))?.path();
@@ -235,8 +238,7 @@ pub fn sync_below(dir: &Path) -> Result<(), FileError> {
     sync_dir(dir)
 }
 
-/// Refuses an operation that the disk has no space for. `what` names the operation, which needs
-/// this many bytes in `dir`.
+/// Fails if `dir` has less than `needed` bytes free. `what` names the operation in the error.
 pub fn check_free_space(dir: &Path, needed: u64, what: &str) -> Result<(), OfflineError> {
     let found = statvfs(dir).map_err(|errno| FileError::at("examine", dir)(errno.into()))?;
     let free = found.blocks_available() as u64 * found.fragment_size() as u64;
@@ -266,7 +268,7 @@ pub fn remove(path: &Path) -> Result<(), FileError> {
     }
 }
 
-/// Gives all that is at `path` to an owner.
+/// Recursively changes the owner of `path`.
 pub fn give(path: &Path, uid: u32, gid: u32) -> Result<(), FileError> {
     std::os::unix::fs::lchown(path, Some(uid), Some(gid))
         .map_err(FileError::at("give away", path))?;

@@ -1,4 +1,4 @@
-//! Data directories of members that do not run: read, copied and made.
+//! Reads, copies and creates the data directories of stopped members.
 
 pub mod consistency;
 pub mod copy;

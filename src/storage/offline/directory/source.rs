@@ -1,5 +1,5 @@
-//! The data directory that is read. It finds the directory's engine, and makes sure that no process uses the directory
-//! meanwhile. Nothing here writes to the directory, not even to a lock file.
+//! The source directory of an offline job. This module finds the directory's engine, and locks the
+//! directory against other processes. It never writes to the directory, not even to a lock file.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -24,18 +24,19 @@ use super::target::CONVERTING;
 use crate::offline::error::OfflineError;
 use crate::offline::job::Job;
 
-/// A data directory that no member uses as long as this lives.
+/// A data directory that is locked against members until this value is dropped.
 pub struct Source {
     pub dir: PathBuf,
     pub wal: PathBuf,
     pub engine: &'static BuiltIn,
-    /// The engine's files: a directory, or a single file in a directory that others use too.
+    /// The engine's files: a directory, or a single file in a shared directory.
     files: PathBuf,
     _locks: Vec<File>,
 }
 
 impl Source {
-    /// Finds the WAL and the engine in `dir`, and keeps members off. Waits for a member that runs.
+    /// Finds the WAL and the engine in `dir`, and locks the directory. If a member is running,
+    /// waits for the lock.
     ///
     /// # Errors
     /// `Refused` if `dir` is not a data directory, or its engine is not built in; `Locked`; `File`.
@@ -65,7 +66,8 @@ impl Source {
         let mut found = Vec::new();
         for engine in engine_built_in::ALL {
             let Some(home) = engine.home(&dir) else { continue };
-            // If a crash has interrupted the installation of a snapshot, the old engine is beside its place.
+            // If a crash interrupted a snapshot install, the old engine is in the `.replaced`
+            // directory.
             let beside = Some(home.replaced()).filter(|_| home.file.is_none());
             for path in [Some(home.path()), beside].into_iter().flatten() {
                 if path.try_exists().map_err(FileError::at("examine", &path))? {
@@ -94,7 +96,7 @@ impl Source {
         Ok(Source { dir, wal, engine, files, _locks: locks })
     }
 
-    /// The engine's files, to be copied to its home below `to`.
+    /// Lists the engine's files, for copying into the member directory `to`.
     pub fn engine_files(&self, to: &Path) -> Result<Tree, OfflineError> {
         let mut tree = Tree::default();
         let home = self.engine.home_in(to).expect("it has files");
@@ -103,7 +105,7 @@ impl Source {
             Some(file) => {
                 let dir = self.files.parent().expect("a file is in a directory");
                 tree.add(dir, &home.dir, Some(&|name| name == file))?;
-                // With its checksums, the copy is verified when it is read.
+                // The checksum files are copied too, so that the copy is verified when it is read.
                 let from = self.engine.home(&self.dir).expect("it has files");
                 for (from, to) in from.paths().into_iter().zip(home.paths()).skip(1) {
                     if let Ok(found) = from.metadata() {
@@ -115,12 +117,12 @@ impl Source {
         Ok(tree)
     }
 
-    /// All other files that a member needs, to be copied to a member's directory.
+    /// Lists all other files that a member needs, for copying into the member directory `to`.
     pub fn other_files(&self, to: &Path) -> Result<Tree, OfflineError> {
         let mut tree = Tree::default();
-        // A member makes the other files anew: unfinished segments and databases.
+        // Unfinished segments and databases are skipped, because a member recreates them.
         tree.add(&self.wal, &to.join("wal"), Some(&wal::is_part))?;
-        // What is known about the WAL holds for its copy too.
+        // These files record facts about the WAL, which hold for its copy too.
         let of_member =
             ["snap.copy", LINEAGE, WITNESSED, REVISION_TIMES, TEMPORARY_LIMITS, "damaged.wal"];
         tree.add(&self.dir.join("member"), to, Some(&|name| of_member.contains(&name)))?;
@@ -137,7 +139,8 @@ impl Source {
     }
 }
 
-/// Keeps members off `dir` as long as the answer lives. Waits for a member that runs.
+/// Locks `dir` against members until the returned files are dropped. If a member is running, waits
+/// for the lock.
 pub fn lock_shared(dir: &Path, wal: &Path, job: &Job<'_>) -> Result<Vec<File>, OfflineError> {
     let mut held = None;
     let locks = job.wait_for_lock(|| match lock(dir, &dir.join("member"), wal) {
@@ -150,8 +153,8 @@ pub fn lock_shared(dir: &Path, wal: &Path, job: &Job<'_>) -> Result<Vec<File>, O
     locks.ok_or_else(|| held.expect("it was held by another process").into())
 }
 
-/// Takes the locks that a member of Quorate or etcd holds while it runs. They are shared locks, which need no write
-/// access to the files.
+/// Takes the locks that a running Quorate or etcd member holds, but as shared locks, which need no
+/// write access to the files.
 fn lock(dir: &Path, member: &Path, wal: &Path) -> Result<Vec<File>, OfflineError> {
     let mut locks = Vec::new();
     let own = member.join("lock");
@@ -168,7 +171,7 @@ fn lock(dir: &Path, member: &Path, wal: &Path) -> Result<Vec<File>, OfflineError
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(FileError::at("open", &own)(error).into()),
     }
-    // Whoever reads the WAL reports a directory that is missing.
+    // A missing directory is ignored here, and reported when the WAL is read.
     for entry in fs::read_dir(wal).into_iter().flatten() {
         let path = entry.map_err(FileError::at("list", wal))?.path();
         if path.file_name().and_then(|name| SegmentName::parse(name.to_str()?)).is_none() {
@@ -192,11 +195,11 @@ fn lock(dir: &Path, member: &Path, wal: &Path) -> Result<Vec<File>, OfflineError
     Ok(locks)
 }
 
-/// Takes a shared lock of the kind that the WAL's segments have. Returns false if another process
-/// has locked the file.
+/// Takes a shared OFD lock, the kind of lock used for WAL segments. Returns `false` if another
+/// process has locked the file.
 fn lock_range(file: &File) -> io::Result<bool> {
-    // The lock reaches from byte 0 to the end, wherever the end will be. Type and whence are narrower in the
-    // structure than as constants.
+    // A length of 0 locks the entire file, however it grows. The casts are needed because `l_type`
+    // and `l_whence` are narrower than the constants.
     let lock = libc::flock {
         l_type: libc::F_RDLCK as libc::c_short,
         l_whence: libc::SEEK_SET as libc::c_short,
@@ -207,7 +210,7 @@ fn lock_range(file: &File) -> io::Result<bool> {
     match fcntl(file, FcntlArg::F_OFD_SETLK(&lock)) {
         Ok(_) => Ok(true),
         Err(Errno::EAGAIN | Errno::EACCES) => Ok(false),
-        // A file system without them, where a member takes the other kind instead.
+        // The file system does not support OFD locks, so a member would use `flock` instead.
         Err(Errno::EINVAL | Errno::ENOSYS) => lock_whole(file),
         Err(errno) => Err(errno.into()),
     }
@@ -235,7 +238,7 @@ mod tests {
         }
     }
 
-    /// A directory in which everything has its name and nothing its content.
+    /// Creates a data directory in which all files exist but are empty.
     fn directory(engine: &BuiltIn) -> tempfile::TempDir {
         let temp = tempfile::tempdir().unwrap();
         let member = temp.path().join("member");
@@ -263,7 +266,7 @@ mod tests {
             if home.file.is_some() {
                 continue;
             }
-            // A crash during an installation leaves the engine there.
+            // A crash during a snapshot install leaves the engine under this name.
             fs::rename(&home.dir, home.replaced()).unwrap();
             assert_eq!(Source::take(temp.path(), None, &Job::silent()).unwrap().engine, *engine);
         }

@@ -1,6 +1,6 @@
-//! The data directory that is made. It is built beside its place, as `member.converting` or `member.restoring`, and becomes
-//! `member` in its last step. Before that, a process that starts on the directory finds no member there, and Quorate
-//! explains why.
+//! The data directory that an offline job creates. The member directory is built as
+//! `member.converting` or `member.restoring`, and renamed to `member` in the last step. A process
+//! that starts on the directory before then finds no member, and Quorate explains why.
 
 use std::fs::{self, File};
 use std::io::{self};
@@ -19,14 +19,14 @@ use crate::offline::job::Progress;
 
 /// The name of a member's directory while a conversion fills it.
 pub const CONVERTING: &str = "member.converting";
-/// The same for a restore.
+/// The name of a member's directory while a restore fills it.
 pub const RESTORING: &str = "member.restoring";
 
-/// The work that makes a data directory.
+/// A kind of job that creates a data directory.
 pub struct JobKind {
     /// The name of the member's directory until it is complete.
     work: &'static str,
-    /// The work's name in messages.
+    /// The job's name in messages.
     noun: &'static str,
 }
 
@@ -35,12 +35,13 @@ pub static RESTORE: JobKind = JobKind { work: RESTORING, noun: "restore" };
 
 /// The file that names the source, for a process that finds the directory unfinished.
 const NOTE: &str = "from.json";
-/// Generated certificates, which stand beside the member.
+/// The directory for generated certificates, next to `member`.
 const FIXTURES: &str = "fixtures";
-/// The lock of a data directory. The last step leaves it in the place where a member looks for it.
+/// The data directory's lock file. The final rename moves it to where a member expects it.
 const LOCK: &str = "lock";
 
-/// A target that is being filled. If it is dropped before it is finished, the directory is as it was before.
+/// A target directory that is being filled. Dropping it unfinished restores the directory's
+/// previous state.
 pub struct Target<'a> {
     progress: &'a dyn Progress,
     kind: &'static JobKind,
@@ -52,8 +53,9 @@ pub struct Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    /// Makes `to`, or takes an empty directory. Removes the rest of an interrupted run. `source` may neither be in `to`
-    /// nor around it. `wal` is a WAL directory without links, which may be in `to` already.
+    /// Creates `to`, or uses it if it is an empty directory. Removes the leftovers of an
+    /// interrupted run. Neither `source` nor `to` may contain the other. `wal` is the WAL directory
+    /// with symlinks resolved, and may already exist in `to`.
     pub fn begin(
         kind: &'static JobKind,
         source: &Path,
@@ -88,7 +90,7 @@ impl<'a> Target<'a> {
             if let Some(name) = names.iter().find(|name| !known(name)) {
                 let why = format!("it holds {name}, and a {noun} replaces nothing");
                 if work == RESTORING {
-                    // etcdutl's words: scripts match them.
+                    // The wording matches etcdutl's, because scripts match on it.
                     let dir = to.display().to_string();
                     return Err(OfflineError::Refused(format!(
                         "data-dir {dir:?} not empty or could not be read: {why}"
@@ -104,7 +106,7 @@ impl<'a> Target<'a> {
         let lock =
             OsDisk.open(&path, OpenMode::WriteOrCreate).map_err(FileError::at("open", &path))?;
         if !lock.try_lock(LockKind::Range).map_err(FileError::at("lock", &path))? {
-            // The directory belongs to the other conversion, so it stays.
+            // The directory belongs to the other job, so it must not be removed on drop.
             target.finished = true;
             return Err(OfflineError::Refused(format!(
                 "target directory {} is in use by another {noun}",
@@ -141,7 +143,7 @@ impl<'a> Target<'a> {
         &self.dir
     }
 
-    /// The topmost paths that the conversion has made.
+    /// Returns the topmost paths that the job has created.
     pub fn roots(&self) -> Vec<PathBuf> {
         match &self.created {
             Some(created) => vec![created.clone()],
@@ -152,14 +154,15 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// Turns the target into a data directory. Its files have to be on disk.
+    /// Renames the work directory to `member`, which completes the data directory. The files must
+    /// already be durable.
     pub fn finish(mut self) -> Result<(), OfflineError> {
         let (work, member) = (self.work(), self.dir.join("member"));
         remove(&work.join(NOTE))?;
         sync_dir(&work)?;
         sync_dir(&self.dir)?;
         fs::rename(&work, &member).map_err(FileError::at("rename", &work))?;
-        // From here on the data directory is complete, even if the sync of its name fails.
+        // From here on the data directory is complete, even if syncing the rename fails.
         self.finished = true;
         let last = self.created.as_deref().and_then(Path::parent).unwrap_or(&self.dir);
         for dir in self.dir.ancestors() {
@@ -171,7 +174,7 @@ impl<'a> Target<'a> {
         Ok(())
     }
 
-    /// Removes the files of the conversion, and the directories that it has made.
+    /// Removes the job's files, and the directories that the job has created.
     fn undo(&self) -> Result<(), FileError> {
         remove(&self.work())?;
         remove(&self.fixtures())?;
@@ -197,7 +200,8 @@ impl Drop for Target<'_> {
     }
 }
 
-/// `to` without links, and the topmost directory of it that does not exist yet.
+/// Returns `to` with symlinks resolved, and the topmost directory on that path that does not exist
+/// yet.
 pub(crate) fn place(to: &Path) -> Result<(PathBuf, Option<PathBuf>), OfflineError> {
     let to = follow_links(to).and_then(std::path::absolute).map_err(FileError::at("find", to))?;
     let above = to.ancestors().find(|path| path.exists()).unwrap_or(Path::new("/"));
@@ -214,7 +218,7 @@ pub(crate) fn place(to: &Path) -> Result<(PathBuf, Option<PathBuf>), OfflineErro
         )));
     }
     let created = rest.components().next().map(|first| found.join(first));
-    // Joined with nothing, a path would end in a slash.
+    // Joining an empty path would add a trailing slash.
     let dir = if created.is_some() { found.join(rest) } else { found };
     Ok((dir, created))
 }

@@ -1,6 +1,6 @@
-//! Makes the data directory of a new cluster's member from a backup.
+//! Creates the data directory for a member of a new cluster from a backup.
 //!
-//! The directory is built beside its place and gets its name when all of it is on disk:
+//! The member directory is built under a temporary name, and is renamed once all of it is durable:
 //!
 //! ```text
 //! DIR/member.restoring/snap/db      a copy of the backup, for the engine `bbolt`
@@ -10,8 +10,8 @@
 //! DIR/member                         the new name of member.restoring
 //! ```
 //!
-//! A thread of its own computes the SHA-256 while the backup is copied and the new engine is opened. Another thread lets
-//! the disk write the copy.
+//! A separate thread computes the SHA-256 while the backup is copied and the new engine is opened.
+//! Another thread drives the writeback of the copy.
 
 mod staging;
 mod wal_dir;
@@ -43,18 +43,19 @@ use crate::sha::FastSha;
 /// The plan of a restore: the source, and the new member.
 #[derive(Debug)]
 pub struct Plan {
-    /// A backup, a copy of etcd's `db`, or the data directory of a member that does not run.
+    /// A backup, a copy of etcd's `db`, or the data directory of a stopped member.
     pub from: PathBuf,
-    /// Whether a file without a SHA-256, or with a wrong one, is taken too.
+    /// Whether to accept a file whose SHA-256 is missing or wrong.
     pub skip_hash_check: bool,
-    /// The founders of the new cluster.
+    /// The initial members of the new cluster.
     pub members: BTreeMap<MemberId, MemberRecord>,
-    /// The one of `members` whose directory this becomes.
+    /// The member, out of `members`, whose data directory is being created.
     pub member: MemberId,
     pub data_dir: PathBuf,
     /// The directory of the WAL, if it is not to be in the data directory.
     pub wal_dir: Option<PathBuf>,
-    /// How far the revision is raised; 0 leaves it. All revisions up to the new one become compacted.
+    /// The amount to add to the revision, or 0 to leave it unchanged. All revisions up to the new
+    /// one are marked as compacted.
     pub bump_revision: u64,
     pub engine: &'static BuiltIn,
     pub options: Options,
@@ -76,7 +77,7 @@ pub struct Restored {
 
 impl fmt::Display for Restored {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // etcdutl's words: scripts wait for them.
+        // The wording matches etcdutl's, because scripts wait for it.
         for MemberRecord { id, name, peer_urls, .. } in &self.members {
             writeln!(f, "added member {id:x} ({name}) at {}", peer_urls.join(","))?;
         }
@@ -86,14 +87,14 @@ impl fmt::Display for Restored {
     }
 }
 
-/// Makes the data directory of `plan`.
+/// Creates the data directory that `plan` describes.
 ///
 /// # Errors
 /// [`OfflineError`]; the new directory is removed.
 pub fn restore(plan: &Plan, job: &Job<'_>) -> Result<Restored, OfflineError> {
     let checked = Staging::check(plan)?;
     let source = Backend::open(&plan.from, job).map_err(|error| {
-        // Of a damaged backup, the SHA-256 says it best.
+        // For a corrupt backup, a SHA-256 mismatch is the clearest error.
         if matches!(error, OfflineError::Database { .. })
             && !plan.skip_hash_check
             && let Err(wrong @ OfflineError::Refused(_)) = check_digest(&plan.from, job.interrupted)
@@ -112,7 +113,8 @@ pub fn restore(plan: &Plan, job: &Job<'_>) -> Result<Restored, OfflineError> {
             place.opened.engine.size_in_use().map_err(|error| place.opened.failed(error))?
         }
     };
-    // Other engines than bbolt get no free pages. The rows are counted only if that matters, because it takes time.
+    // Engines other than bbolt do not need space for the source's free pages. Counting the live
+    // rows is slow, so it is only done if the first estimate does not fit.
     if !takes_file(plan.engine) && check_free_space(staging.dir(), bytes, "restore").is_err() {
         bytes = live_bytes(&source, job)?;
     }
@@ -125,7 +127,7 @@ pub fn restore(plan: &Plan, job: &Job<'_>) -> Result<Restored, OfflineError> {
     staging.finish(rewritten, None, job)
 }
 
-/// Whether the backup has a SHA-256 that has to be right.
+/// Whether the backup's SHA-256 must be verified.
 fn must_verify(plan: &Plan, source: &Backend) -> Result<bool, OfflineError> {
     if plan.from.is_dir() {
         return Ok(false);
@@ -143,12 +145,13 @@ fn must_verify(plan: &Plan, source: &Backend) -> Result<bool, OfflineError> {
     }
 }
 
-/// Whether a backup becomes the engine's file as it is.
+/// Whether the engine can use a backup file as its database without conversion.
 fn takes_file(engine: &BuiltIn) -> bool {
     engine.home_in(Path::new("")).is_some_and(|home| home.file.is_some())
 }
 
-/// Bytes of all rows that can be read. If the source is damaged, the copying of the rows tells where.
+/// Returns the total size of all readable rows. Corruption is ignored here, because copying the
+/// rows reports it later.
 fn live_bytes(source: &Backend, job: &Job<'_>) -> Result<u64, OfflineError> {
     let view = source.view()?;
     let mut bytes = 0;
@@ -165,15 +168,16 @@ fn live_bytes(source: &Backend, job: &Job<'_>) -> Result<u64, OfflineError> {
     Ok(bytes)
 }
 
-/// Makes the new engine by `work`, while a thread checks the SHA-256 of the backup at `path` if `verify` says so. Both have
-/// ended when this returns.
+/// Runs `work`, which builds the new engine. If `verify` is set, a second thread concurrently
+/// checks the SHA-256 of the backup at `path`. Both have finished on return.
 fn while_checked<T>(
     path: &Path,
     verify: bool,
     job: &Job<'_>,
     work: impl FnOnce(&Job<'_>) -> Result<T, OfflineError>,
 ) -> Result<T, OfflineError> {
-    // Set by the thread that checks, and by the thread that works. Each ends the other's work.
+    // The checking thread sets `damaged`, and the working thread sets `failed`. Each flag cancels
+    // the other thread.
     let (damaged, failed) = (AtomicBool::new(false), AtomicBool::new(false));
     let work_ends = || damaged.load(Ordering::Relaxed) || (job.interrupted)();
     let check_ends = || failed.load(Ordering::Relaxed) || (job.interrupted)();
@@ -191,7 +195,7 @@ fn while_checked<T>(
         let checked = checking.map(|checking| checking.join().expect("the thread does not panic"));
         (done, checked)
     });
-    // Of a damaged file, the SHA-256 says it best.
+    // For a corrupt file, a SHA-256 mismatch is the clearest error, so it takes precedence.
     if !failed.load(Ordering::Relaxed) {
         checked.transpose()?;
     }
@@ -209,7 +213,7 @@ fn rows(
     let open = || NamedEngine::open(plan.engine, home.dir.clone(), &plan.options);
     match source {
         Backend::File(file) if home.file.is_some() => {
-            // Without the SHA-256 behind the pages.
+            // Copy only the pages, not the trailing SHA-256.
             let bytes = file.reader.pages() * u64::from(file.reader.page_bytes());
             create_dir(&home.dir)?;
             copy_part(source.path(), &home.path(), bytes, job, open)
@@ -221,7 +225,7 @@ fn rows(
     }
 }
 
-/// Whether a copy has failed for a reason that a damaged backup cannot give.
+/// Whether a copy failed for a reason that a corrupt backup cannot cause, such as an I/O error.
 fn is_of_the_disk(error: &OfflineError) -> bool {
     matches!(
         error,
@@ -244,7 +248,8 @@ fn check_digest(path: &Path, interrupted: &(dyn Fn() -> bool + Sync)) -> Result<
             if (self.interrupted)() {
                 return Err(io::Error::other("interrupted"));
             }
-            // The checker asks again for missing bytes only if the file ends.
+            // The verifier takes a short read for the end of the file, so the buffer must be filled
+            // completely.
             std::os::unix::fs::FileExt::read_exact_at(&self.file, buffer, at).map(|()| buffer.len())
         }
     }
@@ -252,7 +257,7 @@ fn check_digest(path: &Path, interrupted: &(dyn Fn() -> bool + Sync)) -> Result<
     match verify_digest_with(&InterruptibleFile { file, interrupted }, FastSha::default()) {
         Ok(_) => Ok(()),
         Err(DigestError::Read { .. }) if interrupted() => Err(OfflineError::Interrupted),
-        // etcdutl's words: scripts match them.
+        // The wording matches etcdutl's, because scripts match on it.
         Err(DigestError::Mismatch { computed, stored }) => Err(OfflineError::Refused(format!(
             "expected sha256 {}, got {}: {} is damaged, or was changed after it was saved",
             hex(&stored),

@@ -1,4 +1,5 @@
-//! The steps that make a new cluster's member of any rows: a directory beside its place, the new members, the WAL.
+//! The steps that turn any set of rows into a member of a new cluster: create a staging directory,
+//! rewrite the membership, and write the WAL.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -28,7 +29,7 @@ use crate::offline::owner::AsOwner;
 use crate::snap_dir::SnapDir;
 use crate::wal::{self, WalLog, WalOptions};
 
-/// A plan whose engine and WAL directory will do. Nothing has changed yet.
+/// A plan whose engine and WAL directory have been validated. Nothing on disk has changed yet.
 pub struct Checked<'a> {
     plan: &'a Plan,
     born: InitialLog,
@@ -36,25 +37,27 @@ pub struct Checked<'a> {
     is_resumed: bool,
 }
 
-/// A member's directory that is being filled. If it is dropped before it is finished, nothing of it is left.
+/// A member directory that is being filled. Dropping it unfinished removes it.
 pub struct Staging<'a> {
     checked: Checked<'a>,
     target: Target<'a>,
-    // Last, because the target removes its files as their owner.
+    // This field is dropped last, because `target` must remove its files as their owner.
     _owner: Option<AsOwner>,
 }
 
-/// The engine holds the rows of the new member.
+/// The result of rewriting the engine's rows for the new member.
 pub struct Rewritten {
     revision: i64,
     reuses_ids: bool,
 }
 
 impl<'a> Checked<'a> {
-    /// Makes the directory. `source` may neither be in it nor around it.
+    /// Creates the staging directory. Neither `source` nor the data directory may contain the
+    /// other.
     pub fn begin(self, source: &Path, job: &Job<'a>) -> Result<Staging<'a>, OfflineError> {
         let (plan, wal) = (self.plan, self.wal.as_deref());
-        // Directories that were prepared for the member say who it runs as.
+        // If directories were prepared for the member, their owner is the user that the member runs
+        // as.
         let prepared: Vec<&Path> = [&*plan.data_dir].into_iter().chain(wal).collect();
         let owner = AsOwner::of(&prepared, job);
         let target =
@@ -71,7 +74,7 @@ impl<'a> Checked<'a> {
 impl<'a> Staging<'a> {
     pub fn check(plan: &'a Plan) -> Result<Checked<'a>, OfflineError> {
         let mut born = initial_log(&plan.members, plan.member);
-        // As etcdutl writes it: the first member's vote.
+        // Like etcdutl, record a vote for the first member.
         born.hard_state.vote = plan.members.keys().next().map_or(0, |id| id.0);
         if plan.engine.home_in(Path::new("")).is_none() {
             return Err(OfflineError::Refused(format!(
@@ -95,7 +98,7 @@ impl<'a> Staging<'a> {
         self.target.work()
     }
 
-    /// Turns the rows of `engine` into those of the new member, durably, and raises the revision by `bump`.
+    /// Durably rewrites the rows of `engine` for the new member, and raises the revision by `bump`.
     pub fn rewrite(
         &self,
         engine: &NamedEngine,
@@ -130,7 +133,8 @@ impl<'a> Staging<'a> {
         Ok(Rewritten { revision, reuses_ids })
     }
 
-    /// Writes the WAL, and gives the directory its name. The engine is closed. `v2` is the state of the v2 API, as JSON.
+    /// Writes the WAL, and renames the directory into place. The engine must be closed. `v2` is the
+    /// v2 state as JSON.
     pub fn finish(
         self,
         Rewritten { revision, reuses_ids }: Rewritten,
@@ -141,7 +145,8 @@ impl<'a> Staging<'a> {
         let _owner = self._owner;
         let (Checked { plan, born, wal, .. }, target) = (self.checked, self.target);
         let work = target.work();
-        // A log elsewhere appears just before the member that needs it.
+        // The WAL is written last, so that an external WAL directory is filled only just before the
+        // member directory appears.
         let snapshot = snapshot_of(&born, &plan.members, v2);
         let disk: SharedDisk = Arc::new(OsDisk);
         let snaps = SnapDir::open(disk.clone(), &work.join("snap"))?;
@@ -173,11 +178,11 @@ impl<'a> Staging<'a> {
     }
 }
 
-/// Adds the rows that raise revision `newest` by `bump`, and mark all below as compacted. Returns
-/// the new revision.
+/// Adds the rows that raise revision `newest` by `bump` and mark all earlier revisions as
+/// compacted. Returns the new revision.
 ///
 /// # Errors
-/// `Refused` if there is no such revision.
+/// `Refused` if the new revision would overflow.
 pub fn raise_revision(batch: &mut Batch, newest: i64, bump: u64) -> Result<i64, OfflineError> {
     if bump == 0 {
         return Ok(newest);
@@ -193,11 +198,12 @@ pub fn raise_revision(batch: &mut Batch, newest: i64, bump: u64) -> Result<i64, 
     Ok(raised)
 }
 
-/// Refuses the WAL directory of a member. Returns the path without links.
+/// Rejects a WAL directory that already holds a member's WAL. Returns the path with symlinks
+/// resolved.
 fn check_wal_dir(wal: &Path, born: &InitialLog, is_resumed: bool) -> Result<PathBuf, OfflineError> {
     let (dir, _) = place(wal)?;
     if wal::has_log(&OsDisk, &dir)? && !(is_resumed && is_left(&dir, born)) {
-        // Begins with etcdutl's words: scripts match them.
+        // The message begins with etcdutl's wording, because scripts match on it.
         return Err(OfflineError::Refused(format!(
             "wal-dir {:?} exists and holds a WAL: move its files away, or name another directory",
             wal.display().to_string()
@@ -206,8 +212,8 @@ fn check_wal_dir(wal: &Path, born: &InitialLog, is_resumed: bool) -> Result<Path
     Ok(dir)
 }
 
-/// Whether the WAL at `wal` is the one that this restore writes. A restore that was killed can
-/// leave it.
+/// Whether the WAL at `wal` is identical to the one that this restore writes, and thus a leftover
+/// of a killed restore.
 fn is_left(wal: &Path, born: &InitialLog) -> bool {
     wal::read(&OsDisk, wal, |_| walpb::Snapshot::default()).is_ok_and(|log| {
         log.metadata == born.metadata()
@@ -229,7 +235,7 @@ fn has_any(
     Ok(false)
 }
 
-/// The changes that give the rows the members and the position of the new cluster.
+/// Returns the changes that store the new cluster's members, applied index and term.
 fn new_members(
     born: &InitialLog,
     members: &BTreeMap<MemberId, MemberRecord>,
@@ -257,7 +263,8 @@ fn conf_state(members: &BTreeMap<MemberId, MemberRecord>) -> raftpb::ConfState {
     raftpb::ConfState { voters: members.keys().map(|id| id.0).collect(), ..Default::default() }
 }
 
-/// The snapshot that the member's log begins with. Without `v2`, the v2 API has only the members.
+/// Builds the snapshot that the member's log begins with. Without `v2`, the v2 state holds only the
+/// members.
 fn snapshot_of(
     born: &InitialLog,
     members: &BTreeMap<MemberId, MemberRecord>,

@@ -1,5 +1,5 @@
-//! The `--wal-dir` of a restore. It may be a mount point, or hold other files. So the WAL is built in a subdirectory and
-//! its files are moved up, and a failure removes only these.
+//! The `--wal-dir` of a restore. It may be a mount point or hold other files, so the WAL is built
+//! in a subdirectory and its files are then moved up. A failure removes only those files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ const UNFINISHED: &str = "wal.restoring";
 /// A WAL directory, and what a restore has added to it.
 pub struct WalDir {
     dir: PathBuf,
-    /// Innermost first.
+    /// The directories that did not exist before, innermost first.
     new_dirs: Vec<PathBuf>,
     new_files: Vec<PathBuf>,
 }
@@ -30,7 +30,8 @@ impl WalDir {
         WalDir { dir, new_dirs, new_files: Vec::new() }
     }
 
-    /// Adds the WAL that `write` creates in the directory that it is given. The WAL is durable when this returns.
+    /// Calls `write` to create a WAL in a temporary directory, and moves the WAL into place. The
+    /// WAL is durable on return.
     pub fn fill(
         &mut self,
         write: impl FnOnce(&Path) -> Result<(), OfflineError>,
@@ -39,12 +40,12 @@ impl WalDir {
         create_dir(&self.dir)?;
         remove(&work)?;
         write(&work)?;
-        // A member may have started there while the backup was copied.
+        // A member may have started on this directory while the backup was being copied.
         if has_log(&OsDisk, &self.dir)? {
             return Err(WalError::Exists { dir: self.dir.clone() }.into());
         }
         let mut names = OsDisk.list(&work).map_err(FileError::at("list", &work))?;
-        // With its segment, the WAL counts as complete.
+        // The segment is moved last, because the WAL counts as complete once a segment exists.
         names.sort_by_key(|name| name.ends_with(".wal"));
         for name in names {
             let (from, to) = (work.join(&name), self.dir.join(&name));
@@ -56,8 +57,8 @@ impl WalDir {
         Ok(self.new_dirs.iter().try_for_each(|dir| sync_dir(dir_of(dir)))?)
     }
 
-    /// Removes what was added, unless `member` is there. The last sync can fail after that directory is complete, and
-    /// then the WAL belongs to it.
+    /// Removes what was added, unless `member` exists. The final sync can fail after `member` is
+    /// complete, and the WAL then belongs to that member.
     pub fn undo(&self, member: &Path) -> Result<(), FileError> {
         if member.exists() {
             return Ok(());

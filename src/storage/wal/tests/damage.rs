@@ -1,8 +1,9 @@
-//! Damage that looks like a torn tail, but hits synced records.
+//! Tests corruption that looks like a torn tail but affects synced records.
 
 use super::*;
 
-/// The disk after the process was killed, the path of the last segment, and the end of its data.
+/// Writes and syncs `entries` without a clean shutdown. Returns the disk, the path of the last
+/// segment, and the end offset of its data.
 fn killed(entries: impl IntoIterator<Item = raftpb::Entry>) -> (MemDisk, PathBuf, u64) {
     let (mem, disk) = mem();
     let mut log = WalLog::create_with(disk, dir(), &metadata(), SMALL).unwrap();
@@ -13,7 +14,7 @@ fn killed(entries: impl IntoIterator<Item = raftpb::Entry>) -> (MemDisk, PathBuf
     (mem, log.tail().path.clone(), log.tail_at)
 }
 
-/// Every reader refuses the WAL, and none changes it.
+/// Asserts that every way of reading rejects the WAL, and that none modifies it.
 fn refused(mem: &MemDisk) -> WalError {
     let changes = mem.changes();
     assert!(read(mem, dir(), beginning).is_err_and(|error| error.is_damage()));

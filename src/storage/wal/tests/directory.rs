@@ -1,4 +1,4 @@
-//! The directory of a log is the user's.
+//! Tests that the WAL leaves its directory, and the user's files in it, alone.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, symlink};

@@ -106,7 +106,7 @@ fn what_is_appended_is_read_again_over_many_segments() {
     assert_eq!(recovered.torn, None);
     assert_eq!(recovered.last_index, 100);
 
-    // More, over the tail of an earlier process, and an overwritten end.
+    // Append to the tail written by an earlier process, overwriting the last entries.
     log.append(&[entry(2, 90, 10)], None).unwrap();
     log.sync().unwrap();
     drop(log);
@@ -182,14 +182,14 @@ fn a_received_snapshot_replaces_the_log_wherever_it_is_cut_short() {
     log.append(few, Some(&state(2, 25))).unwrap();
     log.flush().unwrap();
     crash(&mem);
-    // Enough that a segment is cut among them.
+    // These entries are enough to cut a new segment.
     log.append(rest, None).unwrap();
     log.flush().unwrap();
     crash(&mem);
     assert_eq!((log.last_index(), log.hard_state()), (80, state(2, 25)));
     assert!(outcomes[0] > 0 && outcomes[1] > 100, "{outcomes:?}");
     log.sync().unwrap();
-    // The WAL goes on, is compacted and cut, and still begins with the snapshot.
+    // After a reopen, the WAL still starts from the snapshot, and can be appended to and compacted.
     let (mut log, found) = open_log(Arc::new(mem.crash(0)), dir(), SMALL, newest).unwrap();
     assert_eq!((found.start.index(), found.last_index), (20, 80));
     assert_eq!(found.entries, new);
@@ -199,13 +199,14 @@ fn a_received_snapshot_replaces_the_log_wherever_it_is_cut_short() {
     log.close().unwrap();
 }
 
-/// The record of that snapshot is in the first segment, and a start from it would begin with a later segment.
+/// The abandoned snapshot's record is in the first segment, but starting from it would begin
+/// reading at a later segment.
 #[test]
 fn a_log_that_went_on_without_a_received_snapshot_opens() {
     let (mem, disk) = mem();
     let mut log = WalLog::create_with(disk, dir(), &metadata(), SMALL).unwrap();
     log.append(&[entry(1, 1, 8)], Some(&state(1, 1))).unwrap();
-    // A crash comes before the commit index of the snapshot.
+    // Simulate a crash before the snapshot's commit index is written.
     log.save_snapshot(&snapshot(20, 1)).unwrap();
     drop(log);
     let open = || open_log(Arc::new(mem.clone()), dir(), SMALL, newest).unwrap();
@@ -227,12 +228,13 @@ fn a_log_opens_alike_near_any_index() {
         let mut random = fastrand::Rng::with_seed(seed);
         let (_, disk) = mem();
         let mut log = WalLog::create_with(disk.clone(), dir(), &metadata(), SMALL).unwrap();
-        // `applied`: indexes at which the member may still take a snapshot.
+        // `applied` holds the indexes at which the member may still take a snapshot.
         let (mut commit, mut applied) = (0, Vec::new());
         for _ in 0..80 {
             let last = log.last_index();
             match random.u8(..16) {
-                // A member's own snapshot is recorded late, also behind one that it has received.
+                // A member's own snapshot is recorded late, possibly after a snapshot received from
+                // the leader.
                 0 | 1 if !applied.is_empty() => {
                     let index =
                         applied.drain(..=random.usize(..applied.len())).next_back().unwrap();
@@ -243,7 +245,7 @@ fn a_log_opens_alike_near_any_index() {
                     log.save_snapshot(&snapshot(commit, 1)).unwrap();
                     log.append(&[], Some(&state(1, commit))).unwrap();
                 }
-                // The member stops while it receives one.
+                // The member stops while it is receiving a snapshot.
                 3 => {
                     log.save_snapshot(&snapshot(last + random.u64(1..9), 1)).unwrap();
                     log.close().unwrap();
@@ -367,7 +369,7 @@ fn a_reader_goes_on_if_a_purge_follows_its_look_at_the_directory() {
     let opened = open_listed(&mem, dir(), listed, OpenMode::Read).unwrap();
     let mut names: Vec<_> = opened.iter().map(|segment| segment.name).collect();
     assert_eq!(names.iter().map(SegmentName::to_string).collect::<Vec<_>>(), segments(&mem));
-    // No purge explains that a later segment is gone.
+    // A purge cannot explain a missing later segment, so this is an error.
     names.push(SegmentName { seq: 99, index: 99 });
     assert!(open_listed(&mem, dir(), names, OpenMode::Read).is_err());
 }
@@ -422,7 +424,7 @@ fn a_tail_cut_anywhere_is_repaired_with_a_copy() {
         let copy = recovered.torn.unwrap().copy.unwrap();
         let copy = mem.open(&copy, OpenMode::Read).unwrap();
         assert_eq!(copy.size().unwrap(), cut);
-        // The sound part takes no space in it.
+        // In the copy, the valid part of the segment is a hole.
         let mut head = vec![1; sound as usize];
         assert_eq!(copy.read_at(&mut head, 0).unwrap(), head.len());
         assert!(head.iter().all(|byte| *byte == 0));
@@ -442,7 +444,7 @@ fn a_torn_tail_is_cut_off_on_a_full_disk_too() {
     log.sync().unwrap();
     let torn_at = log.tail_at - 300;
     for full in 0..2 {
-        // There may be space for the name of a copy, but not for its content.
+        // There may be space to create the copy's file, but not for its content.
         mem.fail_from(mem.changes() + full, Fault::NoSpace);
         assert_eq!(repair(&mem, dir(), log.tail(), torn_at).unwrap(), None);
         mem.heal();
@@ -480,7 +482,7 @@ fn a_flipped_bit_is_refused_by_file_and_offset_and_nothing_is_changed() {
         assert!(error.to_string().starts_with(&format!("/m/wal/{name} is corrupt at byte ")));
         assert_eq!(mem.changes(), changes);
     }
-    // A missing segment.
+    // A missing segment is rejected too.
     mem.remove_file(&dir().join(&names[1])).unwrap();
     assert!(matches!(reopen(&mem), Err(WalError::Segments { .. } | WalError::Corrupt { .. })));
 }
@@ -492,7 +494,7 @@ fn old_bytes_behind_the_end_never_come_back() {
     log.append(&[entry(1, 1, 8)], None).unwrap();
     log.sync().unwrap();
     let end = log.tail_at;
-    // A sector of unsynced writes of which the first was lost.
+    // Simulate unsynced writes of which the first sector was lost but a later one survived.
     let later = end.next_multiple_of(512);
     let path = log.tail().path.clone();
     drop(log);
@@ -505,7 +507,8 @@ fn old_bytes_behind_the_end_never_come_back() {
     assert_eq!(log.tail().file.size().unwrap(), SMALL.segment_bytes);
 }
 
-/// Linux counts a small write into a large page of its cache as a write of the whole page. `iotop` shows this count.
+/// Linux accounts a small write into a large page of the page cache as a write of the entire page,
+/// and `iotop` shows that figure.
 #[test]
 fn a_small_sync_counts_as_a_few_written_blocks() {
     const SYNCS: u64 = 400;
@@ -517,13 +520,13 @@ fn a_small_sync_counts_as_a_few_written_blocks() {
         log.append(&[entry(1, index, 256)], Some(&state(1, index))).unwrap();
         log.sync().unwrap();
     };
-    // The first write brings the zeros for all others.
+    // The first write also writes the zeros for all later writes.
     write(1);
     let each = counted("write_bytes: ", || (2..2 + SYNCS).for_each(write)) / SYNCS;
     if each == 0 {
         return needs::forbidden("this file system counts no writes");
     }
-    // A record may lie in two blocks, and the file's times in a third.
+    // A record may span two blocks, and the file's timestamps are in a third.
     assert!(each <= 3 * BLOCK as u64, "{each} B for a sync");
 }
 
@@ -536,7 +539,7 @@ fn old_bytes_are_found_behind_space_that_was_never_written() {
     let log = WalLog::create_with(Arc::new(OsDisk), &dir, &metadata(), options).unwrap();
     let (tail, end) = (log.tail(), log.tail_at);
     for at in [end, 4096, 5 << 20, segment_bytes - 1] {
-        // A process that was killed has left its writes in the system's memory.
+        // A killed process may have left its writes only in the page cache.
         for is_synced in [false, true] {
             assert!(only_zeros(tail, end).unwrap());
             tail.file.write_at(&[0xEE], at).unwrap();
@@ -613,7 +616,7 @@ fn run(disk: SharedDisk, seed: u64, steps: usize) -> Run {
     run
 }
 
-/// Every synced entry is there, and the WAL holds only entries that were appended.
+/// Checks that every synced entry survived, and that the WAL holds only entries that were appended.
 fn check(disk: &MemDisk, run: &Run, what: &str) {
     let opened = match reopen(disk) {
         Ok(opened) => opened,
@@ -633,7 +636,7 @@ fn check(disk: &MemDisk, run: &Run, what: &str) {
     log.append(std::slice::from_ref(&next), None).unwrap();
     log.sync().unwrap();
     drop(log);
-    // The old bytes behind the repaired end do not mix with the new records.
+    // Stale bytes after the repaired end must not mix with the new records.
     let (_, recovered) = reopen(&disk.crash(0)).unwrap();
     assert_eq!(recovered.entries.last(), Some(&next), "{what}");
     assert_eq!(recovered.entries.len(), n + 1, "{what}");
@@ -662,8 +665,8 @@ fn a_crash_at_any_change_of_the_disk_loses_nothing_acknowledged() {
     }
 }
 
-/// A process that is killed leaves records and names that were never synced. The next process tells others that it has
-/// them.
+/// A killed process leaves unsynced records and directory entries. The next process must make them
+/// durable, because it reports to its peers that it has those records.
 #[test]
 fn what_an_opened_log_holds_survives_a_loss_of_power() {
     for fault in 0.. {
@@ -706,11 +709,11 @@ fn a_full_disk_poisons_the_log_and_leaves_what_was_synced() {
     }
 }
 
-/// On some file systems, an allocation that fails has taken all that was left.
+/// On some file systems, a failed allocation keeps all the space that was left.
 #[test]
 fn a_segment_without_room_gives_its_space_back() {
     let (mem, disk) = mem();
-    // There is space for the name, but not for the zeros.
+    // There is space to create the file, but not for the zeros.
     mem.fail_from(mem.changes() + 1, Fault::NoSpace);
     let options = WalOptions { prepare_ahead: true, ..SMALL };
     let mut preallocator = Preallocator::start(&disk, Path::new("/m"), &options).unwrap().unwrap();
@@ -718,7 +721,8 @@ fn a_segment_without_room_gives_its_space_back() {
     assert_eq!(mem.list(Path::new("/m")).unwrap(), Vec::<String>::new());
 }
 
-/// A write into pages that were read costs much more than a write into others.
+/// Writing to cached pages that were loaded by a read is much more expensive than writing to other
+/// pages.
 #[test]
 fn an_opened_log_writes_into_no_pages_that_were_read() {
     let (mem, disk) = mem();
@@ -731,7 +735,8 @@ fn an_opened_log_writes_into_no_pages_that_were_read() {
     assert!(mem.keeps(&log.tail().path), "reads are noticed");
 }
 
-/// On a disk without a cache of its own, a sync takes no time. Alerts about slow disks go by this answer.
+/// On a disk without a write cache, the fsync itself takes no time. Slow-disk alerts rely on the
+/// reported duration.
 #[test]
 fn the_time_of_a_sync_includes_its_writes() {
     const SLOW: Duration = Duration::from_millis(5);
@@ -739,16 +744,16 @@ fn the_time_of_a_sync_includes_its_writes() {
     let options = WalOptions { segment_bytes: 4 << 20, zero_ahead_bytes: 0, ..SMALL };
     let mut log = WalLog::create_with(disk, dir(), &metadata(), options).unwrap();
     mem.delay_writes(SLOW);
-    // The first entry is written before the sync is asked for.
+    // The first entry is large enough to be written before the sync is called.
     log.append(&[entry(1, 1, BUFFER_BYTES), entry(1, 2, 10)], None).unwrap();
     assert!(log.sync().unwrap() >= 2 * SLOW);
     assert_eq!(log.waited, Duration::ZERO);
-    // The end of a segment has a sync of its own.
+    // Cutting a segment has its own sync, which resets the accumulated time.
     log.append(&[entry(1, 3, 4 << 20)], None).unwrap();
     assert_eq!((log.segments.len(), log.waited), (2, Duration::ZERO));
 }
 
-/// The disk writes zeros as slowly as data.
+/// Writing zeros takes the disk as long as writing data.
 #[test]
 fn long_syncs_get_no_zeros() {
     const AHEAD: u64 = 64 << 10;
@@ -796,7 +801,8 @@ fn small_writes_get_their_zeros_in_longer_runs() {
     assert_eq!(runs, [2, 1]);
 }
 
-/// Zeros for all that an earlier process wrote would keep the disk busy while the WAL waits for it.
+/// Zero-filling for all the bytes of an earlier process would keep the disk busy and delay the
+/// WAL's syncs.
 #[test]
 fn the_next_segment_gets_no_zeros_for_what_an_opened_log_holds() {
     let (mem, disk) = mem();
@@ -810,7 +816,7 @@ fn the_next_segment_gets_no_zeros_for_what_an_opened_log_holds() {
     log.append(&[entry(1, 2, 100)], None).unwrap();
     log.sync().unwrap();
     assert_eq!(used(&log), log.tail_at - opened_at);
-    // The segment that this process begins counts whole.
+    // In a segment that this process has started, all bytes count.
     log.append(&[entry(1, 3, 3000)], None).unwrap();
     assert_eq!(log.tail().name.seq, 1);
     log.append(&[entry(1, 4, 100)], None).unwrap();

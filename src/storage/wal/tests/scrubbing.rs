@@ -1,4 +1,4 @@
-//! The scrub of an open log, and the way past a damaged segment.
+//! Tests scrubbing an open WAL, and recovering from a damaged segment.
 
 use std::ops::ControlFlow;
 
