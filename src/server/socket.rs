@@ -1,7 +1,8 @@
 //! An accepted connection: its socket, with TLS over it if the listener has TLS.
 //!
-//! A listener may serve an http and an https URL with the same address. Then the first byte of a connection tells
-//! whether it speaks TLS. hyper and the guard below it see a single type of stream.
+//! A listener may serve an http and an https URL on the same address. The first byte of a
+//! connection then shows whether it uses TLS. hyper and the guard below it see a single stream
+//! type.
 
 use std::any::Any;
 use std::io;
@@ -22,10 +23,11 @@ use crate::auth::identity::ClientCert;
 use crate::tls::san::{self, Sans};
 use crate::tls::{self, Handshakes};
 
-/// The first byte of a TLS connection, which begins a record of the handshake. No HTTP request begins so.
+/// The first byte of a TLS connection: the content type of a handshake record. No HTTP request
+/// begins with it.
 const TLS_FIRST_BYTE: u8 = 0x16;
 
-/// A socket between two threads: it is not registered with a runtime.
+/// A socket that is being passed between threads, and is not registered with a runtime.
 pub enum DetachedSocket {
     Tcp(std::net::TcpStream, SocketAddr),
     Unix(std::os::unix::net::UnixStream),
@@ -78,7 +80,7 @@ impl std::fmt::Display for RemoteAddr {
 }
 
 impl RemoteAddr {
-    /// The address without the port. An IPv4 address that came over IPv6 is answered as an IPv4 address.
+    /// Returns the IP address. An IPv4-mapped IPv6 address is converted to IPv4.
     fn ip(self) -> Option<IpAddr> {
         self.0.map(|address| address.ip().to_canonical())
     }
@@ -98,7 +100,7 @@ pub struct PeekedSocket {
     certificate: Option<CertificateInUse>,
 }
 
-/// A connection in clear or over TLS.
+/// A plaintext or TLS connection.
 pub enum Stream {
     Clear(PeekedSocket),
     Tls(Box<TlsStream<PeekedSocket>>),
@@ -220,7 +222,7 @@ impl AsyncWrite for PeekedSocket {
 pub enum Security {
     Clear,
     Tls(ListenerTls),
-    /// The connection's first byte tells.
+    /// Plaintext or TLS, depending on the connection's first byte.
     Either(ListenerTls),
 }
 
@@ -234,8 +236,8 @@ pub struct ListenerTls {
 }
 
 impl ListenerTls {
-    /// Log lines call the listener `endpoint`. With `checks_address`, a client's certificate must name the address that
-    /// the client comes from.
+    /// `endpoint` is the listener's name in log lines. With `checks_address`, a client's
+    /// certificate must match the address that the client connects from.
     pub fn new(server: tls::Server, endpoint: &'static str, checks_address: bool) -> Self {
         ListenerTls { server, handshakes: Handshakes::default(), endpoint, checks_address }
     }
@@ -314,9 +316,11 @@ enum AcceptError {
 /// A connection that is to be served.
 pub struct AcceptedConnection {
     pub stream: Stream,
-    /// The client's certificate. `None` if certificates do not name users.
+    /// The identity in the client's certificate. `None` if certificates are not used to
+    /// authenticate users.
     pub client: Option<ClientCert>,
-    /// The name in the verified certificate, even if it names no user. It grants nothing.
+    /// The Common Name of the verified certificate, even if it is not used as a user name. It
+    /// grants no permissions.
     pub common_name: Option<String>,
 }
 
@@ -337,8 +341,9 @@ pub struct OverTls;
 pub struct ConnectionScoped(pub Arc<dyn Any + Send + Sync>);
 
 impl Security {
-    /// Prepares a connection, with a handshake if it uses TLS. `None` if the connection is refused, which is logged.
-    /// If the first byte tells whether the client uses TLS, `silence` is the time limit for this byte.
+    /// Prepares a connection, with a handshake if it uses TLS. Returns `None` if the connection is
+    /// refused, which is logged. On a listener that accepts both plaintext and TLS, `silence` is
+    /// the timeout for the first byte.
     pub async fn open(
         &self,
         socket: Socket,
@@ -391,7 +396,7 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(20);
 
-    /// The TLS of a server that asks for certificates of `ca`.
+    /// Returns the TLS settings of a server that requires client certificates from `ca`.
     fn secured(ca: &Authority, dir: &tempfile::TempDir, checks_address: bool) -> ListenerTls {
         let files = ca.issue(&Leaf::named("server")).write(dir.path(), "server");
         replace(&dir.path().join("ca.crt"), ca.pem.as_bytes());
@@ -420,7 +425,7 @@ mod tests {
         TlsConnector::from(Arc::new(config))
     }
 
-    /// A connection over the loopback device, as it was dialled and as it was accepted.
+    /// Returns the dialled and the accepted end of a loopback connection.
     async fn pair() -> (TcpStream, Socket, RemoteAddr) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let dialled = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
@@ -467,7 +472,7 @@ mod tests {
                 assert_eq!(&read, b"GET / HTTP/1.1");
             }
         }
-        // A silent client is given up after a time.
+        // A silent client is dropped after the timeout.
         let (_silent, socket, remote) = pair().await;
         assert!(either.open(socket, remote, Duration::from_millis(20)).await.is_none());
     }
@@ -492,7 +497,7 @@ mod tests {
         let opened = open(&security, client(&ca, &alice)).await;
         assert!(opened.is_some(), "one that means it is served");
         assert!(secured.handshakes.under_way() <= 4);
-        // All but the youngest handshakes have ended, long before their time was over.
+        // All but the newest handshakes were aborted, long before their timeout.
         for (_, ended) in silent.drain(..8) {
             let ended = tokio::time::timeout(PATIENCE / 2, ended).await;
             assert!(!ended.expect("it gave way").unwrap());

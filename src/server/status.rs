@@ -53,19 +53,19 @@ statuses! {
     member_not_learner = FailedPrecondition "etcdserver: can only promote a learner member";
     learner_not_ready = FailedPrecondition
         "etcdserver: can only promote a learner member which is in sync with leader";
-    /// As [`too_many_requests`].
+    /// The code is `Unknown` for the same reason as in [`too_many_requests`].
     member_not_enough_started = Unknown
         "etcdserver: re-configuration failed due to not enough started members";
     unhealthy = Unavailable "etcdserver: unhealthy cluster";
     too_many_learners = FailedPrecondition "etcdserver: too many learner members in cluster";
     request_too_large = InvalidArgument "etcdserver: request is too large";
-    /// The server answers with the client's twin of this error, whose code is Unknown.
+    /// The code is `Unknown`, because etcd's server returns the client-side variant of this error.
     too_many_requests = Unknown "etcdserver: too many requests";
     root_user_not_exist = FailedPrecondition "etcdserver: root user does not exist";
     root_role_not_exist = FailedPrecondition "etcdserver: root user does not have root role";
     user_already_exist = FailedPrecondition "etcdserver: user name already exists";
     user_empty = InvalidArgument "etcdserver: user name is empty";
-    /// Ours: etcd has no such limit.
+    /// Specific to Quorate, because etcd has no such limit.
     user_name_too_long = InvalidArgument "etcdserver: user name exceeds 1024 bytes";
     role_name_too_long = InvalidArgument "etcdserver: role name exceeds 1024 bytes";
     user_not_found = FailedPrecondition "etcdserver: user name not found";
@@ -93,9 +93,9 @@ statuses! {
     not_leader = FailedPrecondition "etcdserver: not leader";
     leader_changed = Unavailable "etcdserver: leader changed";
     stopped = Unavailable "etcdserver: server stopped";
-    /// Ours: etcd does not repair itself.
+    /// Specific to Quorate, because etcd does not repair itself.
     damaged = Unavailable "etcdserver: member is damaged and under repair; use another endpoint";
-    /// Ours: `--audit-log-strict`. The request has not begun.
+    /// Specific to Quorate's `--audit-log-strict`. The request has not started.
     audit_log_stalled = Unavailable
         "etcdserver: this member cannot write its audit log; use another endpoint";
     revision_lost = Unavailable
@@ -132,10 +132,11 @@ pub fn is_not_serving(status: &Status) -> bool {
     matches!(source, Some(RequestError::NotServing))
 }
 
-/// The answer of a damaged member to a call that it has not begun.
+/// Returns a damaged member's error for a call that it has not started.
 pub fn damaged_before(method: Method) -> Status {
     match method {
-        // The Go client repeats other calls after any `Unavailable`, or not by itself.
+        // The Go client retries these calls only on this text. It retries other calls on any
+        // `Unavailable`, or never by itself.
         Method::Put
         | Method::DeleteRange
         | Method::Txn
@@ -145,38 +146,41 @@ pub fn damaged_before(method: Method) -> Status {
     }
 }
 
-/// The refusal after which etcd's Go client repeats any unary call, also a write or a login, at its
-/// next endpoint. The call must have had no effect.
+/// Returns the error on which etcd's Go client retries any unary call at its next endpoint, even a
+/// write or a login. The call must have had no effect.
 pub fn no_connection() -> Status {
     Status::unavailable("there is no connection available")
 }
 
-/// The answer to a call that finds no capacity, since clients tie up too much of this member
-/// already.
+/// Returns the error for a call that is refused because clients already tie up too much of this
+/// member's capacity.
 pub fn budget_exceeded() -> Status {
     Status::resource_exhausted("etcdserver: too many requests")
 }
 
-/// The answer to a request whose client has stopped sending it, while others wait for its memory.
+/// Returns the error for a request whose client has stopped sending it while others wait for its
+/// memory.
 pub fn request_stalled() -> Status {
     Status::unavailable("the rest of the request did not arrive in time; send it again")
 }
 
-/// The refusal of a response of at least `bytes`, with the text of grpc-go.
+/// Returns grpc-go's error for a response of at least `bytes` that exceeds `max`.
 pub fn response_too_large(bytes: usize, max: usize) -> Status {
     Status::resource_exhausted(format!(
         "grpc: trying to send message larger than max ({bytes} vs. {max})"
     ))
 }
 
-/// The engine promises no more than to use free space again.
+/// Returns the error for an engine that can only reuse free space, and cannot return it to the file
+/// system.
 pub fn cannot_defragment(engine: &str) -> Status {
     Status::unimplemented(format!(
         "etcdserver: engine {engine} cannot give free space back to the file system, it is used again"
     ))
 }
 
-/// An error of tonic as etcd's library tells it. `None` if both tell it alike, and for all other errors.
+/// Translates an error from tonic into the code and text that etcd's gRPC library uses. Returns
+/// `None` if the two agree, and for all other errors.
 pub fn in_etcds_words(status: &Status) -> Option<Status> {
     let text = status.message();
     let between = |from: &str, to: &str| {
@@ -202,17 +206,19 @@ pub fn in_etcds_words(status: &Status) -> Option<Status> {
     }
 }
 
-/// A failure of this member that the client cannot fix. The member is stopping over it.
+/// Returns the status for a failure of this member that the client cannot fix. The member is
+/// stopping because of it.
 fn internal(error: &dyn std::fmt::Display) -> Status {
     Status::unknown(error.to_string())
 }
 
-/// An error of the core as a client gets it.
+/// Converts a core error into the status that a client gets.
 pub fn of(error: impl IntoStatus) -> Status {
     error.into_status()
 }
 
-/// `From` cannot be had: the errors of the core and `Status` are both of other crates.
+/// A substitute for `From`, which the orphan rule forbids because the core errors and `Status` are
+/// both from other crates.
 pub trait IntoStatus {
     fn into_status(self) -> Status;
 }
@@ -277,7 +283,7 @@ impl IntoStatus for ApplyError {
                 MembershipError::Malformed(_) => internal(&error),
             },
             ApplyError::UnknownAlarmAction(_) => Status::invalid_argument(self.to_string()),
-            // Its clients do not speak gRPC.
+            // v2 clients do not use gRPC, so the code does not matter.
             ApplyError::V2(_) => Status::unknown(self.to_string()),
         }
     }

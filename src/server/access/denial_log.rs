@@ -1,7 +1,7 @@
-//! Log lines about calls that were refused for lack of a permission.
+//! Logs calls that were denied for lack of a permission.
 //!
-//! A client that is refused often asks again at once, and for ever. So the log names each user once a minute, with the
-//! number of refusals since the last line.
+//! A denied client often retries at once, and indefinitely. So each user is logged at most once a
+//! minute, with the number of denials since the previous line.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -10,14 +10,15 @@ use parking_lot::Mutex;
 use quorate_telemetry::metrics::Method;
 use rustc_hash::FxHashMap;
 
-/// The pause between two lines about the same user.
+/// The minimum interval between two log lines about the same user.
 const PAUSE: Duration = Duration::from_secs(60);
-/// Users that are counted. The bound is needed because a certificate can name anybody.
+/// The maximum number of users tracked. A bound is needed because a certificate can carry any name.
 const USERS_MAX: usize = 1024;
-/// Characters of a request that a line shows: a key can be as long as a request.
+/// The maximum number of characters logged of a request. A key can be as long as the request
+/// itself.
 const ASKED_SHOWN_MAX: usize = 256;
 
-/// Refusals of each user, by how it is known.
+/// Counts denials per credential type and user name.
 #[derive(Default)]
 pub struct DenialLog(Mutex<FxHashMap<(&'static str, String), LastLogged>>);
 
@@ -55,18 +56,18 @@ impl DenialLog {
 /// A call whose user lacked the permission for it.
 pub struct Denial<'r> {
     pub user: &'r str,
-    /// The credential that names the user.
+    /// The type of credential that identified the user.
     pub from: &'static str,
     pub method: Method,
-    /// The request beside its method.
+    /// A description of the request, without its method.
     pub asked: &'r str,
     pub remote: Option<SocketAddr>,
-    /// Refusals of the same user since the last line.
+    /// The number of unlogged denials of this user since the previous line.
     pub left_out: u64,
 }
 
 impl Denial<'_> {
-    /// Tells the operator.
+    /// Logs the denial as a warning.
     pub fn log(&self) {
         let asked = self.asked;
         let end = asked.char_indices().nth(ASKED_SHOWN_MAX).map_or(asked.len(), |(end, _)| end);

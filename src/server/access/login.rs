@@ -1,4 +1,4 @@
-//! Logins, and passwords on their way into the raft log.
+//! Handles logins, and hashes new passwords before they enter the raft log.
 
 use std::time::Instant;
 
@@ -14,13 +14,14 @@ use super::{Access, Principal};
 use crate::auth::token::{Issue, IssueError};
 use crate::status;
 
-/// Characters of a user name that the log shows after a failed login: a name can be as long as a request.
+/// The maximum number of characters of a user name logged after a failed login. A name can be as
+/// long as the request itself.
 const NAME_SHOWN_MAX: usize = 128;
 
 impl Access {
-    /// The hash of a new password, in the form for the raft log. `principal` needs the permission
-    /// for `asked`, the request that sets the password. Hashing is expensive, so a caller without
-    /// the permission is refused first.
+    /// Hashes a new password, and returns the hash in the form stored in the raft log. `principal`
+    /// needs the permission for `asked`, the request that sets the password. Hashing is expensive,
+    /// so the permission is checked first.
     pub async fn hash_password(
         &self,
         clear: String,
@@ -50,7 +51,7 @@ impl Access {
                     return Err(status::auth_failed());
                 }
             };
-            // The password stays out of the raft log: it has been checked.
+            // The password has already been verified, so it is left out of the raft log.
             let entry = pb::InternalAuthenticateRequest {
                 name: name.clone(),
                 password: String::new(),
@@ -65,12 +66,13 @@ impl Access {
                 let header = member.header_at(revision, answer.term);
                 return Ok(pb::AuthenticateResponse { header, token: signed.unwrap_or(token) });
             }
-            // The user may have another password by now.
+            // The auth revision has changed, so the user may have a different password.
             tracing::info!(user = name, "revision when password checked became stale; retrying");
         }
     }
 
-    /// The revision of users and roles at which `clear` is the password of user `name`, and that password's stamp.
+    /// Verifies that `clear` is the password of user `name`. Returns the auth revision at which it
+    /// was verified, and the password's stamp.
     async fn check_password(&self, name: &str, clear: &str) -> Result<(u64, Stamp), Status> {
         let (hash, revision) = {
             let now = self.member.published();
@@ -88,7 +90,7 @@ impl Access {
             return Ok((revision, stamp));
         }
         let shown = name.char_indices().nth(NAME_SHOWN_MAX).map_or(name, |(end, _)| &name[..end]);
-        // Invented names are counted together: otherwise they would crowd out the names of users.
+        // Unknown names share one counter, or they would crowd real users out of the denial log.
         let counted = if is_user { shown } else { "" };
         if let Some(left_out) = self.denial_log.count("password", counted, Instant::now()) {
             tracing::warn!(user = shown, "left-out" = left_out, "invalid password");

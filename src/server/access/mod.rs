@@ -1,13 +1,13 @@
-//! Access control: lets a client's request in, or refuses it.
+//! Access control: authenticates and authorises client requests.
 //!
-//! Reads are checked against the same published state that they are read from, so that no change of
-//! users or roles comes in between. Every member checks a command when it applies the command. The
-//! check at ingress only refuses a command without a credential, so that strangers cannot fill the
-//! raft log.
+//! A read is authorised against the same published state that it reads from, so users and roles
+//! cannot change in between. Every member authorises a command when applying it. The check at
+//! ingress only refuses commands without a credential, so that unauthenticated clients cannot fill
+//! the raft log.
 //!
-//! A method cannot be served unless its request names the place of its check (`AuthorizeAt`). The
-//! check at apply goes by the user name and auth revision in the entry. It is exactly etcd's,
-//! because members that decide differently would hold different data.
+//! A method can be served only if its request type declares where it is authorised (`AuthorizeAt`).
+//! The check at apply uses the user name and auth revision in the entry. It matches etcd's exactly,
+//! because members that decided differently would diverge.
 //!
 //! Permissions are merged into intervals when users or roles change, so the check of a put
 //! allocates nothing. With authentication off, it is a single branch.
@@ -41,7 +41,7 @@ use crate::member::Member;
 use crate::state::shared::PublishedState;
 use crate::status;
 
-/// Whether `principal` has the permissions of `need` in the state `now`.
+/// Checks that `principal` has the permissions in `need`, in the state `now`.
 pub fn check(
     now: &PublishedState,
     principal: &Principal,
@@ -53,8 +53,8 @@ pub fn check(
     now.auth.check(&principal.at(&now.auth), need, &now.leases)
 }
 
-/// As [`check()`], for a read from `now`. A token may be of a later revision of users and roles than `now`: then this
-/// member does not know yet what its user may read.
+/// Like [`check()`], for a read from `now`. Also fails if the token has a later auth revision than
+/// `now`, because this member does not yet know what the user may read.
 pub fn check_read(
     now: &PublishedState,
     principal: &Principal,
@@ -67,8 +67,8 @@ pub fn check_read(
     }
 }
 
-/// Checks that `principal` may read all of `keys`, which are attached to a lease. Another member has sent them. Role root may
-/// read them with a token of any revision.
+/// Checks that `principal` may read all of `keys`, a lease's attached keys as reported by another
+/// member. A user with the root role may read them with a token of any revision.
 pub fn check_attached(
     now: &PublishedState,
     principal: &Principal,
@@ -83,7 +83,7 @@ pub fn check_attached(
     })
 }
 
-/// The refusal of a token that is not valid.
+/// Logs a warning and returns the error for an invalid token.
 fn unknown_token() -> Status {
     tracing::warn!("invalid auth token");
     status::invalid_auth_token()
@@ -94,19 +94,20 @@ pub struct Access {
     pub member: Arc<Member>,
     tokens: Arc<Tokens>,
     passwords: Passwords,
-    /// Refusals that the log names.
+    /// Rate-limits the log lines about denied calls.
     denial_log: DenialLog,
     audit: OnceLock<Arc<AuditLog>>,
 }
 
 impl Access {
-    /// Access control for `member`. `bcrypt_cost` is the cost of the hashes that this member makes.
+    /// Creates the access control for `member`. New passwords are hashed with `bcrypt_cost`.
     pub fn new(member: Arc<Member>, tokens: Arc<Tokens>, bcrypt_cost: u32) -> Arc<Self> {
         let (passwords, denial_log) = (Passwords::new(bcrypt_cost), DenialLog::default());
         Arc::new(Access { member, tokens, passwords, denial_log, audit: OnceLock::new() })
     }
 
-    /// Has all requests recorded in `log`. Called once, before a port accepts.
+    /// Sets the audit log in which all requests are recorded. Called once, before any port accepts
+    /// connections.
     pub fn audit_to(&self, log: Arc<AuditLog>) {
         self.audit.get_or_init(|| log);
     }
@@ -116,15 +117,17 @@ impl Access {
         self.audit.get()
     }
 
-    /// The user that `credentials` prove, as far as this member knows without waiting.
+    /// Returns the user that `credentials` authenticate, without waiting for this member to catch
+    /// up.
     pub fn user_of(&self, credentials: Credentials<&str>) -> Option<String> {
         self.known(credentials)?.user().map(str::to_owned)
     }
 
-    /// Lets a request in and returns who makes it, or refuses it.
+    /// Authenticates and authorises a request, and returns its caller.
     ///
     /// # Errors
-    /// As the client gets them: a fault in the request comes before a missing permission, see [`Authorize::check`].
+    /// Returns the status to send to the client. An invalid request takes precedence over a missing
+    /// permission, see [`Authorize::check`].
     pub async fn let_in<Q: Authorize + ?Sized>(
         &self,
         credentials: Credentials<&str>,
@@ -156,10 +159,12 @@ impl Access {
         Ok(principal)
     }
 
-    /// The caller that `credentials` name. While authentication is off, they are not checked.
+    /// Returns the caller that `credentials` identify. They are not checked while authentication is
+    /// off.
     ///
     /// # Errors
-    /// `InvalidAuthToken`, also for a client that shows a valid certificate beside a bad token.
+    /// Fails with `InvalidAuthToken` for a bad token, even if the client also presents a valid
+    /// certificate.
     pub async fn principal(&self, credentials: Credentials<&str>) -> Result<Principal, Status> {
         let mut principal = self.known(credentials);
         if principal.is_none()
@@ -171,10 +176,12 @@ impl Access {
         principal.ok_or_else(unknown_token)
     }
 
-    /// The caller that `credentials` name. `None` if this member does not know the token.
+    /// Returns the caller that `credentials` identify, or `None` if this member does not know the
+    /// token.
     fn known(&self, credentials: Credentials<&str>) -> Option<Principal> {
-        // As in etcd, the revision is read before the token is looked for. If the token ends at a later revision, the
-        // caller's revision is too old for every state in which the token has ended.
+        // As in etcd, the auth revision is read before the token is looked up. If a later revision
+        // invalidates the token, the caller's revision is then too old for every state in which the
+        // token is invalid.
         let now = self.member.published();
         if !now.auth.enabled() {
             return Some(Principal::NOBODY);
@@ -190,13 +197,13 @@ impl Access {
         Some(Principal::of(Bearer { revision: found.revision.or(Some(revision)), ..found }))
     }
 
-    /// Waits until this member has applied the login that has given out `token`. Returns false if
-    /// the token names no login, or if the wait fails. A refusal is passed on, because another
-    /// member can still accept the token.
+    /// Waits until this member has applied the login that issued `token`. Returns false if the
+    /// token refers to no login, or if the wait fails. A `NotServing` error is returned to the
+    /// caller, because another member may still accept the token.
     async fn login_applied(&self, token: &str) -> Result<bool, Status> {
-        // Another member may have answered the login already. Then the login's entry was committed before this call,
-        // so a read index covers it. Waiting for the index that the token names would be wrong: anyone can write down
-        // a far index.
+        // If another member has already responded to the login, its entry was committed before this
+        // call, so a read index covers it. Waiting for the index in the token would be wrong,
+        // because anyone can forge a token with a far higher index.
         let is_behind = if let Some(named) = self.tokens.named_index(token) {
             // The login is the entry at this index or the next.
             self.member.published().applied <= named
@@ -218,8 +225,9 @@ impl Access {
         }
     }
 
-    /// Refuses a signed token whose password was replaced before this call, even if this member had not applied that
-    /// when it let `principal` in. It is for entries that need role root, whose check at apply ignores a token's age.
+    /// Refuses a signed token if the password was changed before this call, even if this member had
+    /// not yet applied the change when it authenticated `principal`. This is needed for entries
+    /// that require the root role, because their check at apply ignores a token's age.
     pub async fn confirm_token(&self, principal: &Principal) -> Result<(), Status> {
         let Some(bearer) = principal.bound_to_password() else { return Ok(()) };
         self.member.read_index().await?;
@@ -249,8 +257,8 @@ impl Access {
         Ok(())
     }
 
-    /// Refuses a caller that shows no credential, once it is certain that authentication is on: this member may not
-    /// have applied yet that it is off.
+    /// Refuses a caller without a credential. A read index first confirms that authentication is
+    /// on, because this member may not yet have applied the entry that disables it.
     async fn permit_known(&self, principal: &Principal) -> Result<(), Status> {
         let enabled = || self.member.published().auth.enabled();
         if principal.is_nobody() && enabled() {
@@ -262,11 +270,12 @@ impl Access {
         Ok(())
     }
 
-    /// Reads for a client from the newest published state, after a check of its permission against the same state.
-    /// Reads again if a compaction has removed the data.
+    /// Serves a client's read from the newest published state, after checking the permission
+    /// against that same state. Retries if a compaction has removed the data.
     ///
-    /// Users may have changed since `principal` was let in, above all while a read waited for its index. Then `credentials`
-    /// are looked at again: a token may have ended, and authentication may have begun.
+    /// Users may have changed since `principal` was authenticated, especially while the read waited
+    /// for its read index. In that case `credentials` are checked again, because the token may have
+    /// been invalidated, or authentication enabled.
     pub fn read<'c, T>(
         &self,
         principal: &Principal,
@@ -299,8 +308,8 @@ impl Access {
         result.map_err(status::of)
     }
 
-    /// Logs a call that ended in `status`, if its user lacked the permission. `asked` describes the request beside its
-    /// method.
+    /// Logs a failed call if its `status` is a permission denial. `asked` describes the request,
+    /// without its method.
     pub fn log_if_denied(
         &self,
         status: &Status,

@@ -1,7 +1,8 @@
 //! The permission that the request of each method needs, and the place where it is checked.
 //!
-//! [`quorate_core::auth::access`] says which permission a request needs. A method can only be served if its request is
-//! [`Authorize`], and every case of [`AuthorizeAt`] is a decision. So no method is open by mistake.
+//! [`quorate_core::auth::access`] defines which permission a request needs. A method can be served
+//! only if its request implements [`Authorize`], and so explicitly chooses a variant of
+//! [`AuthorizeAt`]. No method can therefore be left open by mistake.
 
 use quorate_core::auth::access::AccessRequest;
 use quorate_core::types::LeaseId;
@@ -17,28 +18,30 @@ use crate::status;
 pub enum AuthorizeAt<'a> {
     /// Any client may make the call, even with a bad token.
     Nowhere,
-    /// Any client may make the call. But if it shows a token, the token has to be valid.
+    /// Any client may make the call, but a token that it presents must be valid.
     Token,
     /// At ingress, before the call runs.
     Ingress(AccessRequest<'a>),
-    /// Where the state is read, by [`super::Access::read`].
+    /// When the state is read, by [`super::Access::read`].
     Read,
-    /// On every member that applies the entry, which carries the caller's name. At ingress the caller only has to
-    /// show a credential.
+    /// On every member that applies the entry, which carries the caller's name. At ingress the
+    /// caller only has to present a credential.
     Apply,
 }
 
-/// The request of a method.
+/// Implemented by the request type of each method, to declare how it is authorised.
 pub trait Authorize {
     /// The permission that the request needs, and where it is checked.
     fn checked_at(&self) -> AuthorizeAt<'_>;
 
-    /// Looks for faults in the request that can be found without the store. `ops_max` is the limit for [`validate::txn`].
+    /// Validates the request as far as is possible without the store. `ops_max` is the limit for
+    /// [`validate::txn`].
     ///
-    /// etcd first looks for space, then for faults in the request, and last at the caller's permission. Quorate looks at
-    /// the caller first, so that a stranger costs little. The answers have to be etcd's all the same. Therefore this runs
-    /// in two places: in [`super::Access::let_in`] for a refused caller, and in the service, after the check of the
-    /// quota, for other callers.
+    /// etcd checks the quota first, then validates the request, and checks the caller's permission
+    /// last. Quorate checks the caller first, so that unauthorised requests are cheap, but must
+    /// still return the same errors as etcd. So this method is called in two places: in
+    /// [`super::Access::let_in`] for a refused caller, and in the service, after the quota check,
+    /// for all other callers.
     fn check(&self, _ops_max: usize) -> Result<(), Status> {
         Ok(())
     }
@@ -67,8 +70,8 @@ permissions! {
     pb::RangeRequest => |_| AuthorizeAt::Read, checked by |this, _| validate::range(this).map_err(status::of);
     pb::PutRequest => |_| AuthorizeAt::Apply, checked by |this, _| validate::put(this).map_err(status::of);
     pb::DeleteRangeRequest => |_| AuthorizeAt::Apply, checked by |this, _| validate::delete_range(this).map_err(status::of);
-    // A transaction that only reads is checked again with the state that it reads. An empty transaction needs no
-    // permission.
+    // A read-only transaction is checked again, against the state that it reads. An empty
+    // transaction needs no permission.
     pb::TxnRequest => |this| {
         let empty = this.compare.is_empty() && this.success.is_empty() && this.failure.is_empty();
         if empty { AuthorizeAt::Token } else { AuthorizeAt::Apply }
@@ -105,13 +108,13 @@ permissions! {
     quoratepb::ListRequest => |_| AuthorizeAt::Read;
     quoratepb::SizesRequest => |_| AuthorizeAt::Read;
     quoratepb::VersionsRequest => |_| AuthorizeAt::Read;
-    // Like a status, it shows revisions and no keys.
+    // Like `Status`, these calls reveal revisions but no keys.
     quoratepb::MetricsRequest => |_| AuthorizeAt::Ingress(AccessRequest::Status);
     quoratepb::RevisionTimesRequest => |_| AuthorizeAt::Ingress(AccessRequest::Status);
     pb::AuthEnableRequest => |_| AuthorizeAt::Apply;
     pb::AuthDisableRequest => |_| AuthorizeAt::Apply;
     pb::AuthStatusRequest => |_| AuthorizeAt::Token;
-    // A client whose token has expired asks for a new token.
+    // A client whose token has expired must be able to request a new one.
     pb::AuthenticateRequest => |_| AuthorizeAt::Nowhere;
     pb::AuthUserAddRequest => |_| AuthorizeAt::Apply;
     pb::AuthUserGetRequest => |_| AuthorizeAt::Apply;
@@ -126,7 +129,8 @@ permissions! {
     pb::AuthRoleDeleteRequest => |_| AuthorizeAt::Apply;
     pb::AuthRoleGrantPermissionRequest => |_| AuthorizeAt::Apply;
     pb::AuthRoleRevokePermissionRequest => |_| AuthorizeAt::Apply;
-    // These calls consist of calls to other services, each of which is let in with the caller's credentials.
+    // These calls are built from calls to other services, each of which is authorised with the
+    // caller's credentials.
     v3lockpb::LockRequest => |_| AuthorizeAt::Nowhere;
     v3lockpb::UnlockRequest => |_| AuthorizeAt::Nowhere;
     v3electionpb::CampaignRequest => |_| AuthorizeAt::Nowhere;

@@ -31,7 +31,8 @@ fn user(auth: &mut AuthStore, name: &str) {
     auth.user_add(&add, &Salt { id: 1, index: 1 }, &mut Batch::default()).unwrap();
 }
 
-/// Users root and alice, who may read and write from `a` to `b`. Key `secret` has a lease.
+/// Returns a state machine with the users root and alice. Alice may read and write the range from
+/// `a` to `b`. The key `secret` is attached to a lease.
 fn machine(enabled: bool) -> StateMachine {
     let members = Membership::new(ClusterId(1), MemberId(1), 1);
     let mut machine = StateMachine::new(members, 2, Version::parse("3.7.1").unwrap());
@@ -56,7 +57,7 @@ fn machine(enabled: bool) -> StateMachine {
     machine
 }
 
-/// Access control for `member`, which gives out simple tokens.
+/// Returns an access control for `member` that issues simple tokens.
 pub fn test_access(member: Arc<Member>) -> Arc<Access> {
     let clock = Box::new(SystemClock::default());
     let tokens = Tokens::new(&AuthToken::Simple, Duration::from_secs(300), clock);
@@ -99,7 +100,7 @@ fn text<T: std::fmt::Debug>(result: Result<T, Status>) -> String {
     result.unwrap_err().message().to_string()
 }
 
-/// The answer of `let_in` to a request of user `name`.
+/// Calls `let_in` as user `name`. Returns "in", or the error message.
 async fn as_user<Q: Authorize>(access: &Access, name: &str, request: &Q) -> String {
     let shown = match name {
         "" => shows(&[]),
@@ -114,7 +115,8 @@ async fn as_user<Q: Authorize>(access: &Access, name: &str, request: &Q) -> Stri
     }
 }
 
-/// The answers to callers without a credential, to alice, to root, and to a caller with a bad token.
+/// Returns the results of `request` for a caller without a credential, alice, root, and a caller
+/// with a bad token.
 async fn told<Q: Authorize>(access: &Access, request: Q) -> [String; 4] {
     [
         as_user(access, "", &request).await,
@@ -127,7 +129,8 @@ async fn told<Q: Authorize>(access: &Access, request: Q) -> [String; 4] {
 const EMPTY: &str = "user name is empty";
 const DENIED: &str = "permission denied";
 const BAD: &str = "invalid auth token";
-/// The test's raft never says that authentication is on for certain.
+/// The read index that would confirm that authentication is on times out, because the test's raft
+/// never responds.
 const UNSURE: &str = "request timed out";
 
 #[test]
@@ -279,7 +282,7 @@ fn the_first_credential_counts_whatever_it_is() {
                     Ok(name) => {
                         let caller = caller.unwrap();
                         assert_eq!(caller.username, name, "{shown:?} {cert:?}");
-                        // A certificate without a name is a credential all the same.
+                        // A certificate without a common name still counts as a credential.
                         let shown = credentials != Credentials::default();
                         let revision = if shown { now.auth.revision() } else { 0 };
                         assert_eq!(caller.revision, revision, "{name} {cert:?}");
@@ -320,21 +323,22 @@ fn a_token_of_a_login_that_is_not_applied_here_is_looked_for_once_this_member_is
         reply.send(()).unwrap();
         let principal = waiting.await.unwrap().unwrap();
         assert_eq!(principal.at(&member.now().auth).username, "alice");
-        // The entry of this token is applied and the token is unknown. So the leader is not asked.
+        // The index in this unknown token is already applied, so no read index is requested.
         assert!(text(ask(token("dave", 8)).await.unwrap()).ends_with(BAD));
-        // The entry of this token does not exist, and its index is far ahead. The wait ends with the leader's answer,
-        // not with the entry.
+        // The index in this token is far beyond the log. The wait ends with the read index, not
+        // when that entry is applied.
         let waiting = ask(token("dave", u64::MAX));
         up_to_date().await.send(()).unwrap();
         assert!(text(waiting.await.unwrap()).ends_with(BAD));
-        // A wait without an answer ends with a refusal as well. The login may be the entry after the index it names.
+        // The token is also refused if the read index fails. The member waits here because the
+        // login may be the entry after the token's index.
         let waiting = ask(token("dave", 9));
         drop(up_to_date().await);
         assert!(text(waiting.await.unwrap()).ends_with(BAD));
     });
 }
 
-/// Reads `key` for a caller. Returns the revision of users and roles that it was read at.
+/// Reads `key` as `principal`. Returns the auth revision at which it was read.
 fn read(
     access: &Access,
     principal: &Principal,
@@ -350,7 +354,7 @@ fn read(
     )
 }
 
-/// Publishes other users and roles.
+/// Applies `change` to the auth store and publishes the result.
 fn change_users(member: &Member, change: impl FnOnce(&mut AuthStore)) {
     let mut auth = AuthStore::clone(&member.now().auth);
     change(&mut auth);
@@ -372,7 +376,7 @@ fn a_read_is_checked_against_the_state_that_it_reads() {
         let told = |keys: &[Bytes]| check_attached(&member.now(), &principal, keys);
         assert_eq!(told(&["a".into()]), Ok(()));
         assert_eq!(told(&["a".into(), "secret".into()]), Err(AuthError::PermissionDenied));
-        // The role is taken away after the caller was let in.
+        // The role is revoked after the caller was authenticated.
         change_users(member, |auth| {
             auth.user_revoke_role("alice", "r", &mut Batch::default()).unwrap();
         });
@@ -380,7 +384,7 @@ fn a_read_is_checked_against_the_state_that_it_reads() {
     });
 }
 
-/// A member that is behind lets the caller in, and learns of the new password while the call waits.
+/// A lagging member authenticates the caller, and applies the password change while the call waits.
 #[test]
 fn a_token_that_ends_after_its_caller_was_let_in_is_refused() {
     actix::System::new().block_on(async {
@@ -406,7 +410,7 @@ fn a_token_that_ends_after_its_caller_was_let_in_is_refused() {
     });
 }
 
-/// Otherwise a member that is behind would say that the user name is empty.
+/// Without this, a lagging member would fail the read with "user name is empty".
 #[test]
 fn a_caller_that_was_let_in_before_authentication_began_reads_with_its_token() {
     actix::System::new().block_on(async {
@@ -421,7 +425,7 @@ fn a_caller_that_was_let_in_before_authentication_began_reads_with_its_token() {
     });
 }
 
-/// A member that gives out signed tokens.
+/// Returns a member that issues signed tokens.
 fn signing() -> Guarded {
     let dir = tempfile::tempdir().unwrap();
     let priv_key = dir.path().join("secret");
@@ -457,7 +461,7 @@ fn a_signed_token_is_of_the_revision_that_it_names() {
             let token = signed(&access, "root", revision, b"");
             let watch = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
             assert_eq!(as_user(&access, &token, &watch).await, keys);
-            // Role root is enough under any revision.
+            // The root role is accepted at any auth revision.
             let compaction = pb::CompactionRequest::default();
             assert_eq!(as_user(&access, &token, &compaction).await, role);
             let shown = shows(&[("token", &token)]);
@@ -468,7 +472,8 @@ fn a_signed_token_is_of_the_revision_that_it_names() {
     });
 }
 
-/// Runs `call` at a member that applies `change` only while the call waits for its read index.
+/// Runs `call` on a lagging member, which applies `change` only while the call waits for its read
+/// index.
 async fn behind<T>(
     guarded: &Guarded,
     call: impl Future<Output = T>,
@@ -506,7 +511,7 @@ fn a_member_that_is_behind_catches_up_before_it_judges_the_password_of_a_token()
     });
 }
 
-/// As in a cluster that was taken over from etcd 3.4.
+/// Members have different salts in a cluster that was migrated from etcd 3.4.
 #[test]
 fn a_token_of_a_member_with_another_salt_lasts_until_users_change() {
     actix::System::new().block_on(async {

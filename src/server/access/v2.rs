@@ -1,4 +1,4 @@
-//! Access control of the v2 API. Its users and roles lie in its own tree.
+//! Access control for the v2 API, which keeps its own users and roles in the v2 tree.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -16,15 +16,16 @@ enum Sender {
     /// The request names no user.
     Guest,
     User(User),
-    /// The name or the password is wrong. It has the name if there is such a user.
+    /// The name or the password is wrong. Holds the name if that user exists.
     Unknown(Option<String>),
 }
 
 impl Access {
-    /// Whether a request for keys may be done, and the name of its user if it has proven one.
+    /// Returns whether a keys API request is permitted, and the user's name if the request is
+    /// authenticated.
     ///
     /// # Errors
-    /// If too many passwords wait to be compared.
+    /// Fails if too many password comparisons are queued.
     pub async fn permit_v2(
         &self,
         request: &Parts,
@@ -56,10 +57,10 @@ impl Access {
         })
     }
 
-    /// The hash of a password, as the tree holds it.
+    /// Hashes a password into the form stored in the v2 tree.
     ///
     /// # Errors
-    /// If the password is too long, or too many wait.
+    /// Fails if the password is too long, or if too many passwords are queued for hashing.
     pub async fn hash_v2(&self, clear: String) -> Result<String, Status> {
         self.passwords.hash_stored(clear).await
     }
@@ -75,7 +76,7 @@ impl Access {
     }
 
     async fn identify(&self, accounts: Accounts<'_>, request: &Parts) -> Result<Sender, Status> {
-        // To etcd, an empty header is none.
+        // etcd treats an empty header as absent.
         let shown = request.headers.get(AUTHORIZATION).filter(|shown| !shown.is_empty());
         let Some(shown) = shown else {
             let certificate = request.extensions.get::<ClientCert>();
@@ -96,7 +97,7 @@ impl Access {
     }
 }
 
-/// Name and password of HTTP Basic.
+/// Parses the user name and password from an HTTP Basic authentication header.
 fn basic(header: &[u8]) -> Option<(String, String)> {
     let (scheme, encoded) = header.split_at_checked(6)?;
     let decoded = STANDARD.decode(encoded).ok().filter(|_| scheme.eq_ignore_ascii_case(b"basic "));

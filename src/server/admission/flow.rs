@@ -1,4 +1,4 @@
-//! Tells the fair queues whom a request belongs to.
+//! Maps a request to its flow (user and connection) in the fair queues.
 
 use std::hash::BuildHasher as _;
 
@@ -8,7 +8,7 @@ use rustc_hash::FxBuildHasher;
 use super::memory_budget::Account;
 use crate::auth::identity::Principal;
 
-/// The flow of a v3 call. While authentication is off, all callers are one user.
+/// Returns the flow of a v3 call. While authentication is off, all callers count as one user.
 pub fn flow_of(principal: &Principal, account: Option<&Account>) -> Flow {
     flow_of_user(principal.user(), account)
 }

@@ -1,4 +1,5 @@
-//! Tells `quorate ctl top`, the limits and the audit log whom and which prefix a request belongs to.
+//! Attributes a request to a client and a key prefix, for `quorate ctl top`, the limits and the
+//! audit log.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -13,8 +14,8 @@ use super::memory_budget::Account;
 use crate::audit::Client;
 use crate::auth::identity::ClientCert;
 
-/// Names a new connection by its IP address and its certificate. The account keeps them, because it is all that a JSON
-/// call learns of its connection.
+/// Labels a new connection with its IP address and certificate name. The labels are stored in the
+/// account, because a JSON call has no other access to its connection.
 pub fn label_connection(
     account: &Account,
     certificate: Option<&ClientCert>,
@@ -33,13 +34,15 @@ pub fn label_connection(
     });
 }
 
-/// The sender of a request. One that the member makes for a client, without the client's account, may name it directly.
+/// Returns the client that sent a request. A request that the member makes on a client's behalf has
+/// no account, and may carry the client directly in its extensions.
 pub fn client_of(extensions: &Extensions) -> Client {
     let of_account = extensions.get::<Arc<Account>>().and_then(|account| account.client.get());
     of_account.or_else(|| extensions.get()).cloned().unwrap_or_default()
 }
 
-/// The sender of a request as the limits see it. Unlike labels, it has whole names.
+/// Returns the client's identity for matching against limits. Unlike in labels, names are not
+/// truncated.
 pub fn limited_client<'a>(
     account: Option<&'a Arc<Account>>,
     user: Option<&'a str>,

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What the server waits for: the rest of a request, or that a response is read.
+/// What the server is waiting for: the client sending the rest of a request, or reading a response.
 #[derive(Clone, Copy, Debug)]
 pub enum Direction {
     Request,
@@ -33,7 +33,7 @@ impl Direction {
 pub struct Progress {
     pub sending: Arc<SendState>,
     had_room: AtomicBool,
-    /// Bytes that continued an unfinished request.
+    /// The total bytes received for incomplete requests.
     received: AtomicU64,
     /// Indexed by [`Direction`].
     detectors: Mutex<[StallDetector; 2]>,
@@ -42,7 +42,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// The server waits for the client until the result is dropped.
+    /// Records that the server is waiting for the client, until the returned guard is dropped.
     pub fn await_client(self: &Arc<Self>, direction: Direction) -> ClientWait {
         let wait = self.detectors.lock()[direction as usize].begin();
         self.start_sampling();
@@ -56,12 +56,12 @@ impl Progress {
         }
     }
 
-    /// More of an unfinished request has come.
+    /// Records that `bytes` more of an incomplete request have arrived.
     pub fn note_received(&self, bytes: usize) {
         self.received.fetch_add(bytes as u64, Relaxed);
     }
 
-    /// hyper has written all that it may, and the connection would take more.
+    /// Records that hyper has written all it can, and that the connection could accept more.
     pub fn note_room(&self) {
         self.had_room.store(true, Relaxed);
     }

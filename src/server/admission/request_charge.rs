@@ -1,12 +1,13 @@
-//! The memory of a request, from its first bytes to its answer.
+//! Accounts for the memory of a request, from its first bytes until its response.
 //!
-//! A client may send [`STREAM_WINDOW`] bytes on each stream unasked, so these are only charged. A
-//! larger request is not read further until all of its memory is reserved. Reserving as the bytes
-//! come would deadlock: a client that interleaves its streams would fill the pool with halves of
-//! requests.
+//! Flow control lets a client send [`STREAM_WINDOW`] bytes on each stream up front, so these are
+//! charged but not reserved. A larger request is not read further until all of its memory is
+//! reserved. Reserving incrementally would deadlock, because a client that interleaves its streams
+//! would fill the pool with partial requests.
 //!
-//! Streams have a small HTTP/2 window and the connection a large one, so requests that wait do not
-//! block those that are admitted. `window_memory.rs` lets the small windows widen while none waits.
+//! Streams have a small HTTP/2 window and the connection has a large one, so waiting requests do
+//! not block admitted ones. `window_memory.rs` lets the stream windows widen while no request is
+//! waiting.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -25,18 +26,21 @@ use super::progress::{ClientWait, Direction};
 use crate::scheduler::Reservation;
 use crate::status;
 
-/// The HTTP/2 window of a request. A smaller one would cost Kubernetes' objects a second round trip.
+/// The HTTP/2 window of a stream. With a smaller window, Kubernetes objects would need a second
+/// round trip.
 pub const STREAM_WINDOW: usize = 64 << 10;
-/// The HTTP/2 window of a connection. Requests that wait must not fill it, or those that are admitted could not arrive.
+/// The HTTP/2 window of a connection. Waiting requests must not fill it, or admitted requests could
+/// not be received.
 pub const CONNECTION_WINDOW: usize = ConnectionLimits::REQUESTS_MAX + (16 << 20);
-/// The memory of a large request that waits: the frame with its length, and a window.
+/// The memory charged for a large request while it waits: the frame that holds its length prefix,
+/// plus one stream window.
 const WAITING_BYTES: usize = (16 << 10) + STREAM_WINDOW;
 /// Shorter requests are neither charged nor refused. The limit on open calls bounds them.
 const TINY: usize = 1 << 10;
-/// A request loses its reservation if no byte comes for this long and others wait. Other requests
-/// may keep its connection from counting as stalled.
+/// A request loses its reservation if no data arrives for this long while others are waiting. Stall
+/// detection is not enough, because other requests may keep the connection active.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// The time between two checks for waiters after that.
+/// The interval between checks for waiters once `SILENCE_MAX` has passed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 type NextFrame<E> = Option<Result<Frame<Bytes>, E>>;
@@ -69,7 +73,8 @@ impl RequestCharge {
         }
     }
 
-    /// Keeps the request out of the pool. This is for calls that may wait for other clients without end, such as locks.
+    /// Keeps the request from reserving pool memory. This is for calls that may wait indefinitely
+    /// for other clients, such as locks.
     pub fn never_reserve(&mut self) {
         self.may_reserve = false;
     }
@@ -78,15 +83,16 @@ impl RequestCharge {
         self.charge.account()
     }
 
-    /// The client owes a message, of which nothing has come.
+    /// Records that the client is expected to send a message, of which nothing has arrived yet.
     pub fn expect_message(&mut self) {
         self.is_unfinished = true;
     }
 
-    /// An unfinished message is known to need `bytes`, and will need at most `bytes_max`.
+    /// Accounts for an incomplete message that is known to need `bytes`, and will need at most
+    /// `bytes_max`.
     ///
     /// # Errors
-    /// If too many requests wait already.
+    /// Fails if too many requests are already waiting.
     pub fn grow(&mut self, bytes: usize, bytes_max: usize) -> Result<(), Status> {
         self.is_unfinished = true;
         if !matches!(self.admission, Admission::Charged) {
@@ -101,10 +107,11 @@ impl RequestCharge {
         Ok(())
     }
 
-    /// The message is whole. Its `bytes` count until this is cleared or dropped.
+    /// Marks the message as complete. Its `bytes` stay charged until this charge is cleared or
+    /// dropped.
     ///
     /// # Errors
-    /// If too many requests wait already.
+    /// Fails if too many requests are already waiting.
     pub fn finish(&mut self, bytes: usize) -> Result<(), Status> {
         self.is_unfinished = false;
         if let Admission::Reserved(reservation) = &mut self.admission {
@@ -115,7 +122,7 @@ impl RequestCharge {
         self.set_charge(bytes)
     }
 
-    /// The message is gone.
+    /// Releases the memory of the current message.
     pub fn clear(&mut self) {
         (self.admission, self.is_unfinished, self.client_wait) = (Admission::Charged, false, None);
         self.silence = None;
@@ -130,10 +137,11 @@ impl RequestCharge {
         Ok(())
     }
 
-    /// Polls `read` once the message has its memory. `length` tells how many bytes were read.
+    /// Polls `read` once the message's memory is reserved. `length` returns the number of bytes
+    /// that were read.
     ///
     /// # Errors
-    /// If the client has stalled while others wait for the memory.
+    /// Fails if the client has stalled while others are waiting for the memory.
     pub fn poll_read<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -194,7 +202,8 @@ impl RequestCharge {
     }
 }
 
-/// The most bytes that are read of an unread `body`: its announced length, if that is below `limit`.
+/// Returns the maximum number of bytes that will be read from `body`: its declared length, capped
+/// at `limit`.
 pub fn length_max(body: &impl Body, limit: usize) -> usize {
     body.size_hint().upper().map_or(limit, |length| length.min(limit as u64) as usize)
 }
@@ -216,7 +225,7 @@ mod tests {
         request.grow(bytes, bytes).map(|()| request)
     }
 
-    /// Whether the request is read. Its client sends nothing.
+    /// Returns whether `request` is admitted for reading. The simulated client sends nothing.
     fn is_read(request: &mut RequestCharge) -> bool {
         let mut is_read = false;
         let read = |_: &mut Context<'_>| {

@@ -1,9 +1,10 @@
 //! Keeps large responses out of h2's queue, so that small ones go first.
 //!
-//! h2 sends a frame of each stream in turn, and gives the connection window to whoever asked first.
-//! Beside 50 lists, the three frames of a small reply would wait for megabytes. So a large response
-//! hands over one slice in a turn, and the next turn begins when h2 has written all that it may. A
-//! stream whose own window is full therefore delays no other.
+//! h2 sends frames round-robin across streams, and assigns the connection window first come, first
+//! served. With 50 large list responses in flight, the three frames of a small reply would wait
+//! behind megabytes. So a large response passes only one slice to h2 per turn, and the next turn
+//! begins once h2 has written all it can. A stream whose own window is exhausted therefore delays
+//! no other stream.
 
 use std::sync::OnceLock;
 use std::task::Waker;
@@ -32,7 +33,7 @@ impl SendTurns {
         }
     }
 
-    /// Waits in order for a turn.
+    /// Waits for a turn, in FIFO order.
     pub async fn take(&self) {
         self.next.acquire().await.expect("the semaphore is never closed").forget();
         if let Some(connection) = self.connection.get() {

@@ -1,4 +1,5 @@
-//! Decides when the HTTP/2 windows of a connection may be wide, and charges the bytes that come early because of that.
+//! Decides when a connection may have wide HTTP/2 windows, and charges the extra bytes that such
+//! windows let the client send in advance.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Starts the background tasks of a member that serves.
+//! Starts the background tasks of a serving member.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,8 +36,8 @@ pub struct Checks {
     pub log_end: Index,
 }
 
-/// Starts the tasks that look after the cluster: its version, its alarms, and whether its members agree. They run on
-/// the calling thread, and live as long as it does.
+/// Starts the tasks that monitor the cluster's version, its alarms and the consistency of its
+/// members. They run on the calling thread for as long as that thread lives.
 pub fn start_checks(config: &Config, checks: &Checks, monitor: Mailbox<Monitor>) {
     let Checks { member, shared, actors, dialer, .. } = checks;
     let peers: Arc<dyn Peers> =
@@ -80,7 +80,8 @@ pub fn start_checks(config: &Config, checks: &Checks, monitor: Mailbox<Monitor>)
         CorruptionChecker::new(deps, options).start();
     }
     if let Some(interval) = config.compare_interval() {
-        // The operator's shell has another working directory.
+        // The path is made absolute, because the operator's shell has a different working
+        // directory.
         let dir = &config.member.data_dir;
         let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.clone());
         let comparison = Comparison {

@@ -1,4 +1,4 @@
-//! Lets a founder into its cluster, or stops it because it has run before.
+//! Lets a founding member take part in its cluster, or stops it if it turns out to have run before.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +13,8 @@ use crate::bootstrap::lone_founder::LoneFounder;
 use crate::bootstrap::prior_run::InitialMember;
 use crate::peer::context::PeerContext;
 
-/// Ends the quarantine of `initial`, a founder that has not voted yet. For a member that has founded
-/// its cluster alone, it runs for as long as it has no other member.
+/// Returns a task that ends the quarantine of `initial`, a founding member that has not voted yet.
+/// If the member founded its cluster alone, the task keeps running until another member is added.
 pub fn check_founder(
     config: &Config,
     disk: SharedDisk,

@@ -1,4 +1,4 @@
-//! Starts the actors of the limits by prefix, user and address.
+//! Starts the actors that manage the limits per prefix, user and address.
 
 use std::sync::Arc;
 
@@ -13,13 +13,14 @@ use crate::actors::limits::{Dependencies, LimitsFile, RuleKeeper};
 use crate::member::LimitActors;
 use crate::runtime::spawn::{Mailbox, Threads};
 
-/// Reads the file of `--limits-file`, if there is one. The error names its line and its rule.
+/// Reads the `--limits-file`, if one is configured. An error names the offending line and rule.
 pub fn limits_file(config: &Config) -> Result<Option<LimitsFile>, String> {
     let path = Some(&config.extra().limits_file).filter(|path| !path.as_os_str().is_empty());
     path.map(|path| LimitsFile::load(path, config.storage.quota().live)).transpose()
 }
 
-/// The rules are in force when this returns. Their keeper runs on the calling thread.
+/// Starts the limit actors. The rules are in force when this returns. The `RuleKeeper` runs on the
+/// calling thread.
 pub fn start_limits(
     config: &Config,
     file: Option<LimitsFile>,

@@ -1,8 +1,8 @@
 //! Builds a member: from the content of its directory to running actors.
 //!
-//! [`recover_member`] finds the member, [`restore_node`] and [`start`] let it run, and [`publish`] announces it to the
-//! cluster. Sockets, signals and the process around the member are the daemon's. A simulator builds the same member
-//! over its own disk and threads.
+//! [`recover_member`] reads the member's state, [`restore_node`] and [`start`] start the member,
+//! and [`publish`] announces it to the cluster. The daemon handles sockets, signals and the
+//! surrounding process. A simulator builds the same member on its own disk and threads.
 
 mod checks;
 mod directory;

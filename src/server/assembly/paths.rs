@@ -1,4 +1,5 @@
-//! Notices that a member's directories have moved, also while it only writes to open files.
+//! Detects that a member's directories have been moved, even while the member writes only to files
+//! that are already open.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use crate::runtime::spawn::blocking;
 
 const EVERY: Duration = Duration::from_millis(500);
 
-/// Returns when the member has to stop.
+/// Polls the directories, and returns once one has moved. The member must then stop.
 pub async fn watch_paths(disk: Arc<PinnedDisk>) -> DirectoryMoved {
     loop {
         tokio::time::sleep(EVERY).await;

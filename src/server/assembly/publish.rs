@@ -18,15 +18,15 @@ use crate::member::Member;
 /// The interval at which a joined member checks whether the raft log has reached the entry that
 /// added it.
 const KNOWN_POLL: Duration = Duration::from_millis(50);
-/// The pause before the next try to publish, if the last try was refused at once.
+/// The delay before retrying a publish that was refused at once.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(100);
-/// The same while the end of the raft log is applied again, which mostly takes less than 100 ms.
-/// Clients wait for it.
+/// The retry delay while the tail of the raft log is being replayed. It is short, because the
+/// replay usually takes less than 100 ms and clients are waiting.
 const APPLIED_POLL: Duration = Duration::from_millis(10);
 
-/// Whether a member older than 3.5 will read the entry that this member publishes. A cluster that has agreed on a
-/// later version has no such member. In any other cluster this member first catches up, so that it knows the
-/// members, and asks them.
+/// Returns whether a member older than 3.5 will read the entry that this member publishes. A
+/// cluster that has agreed on a later version has no such member. In any other cluster, this member
+/// first catches up to learn the membership, and then queries each member's version.
 async fn log_needs_v2(member: &Arc<Member>, peers: &dyn Peers) -> Result<bool, RequestError> {
     let known = member.published().members.clone();
     let alone = known.members().map(|member| member.id).eq([member.id().0]);
@@ -41,9 +41,10 @@ async fn log_needs_v2(member: &Arc<Member>, peers: &dyn Peers) -> Result<bool, R
     Ok(cluster_version::needs_v2(member.published().members.cluster_version, &servers))
 }
 
-/// Publishes name and client URLs through the raft log, and returns once the entry is applied: only
-/// then is the member ready. Each try waits for the request timeout, and there is no limit to the
-/// tries, as a cluster may be without a leader for long. Returns false if the member is stopping.
+/// Publishes the member's name and client URLs through the raft log, and returns once the entry is
+/// applied. Only then is the member ready. Each attempt is bounded by the request timeout, and
+/// retries are unlimited, because a cluster may have no leader for a long time. Returns false if
+/// the member is stopping.
 pub async fn publish(member: &Arc<Member>, peers: &dyn Peers, config: &Config) -> bool {
     let name = &config.member.name;
     let client_urls: Vec<String> =
@@ -55,8 +56,8 @@ pub async fn publish(member: &Arc<Member>, peers: &dyn Peers, config: &Config) -
         member_attributes: Some(membershippb::Attributes { name: name.clone(), client_urls }),
     });
     failpoint!("beforePublishing");
-    // A new member gets the raft log first, because the form of its entry depends on the other
-    // members.
+    // A new member first waits for the raft log, because the encoding of its entry depends on the
+    // other members.
     let mut tell_at = Instant::now() + config.raft.request_timeout();
     while member.now().members.get(member.id()).is_none() {
         if Instant::now() >= tell_at {
@@ -92,7 +93,7 @@ pub async fn publish(member: &Arc<Member>, peers: &dyn Peers, config: &Config) -
                 );
                 return false;
             }
-            // After a crash, the end of the raft log is applied again. This is no fault.
+            // This is expected after a crash, while the tail of the raft log is being replayed.
             Err(RequestError::TooManyRequests) => {
                 if !std::mem::replace(&mut told, true) {
                     tracing::info!("the raft log is applied before the local member is published");
@@ -110,7 +111,7 @@ pub async fn publish(member: &Arc<Member>, peers: &dyn Peers, config: &Config) -
             "failed to publish local member to cluster through raft"
         );
         if !matches!(error, RequestError::TimedOut | RequestError::NoLeader) {
-            // The refusal came without any wait, so the next try pauses first.
+            // The attempt failed immediately, so wait before retrying.
             tokio::time::sleep(PUBLISH_PAUSE).await;
         }
     }

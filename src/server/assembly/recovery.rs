@@ -1,4 +1,5 @@
-//! Carries out an operator's recovery at a start: `--force-new-cluster`, and the bump of the revision.
+//! Carries out the recovery that an operator requests at startup: `--force-new-cluster`, and the
+//! revision bump.
 //!
 //! The raft log has no entry that raises the revision, and a replayed transaction may compare
 //! revisions. So the whole WAL is applied first. The bumped state then becomes a raft snapshot at
@@ -30,13 +31,14 @@ use quorate_telemetry::logging::with_causes;
 use super::{DirectoryError, MemberStorage, RecoveredMember, read_directory};
 use crate::bootstrap::{force_new_cluster, owner};
 
-/// The snapshot's database and the engine that is filled from it exist beside the old engine.
+/// The free space needed, as a multiple of the engine's size. The snapshot's database and the new
+/// engine built from it coexist with the old engine.
 const SPACE_FACTOR: u64 = 3;
 
-/// As [`read_directory`], and completes the recovery that an operator has asked for.
+/// Like [`read_directory`], but also completes any recovery that an operator has requested.
 ///
 /// # Errors
-/// [`DirectoryError`]. The next start goes on with the recovery.
+/// Returns a [`DirectoryError`]. The next start resumes the recovery.
 pub fn recover_member(
     config: &Config,
     storage: &MemberStorage,
@@ -62,7 +64,8 @@ pub fn recover_member(
         found.machine.applied(),
         &found.recovered.entries,
     ) {
-        // The WAL counts, because a forced start may have removed the other member just before a crash.
+        // The membership at the end of the WAL is used, because a forced start may have removed the
+        // other member just before a crash.
         owner::check(config, &members)?;
     }
     let Some(pending) = file.read()?.bump else { return Ok(found) };
@@ -130,7 +133,8 @@ fn write_database(
     Ok(revision)
 }
 
-/// Leaves the directory closed, with a snapshot that the next reading installs.
+/// Writes the bumped state as a snapshot and closes the directory. The next `read_directory`
+/// installs the snapshot.
 fn bump(
     config: &Config,
     storage: &MemberStorage,
@@ -216,8 +220,8 @@ mod tests {
         )
     }
 
-    /// One of three members. Its WAL ends with a put, and a transaction that compares that put's
-    /// revision. Neither is known to be committed.
+    /// Returns the disk of one member of a three-member cluster. Its WAL ends with a put, and a
+    /// transaction that compares that put's revision. Neither is known to be committed.
     fn survivor() -> MemDisk {
         let url = |n| vec![Url::parse(&format!("http://10.0.0.{n}:2380")).unwrap()];
         let members = founders(&(1..=3).map(|n| (format!("m{n}"), url(n))).collect(), "").unwrap();
@@ -243,7 +247,8 @@ mod tests {
         disk
     }
 
-    /// Whether the member is bumped. Otherwise it must not have left its cluster.
+    /// Returns whether the revision was bumped. If not, asserts that the member has not been forced
+    /// out of its cluster.
     fn is_bumped(found: &RecoveredMember) -> bool {
         let RecoveredMember { machine, recovered, .. } = found;
         if recovered.start.index() == 0 {

@@ -48,17 +48,17 @@ use crate::runtime::exit::Exit;
 use crate::runtime::spawn::{Mailbox, Thread, Threads};
 use crate::state::shared::Shared;
 
-/// Bytes of applied entries between two snapshots, whatever `snapshot-count` says. A start reads
-/// the WAL after the last snapshot, and holds it in memory for a moment. With an engine on disk, a
-/// snapshot is a durable commit and a record.
+/// A snapshot is taken after this many bytes of applied entries, regardless of `snapshot-count`,
+/// because startup reads the WAL after the last snapshot and briefly holds it in memory. With an
+/// on-disk engine, a snapshot is a durable commit and a WAL record.
 const SNAPSHOT_BYTES: usize = 256 << 20;
 
-/// The members' network, as the rest of the member knows it.
+/// The handles through which the rest of the member uses the peer network.
 pub struct PeerHandles {
     pub send: Recipient<peer_messages::Send>,
     pub members: Recipient<peer_messages::Members>,
-    /// The thread that raft runs on. In a process it is the network's own thread. Otherwise each message between
-    /// members would wake one more thread on both sides.
+    /// The thread that raft runs on. In a real process this is the peer network's thread, or each
+    /// peer message would wake one more thread on both sides.
     pub thread: Box<dyn Thread>,
 }
 
@@ -69,7 +69,7 @@ pub struct Dependencies {
     pub peers: PeerHandles,
     pub dialer: Dialer,
     pub tokens: Arc<Tokens>,
-    /// The index is saved when a start without it would read this many changes.
+    /// The key index is saved once a start would otherwise have to read this many changes.
     pub index_changes: u64,
     /// The responses that a watch stream may have in flight.
     pub watch_responses: usize,
@@ -135,9 +135,11 @@ pub fn start(
     mailboxes
         .watch
         .start_in(&*threads.thread("watch"), build.watch(revision, parts.watch_responses));
-    // Not on the next thread, where keep-alives would wait for the snapshotter's fsync.
+    // The lease manager has its own thread. On the `cold` thread, keep-alives would wait for the
+    // snapshotter's fsync.
     mailboxes.leases.start_in(&*threads.thread("leases"), build.leases());
-    // Not on the next thread either: a disk can fill during one fsync of the snapshotter.
+    // The disk monitor also has its own thread, because a disk can fill up during a single fsync of
+    // the snapshotter.
     Mailbox::new(1).start_in(&*threads.thread("disk"), build.disk_monitor(disk.clone()));
     // These actors have little to do, and wait for no other actor.
     let cold = threads.thread("cold");
@@ -212,7 +214,7 @@ struct Addresses {
 }
 
 impl Addresses {
-    /// The actors that the member's handle asks.
+    /// Returns the addresses of the actors that `Member` sends requests to.
     fn actors(&self) -> Actors {
         Actors {
             raft: self.raft.clone(),
@@ -270,8 +272,8 @@ pub fn announcement(config: &Config) -> Announcement {
     }
 }
 
-/// Builds the actors. Each method returns a function that its actor's thread runs: an actor need
-/// not be `Send`.
+/// Builds the actors. Each method returns a closure that constructs an actor on its own thread, so
+/// actors need not be `Send`.
 struct ActorFactory<'a> {
     config: &'a Config,
     shared: Arc<Shared>,
@@ -352,7 +354,7 @@ impl ActorFactory<'_> {
             batch_interval: storage.batch_interval,
             batch_limit: storage.batch_limit as usize,
             quota: storage.quota(),
-            // Without an engine that outlives the process, the whole log is needed.
+            // An in-memory engine is rebuilt from the entire log, so no snapshots are taken.
             snapshot_count: if self.persistent { raft.snapshot_count } else { u64::MAX },
             snapshot_bytes: if self.persistent { SNAPSHOT_BYTES } else { usize::MAX },
             snapshot_index: self.start,

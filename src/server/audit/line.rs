@@ -1,4 +1,5 @@
-//! A line of the audit log: a JSON object of bounded length, whatever bytes a client has sent.
+//! Formats a line of the audit log: a JSON object whose length is bounded, whatever bytes a client
+//! sends.
 
 use std::io::{self, Write};
 use std::time::SystemTime;
@@ -9,7 +10,7 @@ use quorate_telemetry::logging::rfc3339_nanos;
 use serde::Serialize;
 use serde_json::ser::{Formatter, Serializer};
 
-/// Bytes of a key or a name that a line shows. A user or a role has no longer name.
+/// The maximum number of bytes logged of a key or a name. No user or role name is longer.
 pub(super) const TEXT_MAX: usize = 1024;
 
 /// At most `max` bytes from the start of `text`.
@@ -25,10 +26,12 @@ pub(super) struct Excerpt {
 }
 
 impl Excerpt {
-    /// A copy: the memory of the request is reused for its raft log entry, or for the next request.
+    /// Copies the start of `bytes`, because the request's buffer is reused for its raft log entry
+    /// or for the next request.
     pub(super) fn of(bytes: &[u8]) -> Self {
         let mut start = &bytes[..bytes.len().min(TEXT_MAX)];
-        // A text that is cut within a character is still a text.
+        // Truncating inside a character must not turn valid UTF-8 into binary data, so drop the
+        // partial character.
         if start.len() < bytes.len()
             && let Err(error) = std::str::from_utf8(start)
             && error.error_len().is_none()
@@ -84,7 +87,7 @@ impl Line {
         value.serialize(&mut serializer).expect("texts and numbers are JSON");
     }
 
-    /// Adds a value whose length no client decides.
+    /// Adds a field without truncating it. Its length must not be under a client's control.
     pub(super) fn field(&mut self, name: &str, value: &(impl Serialize + ?Sized)) {
         self.name(name, "");
         self.value(value);
@@ -94,7 +97,8 @@ impl Line {
         self.field(name, start_of(text, TEXT_MAX));
     }
 
-    /// Adds `name`, or `name_base64` if the bytes are no UTF-8. `name_length` follows if they are cut.
+    /// Adds the field `name`, or `name_base64` if the bytes are not UTF-8. Also adds `name_length`
+    /// if they were truncated.
     pub(super) fn bytes(&mut self, name: &str, Excerpt { start, length }: &Excerpt) {
         match std::str::from_utf8(start) {
             Ok(text) => self.field(name, text),
@@ -130,7 +134,8 @@ impl Line {
     }
 }
 
-/// Also escapes the characters that JSON allows, but that would command a terminal, end a line or reverse a text.
+/// A JSON formatter that also escapes characters that JSON allows, but that could control a
+/// terminal, end a line or reverse the text direction.
 struct Printable;
 
 impl Formatter for Printable {

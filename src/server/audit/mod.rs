@@ -1,8 +1,9 @@
-//! The audit log: who asked this member for what, and with which result (docs/audit.md).
+//! The audit log: records who sent which request to this member, and the result (docs/audit.md).
 //!
-//! A request has a [`Record`] from its start. At its end, the record becomes a line (`line`) on the request's own thread,
-//! and is appended to a buffer (`queue`). A thread (`writer`) takes that buffer to the file (`output`) ten times a
-//! second. So a request makes no system call, and never waits for the disk.
+//! Each request gets a [`Record`] when it starts. When the request ends, its own thread formats the
+//! record as a line (`line`) and appends it to a buffer (`queue`). A background thread (`writer`)
+//! writes that buffer to the file (`output`) ten times a second. So a request makes no system call,
+//! and never waits for the disk.
 
 mod line;
 mod notes;
@@ -26,7 +27,7 @@ pub use self::subject::{Action, KeyOp, Op, Subject, Txn};
 use quorate_config::Audit;
 use quorate_telemetry::metrics::Metrics;
 
-/// How long a process that ends waits for its last lines.
+/// How long an exiting process waits for its last lines to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The audit log of a member.
@@ -74,9 +75,10 @@ impl AuditLog {
         self.queue.push(&line.end(), true);
     }
 
-    /// Logs the end of the process. Blocks until all lines are on disk, or for two seconds.
+    /// Logs that the process is stopping. Blocks until all lines are on disk, for at most two
+    /// seconds.
     pub fn stop(&self, revision: i64, has_failed: bool) {
-        // Without a start, the line would hide a crash of the run before.
+        // A `Stop` line without a matching `Start` would hide a crash of the previous run.
         if self.has_started.swap(false, Ordering::Relaxed) {
             let mut line = Line::new(&self.member, "audit", "Stop");
             line.field("revision", &revision);

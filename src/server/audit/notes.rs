@@ -1,4 +1,5 @@
-//! A record that travels in the extensions of an HTTP request, so that each step can add what it finds out.
+//! Carries an audit record in the extensions of an HTTP request, so that each handler stage can add
+//! to it.
 
 use std::sync::Arc;
 

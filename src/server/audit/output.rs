@@ -15,8 +15,8 @@ pub(super) trait Output: Send {
     /// Appends some of `bytes`, and returns how many.
     fn append(&mut self, bytes: &[u8]) -> io::Result<usize>;
 
-    /// Called before each attempt to write. Returns whether another program has moved, deleted or
-    /// emptied the file, so that the next bytes begin a line.
+    /// Called before each write attempt. Returns whether another program has moved, deleted or
+    /// truncated the file, in which case the next write must start at the beginning of a line.
     fn prepare(&mut self) -> io::Result<bool> {
         Ok(false)
     }
@@ -31,23 +31,25 @@ pub(super) trait Output: Send {
 
 pub(super) fn open(settings: &Audit) -> io::Result<Box<dyn Output>> {
     let path = &settings.path;
-    // The device may lead to a file, which is not ours to rotate, or to a socket, which cannot be opened.
+    // `/dev/stdout` may point to a file, which we must not rotate, or to a socket, which cannot be
+    // opened.
     if path == Path::new("stdout") || path == Path::new("/dev/stdout") {
         return Ok(Box::new(Stream(io::stdout().as_fd().try_clone_to_owned()?.into())));
     }
     if path.metadata().is_ok_and(|found| !found.is_file()) {
-        // With `read`, a FIFO opens without a reader, and outlasts the restart of one.
+        // With `read`, opening a FIFO does not wait for a reader, and writes survive a restart of
+        // the reader.
         return Ok(Box::new(Stream(OpenOptions::new().read(true).append(true).open(path)?)));
     }
     let never =
         Rotation { maxsize: u64::MAX, maxbackups: 0, maxage: 0, compress: false, localtime: false };
     let file = RotatingFile::open(path, if settings.rotate { &settings.rotation } else { &never })?;
-    // The member may be allowed to write the file, and not to read it.
+    // The member may have permission to write the file but not to read it.
     let is_torn = ends_within_a_line(path).unwrap_or(false);
     Ok(Box::new(Rotated { file, is_torn, warnings: Seldom::every(Duration::from_secs(60)) }))
 }
 
-/// A crash or a full disk may have left half a line.
+/// Returns whether the file ends in a partial line, as a crash or a full disk may leave.
 fn ends_within_a_line(path: &Path) -> io::Result<bool> {
     let (file, mut last) = (File::open(path)?, [b'\n']);
     if let Some(at) = file.metadata()?.len().checked_sub(1) {
@@ -66,7 +68,7 @@ impl Output for Stream {
 
 struct Rotated {
     file: RotatingFile,
-    /// An earlier process has left half a line.
+    /// Whether an earlier process left a partial line at the end of the file.
     is_torn: bool,
     warnings: Seldom,
 }

@@ -1,4 +1,4 @@
-//! The lines between the threads of requests and the writer, and the bounds on them.
+//! The bounded queue of lines between the request threads and the writer thread.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -7,15 +7,16 @@ use quorate_telemetry::metrics::Metrics;
 
 /// Bytes of unwritten lines above which further lines are dropped.
 pub(super) const BACKLOG_MAX: usize = 16 << 20;
-/// The same for a strict log to refuse requests. The rest is capacity for the lines of those under
-/// way.
+/// The backlog above which a strict log refuses requests. The remaining capacity is for the lines
+/// of requests in flight.
 const STRICT_BACKLOG_MAX: usize = BACKLOG_MAX / 2;
-/// A strict log also refuses requests while a write has taken longer than this.
+/// A strict log also refuses requests while the current write has been running for longer than
+/// this.
 const STRICT_WRITE_MAX: Duration = Duration::from_secs(5);
-/// Bytes of lines that end the writer's pause.
+/// The writer is woken early once this many bytes are queued.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Requests that have no line.
+/// Counts the requests that are missing from the log.
 #[derive(Clone, Copy)]
 pub(super) struct Gap {
     pub(super) since: SystemTime,
@@ -25,9 +26,9 @@ pub(super) struct Gap {
 
 #[derive(Default)]
 struct State {
-    /// Whole lines that the writer has not taken.
+    /// Complete lines that the writer has not taken yet.
     lines: Vec<u8>,
-    /// Lines that are not written, taken or not, and their bytes.
+    /// The number and size of all unwritten lines, including those that the writer has taken.
     backlog_lines: usize,
     backlog_bytes: usize,
     gap: Option<Gap>,
@@ -59,7 +60,7 @@ impl Queue {
         Queue { state: Mutex::default(), wakes_writer, wakes_flush, metrics }
     }
 
-    /// Whether a new line would be written soon. If not, counts a refused request.
+    /// Returns whether a new line would be written soon. If not, counts the request as refused.
     pub(super) fn admit(&self) -> bool {
         let mut state = self.state.lock();
         let is_stalled = state.is_failing
@@ -72,7 +73,8 @@ impl Queue {
         !is_stalled
     }
 
-    /// Appends a line, or drops and counts it. Promised lines are bounded by the requests under way instead.
+    /// Appends a line, or drops and counts it if the backlog is full. A promised line is never
+    /// dropped: such lines are bounded by the number of requests in flight instead.
     pub(super) fn push(&self, line: &[u8], is_promised: bool) {
         let mut state = self.state.lock();
         if !is_promised && state.backlog_bytes + line.len() > BACKLOG_MAX {
@@ -88,8 +90,8 @@ impl Queue {
         }
     }
 
-    /// Waits until all lines are on disk, and ends the writer's pauses for good. Returns how many
-    /// are not written.
+    /// Waits until all lines are on disk, and permanently disables the writer's batching delay.
+    /// Returns the number of lines still unwritten.
     pub(super) fn flush(&self, timeout: Duration) -> usize {
         let mut state = self.state.lock();
         state.is_flushing = true;
@@ -101,7 +103,8 @@ impl Queue {
 
 /// The writer's side.
 impl Queue {
-    /// Lets lines gather for `pause`. If there are none and `may_sleep`, waits for the next one.
+    /// Waits up to `pause` for lines to accumulate. If there are none and `may_sleep` is set, waits
+    /// for the next line.
     pub(super) fn wait(&self, pause: Duration, may_sleep: bool) {
         let mut state = self.state.lock();
         let gathers = |state: &mut State| !state.is_flushing && state.lines.len() < BATCH_BYTES;
@@ -113,7 +116,8 @@ impl Queue {
         }
     }
 
-    /// Begins a write: exchanges the empty `batch` for the lines. Returns the gap behind them.
+    /// Begins a write by swapping the empty `batch` with the queued lines. Returns the gap that
+    /// follows those lines, if any.
     pub(super) fn take(&self, batch: &mut Vec<u8>) -> Option<Gap> {
         let mut state = self.state.lock();
         std::mem::swap(&mut state.lines, batch);

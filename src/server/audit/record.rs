@@ -1,4 +1,4 @@
-//! The facts about a request, from its start until they become a line.
+//! Collects the facts about a request while it runs, and then writes them as an audit line.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -6,14 +6,14 @@ use std::sync::Arc;
 use super::line::Line;
 use super::{AuditLog, Subject};
 
-/// Decides when a request gets a line. One that is denied always does.
+/// Determines whether a request is logged. A denied request is always logged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Class {
-    /// Writes, logins and administrative calls: always.
+    /// Writes, logins and administrative calls, which are always logged.
     Always,
-    /// With `--audit-log-reads`.
+    /// Reads, which are logged with `--audit-log-reads`.
     Read,
-    /// Keep-alives and health checks: never.
+    /// Keep-alives and health checks, which are not logged.
     Routine,
 }
 
@@ -27,7 +27,7 @@ pub enum Outcome {
     Denied,
     /// Any other error after which nothing was changed.
     Failed,
-    /// The caller has left, or the time ran out. A write may still be applied.
+    /// The caller disconnected, or the request timed out. A write may still be applied.
     Unknown,
 }
 
@@ -52,21 +52,22 @@ pub struct Client {
     pub address: Option<SocketAddr>,
 }
 
-/// A request under way. If it is dropped before [`Record::finish`], the caller has left, and the line says so.
+/// The record of a request in flight. If it is dropped before [`Record::finish`], the line reports
+/// that the caller has left.
 pub struct Record {
     log: Arc<AuditLog>,
     service: &'static str,
     method: &'static str,
     class: Class,
     client: Client,
-    /// The user that the caller has proven to be.
+    /// The authenticated user.
     pub user: Option<String>,
-    /// A step of another request, such as the transaction of a lock.
+    /// Whether the request is a step of another request, such as the transaction of a lock.
     pub is_internal: bool,
     pub subject: Subject,
     /// Whether the request may have had an effect.
     pub has_begun: bool,
-    /// The revision of the store before that.
+    /// The store's revision before the request could take effect.
     pub revision_before: Option<i64>,
     is_finished: bool,
     /// A strict log has admitted the request, and so must not drop its lines.
@@ -97,13 +98,14 @@ impl Record {
         }
     }
 
-    /// Whether the request gets a line whatever its result is.
+    /// Whether the request is logged regardless of its result.
     pub fn is_logged(&self) -> bool {
         self.class == Class::Always || (self.class == Class::Read && self.log.has_reads)
     }
 
-    /// Whether the request may run. A strict log refuses it while its line could not be written, and only counts it.
-    /// The steps of a request that was admitted go on: they also clean up after it.
+    /// Returns whether the request may run. While a strict log cannot write lines, it refuses
+    /// requests and only counts them. Internal steps of an admitted request are never refused,
+    /// because they include its cleanup.
     #[must_use]
     pub fn admit(&mut self) -> bool {
         self.is_promised = self.log.is_strict && self.is_logged();
@@ -118,7 +120,7 @@ impl Record {
         self.write(Outcome::Started);
     }
 
-    /// Writes the last line of the request, unless it has that already.
+    /// Writes the request's final line, unless the record is already finished.
     pub fn finish(&mut self, outcome: Outcome) {
         if !std::mem::replace(&mut self.is_finished, true) {
             if outcome == Outcome::Unknown {

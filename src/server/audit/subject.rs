@@ -1,5 +1,5 @@
-//! What a request is about: keys, users, roles, leases, members. Nothing here has space for a
-//! value.
+//! What a request is about: keys, users, roles, leases and members. These types have no field for a
+//! key's value.
 
 use bytes::Bytes;
 use quorate_core::lease::{Lease, LeaseTable};
@@ -8,13 +8,14 @@ use serde_json::Value;
 
 use super::line::{Excerpt, Line, TEXT_MAX, start_of};
 
-/// Bytes of a line after which further keys go into the next line.
+/// Once a line reaches this many bytes, further keys go into the next line.
 const KEYS_BYTES: usize = 48 << 10;
-/// The lines of a request after which further keys are only counted. They fit the queue.
+/// The maximum number of lines per request, which is small enough to fit in the queue. Further keys
+/// are only counted.
 const PARTS_MAX: usize = 128;
-/// The least that a deleted key adds to a line besides its own bytes.
+/// The minimum number of bytes that a deleted key adds to a line, besides the key itself.
 const DELETE_BYTES: usize = r#"{"op":"delete","key":""},"#.len();
-/// Items of a list that a line shows, and the bytes of each.
+/// The maximum number of list items logged, and the maximum bytes of each item.
 const ITEMS_MAX: usize = 16;
 const ITEM_MAX: usize = 128;
 
@@ -92,7 +93,7 @@ pub enum Op {
     Txn(Txn),
 }
 
-/// A transaction. Its reply empties the branch that did not run.
+/// A transaction. The branch that did not run is cleared once the response is known.
 #[derive(Default)]
 pub struct Txn {
     pub compares: Vec<Op>,
@@ -119,9 +120,10 @@ pub struct Subject {
     pub ops: Vec<Op>,
     path: Excerpt,
     fields: Vec<(&'static str, Value)>,
-    /// The lease that the request ends, as it was at the start. Cloning it copies no keys.
+    /// The lease that the request revokes, as it was when the request started. Cloning it copies no
+    /// keys.
     ending: Option<Lease>,
-    /// Keys of a lease that are not in `ops`.
+    /// The number of the lease's keys that are omitted from `ops`.
     omitted: usize,
 }
 
@@ -139,7 +141,7 @@ impl Subject {
         self.fields.push((name, start_of(text, TEXT_MAX).into()));
     }
 
-    /// A text that was noted.
+    /// Returns the text field recorded under `name`.
     pub fn text_of(&self, name: &str) -> Option<&str> {
         self.fields.iter().find(|(noted, _)| *noted == name)?.1.as_str()
     }
@@ -152,8 +154,8 @@ impl Subject {
         self.fields.push((name, flag.into()));
     }
 
-    /// Notes the ID of a lease as etcdctl prints it. As a number, it would be too large for many
-    /// readers of JSON.
+    /// Records a lease ID in hex, as etcdctl prints it. As a number, it would be too large for many
+    /// JSON parsers.
     pub fn lease(&mut self, id: i64) {
         if id != 0 {
             self.text("lease", &format!("{id:016x}"));
@@ -166,7 +168,7 @@ impl Subject {
         self.ending = leases.get(id).cloned();
     }
 
-    /// Notes the keys that the end of the lease has deleted.
+    /// Records the keys that were deleted by revoking the lease.
     pub fn ended_lease(&mut self, keys: &[Bytes]) {
         self.number("deleted", keys.len() as i64);
         self.lease_keys(keys.iter(), Some(1));
@@ -203,7 +205,7 @@ impl Subject {
         }
     }
 
-    /// Notes the addresses of a member. What comes before an `@` may be a password.
+    /// Records a member's peer URLs, without anything before an `@`, which may contain a password.
     pub fn peer_urls<'i>(&mut self, urls: impl IntoIterator<Item = &'i str>) {
         let public = |url: &'i str| url.rsplit_once('@').map_or(url, |(_, host)| host);
         self.list("peer_urls", urls.into_iter().map(public));

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::queue::BACKLOG_MAX;
 use super::*;
 
-/// The bound that docs/audit.md gives.
+/// The maximum line length, as documented in docs/audit.md.
 const LINE_MAX: usize = 128 << 10;
 
 #[derive(Default)]
@@ -19,7 +19,7 @@ struct DiskState {
     fails_sync: bool,
 }
 
-/// A disk that takes as many bytes as it has space for.
+/// A fake disk that accepts bytes up to its capacity.
 #[derive(Clone, Default)]
 struct Disk(Arc<Mutex<DiskState>>);
 
@@ -78,7 +78,7 @@ impl Rig {
         record.admit()
     }
 
-    /// Gives the disk space, and returns all that it gets.
+    /// Removes the disk's capacity limit, flushes the log, and returns everything that was written.
     fn text(&self) -> String {
         self.disk.0.lock().capacity = usize::MAX;
         assert_eq!(self.log.queue.flush(Duration::from_secs(60)), 0);
@@ -100,7 +100,7 @@ fn many_lines_share_a_write() {
     let started = Instant::now();
     (0..3000).for_each(|_| rig.put("k"));
     assert_eq!(rig.lines().len(), 3000);
-    // A write for each pause, and the chunks of the last one.
+    // Expect one write per batching interval, plus the chunks of the last batch.
     assert!(rig.disk.0.lock().appends as u128 <= 4 + started.elapsed().as_millis() / 100);
 }
 

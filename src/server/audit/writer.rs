@@ -1,4 +1,5 @@
-//! The thread that writes the lines. It keeps what the disk refuses, and tries again until the disk takes it.
+//! The thread that writes the audit lines. If a write fails, it keeps the lines and retries until
+//! it succeeds.
 
 use std::io;
 use std::sync::Arc;
@@ -13,12 +14,12 @@ use super::line::Line;
 use super::output::Output;
 use super::queue::{Gap, Queue};
 
-/// The time in which lines gather, and after which a failed write is repeated.
+/// The batching interval, which is also the delay before a failed write is retried.
 const PAUSE: Duration = Duration::from_millis(100);
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// A write ends with the line that reaches this many bytes, so that a backlog is spread over rotated files.
 const CHUNK_BYTES: usize = 256 << 10;
-/// The memory that a buffer keeps after a backlog.
+/// The capacity that the batch buffer shrinks to after a backlog.
 const BUFFER_KEPT: usize = 2 << 20;
 const WARNING_PAUSE: Duration = Duration::from_secs(60);
 
@@ -80,7 +81,7 @@ impl Writer {
         }
     }
 
-    /// Writes whole lines, however long that takes. Returns their number.
+    /// Writes complete lines, retrying for as long as necessary. Returns the number of lines.
     fn write(&mut self, lines: &[u8]) -> usize {
         let mut written = 0;
         while let Err(error) = self.try_write(lines, &mut written) {
@@ -97,7 +98,7 @@ impl Writer {
         count
     }
 
-    /// Goes on behind the `written` bytes, which may end within a line.
+    /// Resumes writing after the first `written` bytes, which may end in the middle of a line.
     fn try_write(&mut self, lines: &[u8], written: &mut usize) -> io::Result<()> {
         let line_start = memrchr(b'\n', &lines[..*written]).map_or(0, |end| end + 1);
         if self.output.prepare()? {
@@ -117,7 +118,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Tells the readers of the audit log that it is not complete.
+    /// Writes a `Gap` line, which shows readers that the audit log is incomplete.
     fn write_gap(&mut self, Gap { since, dropped, refused }: Gap) {
         let mut line = Line::new(&self.member, "audit", "Gap");
         line.field("since", &rfc3339_nanos(since));
@@ -136,7 +137,8 @@ impl Writer {
             return self.has_synced;
         }
         let lines = std::mem::take(&mut self.unsynced_lines);
-        // A second sync would succeed, though the system has given the data up.
+        // A failed fsync is not retried, because the retry would succeed although the kernel has
+        // discarded the data.
         let synced = self.output.sync();
         self.has_synced = synced.is_ok();
         if let Err(error) = synced {
@@ -144,7 +146,7 @@ impl Writer {
             if self.warnings.is_due() {
                 tracing::error!(%error, lines, "cannot sync the audit log");
             }
-            // The line about the gap needs a sync too, which may fail again.
+            // Wait before the `Gap` line is written, because its fsync may fail too.
             std::thread::sleep(PAUSE);
         }
         self.synced_at = Instant::now();

@@ -1,4 +1,4 @@
-//! The caller of a request: the credentials that it shows, and the user that they stand for.
+//! The identity of a caller: the credentials that it presents, and the user that they authenticate.
 
 use http::{HeaderName, header};
 use quorate_core::auth::AuthStore;
@@ -8,24 +8,26 @@ use tonic::metadata::MetadataMap;
 
 use super::token::Bearer;
 
-/// The client as its certificate names it. The listener puts this into the extensions of each HTTP request of a connection
-/// whose client showed a certificate that was verified. That happens only with client-cert-auth.
+/// The identity in a client's verified certificate. The listener adds it to the extensions of every
+/// HTTP request on that connection, but only with `client-cert-auth`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClientCert {
-    /// The subject's Common Name: the user of the call, if the client shows no token. `None` if the name is missing or
-    /// empty. Then the client counts as a user without a name, which has no permission.
+    /// The subject's Common Name, which is the caller's user name unless the client presents a
+    /// token. `None` if the name is missing or empty, in which case the client is a nameless user
+    /// without permissions.
     pub common_name: Option<String>,
 }
 
-/// Metadata that marks a call that came as JSON. The certificate of such a call is the gateway's, not the user's.
+/// The metadata key that marks a call from the JSON gateway. The certificate of such a call is the
+/// gateway's, not the user's.
 pub static FROM_GATEWAY: HeaderName = HeaderName::from_static("grpcgateway-accept");
 
 static TOKEN: HeaderName = HeaderName::from_static("token");
 
-/// The credentials of a call. `T` is text: borrowed for a single call, owned for a stream.
+/// The credentials of a call. `T` is a string type: borrowed for a unary call, owned for a stream.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Credentials<T> {
-    /// The token that the call shows, valid or not.
+    /// The token that the call presents, valid or not.
     token: Option<T>,
     /// The name in the client's certificate; empty if the certificate has no name.
     name: Option<T>,
@@ -37,7 +39,7 @@ impl<'a> Credentials<&'a str> {
         let metadata = metadata.as_ref();
         let shown = metadata.get(&TOKEN).or_else(|| metadata.get(header::AUTHORIZATION));
         let token = shown.map(|value| {
-            // Bytes that are no text are a bad token, not a missing one.
+            // A header that is not valid text counts as an invalid token, not as a missing one.
             let text = value.to_str().unwrap_or_default();
             text.strip_prefix("Bearer ").unwrap_or(text)
         });
@@ -48,13 +50,14 @@ impl<'a> Credentials<&'a str> {
         Credentials { token, name }
     }
 
-    /// The credentials of a call that another member forwards, with the token of its client if it had one.
+    /// Returns the credentials of a call that another member has forwarded, with the client's token
+    /// if there was one.
     pub fn handed_on(token: Option<&'a str>) -> Self {
         let token = token.map(|token| token.strip_prefix("Bearer ").unwrap_or(token));
         Credentials { token, name: None }
     }
 
-    /// The token that the call shows, valid or not.
+    /// The token that the call presents, valid or not.
     pub fn token(&self) -> Option<&'a str> {
         self.token
     }
@@ -108,7 +111,8 @@ impl Principal {
         self.bearer.is_none()
     }
 
-    /// The caller as `store` has to see it. A credential without a revision counts as being of the store's own revision.
+    /// Returns the `Caller` to check against `store`. A credential without a revision gets the
+    /// store's current revision.
     pub fn at(&self, store: &AuthStore) -> Caller {
         match &self.bearer {
             None => Caller::NOBODY,

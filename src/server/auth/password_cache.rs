@@ -1,20 +1,22 @@
-//! Remembers which passwords were right, for clients that show a password with each request.
+//! Caches successful password checks, for clients that send a password with each request.
 //!
-//! A password is remembered as a keyed hash over it and the stored bcrypt hash. The key is random and never leaves the
-//! process. When the user gets another password, the stored hash changes, so the old keyed hash fits nothing any more.
+//! A password is cached as an HMAC of the password and its stored bcrypt hash. The key is random
+//! and never leaves the process. A password change also changes the stored hash, so the old HMAC no
+//! longer matches.
 
 use aws_lc_rs::hmac;
 use parking_lot::Mutex;
 use rustc_hash::FxHashSet;
 
-/// Most passwords that are remembered, 32 bytes each. A cluster has fewer users of the v2 API.
+/// The maximum number of cached passwords, at 32 bytes each. A cluster has fewer v2 users than
+/// this.
 const REMEMBERED_MAX: usize = 4096;
 
 /// The keyed hash of a password.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct PasswordMac([u8; 32]);
 
-/// The passwords that were right.
+/// The HMACs of passwords that were verified successfully.
 pub struct PasswordCache {
     key: hmac::Key,
     macs: Mutex<FxHashSet<PasswordMac>>,
@@ -29,10 +31,10 @@ impl Default for PasswordCache {
 }
 
 impl PasswordCache {
-    /// The value to remember for the password `clear`, if it is right for `hash`.
+    /// Returns the cache key for the password `clear` and the stored `hash`.
     pub fn mac(&self, clear: &str, hash: &str) -> PasswordMac {
         let mut context = hmac::Context::with_key(&self.key);
-        // The length keeps the two texts apart.
+        // The length prefix makes the boundary between hash and password unambiguous.
         context.update(&hash.len().to_le_bytes());
         context.update(hash.as_bytes());
         context.update(clear.as_bytes());
@@ -44,11 +46,12 @@ impl PasswordCache {
         self.macs.lock().contains(mac)
     }
 
-    /// Remembers a password that was right.
+    /// Caches a verified password.
     pub fn add(&self, mac: PasswordMac) {
         let mut macs = self.macs.lock();
         if macs.len() >= REMEMBERED_MAX {
-            // Most are of passwords that have been replaced. The others are compared once more.
+            // Most entries are for passwords that have since changed. The rest are simply verified
+            // again.
             macs.clear();
         }
         macs.insert(mac);

@@ -15,12 +15,12 @@ use tonic::Status;
 use super::password_cache::PasswordCache;
 use crate::status;
 
-/// Jobs that may wait for each thread. At the default cost a thread does about twenty a second, so the last job is done
-/// before its caller gives up.
+/// The maximum number of queued jobs per thread. At the default cost a thread runs about twenty a
+/// second, so the last job finishes before its caller times out.
 const WAITING_MAX: usize = 128;
 
 struct Job {
-    /// Held by the caller for as long as it waits.
+    /// The caller holds the strong reference for as long as it waits for the result.
     wanted: Weak<()>,
     run: Box<dyn FnOnce() + Send>,
 }
@@ -49,8 +49,8 @@ pub struct Passwords {
     inner: Arc<Inner>,
     threads: usize,
     cost: u32,
-    /// The hash that takes the place of a missing hash, so that the duration of a login does not reveal whether the user
-    /// exists.
+    /// A dummy hash to compare against when there is no real one, so that the duration of a login
+    /// does not reveal whether the user exists.
     decoy: String,
     password_cache: Arc<PasswordCache>,
 }
@@ -73,7 +73,7 @@ impl Passwords {
     /// raft log.
     ///
     /// # Errors
-    /// If the password is too long, or too many jobs wait; the errors of bcrypt.
+    /// Fails if the password is too long, if too many jobs are queued, or if bcrypt fails.
     pub async fn hash(&self, clear: String) -> Result<String, Status> {
         Ok(password::proposed(&self.hash_parts(clear).await?))
     }
@@ -92,17 +92,18 @@ impl Passwords {
         hashed.map_err(|error| Status::unknown(error.to_string()))
     }
 
-    /// Whether `clear` is the password of `hash`. Without a hash the answer is no, and takes as long.
+    /// Returns whether `clear` matches `hash`. Without a hash, it returns false but takes just as
+    /// long.
     ///
     /// # Errors
-    /// If too many jobs wait.
+    /// Fails if too many jobs are queued.
     pub async fn compare(&self, clear: String, hash: Option<String>) -> Result<bool, Status> {
         let decoy = self.decoy.clone();
         self.run(move || is_right(&clear, hash.as_deref(), &decoy)).await
     }
 
-    /// [`Passwords::compare`] for clients that show a password with each request. A password that was right for `hash`
-    /// needs no bcrypt any more. A wrong password always does.
+    /// Like [`Passwords::compare`], for clients that send a password with each request. A password
+    /// that has already matched `hash` skips bcrypt. A wrong password never does.
     pub async fn compare_again(&self, clear: String, hash: Option<String>) -> Result<bool, Status> {
         let Some(hash) = hash else { return self.compare(clear, None).await };
         let mac = self.password_cache.mac(&clear, &hash);
@@ -111,7 +112,8 @@ impl Passwords {
         }
         let (password_cache, decoy) = (self.password_cache.clone(), self.decoy.clone());
         let compare = move || {
-            // Many first requests of a client may wait here together.
+            // Check the cache again, because many of a client's first requests may be queued at
+            // once.
             let is_right = password_cache.has(&mac) || is_right(&clear, Some(&hash), &decoy);
             if is_right {
                 password_cache.add(mac);
@@ -183,7 +185,8 @@ fn work(inner: &Inner) {
     }
 }
 
-/// Whether `clear` is the password of `hash`. Without a hash, a comparison with `decoy` takes the same time.
+/// Returns whether `clear` matches `hash`. Without a valid hash, it compares against `decoy` in
+/// order to take the same time.
 fn is_right(clear: &str, hash: Option<&str>, decoy: &str) -> bool {
     match hash.map(|hash| bcrypt::verify(clear, hash)) {
         Some(Ok(right)) => right,
@@ -194,8 +197,8 @@ fn is_right(clear: &str, hash: Option<&str>, decoy: &str) -> bool {
     }
 }
 
-/// The nice value of the threads. A thread that answers puts gets five times their share of a core. A higher value would
-/// make logins impossible on a machine that is busy with other programs.
+/// The nice value of the hashing threads. A thread that serves puts gets five times their share of
+/// a core. A higher value would starve logins on a machine that is busy with other programs.
 const NICE: i32 = 7;
 
 #[cfg(test)]
@@ -261,7 +264,7 @@ mod tests {
         assert!(!compare(CLEAR, &stored("new", 4)).await, "the user has another password");
     }
 
-    /// The CPU time of this thread, to which other programs add nothing.
+    /// Returns this thread's CPU time, which is unaffected by other programs.
     fn worked() -> Duration {
         use nix::time::{ClockId, clock_gettime};
         clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).unwrap().into()

@@ -1,5 +1,5 @@
-//! Finds the members of a first start that the configuration does not list: in DNS, or with the other members in a
-//! registry.
+//! Discovers the initial members from DNS or from a discovery registry, if the configuration does
+//! not list them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,15 +14,15 @@ use quorate_discovery::{DiscoveryError, Location, Registry, v3};
 
 use super::BootstrapError;
 
-/// The shortest pause between two pings. Servers refuse clients that ping more often, so etcd's client raises a shorter
-/// setting.
+/// The minimum interval between keep-alive pings. Servers refuse clients that ping more often, so
+/// etcd's client raises a shorter setting to this value.
 const PING_PAUSE_MIN: Duration = Duration::from_secs(10);
 
-/// Fills in the members of the cluster: from DNS all of them, and with a registry the member itself, as
-/// [`registered`] finds the others later.
+/// Fills in the initial cluster. With DNS, that is all members. With a registry it is only this
+/// member, because [`registered`] finds the others later.
 ///
 /// # Errors
-/// `Srv` if DNS has no members, or not this member.
+/// Fails with `Srv` if the SRV records list no members, or do not list this member.
 pub async fn locate(config: &mut Config) -> Result<(), BootstrapError> {
     let Discovery { url, token, endpoints, srv, .. } = &config.discovery;
     let name = config.member.name.clone();
@@ -41,7 +41,7 @@ pub async fn locate(config: &mut Config) -> Result<(), BootstrapError> {
     Ok(())
 }
 
-/// The members that the records of the configured domain name.
+/// Returns the members listed in the SRV records of the configured domain.
 async fn in_dns(config: &Config) -> Result<BTreeMap<String, Vec<Url>>, BootstrapError> {
     let failed = |error: &dyn std::fmt::Display| BootstrapError::Srv(error.to_string());
     let domain = Domain { name: &config.discovery.srv, suffix: &config.discovery.srv_name };
@@ -62,8 +62,9 @@ async fn in_dns(config: &Config) -> Result<BTreeMap<String, Vec<Url>>, Bootstrap
     parse_initial(&found.join(",")).map_err(|error| failed(&error))
 }
 
-/// The name that certificates of other members must have, if it is not the host that they are dialled by: the domain,
-/// if DNS has found members with https and the system's CAs vouch for them.
+/// Returns the name that peer certificates must have instead of the dialled host, if any. It is the
+/// discovery domain, if the members were found in DNS, use https, and are verified with the
+/// system's CAs.
 pub fn expected_name(config: &Config) -> Option<String> {
     let is_found = !config.discovery.srv.is_empty();
     let has_ca_certs = !config.peer_tls.trusted_ca_file.as_os_str().is_empty();
@@ -71,8 +72,8 @@ pub fn expected_name(config: &Config) -> Option<String> {
     (is_found && speaks_tls && !has_ca_certs).then(|| config.discovery.srv.clone())
 }
 
-/// Registers the member `id`, and waits until all members of the new cluster have registered. `None` if the configuration
-/// names no registry.
+/// Registers the member `id`, waits until all members of the new cluster have registered, and
+/// returns them. Returns `None` if no registry is configured.
 pub async fn registered(
     config: &Config,
     id: MemberId,
@@ -91,7 +92,7 @@ pub async fn registered(
     Ok(Some(members))
 }
 
-/// Reads the text that members have written into a registry.
+/// Parses the initial cluster string that members have written to a registry.
 fn read(cluster: String) -> Result<BTreeMap<String, Vec<Url>>, DiscoveryError> {
     parse_initial(&cluster)
         .map_err(|error| DiscoveryError::BadCluster { cluster, why: error.to_string() })
@@ -111,7 +112,7 @@ pub async fn peers(config: &Config) -> Result<Vec<Url>, BootstrapError> {
     Ok(members.into_values().flatten().collect())
 }
 
-/// The peer URLs of the cluster that has turned out to be full.
+/// Returns the peer URLs in `cluster`, the member list of a registry that turned out to be full.
 pub fn full(cluster: &str) -> Result<Vec<Url>, DiscoveryError> {
     Ok(read(cluster.to_owned())?.into_values().flatten().collect())
 }

@@ -1,4 +1,5 @@
-//! Makes a member the whole cluster, at its operator's request: for a cluster that has lost its quorum for good.
+//! `--force-new-cluster`: makes this member the only member of a cluster that has permanently lost
+//! its quorum.
 
 use quorate_core::apply::StateMachine;
 use quorate_core::cluster::membership::{ChangeContext, MemberRecord, Membership};
@@ -11,10 +12,11 @@ use quorate_storage::wal::{RecoveredWal, WalLog};
 
 use super::BootstrapError;
 
-/// The peer URL of a member that its own log does not know.
+/// The fallback peer URL for a member that is missing from its own log.
 const UNKNOWN_PEER_URL: &str = "http://localhost:2380";
 
-/// `membership`, which is that at `applied`, with the changes among `entries` behind it.
+/// Returns the membership at the end of the log: `membership`, the state at `applied`, plus the
+/// later conf changes in `entries`.
 pub(crate) fn at_end(
     membership: &Membership,
     applied: Index,
@@ -26,15 +28,15 @@ pub(crate) fn at_end(
             continue;
         }
         let error = |source| BootstrapError::BadChange { index: Index(entry.index), source };
-        // A change that is refused when it is applied changes nothing.
+        // The error is ignored, because a conf change that is rejected at apply has no effect.
         let _ = members.apply(&confchange::decode(&entry.data).map_err(error)?);
     }
     Ok(members)
 }
 
-/// Puts an empty entry in the place of each removal of `own` behind `commit`, because a removed
-/// member can never come back. Such a removal may have happened or not. Returns the position of the
-/// first one.
+/// Replaces each removal of `own` after `commit` with an empty entry, because a removed member can
+/// never come back. Such a removal may or may not have been committed. Returns the position in
+/// `entries` of the first replaced entry.
 pub(crate) fn drop_removals(
     entries: &mut [raftpb::Entry],
     commit: u64,
@@ -60,14 +62,15 @@ pub(crate) fn drop_removals(
     Ok(first)
 }
 
-/// Changes the entries read from a log so that `own` is the only member at the raft log's end. All
-/// entries count as committed: clients may have the answers already, because the commit index is
-/// written later than the entries. New entries remove all other members. `membership` is the state
-/// at `applied`. Returns the entries from the first new or changed one on, which the caller appends
-/// to the WAL.
+/// Rewrites the recovered entries so that `own` is the only member at the end of the raft log. All
+/// entries count as committed, because the commit index is persisted later than the entries, so
+/// clients may already have their responses. New entries remove all other members. `membership` is
+/// the state at `applied`. Returns the entries from the first new or changed one on, for the caller
+/// to append to the WAL.
 ///
 /// # Errors
-/// `RemovedForGood`, `Learner`: no change can make this member a voter. `BadChange`.
+/// Fails with `RemovedForGood` or `Learner` if no conf change can make this member a voter, and
+/// with `BadChange` if a conf change does not decode.
 pub fn rewrite(
     recovered: &mut RecoveredWal,
     membership: &Membership,
@@ -88,7 +91,8 @@ pub fn rewrite(
     let last = recovered.entries.last();
     let at = last.map_or(start, |entry| entry.index);
     let term = last.map_or(recovered.start.term(), |entry| entry.term);
-    // A member that never heard of its cluster is in term 0, which no entry has.
+    // A member that has never heard from its cluster is in term 0, which is not a valid term for an
+    // entry.
     let term = term.max(recovered.hard_state.term).max(1);
 
     let mut changes = Vec::new();
@@ -126,8 +130,9 @@ pub fn rewrite(
     Ok(recovered.entries[kept..].to_vec())
 }
 
-/// [`rewrite`]s both the entries that were read and the WAL itself, so that a later start without
-/// force agrees. The bump by `amount` is noted first, so that no crash leaves a forced WAL without it.
+/// [`rewrite`]s both the recovered entries and the WAL itself, so that a later start without the
+/// flag sees the same log. The revision bump by `amount` is recorded first, so that a crash cannot
+/// leave a rewritten WAL without it.
 pub fn force(
     log: &mut WalLog,
     recovered: &mut RecoveredWal,
@@ -184,7 +189,8 @@ mod tests {
         }
     }
 
-    /// A log from `start` on with these entries of term 2, in term 3.
+    /// Returns a recovered WAL that starts after index `start`. Its entries have term 2, and its
+    /// hard state has term 3.
     fn log(start: u64, commit: u64, entries: &[Option<Change>]) -> RecoveredWal {
         let entries: Vec<raftpb::Entry> =
             (start + 1..).zip(entries).map(|(index, data)| entry(2, index, *data)).collect();
@@ -249,7 +255,8 @@ mod tests {
                 Some(change(Type::AddNode, 8)),
             ],
         );
-        // Whether a majority has entries 5 and 6 is unknown. They stay, and their member goes like the others.
+        // It is unknown whether a majority has entries 5 and 6. They are kept, and the member that
+        // entry 6 adds is removed like the others.
         let before = read.entries.clone();
         let added = forced(&mut read, &membership(&[], &[]), 0).unwrap();
         let removed = [(3, 7, Type::RemoveNode, 3), (3, 8, Type::RemoveNode, 7)];
@@ -269,7 +276,7 @@ mod tests {
         assert_eq!(added, [(3, 15, Type::RemoveNode, 3), (3, 16, Type::RemoveNode, 5)]);
         let mut read = log(10, 11, &[None, Some(change(Type::RemoveNode, 1))]);
         assert!(forced(&mut read, &membership(&[(5, false)], &[1]), 12).is_err());
-        // A log without entries behind its snapshot.
+        // This log has no entries after its snapshot.
         let mut read = log(10, 4, &[]);
         let added = forced(&mut read, &members, 10).unwrap();
         assert_eq!(added, [(3, 11, Type::RemoveNode, 3), (3, 12, Type::RemoveNode, 5)]);
@@ -308,7 +315,7 @@ mod tests {
         assert_eq!(added, [(3, 2, Type::AddNode, 1), (3, 3, Type::RemoveNode, 7)]);
         let change = confchange::decode(&read.entries[1].data).unwrap();
         assert_eq!(&change.context[..], br#"{"id":1,"peerURLs":["http://localhost:2380"]}"#);
-        // A member that never heard of its cluster has an empty log.
+        // A member that has never heard from its cluster has an empty log.
         let mut read = log(0, 0, &[]);
         read.hard_state = raftpb::HardState::default();
         let added = forced(&mut read, &membership(&[], &[]), 0).unwrap();

@@ -1,5 +1,5 @@
-//! Joins a running cluster. The identities come from the cluster, which knows this member already (docs/etcd/peers.md,
-//! "Joining a cluster").
+//! Joins a running cluster. The member and cluster IDs come from that cluster, to which this member
+//! has already been added (docs/etcd/peers.md, "Joining a cluster").
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,7 +19,7 @@ use super::{BootstrapError, prior_run};
 use crate::peer::client::Dialer;
 use crate::peer::cluster_info::{self, RemoteCluster, Versions};
 
-/// The time that another member has to answer with the list of members.
+/// The timeout for fetching the member list from another member.
 pub const MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The oldest cluster version that can be joined.
 const OLDEST: Version = Version { major: 3, minor: 0, patch: 0 };
@@ -36,7 +36,7 @@ pub enum MatchError {
     NoMatch { id: MemberId, urls: Vec<String>, error: String },
 }
 
-/// Name lookups, asked again until a deadline that they share.
+/// Resolves host names, retrying until a deadline that all lookups share.
 pub struct RetryingResolver<'a> {
     pub lookup: &'a dyn Fn(&str) -> io::Result<IpAddr>,
     pub deadline: Instant,
@@ -44,7 +44,8 @@ pub struct RetryingResolver<'a> {
 }
 
 impl RetryingResolver<'_> {
-    /// `url` with an address in place of its host's name. `localhost` and files stay unchanged.
+    /// Returns `url` with its host name replaced by an IP address. `localhost` and unix socket URLs
+    /// are unchanged.
     fn resolve(&self, url: &Url) -> Result<Url, String> {
         if url.scheme().is_unix() || url.host_name() == "localhost" {
             return Ok(url.clone());
@@ -76,7 +77,7 @@ impl RetryingResolver<'_> {
         Ok(resolved)
     }
 
-    /// Whether both lists come to the same addresses; if not, why.
+    /// Checks that both lists resolve to the same addresses. The error describes the difference.
     fn same(&self, a: &[Url], b: &[Url]) -> Result<(), String> {
         let quoted = |urls: &[Url]| {
             let quoted: Vec<_> = urls.iter().map(|url| format!("{:?}", url.as_str())).collect();
@@ -93,8 +94,8 @@ impl RetryingResolver<'_> {
     }
 }
 
-/// Finds out by the peer URLs which member of `existing` each of our `initial` members is. First it compares the URLs
-/// as texts, so that no host name is looked up without need.
+/// Matches our `initial` members to the members of `existing` by peer URLs, and returns the ID for
+/// each name. URLs are compared as strings first, to avoid needless DNS lookups.
 pub fn adopt<'a>(
     initial: &'a BTreeMap<String, Vec<Url>>,
     existing: &RemoteCluster,
@@ -141,8 +142,9 @@ pub fn adopt<'a>(
     Ok(adopted)
 }
 
-/// Whether a member of version `own` may join a cluster whose members have answered with `told`. The cluster version
-/// may not be above `own`. Under a downgrade, the cluster version has to be the minor version just above `own`.
+/// Returns whether a member of version `own` may join a cluster whose members have reported the
+/// versions in `told`. The cluster version must not be above `own`. During a downgrade, it must
+/// instead be the minor version just above `own`.
 pub fn compatible(told: &[(MemberId, Option<Versions>)], own: Version, downgrading: bool) -> bool {
     let newest = Version { minor: own.minor + u32::from(downgrading), patch: 0, ..own };
     let oldest = if downgrading { newest } else { OLDEST };
@@ -180,7 +182,7 @@ pub fn compatible(told: &[(MemberId, Option<Versions>)], own: Version, downgradi
     answered
 }
 
-/// The peer URLs of all but `own`, sorted.
+/// Returns the sorted peer URLs of all members except `own`.
 pub fn others(initial: &BTreeMap<String, Vec<Url>>, own: &str) -> Vec<Url> {
     let others = initial.iter().filter(|(name, _)| *name != own);
     let mut urls: Vec<Url> = others.flat_map(|(_, urls)| urls).cloned().collect();
@@ -188,11 +190,11 @@ pub fn others(initial: &BTreeMap<String, Vec<Url>>, own: &str) -> Vec<Url> {
     urls
 }
 
-/// Asks the cluster that `config` describes for the identity of this member. [`super::check_first_start`] has to pass
-/// first.
+/// Fetches this member's identity from the cluster that `config` describes.
+/// [`super::check_first_start`] must have passed.
 ///
 /// # Errors
-/// [`BootstrapError`], with etcd's text.
+/// Returns a [`BootstrapError`] with etcd's error text.
 pub async fn join(
     config: &Config,
     dialer: &Dialer,
@@ -211,7 +213,8 @@ pub async fn join(
         pause: super::RESOLVE_PAUSE,
     };
     let adopted = adopt(initial, &existing, &names).map_err(|error| {
-        // The cluster may have changed since a wiped member got its command line.
+        // For a wiped member, the mismatch may only mean that the cluster has changed since its
+        // flags were written.
         match prior_run::has_run_at(&existing, &config.cluster.advertise_peer_urls) {
             Some(own) => BootstrapError::AlreadyBootstrapped(own),
             None => BootstrapError::Mismatch { existing: existing.to_string(), error },
@@ -235,17 +238,19 @@ pub async fn join(
     if i64::try_from(learners).unwrap_or(i64::MAX) > config.cluster.max_learners {
         return Err(BootstrapError::TooManyLearners);
     }
-    // The member that has answered may lag behind the others.
+    // The member that responded may lag behind, so all the others are queried too.
     let answers = prior_run::check(dialer, &others, |running| {
         prior_run::has_run(running, own).then_some(own)
     })
     .await?;
-    // Peers that run etcd name no lineage, and former members do not list this one.
+    // Find the lineage to adopt. etcd peers report none, and former members are ignored because
+    // they do not list this member.
     let lists_own = |it: &&RemoteCluster| {
         it.id == existing.id && it.members.iter().any(|member| member.id == own.0)
     };
     let mut lists: Vec<_> = [&existing].into_iter().chain(&answers).filter(lists_own).collect();
-    // A member that was restored from the wrong backup has never had a quorum.
+    // Peers that have served are preferred, because a member restored from the wrong backup has
+    // never had a quorum.
     let has_served =
         |it: &&RemoteCluster| it.members.iter().any(|member| !member.client_urls.is_empty());
     if lists.iter().any(has_served) {
@@ -274,7 +279,7 @@ async fn check_versions(
     }
     let mut told = asking.join_all().await;
     told.sort_by_key(|(id, _)| *id);
-    // A member reads its answer through the raft log, so a single answer is enough.
+    // The downgrade status is read linearizably, so one member's response is enough.
     let mut downgrading = false;
     for (id, urls) in remotes {
         if let Some(answer) = cluster_info::downgrading(dialer, *id, urls).await {

@@ -1,11 +1,12 @@
-//! Keeps a member whose directory was empty at a start from serving as a second cluster.
+//! Keeps a member that started with an empty directory from serving as a second cluster.
 //!
-//! With kubeadm, each member's `--initial-cluster` names only itself. After a late mount or a wipe,
-//! it founds a cluster, mostly with new IDs. Its real peers keep dialling it. A dial proves nothing,
-//! so the founder asks the dialler for its members, and `quorate_core::repair::trust` judges the answer.
+//! With kubeadm, each member's `--initial-cluster` lists only that member. After a late mount or a
+//! wipe, the member therefore founds a new cluster, usually with new IDs. Its real peers keep
+//! dialling it. A dial alone proves nothing, so the founder fetches the dialler's member list, and
+//! `quorate_core::repair::trust` evaluates it.
 //!
-//! A founder that holds nothing of a client's is repaired as an empty directory. Any other keeps its
-//! data, and refuses to start until an operator has decided.
+//! A founder that holds no client data is repaired like an empty directory. Any other founder keeps
+//! its data, and refuses to start until an operator has decided what to do.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -28,13 +29,16 @@ use crate::peer::context::PeerContext;
 use crate::runtime::spawn::blocking;
 use crate::state::shared::Shared;
 
-/// The pause between two questions. A peer that proves nothing dials until it is stopped.
+/// The minimum interval between two queries to diallers. A peer whose member list proves nothing
+/// keeps dialling until it is stopped.
 const PAUSE: Duration = Duration::from_millis(250);
-/// How long the applier has for its last entries. After that, they count as a client's writes.
+/// How long to wait for the last committed entries to be applied. After that, they are assumed to
+/// contain client writes.
 const LAST_ENTRIES: Duration = Duration::from_secs(5);
 const APPLIED_POLL: Duration = Duration::from_millis(10);
 
-/// Refuses the start of a founder that was contested. `--force-new-cluster` ends all doubt for good.
+/// Refuses to start a founder that another cluster has claimed as its member. `--force-new-cluster`
+/// disables this check permanently.
 pub fn check_start(config: &Config, file: &LineageFile) -> Result<(), BootstrapError> {
     if config.cluster.force_new {
         file.update(|saved| saved.founding = None)?;
@@ -61,7 +65,7 @@ pub struct LoneFounder {
 }
 
 impl LoneFounder {
-    /// `None` for any other member.
+    /// Returns `None` unless this member founded its cluster alone.
     pub fn new(
         config: &Config,
         file: LineageFile,
@@ -74,7 +78,7 @@ impl LoneFounder {
         is_alone.then(|| LoneFounder { config: config.clone(), file, shared, net, raft, log_end })
     }
 
-    /// Examines each dial, until the member is stopped or has got a second member.
+    /// Examines each dial, until the member is stopped or its cluster gains a second member.
     pub async fn run(self) {
         let mut dials = self.net.last_dial.subscribe();
         while !self.examine_last_dial().await {
@@ -90,7 +94,8 @@ impl LoneFounder {
         rule(Founder { founding: Some(Founding::Alone), members })
     }
 
-    /// Asks the peer that has dialled last. Returns whether its answer has stopped the member.
+    /// Fetches the member list of the peer that dialled last, and stops this member if that list
+    /// claims it. Returns whether the member was stopped.
     pub async fn examine_last_dial(&self) -> bool {
         let Some(dial) = self.net.last_dial.borrow().clone() else { return false };
         let Ok(cluster) = cluster_info::cluster(&self.net.dialer, &dial.urls, false).await else {
@@ -136,9 +141,10 @@ impl LoneFounder {
         exit.fail("bootstrap", &contested(&self.config, cluster, peer));
     }
 
-    /// Whether a repair could destroy what a client has written. Raft must have been halted.
+    /// Returns whether a repair could destroy client writes. Raft must have been halted.
     async fn may_hold_writes(&self) -> bool {
-        // Once raft has answered, it commits nothing more, so no later write is acknowledged.
+        // Once the halted raft actor has responded, it commits nothing more, so no later write is
+        // acknowledged.
         let is_settled = async {
             self.raft.send(GetStatus).await.ok()?;
             let committed = Index(self.shared.raft.committed.load(Ordering::Acquire));

@@ -1,9 +1,9 @@
 //! Decides how a member begins: it founds a cluster, joins a cluster, or continues its raft log
 //! (docs/etcd/operations.md, "Bootstrap").
 //!
-//! A [`Plan`] follows from the configuration and from the presence of a log. The result of a plan
-//! is an [`InitialLog`]: identities and the first entries of the raft log. Only the functions that
-//! are named for it ask other members or write files. All other functions decide from values.
+//! The [`Plan`] depends on the configuration and on whether a log exists. Carrying it out yields an
+//! [`InitialLog`]: the IDs and the first entries of the raft log. Only functions whose names
+//! indicate it contact other members or write files. All others decide from their arguments alone.
 
 pub mod discover;
 pub mod force_new_cluster;
@@ -33,14 +33,16 @@ use self::join::MatchError;
 use crate::peer::client::Dialer;
 use crate::peer::cluster_info::RemoteError;
 
-/// How long, and how often, a host name of a first start is looked up.
+/// The timeout and the retry interval for resolving host names at a first start.
 pub const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
 pub const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
 
-/// etcd's words for a member without its WAL. The mark of an empty directory has them too.
+/// etcd's error text for a member that has lost its WAL. The damage mark of an empty directory
+/// contains it too.
 pub const ALREADY_BOOTSTRAPPED: &str = "has already been bootstrapped";
 
-/// Why a member cannot begin. The operator corrects the configuration, or removes the obstacle.
+/// The reasons why a member cannot start. The operator has to correct the configuration or remove
+/// the obstacle.
 #[derive(thiserror::Error, Debug)]
 pub enum BootstrapError {
     #[error(transparent)]
@@ -124,8 +126,8 @@ pub enum BootstrapError {
 }
 
 impl BootstrapError {
-    /// Turns the failed join of a member that names only itself into damage. It has lost its WAL,
-    /// and its peers dial it during the repair.
+    /// Turns a failed join into a damage error if `--initial-cluster` lists only this member. Such
+    /// a member has lost its WAL, and learns of its peers when they dial it during the repair.
     #[must_use]
     pub fn of_joining(self, config: &Config) -> Self {
         let names_no_peer = config.cluster.initial.len() == 1;
@@ -136,13 +138,14 @@ impl BootstrapError {
             ClusterState::New => ", --allow-new-cluster is false (a new cluster needs true once)",
             ClusterState::Existing => "",
         };
-        // The text begins with etcd's, which tools match.
+        // The message begins with etcd's text, because tools match on it.
         Self::NoWalAndNoPeer(format!(
             "{self}: there is no WAL{forbidden}, and --initial-cluster names no other member to ask"
         ))
     }
 
-    /// The damage that this error shows. A member that was restored alone has none: a repair would undo the restore.
+    /// Returns the damage that this error indicates, if any. A member that was restored alone does
+    /// not count as damaged, because a repair would undo the restore.
     pub fn finding(&self) -> Option<Finding> {
         match self {
             Self::AlreadyBootstrapped(_) | Self::NoWalAndNoPeer(_) => {
@@ -159,14 +162,14 @@ impl BootstrapError {
 pub enum Plan {
     /// There is a log. The member continues at its end, and ignores the settings for a first start.
     Restart,
-    /// A new cluster, of the members that the configuration names.
+    /// Found a new cluster with the configured members.
     NewCluster,
-    /// A running cluster, to which the operator has added this member already.
+    /// Join a running cluster, to which the operator has already added this member.
     Join,
 }
 
 impl Plan {
-    /// The way that a configuration asks for.
+    /// Returns the plan for `config`.
     pub fn of(config: &Config, has_log: bool) -> Self {
         match config.cluster.state {
             _ if has_log => Plan::Restart,
@@ -176,7 +179,8 @@ impl Plan {
     }
 }
 
-/// Decides what a member without a log begins with. [`check_first_start`] has to pass first. `None` for a restart.
+/// Returns the initial log of a member that has no WAL, or `None` for a restart.
+/// [`check_first_start`] must have passed.
 pub async fn initial_log(
     config: &Config,
     plan: Plan,
@@ -203,15 +207,15 @@ fn log_ignored(config: &Config) {
             "discovery token is ignored since cluster already initialized; valid logs are found"
         );
     }
-    // Identities and members come from the directory, even if the configuration has become that of
-    // another cluster.
+    // The IDs and members come from the data directory, even if the configuration describes a
+    // different cluster.
     tracing::info!(
         "wal-dir" = %config.member.wal_dir().display(),
         "member goes on from its data directory; initial-cluster settings are not looked at"
     );
 }
 
-/// The address that the system's resolver has for a host; IPv4 first, as Go has it.
+/// Resolves `host` with the system's resolver. Like Go, it prefers an IPv4 address.
 pub fn resolve(host: &str) -> std::io::Result<IpAddr> {
     let found = quorate_net::dns::lookup_blocking(host, 0)?;
     let v4 = found.iter().find(|address| address.is_ipv4());
@@ -223,7 +227,7 @@ pub fn resolve(host: &str) -> std::io::Result<IpAddr> {
 /// many installations the name appears only once the process runs.
 ///
 /// # Errors
-/// [`ConfigError`], with etcd's text.
+/// Returns a [`ConfigError`] with etcd's error text.
 pub fn check_first_start(
     config: &Config,
     plan: Plan,
@@ -261,7 +265,8 @@ mod tests {
 
     use super::*;
 
-    /// A first start that advertises an address and is entered under a name.
+    /// Returns a first-start configuration that advertises an IP address, but is listed by host
+    /// name in the initial cluster.
     fn named() -> Config {
         let mut config = Config::default();
         let url = |text| Url::parse(text).unwrap();
@@ -322,7 +327,7 @@ mod tests {
     fn addresses_resolve_to_themselves_and_localhost_to_the_loopback() {
         assert_eq!(resolve("192.0.2.1").unwrap(), IpAddr::from([192, 0, 2, 1]));
         assert!(resolve("localhost").unwrap().is_loopback());
-        // Part of a name is at most 63 bytes long: no DNS server is asked for this.
+        // A DNS label is at most 63 bytes long, so this lookup fails without querying a DNS server.
         assert!(resolve(&"x".repeat(64)).is_err());
     }
 }

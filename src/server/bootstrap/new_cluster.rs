@@ -11,13 +11,14 @@ use super::{BootstrapError, discover, prior_run};
 use crate::peer::client::Dialer;
 use crate::peer::cluster_info::RemoteCluster;
 
-/// Founds the cluster that `config` names. [`super::check_first_start`] has to pass first. The other members need not
-/// answer.
+/// Founds the cluster that `config` describes. [`super::check_first_start`] must have passed. The
+/// other members need not be reachable.
 ///
 /// # Errors
-/// `MemberId`. `AlreadyBootstrapped` if another member knows that this member has run before: its data is
-/// lost, and with it votes and entries that it has confirmed. `Discovery` and `DiscoveredTwice` if the other members are
-/// to be found in a registry.
+/// Fails with `MemberId` if the member IDs cannot be derived. Fails with `AlreadyBootstrapped` if a
+/// peer knows that this member has run before, which means that it has lost its votes and
+/// acknowledged entries. With a discovery registry, it can also fail with `Discovery` or
+/// `DiscoveredTwice`.
 pub async fn found(config: &Config, dialer: &Dialer) -> Result<InitialLog, BootstrapError> {
     let members = founders(&config.cluster.initial, &config.cluster.token)?;
     let own = own(&members, &config.member.name);
@@ -38,7 +39,8 @@ pub async fn found(config: &Config, dialer: &Dialer) -> Result<InitialLog, Boots
                 let why = format!("member {own} is missing");
                 return Err(DiscoveryError::BadCluster { cluster, why }.into());
             }
-            // The registry accepts the member's own record of an earlier start.
+            // Check again, because the registry accepts a member that has registered at an earlier
+            // start.
             prior_run::check(dialer, &others(&found, &config.member.name), earlier_run).await?;
             Ok(initial_log(&members, own))
         }

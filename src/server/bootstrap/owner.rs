@@ -1,7 +1,7 @@
 //! Refuses a data directory that belongs to another member of the same cluster.
 //!
-//! Its peers would dial each of the two members at the other's address. Such a cluster serves while a
-//! third member is there, and loses its quorum with that one.
+//! If two members swap directories, their peers dial each one at the other's address. Such a
+//! cluster serves while a third member is up, but loses its quorum when that member goes down.
 
 use quorate_config::{Config, Url};
 use quorate_core::cluster::membership::{MemberRecord, Membership};
@@ -9,13 +9,14 @@ use quorate_core::cluster::membership::{MemberRecord, Membership};
 use super::BootstrapError;
 use crate::peer::cluster_info::peer_urls;
 
-/// An address alone is no evidence: `member update` may have passed it on while this member was down.
+/// Fails if `config` describes a member other than the directory's owner. A matching address alone
+/// is no evidence, because `member update` may have reassigned it while this member was down.
 pub fn check(config: &Config, members: &Membership) -> Result<(), BootstrapError> {
     let Some(owner) = members.get(members.local) else { return Ok(()) };
     let (name, urls) = (&config.member.name, &config.cluster.advertise_peer_urls);
     let is_addressed =
         |member: &MemberRecord| peer_urls(member).iter().any(|url: &Url| urls.contains(url));
-    // Only a first start needs the URLs, so later starts may leave them out.
+    // Only a first start needs the peer URLs, so later starts may leave them at their default.
     let is_renamed = *urls == Config::default().cluster.advertise_peer_urls && owner.name != *name;
     let is_configured = |other: &&MemberRecord| {
         other.id != owner.id && other.name == *name && (is_renamed || is_addressed(other))

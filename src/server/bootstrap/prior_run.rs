@@ -1,19 +1,22 @@
-//! Asks the cluster whether a member has run before, if its own log says that it has not.
+//! Checks with the peers whether a member whose own log looks new has in fact run before.
 //!
-//! The IDs of founders follow from names, URLs and token. So a member that was wiped, or restored alone from a backup,
-//! has its old ID again, but not the votes and entries that it has acknowledged. Its peers know: a member publishes its
-//! client URLs before it serves, and a restore drops them. This works with peers of etcd too.
+//! The IDs of founding members are derived from their names, URLs and the cluster token. So a
+//! member that was wiped, or restored alone from a backup, gets its old ID back, but not the votes
+//! and entries that it has acknowledged. Its peers can detect this, because a member publishes its
+//! client URLs before it serves, and a restore clears them. This works with etcd peers too.
 //!
-//! The logs of all founders are alike, whichever backup they have, or none. So they also compare their revisions,
-//! and the identities of their restores. Only a peer of the same restore can stop a restored member. Any other that
-//! disagrees merely does not count for its quorum.
+//! All founders have the same initial log, whether they start empty or from any backup. So they
+//! also compare their revisions and restore IDs. Only a peer from the same restore can stop a
+//! restored member. Any other peer that disagrees is merely not counted towards the quorum.
 //!
-//! A cluster may have grown from a single founder, as with kubeadm. This founder knows no peer to ask, but they dial it.
+//! A cluster may have grown from a single founder, as with kubeadm. That founder knows no peers to
+//! query, but its peers dial it.
 //!
 //! Until a quorum confirms that a founder is new, it is in quarantine: its raft node drops all
-//! messages and does not campaign. So its WAL stays in term 1, and a restart repeats the check
-//! without further state on disk. The first start of a single founder waits 0.3 s for a dial from a
-//! member that it has forgotten. `lone_founder.rs` deals with later dials, and with other IDs.
+//! messages and does not campaign. Its WAL therefore stays in term 1, and a restart repeats the
+//! check without any extra state on disk. At its first start, a single founder waits 0.3 s for a
+//! dial from a member that it has forgotten. `lone_founder.rs` handles later dials, and dials with
+//! different IDs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,9 +38,10 @@ use crate::peer::client::Dialer;
 use crate::peer::cluster_info::{self, RemoteCluster};
 use crate::peer::context::{FounderDials, PeerContext};
 
-/// How long a start waits for a peer. It mostly asks in vain, because founders start at the same time.
+/// The timeout for querying a peer at startup. The query usually fails, because founders start at
+/// the same time.
 const START_TIMEOUT: Duration = Duration::from_secs(1);
-/// The pause between two rounds of questions.
+/// The delay between two rounds of queries.
 const RETRY: Duration = Duration::from_millis(50);
 /// Members of Quorate and of etcd dial a missing peer this often.
 const REDIAL: Duration = Duration::from_millis(100);
@@ -55,13 +59,15 @@ pub fn find_own<'a>(members: &'a [MemberRecord], own_urls: &[Url]) -> Option<&'a
         .find(|member| cluster_info::peer_urls(member).iter().any(|url| own_urls.contains(url)))
 }
 
-/// The ID under which a member has run at `own_urls`. After a replacement, it is not the ID that a founder computes.
+/// Returns the ID of the member at `own_urls`, if it has run. After a member replacement, this
+/// differs from the ID that a founder computes.
 pub(super) fn has_run_at(running: &RemoteCluster, own_urls: &[Url]) -> Option<MemberId> {
     let id = MemberId(find_own(&running.members, own_urls)?.id);
     has_run(running, id).then_some(id)
 }
 
-/// Asks the peers at `urls`, all at once, before a member without a log gets one. Returns the answers that came.
+/// Queries the peers at `urls` in parallel, before a member without a log creates one. Fails if
+/// `earlier_run` finds a previous run in a response. Otherwise returns the responses.
 pub(super) async fn check(
     dialer: &Dialer,
     urls: &[Url],
@@ -82,7 +88,7 @@ pub(super) async fn check(
 pub struct InitialMember {
     cluster_id: ClusterId,
     own: MemberId,
-    /// As the raft log names them, or a peer that has seen a leader.
+    /// The members according to the raft log, or according to a peer that has seen a leader.
     members: Vec<MemberRecord>,
     is_restored: bool,
     /// The revision of its store; `None` until the engine is open.
@@ -90,12 +96,13 @@ pub struct InitialMember {
     /// The identity of its restore; `None` until the engine is open.
     restore: Option<RestoreId>,
     dials: FounderDials,
-    /// Why a peer did not count in the last round.
+    /// Why a peer was not counted towards the quorum in the last round.
     obstacle: Option<String>,
 }
 
 impl InitialMember {
-    /// The founder that `log` belongs to, which was read from its beginning. `None` for any other member.
+    /// Returns the founder that `log` belongs to, or `None` for any other member. `log` must have
+    /// been read from its beginning.
     pub fn of(log: &RecoveredWal) -> Option<Self> {
         let added = |entry: &raftpb::Entry| {
             let change = confchange::decode(&entry.data).ok()?;
@@ -116,7 +123,7 @@ impl InitialMember {
         })
     }
 
-    /// The founder, whose store is at `revision`.
+    /// Sets the revision of the founder's store.
     #[must_use]
     pub fn with_revision(self, revision: i64) -> Self {
         InitialMember { revision: Some(revision), ..self }
@@ -127,23 +134,24 @@ impl InitialMember {
         InitialMember { restore, ..self }
     }
 
-    /// Counts `dials` as answers. Raft also works for a member that can only be dialled.
+    /// Counts `dials` like responses, because raft also works for a member that can only be
+    /// dialled.
     #[must_use]
     pub fn with_dials(self, dials: FounderDials) -> Self {
         InitialMember { dials, ..self }
     }
 
-    /// Asks the peers once. They need not answer.
+    /// Queries the peers once. They need not respond.
     pub async fn check(&mut self, dialer: &Dialer) -> Result<(), BootstrapError> {
-        // It cannot judge an answer before it knows its identity.
+        // A restored member cannot evaluate responses before it knows its restore ID.
         if self.is_restored {
             return Ok(());
         }
         self.ask(&dialer.within(START_TIMEOUT)).await.map(drop)
     }
 
-    /// Asks until this member and the peers that answer are a quorum. No leader can be elected with fewer, so the wait
-    /// costs no availability.
+    /// Polls the peers until this member and those that respond form a quorum. No leader can be
+    /// elected with fewer, so the wait costs no availability.
     pub async fn wait_for_quorum(mut self, dialer: &Dialer) -> Result<(), BootstrapError> {
         let (log, warning) = (Seldom::every(LOG_EVERY), Seldom::every(LOG_EVERY));
         while !self.ask(dialer).await? {
@@ -170,14 +178,14 @@ impl InitialMember {
         self.peers().next().is_none()
     }
 
-    /// Gives the members that a single founder has forgotten the time to dial it: three attempts, or three heartbeats
-    /// in a slow network.
+    /// Waits for dials from members that a single founder has forgotten, and fails if one arrives.
+    /// The wait is three dial attempts, or three heartbeats on a slow network.
     pub async fn wait_for_dials(
         self,
         net: &PeerContext,
         heartbeat: Duration,
     ) -> Result<(), BootstrapError> {
-        // The operator has left them out.
+        // After a restore, the operator has left the other members out on purpose.
         if self.is_restored {
             return Ok(());
         }
@@ -185,7 +193,7 @@ impl InitialMember {
         net.unknown_peer.get().map_or(Ok(()), |peer| Err(self.known_to(*peer)))
     }
 
-    /// The refusal if `peer` knows an earlier run of this member.
+    /// Returns the error for the case that `peer` knows of an earlier run of this member.
     fn known_to(&self, peer: MemberId) -> BootstrapError {
         match self.is_restored {
             true => BootstrapError::RestoredAlone { own: self.own, peer },
@@ -197,7 +205,7 @@ impl InitialMember {
         self.members.iter().filter(|member| member.id != self.own.0)
     }
 
-    /// Asks all peers at once, and judges their answers.
+    /// Queries all peers in parallel. Returns whether a quorum confirms this member.
     async fn ask(&mut self, dialer: &Dialer) -> Result<bool, BootstrapError> {
         let ask = async |peer: &MemberRecord| {
             Some((
@@ -209,7 +217,8 @@ impl InitialMember {
         self.judge(answers.into_iter().flatten())
     }
 
-    /// Whether `peer`, which has answered with `cluster`, begins as this member does. An error if this one is wrong.
+    /// Returns whether `peer`, whose response is `cluster`, starts from the same state as this
+    /// member. Fails if this member is the one that is wrong.
     fn agrees(&self, peer: MemberId, cluster: &RemoteCluster) -> Result<bool, BootstrapError> {
         let own = self.members.iter().find(|member| member.id == self.own.0);
         let own_urls = own.map(cluster_info::peer_urls).unwrap_or_default();
@@ -217,7 +226,7 @@ impl InitialMember {
             return Err(self.known_to(peer));
         }
         match (self.revision, cluster.founding_revision) {
-            // Of two that both wait, the one with less data is wrong.
+            // If neither member has run yet, the one with the lower revision is wrong.
             (Some(ours), Some(theirs)) if ours > theirs && !has_run(cluster, peer) => Ok(false),
             (Some(ours), Some(theirs)) if ours != theirs => {
                 Err(BootstrapError::OtherBackup { ours, peer, theirs })
@@ -229,7 +238,7 @@ impl InitialMember {
         }
     }
 
-    /// Whether the peers that have answered make a quorum with this member.
+    /// Returns whether this member and the peers that have responded form a quorum.
     fn judge(
         &mut self,
         answers: impl IntoIterator<Item = (u64, RemoteCluster)>,
@@ -257,7 +266,7 @@ impl InitialMember {
                 }
             }
             heard.insert(peer);
-            // The cluster may have changed its members while this one was still missing.
+            // The membership may have changed while this member was still absent.
             if has_run(&cluster, MemberId(peer)) {
                 self.members = cluster.members;
             }

@@ -1,8 +1,9 @@
 //! Exchanges [`Announcement`]s. Both ends of a stream send theirs in a header.
 //!
-//! Raft stamps a proposal by the leader's last announcement, but another program may have taken the
-//! leader's place since. So a stamped proposal travels only on a connection whose other end has
-//! announced support. A connection for posted messages asks at [`PATH`] first.
+//! Raft decides whether to stamp a proposal with a term from the leader's last announcement, but
+//! the leader's process may since have been replaced by another program. So a stamped proposal is
+//! sent only on a connection whose other end has announced support. A connection that POSTs
+//! messages queries [`PATH`] first.
 
 use http::StatusCode;
 use quorate_config::Url;
@@ -14,7 +15,7 @@ use super::pipeline::{Connection, PostError};
 use crate::actors::raft::Link;
 
 pub const HEADER: &str = "X-Quorate-Failover";
-/// Returns the header's JSON. etcd and earlier releases answer 404.
+/// The path that serves the header's JSON. etcd and earlier releases return 404.
 pub const PATH: &str = "/quorate/failover";
 
 /// Fails unless the process at the other end of `connection` accepts stamped proposals.
@@ -28,7 +29,8 @@ pub async fn check_stamps(
         let announced = match connection.get(net, url, PATH).await? {
             (StatusCode::OK, body) => serde_json::from_slice(&body).unwrap_or_default(),
             (StatusCode::NOT_FOUND, _) => Announcement::default(),
-            // A proxy in front of a dead leader must not switch the fast election off.
+            // Other statuses are errors, so that a proxy in front of a dead leader cannot turn fast
+            // elections off.
             (status, _) => {
                 let text = format!("no announcement at {PATH}");
                 return Err(PostError::Refused { status: status.as_u16(), text });

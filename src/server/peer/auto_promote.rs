@@ -1,7 +1,8 @@
 //! `--auto-promote`: a learner becomes a voter once it has caught up.
 //!
-//! A learner has no user to show. So it only asks the leader whether a promotion would be allowed, which changes nothing,
-//! and then proposes its own promotion through raft, as any follower proposes a change of the members.
+//! A learner has no credentials to present. So it only asks the leader whether a promotion would be
+//! allowed, which changes nothing. It then proposes its own promotion through raft, as any follower
+//! proposes a membership change.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +25,8 @@ pub(super) const PATH: &str = "/quorate/promotable/{id}";
 const RETRY: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The leader's answer: 204, or 412 with the reason against a promotion.
+/// Handles the check on the leader. Returns 204 if the learner may be promoted, or 412 with the
+/// reason.
 pub(super) async fn promotable(State(member): State<Arc<Member>>, Path(id): Path<u64>) -> Response {
     match member.check_promotion(MemberId(id)).await {
         Ok(()) => StatusCode::NO_CONTENT.into_response(),
@@ -32,11 +34,13 @@ pub(super) async fn promotable(State(member): State<Arc<Member>>, Path(id): Path
     }
 }
 
-/// Tries until this member is a voter, or stops. The member has published itself, so it knows its role.
+/// Retries the promotion until this member is a voter or stops. The member must have published
+/// itself, so that it knows its role.
 pub async fn run(member: Arc<Member>, dialer: Dialer) {
     let mut log_at = Instant::now();
     while member.published().members.is_learner() && !member.is_stopping() {
-        // A leader drops a change of the members without an answer while another one is pending.
+        // A timeout is needed, because the leader silently drops a conf change while another is
+        // pending.
         let tried = timeout(member.limits().request_timeout, promote(&member, &dialer)).await;
         let Err(reason) = tried.unwrap_or_else(|_| Err("request timed out".to_owned())) else {
             return tracing::info!("local-member-id" = %member.id(), "promoted this learner to a voter");
@@ -49,7 +53,7 @@ pub async fn run(member: Arc<Member>, dialer: Dialer) {
     }
 }
 
-/// One try. The error is for the log.
+/// Makes one attempt at the promotion. The error is only logged.
 async fn promote(member: &Arc<Member>, dialer: &Dialer) -> Result<(), String> {
     if member.published().is_diverged() {
         return Err("its data differs from the majority's".to_owned());
@@ -57,7 +61,8 @@ async fn promote(member: &Arc<Member>, dialer: &Dialer) -> Result<(), String> {
     // From here on, this member has applied all that the leader had committed.
     member.read_index().await.map_err(|error| error.to_string())?;
     let is_approved = ask_leader(member, dialer).await?;
-    // With authentication on, etcd judges a learner only for root. The read index has to do then.
+    // With authentication on, an etcd leader checks a learner's progress only for root, so the read
+    // index has to suffice.
     let promoted = if is_approved || member.published().auth.enabled() {
         member.propose_own_promotion().await
     } else {
@@ -66,7 +71,8 @@ async fn promote(member: &Arc<Member>, dialer: &Dialer) -> Result<(), String> {
     promoted.map_err(|error| error.to_string())
 }
 
-/// True if the leader allows the promotion, false if it does not know the question.
+/// Returns true if the leader allows the promotion, and false if the leader does not support this
+/// check.
 async fn ask_leader(member: &Member, dialer: &Dialer) -> Result<bool, String> {
     let members = member.published().members.clone();
     let leader = member.leader().and_then(|id| members.get(id));

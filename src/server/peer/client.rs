@@ -1,6 +1,7 @@
-//! A single request to another member's peer URL, over a connection of its own.
+//! Sends a single request to another member's peer URL, over a dedicated connection.
 //!
-//! This serves rare questions: members, versions, hashes, leases, promotions. Raft's messages go over streams.
+//! This is for infrequent requests: members, versions, hashes, leases and promotions. Raft messages
+//! use streams.
 
 use std::io;
 use std::net::IpAddr;
@@ -32,8 +33,8 @@ pub trait Connection: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Connection for T {}
 
-/// A TLS stream with readable errors. A server may refuse this member's certificate only after the handshake, and then a
-/// read fails.
+/// Wraps a TLS stream to give its read errors readable messages. A server may reject this member's
+/// certificate only after the handshake, which surfaces as a failed read.
 struct ReadableTlsErrors<S>(S);
 
 impl<S: AsyncRead + Unpin> AsyncRead for ReadableTlsErrors<S> {
@@ -79,17 +80,17 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ReadableTlsErrors<S> {
 
 type ConnectFuture = BoxFuture<'static, io::Result<Box<dyn Connection>>>;
 
-/// A network that takes the place of the machine's, for the simulator.
+/// A replacement for the real network, used by the simulator.
 pub type Network = Arc<dyn Fn(&Url) -> ConnectFuture + Send + Sync>;
 
 /// Makes connections to peer URLs.
 #[derive(Clone)]
 pub struct Dialer {
-    /// The time limit for a connection, handshake included.
+    /// The connect timeout, including the handshake.
     pub timeout: Duration,
-    /// The address of this machine that connections come from. `None`: the system chooses.
+    /// The source address for connections, or `None` to let the system choose.
     pub from: Option<IpAddr>,
-    /// The name that certificates must have; `None`: the host of the URL.
+    /// The name that server certificates must have, or `None` to use the URL's host.
     pub server_name: Option<String>,
     /// The settings for https URLs.
     tls: Option<tls::Client>,
@@ -97,7 +98,7 @@ pub struct Dialer {
 }
 
 impl Dialer {
-    /// A dialler that uses TLS if a URL asks for it.
+    /// Creates a dialler that uses TLS for https URLs.
     pub fn new(timeout: Duration, tls: tls::Client) -> Self {
         Dialer { timeout, from: None, server_name: None, tls: Some(tls), network: None }
     }
@@ -112,12 +113,12 @@ impl Dialer {
         Dialer { timeout, from: None, server_name: None, tls: None, network: Some(network) }
     }
 
-    /// The same dialler with another time limit.
+    /// Returns a copy of this dialler with a different timeout.
     pub fn within(&self, timeout: Duration) -> Self {
         Dialer { timeout, ..self.clone() }
     }
 
-    /// Opens an HTTP/1.1 connection to `url`. The caller has to poll its second half.
+    /// Opens an HTTP/1.1 connection to `url`. The caller must poll the returned `Connection`.
     pub async fn http1<B>(
         &self,
         url: &Url,
@@ -129,11 +130,12 @@ impl Dialer {
         http1::handshake(stream).await.map_err(io::Error::other)
     }
 
-    /// Connects to `url`. Connections over a unix socket use no TLS, whatever their URL says, because no peer's
-    /// listener has TLS there.
+    /// Connects to `url`. A unix socket never uses TLS, regardless of the URL's scheme, because
+    /// peer listeners do not offer TLS there.
     ///
     /// # Errors
-    /// Errors of the system and of the handshake; `TimedOut`; `Unsupported` for TLS without a setting.
+    /// Returns I/O and handshake errors, `TimedOut`, or `Unsupported` for a TLS URL if the dialler
+    /// has no TLS settings.
     pub async fn connect(&self, url: &Url) -> io::Result<Box<dyn Connection>> {
         let connecting = async {
             if let Some(network) = &self.network {
@@ -158,7 +160,7 @@ impl Dialer {
             })?;
             match tls.connect(name, BufReader::with_capacity(TLS_READ_BYTES, stream)).await {
                 Ok(stream) => Ok(Box::new(ReadableTlsErrors(stream)) as Box<dyn Connection>),
-                // The text of the original error, which the library only wraps.
+                // Report the underlying TLS error, which the library only wraps.
                 Err(error) => {
                     let why = format!("TLS handshake failed: {}", tls::reason(&error));
                     Err(io::Error::new(error.kind(), why))
@@ -172,7 +174,7 @@ impl Dialer {
     }
 }
 
-/// The host that a request to `url` names.
+/// Returns the host for the `Host` header of a request to `url`.
 pub fn host(url: &Url) -> &str {
     match url.scheme().is_unix() {
         true => "localhost",
@@ -180,12 +182,13 @@ pub fn host(url: &Url) -> &str {
     }
 }
 
-/// The host of `url` as a header. A host may hold any character but control characters, which no URL has.
+/// Returns the host of `url` as a header value. This cannot fail, because headers forbid only
+/// control characters, which no URL contains.
 pub fn host_header(url: &Url) -> HeaderValue {
     HeaderValue::from_bytes(host(url).as_bytes()).expect("a URL has no control characters")
 }
 
-/// Why a request got no answer.
+/// Why a request got no response.
 #[derive(thiserror::Error, Debug)]
 pub enum CallError {
     #[error("cannot connect to {url}")]
@@ -207,7 +210,7 @@ pub enum CallError {
 }
 
 impl CallError {
-    /// Whether the other side was reached, and one of the two has refused the other.
+    /// Whether the peer was reached, but one side rejected the other.
     pub fn is_refusal(&self) -> bool {
         match self {
             CallError::Connect { source, .. } => source.kind() == io::ErrorKind::InvalidData,
@@ -218,7 +221,7 @@ impl CallError {
     }
 }
 
-/// Asks for the version at `url`, only to see whether a new connection is served.
+/// Requests `/version` from `url`, only to check that a new connection is served.
 ///
 /// # Errors
 /// [`CallError`].
@@ -227,7 +230,7 @@ pub async fn probe(dialer: &Dialer, url: &Url) -> Result<(), CallError> {
     call(dialer, url, request, 2 * dialer.timeout).await.map(drop)
 }
 
-/// The most that an answer may hold.
+/// The maximum size of a response body.
 const ANSWER_MAX: usize = 16 * 1024 * 1024;
 
 /// Opens a connection for requests to `url`; it is driven by a task of this thread.
@@ -241,7 +244,8 @@ pub async fn open(
     Ok((sender, tokio::spawn(connection)))
 }
 
-/// Sends `request` (its URI a path) over an open connection to `url` and reads the whole answer.
+/// Sends `request`, whose URI is only a path, over an open connection to `url`, and reads the
+/// entire response.
 pub async fn send(
     sender: &mut SendRequest<Full<Bytes>>,
     url: &Url,
@@ -258,10 +262,11 @@ pub async fn send(
     }
 }
 
-/// Sends `request` (its URI a path) to `url` and reads the whole answer, within `timeout`.
+/// Sends `request`, whose URI is only a path, to `url`, and reads the entire response within
+/// `timeout`.
 ///
 /// # Errors
-/// [`CallError`]; an answer with any status is not an error.
+/// Returns a [`CallError`] if no complete response arrives. An HTTP error status is not an error.
 pub async fn call(
     dialer: &Dialer,
     url: &Url,

@@ -1,4 +1,4 @@
-//! Questions of a starting member to the other members, over their peer URLs.
+//! The requests that a starting member sends to the peer URLs of other members.
 
 use std::fmt;
 
@@ -26,10 +26,10 @@ pub const FOUNDING_REVISION: &str = "X-Quorate-Founding-Revision";
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RemoteCluster {
     pub id: ClusterId,
-    /// By ID; at least one.
+    /// The members, sorted by ID. Never empty.
     pub members: Vec<MemberRecord>,
-    /// The revision with which the member has founded the cluster: 1, or that of a backup. Only a member of Quorate
-    /// tells it, until it restarts.
+    /// The revision at which the member founded the cluster: 1, or the revision of a backup. Only a
+    /// Quorate member reports it, and only until it restarts.
     pub founding_revision: Option<i64>,
     /// `None` from etcd and from older releases.
     pub lineage: Option<Lineage>,
@@ -41,7 +41,7 @@ impl RemoteCluster {
     }
 }
 
-/// Why no member described the cluster.
+/// Why no member returned a description of the cluster.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 pub enum RemoteError {
     #[error("could not retrieve cluster information from the given URLs")]
@@ -50,7 +50,7 @@ pub enum RemoteError {
     NoMembers,
 }
 
-/// Why an answer cannot be used.
+/// Why a response is unusable.
 #[derive(thiserror::Error, Debug)]
 pub enum AnswerError {
     #[error(transparent)]
@@ -67,8 +67,8 @@ pub enum AnswerError {
     ZeroId,
 }
 
-/// Asks the members behind `urls` one after the other for the members of their cluster; the first good answer counts.
-/// The time limit of `dialer` holds for each connection and for each answer. `told`: bad answers are logged.
+/// Fetches the member list from `urls` in turn, and returns the first valid response. The timeout
+/// of `dialer` applies to each connection and each response. Failures are logged if `told` is set.
 pub async fn cluster(
     dialer: &Dialer,
     urls: &[Url],
@@ -94,7 +94,8 @@ pub fn peer_urls(peer: &MemberRecord) -> Vec<Url> {
     peer.peer_urls.iter().filter_map(|url| Url::parse(url).ok()).collect()
 }
 
-/// Gets `path` from the member at `url`. A redirect counts as an error, as every status but 200.
+/// Sends a GET for `path` to the member at `url`. Any status other than 200 is an error, including
+/// a redirect.
 async fn get(dialer: &Dialer, url: &Url, path: &str) -> Result<Response<Bytes>, AnswerError> {
     let request = Request::get(path).body(Full::default()).expect("a path makes a request");
     let answer = client::call(dialer, url, request, dialer.timeout).await?;
@@ -104,7 +105,7 @@ async fn get(dialer: &Dialer, url: &Url, path: &str) -> Result<Response<Bytes>, 
     }
 }
 
-/// Reads an answer to `/members`.
+/// Parses a `/members` response.
 fn read_cluster(answer: &Response<Bytes>) -> Result<RemoteCluster, AnswerError> {
     let mut members: Vec<MemberRecord> = serde_json::from_slice::<Option<_>>(answer.body())
         .map_err(|error| AnswerError::Body(error.to_string()))?
@@ -127,17 +128,18 @@ fn read_cluster(answer: &Response<Bytes>) -> Result<RemoteCluster, AnswerError> 
     Ok(RemoteCluster { id: ClusterId(id), members, founding_revision, lineage })
 }
 
-/// The versions that a member names.
+/// The versions that a member reports.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Deserialize)]
 pub struct Versions {
     #[serde(default, rename = "etcdserver")]
     pub server: String,
-    /// `not_decided` before the cluster has one.
+    /// The cluster version, or `not_decided` until the cluster has one.
     #[serde(default, rename = "etcdcluster")]
     pub cluster: String,
 }
 
-/// The versions at a member; `None`, with a log line for each URL, without a good answer.
+/// Fetches a member's versions. Returns `None` if no URL gives a valid response, and logs each
+/// failure.
 pub async fn versions(dialer: &Dialer, id: MemberId, urls: &[Url]) -> Option<Versions> {
     ask(dialer, id, urls, "/version", "failed to get version", None, |body| {
         serde_json::from_slice(body).map_err(|error| AnswerError::Body(error.to_string()))
@@ -145,8 +147,8 @@ pub async fn versions(dialer: &Dialer, id: MemberId, urls: &[Url]) -> Option<Ver
     .await
 }
 
-/// Whether a member knows of a downgrade under way; `None`, with a log line for each URL, without a good answer. A release
-/// without this page knows no downgrades.
+/// Returns whether a member knows of a downgrade in progress, or `None` if no URL gives a valid
+/// response. Each failure is logged. A release without this endpoint has no downgrades.
 pub async fn downgrading(dialer: &Dialer, id: MemberId, urls: &[Url]) -> Option<bool> {
     let failed = "failed to get downgrade enabled status";
     ask(dialer, id, urls, "/downgrade/enabled", failed, Some(false), |body| match body {
@@ -160,13 +162,14 @@ pub async fn downgrading(dialer: &Dialer, id: MemberId, urls: &[Url]) -> Option<
     .await
 }
 
-/// Whether a member reads the entries of a downgrade; `None`, with a log line for each URL, without an answer. Quorate 0.1
-/// stops at such an entry. It has no page about downgrades.
+/// Returns whether a member can apply downgrade entries, or `None` if no URL responds. Each failure
+/// is logged. Quorate 0.1 exits on such an entry, and is recognised by its lack of the downgrade
+/// endpoint.
 pub async fn reads_downgrades(dialer: &Dialer, member: &MemberRecord) -> Option<bool> {
     for url in &peer_urls(member) {
         match get(dialer, url, "/downgrade/enabled").await {
             Ok(_) => return Some(true),
-            // A member that fails to answer the question has the page all the same.
+            // Any error status other than 404 still shows that the endpoint exists.
             Err(AnswerError::Status(status)) => return Some(status != StatusCode::NOT_FOUND),
             Err(error) => tracing::warn!(
                 address = %format_args!("{url}/downgrade/enabled"),
@@ -179,7 +182,8 @@ pub async fn reads_downgrades(dialer: &Dialer, member: &MemberRecord) -> Option<
     None
 }
 
-/// How a member counts changes of the v2 API; `None` without a good answer, and `Some(None)` if the member has no such page.
+/// Fetches a member's v2 index and its status. Returns `None` without a valid response, and
+/// `Some(None)` if the member lacks the endpoint.
 pub async fn v2_count(dialer: &Dialer, id: MemberId, urls: &[Url]) -> Option<Option<Count>> {
     let failed = "failed to get the index of the v2 API";
     ask(dialer, id, urls, v2_api_support::PATH, failed, Some(None), |body| {
@@ -188,8 +192,8 @@ pub async fn v2_count(dialer: &Dialer, id: MemberId, urls: &[Url]) -> Option<Opt
     .await
 }
 
-/// Asks the URLs of a member one after the other. `absent` is the answer of a release without the page; `None` makes that
-/// an error.
+/// Tries a member's URLs in turn, and returns the first valid response. A 404 returns `absent`, or
+/// counts as a failure if `absent` is `None`.
 async fn ask<T>(
     dialer: &Dialer,
     id: MemberId,
@@ -214,7 +218,7 @@ async fn ask<T>(
     None
 }
 
-/// As etcd prints a cluster in an error.
+/// Formats the cluster as etcd does in error messages.
 impl fmt::Display for RemoteCluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{{ClusterID:{} Members:[", self.id)?;

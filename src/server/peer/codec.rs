@@ -1,8 +1,9 @@
-//! The bytes on the two streams between members (docs/etcd/peers.md, "Streams").
+//! The wire format of the two streams between members (docs/etcd/peers.md, "Streams").
 //!
-//! A message stream is a sequence of messages, each behind its length. A msgapp stream leaves out everything that its
-//! reader knows: sender and receiver, and the position of entries that follow the entries sent before. So both ends
-//! keep a position (term and index) for each connection.
+//! A message stream is a sequence of length-prefixed messages. A msgapp stream has a short form
+//! that omits what the reader already knows: the sender, the receiver, and the position of entries
+//! that directly follow those sent before. So both ends track a position (term and index) for each
+//! connection.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message as _;
@@ -49,7 +50,7 @@ impl StreamKind {
     /// Both kinds of stream, in the order in which they are dialled.
     pub const ALL: [StreamKind; 2] = [StreamKind::MsgApp, StreamKind::Message];
 
-    /// The kind in the path.
+    /// Returns the kind's segment in the URL path.
     pub const fn path(self) -> &'static str {
         match self {
             StreamKind::Message => "message",
@@ -82,7 +83,8 @@ fn decode_entry(bytes: Bytes) -> Result<Entry, CodecError> {
     Ok(entry)
 }
 
-/// raft-rs knows no other types, and an accessor would take them for normal entries.
+/// Rejects entry types that raft-rs does not know, because its accessor would treat them as normal
+/// entries.
 fn check_entry(entry: &Entry) -> Result<(), CodecError> {
     match EntryType::try_from(entry.r#type) {
         Ok(_) => Ok(()),
@@ -95,7 +97,7 @@ fn is_link_heartbeat(message: &Message) -> bool {
     message.r#type == MSG_HEARTBEAT && message.from == 0 && message.to == 0
 }
 
-/// The end of the entries that a msgapp stream has carried.
+/// The term and index up to which a msgapp stream has carried entries.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 struct Position {
     term: u64,
@@ -103,13 +105,14 @@ struct Position {
 }
 
 impl Position {
-    /// Moves on after `message` was sent in full.
+    /// Returns the position after `message` was sent in the full form.
     fn after(message: &Message) -> Self {
         let index = message.entries.last().map_or(message.index, |entry| entry.index);
         Position { term: message.term, index }
     }
 
-    /// Whether `message` begins here, so that the reader knows all of its head but the commit index.
+    /// Whether `message` continues from this position, so that the reader can infer all of its
+    /// header except the commit index.
     fn begins(self, message: &Message) -> bool {
         self.index == message.index
             && self.term == message.log_term
@@ -130,12 +133,12 @@ impl Encoder {
         Encoder { kind, at: Position::default() }
     }
 
-    /// Appends `message`, on a msgapp stream a `MsgApp`.
+    /// Appends `message` to the buffer. On a msgapp stream, it must be a `MsgApp`.
     pub fn encode(&mut self, message: &Message, to: &mut BytesMut) {
         match self.kind {
             StreamKind::Message => put_message(message, to),
             StreamKind::MsgApp if self.at.begins(message) => {
-                // At once, because a buffer that grows is copied.
+                // Reserve all the space at once, because growing the buffer copies it.
                 let entries = message.entries.iter().map(|entry| 8 + entry.encoded_len());
                 to.reserve(1 + 8 + entries.sum::<usize>() + 8);
                 to.put_u8(ENTRIES);
@@ -155,7 +158,7 @@ impl Encoder {
         }
     }
 
-    /// Appends a heartbeat of the link.
+    /// Appends a link heartbeat.
     pub fn heartbeat(&self, to: &mut BytesMut) {
         match self.kind {
             StreamKind::Message => {
@@ -173,8 +176,9 @@ fn put_message(message: &Message, to: &mut BytesMut) {
     message.encode_raw(to);
 }
 
-/// Reads a stream, cut into chunks of any size. Each message, or entry of the short form, is copied once into memory
-/// of its own size. A slice of the chunk would keep the whole read buffer for as long as raft keeps the entry.
+/// Decodes a stream that arrives in chunks of any size. Each message, or each entry in the short
+/// form, is copied once into an allocation of its own. A slice of the chunk would keep the entire
+/// read buffer alive for as long as raft keeps the entry.
 #[derive(Debug)]
 pub struct Decoder {
     kind: StreamKind,
@@ -182,7 +186,7 @@ pub struct Decoder {
     remote: MemberId,
     at: Position,
     expects: DecodeState,
-    /// Bytes of a part that is not whole yet, and how many make it whole.
+    /// The bytes received of an incomplete part, and the part's full length.
     rest: BytesMut,
     needed: usize,
 }
@@ -201,7 +205,7 @@ enum DecodeState {
     Commit(PartialAppend),
 }
 
-/// A `MsgApp` in the short form of which some entries are there.
+/// A short-form `MsgApp` whose entries are still being decoded.
 #[derive(Default, Debug)]
 struct PartialAppend {
     entries: Vec<Entry>,
@@ -231,10 +235,11 @@ impl Decoder {
         decoder
     }
 
-    /// Takes the next bytes; appends every message that they complete, link heartbeats left out.
+    /// Decodes the next chunk, and appends every completed message to `messages`, except link
+    /// heartbeats.
     ///
     /// # Errors
-    /// [`CodecError`]; the messages before it have been appended.
+    /// Returns a [`CodecError`]. The messages before the error have already been appended.
     pub fn feed(
         &mut self,
         mut chunk: Bytes,
@@ -259,7 +264,8 @@ impl Decoder {
             return Some(piece);
         }
         if self.rest.is_empty() && !piece.is_empty() {
-            // The length comes from the network, so only little memory is reserved for it ahead.
+            // The length comes from the network and is untrusted, so the initial allocation is
+            // capped.
             self.rest.reserve(self.needed.min(2 << 20));
         }
         self.rest.extend_from_slice(&piece);
@@ -279,7 +285,7 @@ impl Decoder {
         }
     }
 
-    /// Takes a part that has come whole.
+    /// Decodes a complete part, and returns the message that it completes, if any.
     fn take(&mut self, mut part: Bytes) -> Result<Option<Message>, CodecError> {
         self.expects = match std::mem::replace(&mut self.expects, DecodeState::Start) {
             DecodeState::Start if self.kind == StreamKind::MsgApp => match part[0] {
@@ -333,7 +339,7 @@ impl Decoder {
     }
 }
 
-/// Reads a length that comes on top of `before` bytes.
+/// Reads a length, and fails if it exceeds the message size limit when added to `before`.
 fn length(part: &mut Bytes, before: usize) -> Result<usize, CodecError> {
     let bytes = part.get_u64();
     match usize::try_from(bytes).ok().and_then(|bytes| bytes.checked_add(before)) {
@@ -439,7 +445,7 @@ mod tests {
         }
     }
 
-    /// Release 3.4 writes zeros in full, and an empty snapshot in each message.
+    /// etcd 3.4 encodes zero-valued fields, and an empty snapshot in every message.
     #[test]
     fn messages_of_old_releases_are_read() {
         let snapshot = "4a0a 1208 0a02 2800 1000 1800";
@@ -472,7 +478,7 @@ mod tests {
         assert_eq!(messages.len(), 2);
         let second = &messages[1];
         assert_eq!((second.to, second.from), (LOCAL.0, REMOTE.0));
-        // The position is in the message's term, not in that of the entry before it.
+        // The position has the message's term, not the term of the preceding entry.
         assert_eq!((second.term, second.log_term), (5, 5));
         assert_eq!((second.index, second.commit), (10, 10));
         assert_eq!(second.entries, [entry(11, "cd")]);
@@ -507,7 +513,8 @@ mod tests {
     }
 
     proptest::proptest! {
-        /// A stream with a damaged byte is read to the same end however it is cut, and never brings the reader down.
+        /// A stream with a corrupt byte decodes to the same result however it is chunked, and never
+        /// causes a panic.
         #[test]
         fn a_damaged_stream_is_read_or_refused(
             at in 0..400usize,

@@ -1,4 +1,5 @@
-//! The state that all parts of the members' network share: this member's identity, its raft, and the dialler.
+//! The state shared by all parts of the peer network: this member's identity, its raft handle, and
+//! the dialler.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -29,25 +30,27 @@ use crate::actors::raft::{Link, SnapshotDone, Step, Unreachable};
 use crate::runtime::exit::Exit;
 use crate::state::liveness::Liveness;
 
-/// The oldest release that this release works with. Members tell each other.
+/// The oldest version that this release can work with. Members send it to each other in a header.
 pub const MIN_CLUSTER_VERSION: &str = "3.0.0";
-/// The pause between two log lines about strangers. A stranger that is refused tries again at once, until the operator
-/// corrects its configuration.
+/// The minimum interval between log lines about refused non-members, which retry at once until the
+/// operator corrects their configuration.
 const STRANGERS_TOLD_EVERY: Duration = Duration::from_secs(60);
-/// The pause before raft's full mailbox is tried again.
+/// The retry delay when raft's mailbox is full.
 const RETRY_FULL: Duration = Duration::from_millis(1);
 
-/// The founders that have dialled this member as a new one, each with its first revision.
+/// The founders whose dials have confirmed that this member is new, each with its founding
+/// revision.
 pub type FounderDials = Arc<parking_lot::Mutex<BTreeMap<MemberId, i64>>>;
 
 /// How the network behaves.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// A stream that is silent for this long is dialled again; three link heartbeats are sent in it.
+    /// A stream that is silent for this long is redialled. Three link heartbeats are sent within
+    /// this time.
     pub read_timeout: Duration,
 }
 
-/// Raft, as the network sees it.
+/// The addresses through which the network sends to the raft actor.
 #[derive(Clone)]
 pub struct RaftHandle {
     pub step: Recipient<Step>,
@@ -67,8 +70,9 @@ impl RaftHandle {
         // A closed mailbox belongs to a member that is stopping.
     }
 
-    /// As [`RaftHandle::step`], but proposals do not wait here. Without a leader they may wait for long, and votes would wait
-    /// behind them. Proposals go to `proposals`, or are dropped if that is full.
+    /// Like [`RaftHandle::step`], but does not wait on behalf of proposals. Without a leader they
+    /// may wait for a long time, and would block the votes behind them. If raft's mailbox is full,
+    /// proposals are queued in `proposals`, or dropped if that is full too.
     pub async fn step_from_stream(
         &self,
         messages: Vec<RaftMessage>,
@@ -109,12 +113,13 @@ pub struct PeerContext {
     pub members: ArcSwap<Membership>,
     pub snapshots: Snapshots,
     pub witness: Option<Arc<Witness>>,
-    /// Decides which refusals of strangers are logged: members of other clusters and releases ask many times a second.
+    /// Rate-limits the log lines about refused members of other clusters or incompatible releases,
+    /// which retry many times a second.
     pub strangers: Seldom,
-    /// Decides which log lines tell of messages that a member does not get, because it does not apply the v2 API. Raft
-    /// sends them again with each heartbeat.
+    /// Rate-limits the log lines about messages withheld from a member that does not apply v2
+    /// requests. Raft resends them with each heartbeat.
     pub held_back: Seldom,
-    /// The first member that has dialled this one by its cluster ID and member ID, but was not known here.
+    /// The first unknown member that dialled this member with the correct cluster ID and member ID.
     pub unknown_peer: OnceLock<MemberId>,
     pub founder_dials: FounderDials,
     /// The latest attempt to open a stream, from any cluster.
@@ -123,7 +128,7 @@ pub struct PeerContext {
     head_lines: String,
 }
 
-/// What a peer says of itself when it dials. Nothing of it is proved.
+/// The identity that a peer claims when it dials. None of it is verified.
 #[derive(Clone, Debug)]
 pub struct Dial {
     pub from: MemberId,
@@ -131,7 +136,7 @@ pub struct Dial {
 }
 
 impl Dial {
-    /// Diallers name themselves, so their URLs need a bound.
+    /// Diallers supply their own URLs, so the number must be bounded.
     const URLS_MAX: usize = 4;
 
     pub(super) fn of(headers: &HeaderMap) -> Option<Dial> {
@@ -202,12 +207,12 @@ impl PeerContext {
         })
     }
 
-    /// The headers by which a member introduces itself, as lines.
+    /// Returns the headers that identify this member, as raw HTTP header lines.
     pub fn head_lines(&self) -> &str {
         &self.head_lines
     }
 
-    /// Adds these headers to a request.
+    /// Adds the headers that identify this member to a request.
     pub fn introduce(&self, mut request: http::request::Builder) -> http::request::Builder {
         for (name, value) in &self.headers {
             request = request.header(*name, value);
@@ -215,7 +220,8 @@ impl PeerContext {
         request
     }
 
-    /// Adds what this member has witnessed of `to`, to a request or response with raft messages for it.
+    /// Adds the witness headers for member `to` to a request or response that carries raft messages
+    /// for it.
     pub(super) fn add_witnessed(&self, to: MemberId, headers: &mut HeaderMap) {
         if let Some(witness) = &self.witness {
             witness.add_headers(to, headers);
@@ -237,7 +243,8 @@ impl PeerContext {
         self.witness.as_ref().map_or(Ok(()), |witness| witness.check_restore(from, claim))
     }
 
-    /// Stops this member, because `by` says that it was removed. Returns false if it does not believe `by`.
+    /// Stops this member, because peer `by` reports that it was removed from the cluster. Returns
+    /// false, without stopping, if `by` is not trusted.
     pub fn removed(&self, by: MemberId, error: &dyn std::error::Error) -> bool {
         if self.witness.as_ref().is_some_and(|witness| !witness.believes_removal(by)) {
             return false;

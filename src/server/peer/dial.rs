@@ -1,4 +1,4 @@
-//! Connects to a member's host, if need be from a chosen address of this machine.
+//! Connects to a member's host, optionally from a given source address.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -8,8 +8,9 @@ use quorate_net::dns;
 use quorate_net::happy_eyeballs::{self, HEAD_START};
 use tokio::net::{TcpSocket, TcpStream};
 
-/// Connects to a host. The caller enforces the time limit `within`, which here only divides the time between addresses. The
-/// connection comes from the address `own`, if there is one, and reaches only addresses of its family.
+/// Connects to a host. The caller enforces the timeout `within`, which is used here only to stagger
+/// the attempts across addresses. If `own` is set, it is the source address, and only addresses of
+/// its family are tried.
 pub async fn connect(
     host: &str,
     port: u16,
@@ -22,7 +23,8 @@ pub async fn connect(
         let why = format!("{host} has no address that can be reached from {own}");
         return Err(io::Error::new(io::ErrorKind::AddrNotAvailable, why));
     }
-    // Each of many addresses still gets its share of the time.
+    // The delay between attempts is shortened if necessary, so that every address is tried before
+    // the timeout.
     let head_start = HEAD_START.min(within / found.len().max(1) as u32);
     happy_eyeballs::first_of(found, head_start, |address| connect_from(own, address)).await
 }

@@ -1,6 +1,7 @@
-//! Tells the peers while this member is short of disk space or defragments, and takes their notices.
+//! Notifies the peers while this member is short of disk space or is defragmenting, and receives
+//! their notices.
 //!
-//! A member with nothing to tell sends nothing. etcd and release 0.4.0 answer with 404.
+//! A member with nothing to report sends nothing. etcd and release 0.4.0 respond with 404.
 
 use std::sync::Arc;
 
@@ -31,7 +32,8 @@ pub(super) fn router(member: Arc<Member>) -> Router {
 }
 
 async fn take(State(member): State<Arc<Member>>, fields: HeaderMap, body: Bytes) -> Response {
-    // A member from before a restore has the same IDs.
+    // The restore ID is compared too, because a member from before a restore has the same cluster
+    // and member IDs.
     let is_ours = text_of(&fields, "X-Etcd-Cluster-ID") == Some(&member.cluster_id().to_string())
         && headers::claim(&fields).lineage.restore == member.claim().lineage.restore;
     let Some(from) = text_of(&fields, "X-Server-From").and_then(member_id).filter(|_| is_ours)
@@ -70,7 +72,8 @@ pub async fn announce(shared: Arc<Shared>, dialer: Dialer) {
     }
 }
 
-/// The streams log why a peer cannot be reached.
+/// Sends `notice` to `peer`. Failures are not logged, because the raft streams already log why a
+/// peer is unreachable.
 async fn tell(shared: &Shared, dialer: &Dialer, peer: &MemberRecord, notice: Notice) {
     for url in cluster_info::peer_urls(peer) {
         let request = Request::post(PATH)

@@ -30,13 +30,13 @@ use crate::runtime::spawn::blocking;
 
 const PATH: &str = "/members/hashkv";
 const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
-/// A revision with its name takes a few dozen bytes.
+/// The size limit of a request body. A valid body takes only a few dozen bytes.
 const QUESTION_MAX: usize = 64 << 10;
-/// The texts for a revision that cannot be hashed. The member that asks looks for them.
+/// The error texts for a revision that cannot be hashed. The requesting member matches on them.
 const COMPACTED: &str = "mvcc: required revision has been compacted";
 const FUTURE: &str = "mvcc: required revision is a future revision";
 
-/// Written as Go does it: without fields that are zero.
+/// The request body. As in Go, fields that are zero are omitted.
 #[derive(Serialize, Deserialize)]
 struct Question {
     #[serde(default, skip_serializing_if = "is_zero")]
@@ -66,7 +66,8 @@ fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
     *number == T::default()
 }
 
-/// Reads a JSON object. Without the first check, serde would accept a list of the right length.
+/// Parses a JSON object. Without the first check, serde would also accept an array of the right
+/// length.
 fn object<T: serde::de::DeserializeOwned>(json: &[u8]) -> Result<T, String> {
     if !json.trim_ascii_start().starts_with(b"{") {
         return Err("it is no JSON object".to_string());
@@ -74,7 +75,7 @@ fn object<T: serde::de::DeserializeOwned>(json: &[u8]) -> Result<T, String> {
     serde_json::from_slice(json).map_err(|error| error.to_string())
 }
 
-/// Answers the questions of other members.
+/// Returns the router that serves hash requests from other members.
 pub fn router(member: Arc<Member>) -> Router {
     Router::new().route(PATH, any(hash_kv)).with_state(member)
 }
@@ -134,10 +135,10 @@ async fn answer(member: Arc<Member>, own: &HeaderValue, request: Request<Body>) 
     }
 }
 
-/// Asks other members over their peer URLs.
+/// Fetches hashes and versions from other members over their peer URLs.
 pub struct HashClient {
     pub cluster_id: ClusterId,
-    /// The dialler. Its time limit holds for each URL.
+    /// The dialler, whose timeout applies to each URL separately.
     pub dialer: Dialer,
 }
 
@@ -259,7 +260,7 @@ mod tests {
             read_answer(StatusCode::from_u16(status).unwrap(), body.as_bytes(), 5)
         };
         let hash = KvHash { hash: 7, compact_revision: 0, revision: 5 };
-        // 3.4 does not say which revision it has hashed.
+        // etcd 3.4 does not report which revision it has hashed.
         for body in [
             r#"{"header":{"revision":9},"hash":7}"#,
             r#"{"header":{"revision":9},"hash":7,"compact_revision":0,"hash_revision":5}"#,

@@ -1,5 +1,6 @@
-//! A follower's client for the leader: keep-alives and times of leases, promotions. A follower posts them to a peer URL of the
-//! leader, since they do not travel through raft. A single question goes to any member.
+//! A follower's client for the leader: lease keep-alives, lease TTL lookups and learner promotions.
+//! These requests do not go through raft, so the follower POSTs them to the leader's peer URL. Only
+//! the check for downgrade support can go to any member.
 //!
 //! Each thread keeps its connections to the leader open. So a keep-alive through a follower costs a round trip, but no
 //! handshake.
@@ -30,16 +31,17 @@ use crate::runtime::spawn::task;
 use crate::state::shared::Shared;
 use crate::status;
 
-/// Most requests of a thread that are under way to leaders at once. Further requests wait.
+/// The maximum number of requests that a thread has in flight to leaders. Further requests wait.
 const IN_FLIGHT_MAX: usize = 64;
-/// Idle connections that a thread keeps to a URL: as many as it can use.
+/// The maximum number of idle connections that a thread keeps per URL, which is as many as it can
+/// use at once.
 const IDLE_MAX: usize = IN_FLIGHT_MAX;
 
 pub const PROTOBUF: HeaderValue = HeaderValue::from_static("application/protobuf");
 
 type Sender = SendRequest<Full<Bytes>>;
 
-/// The connections of a thread, and places for requests that use them.
+/// A thread's idle connections, and the permits for its requests in flight.
 struct Pool {
     idle: HashMap<String, Vec<Sender>>,
     places: Arc<Semaphore>,
@@ -55,7 +57,8 @@ thread_local! {
 fn take_idle(url: &Url) -> Option<Sender> {
     POOL.with_borrow_mut(|pool| {
         let idle = pool.idle.get_mut(url.as_str())?;
-        // The newest connection comes first. The others grow old, and the other side closes them.
+        // The most recently used connection is preferred, so that the others idle until the server
+        // closes them.
         std::iter::from_fn(|| idle.pop()).find(|sender| !sender.is_closed())
     })
 }
@@ -89,7 +92,8 @@ async fn post(
             .expect("a constant path makes a request")
     };
     if let Some(mut sender) = take_idle(url) {
-        // The other side may have closed this connection just now. Then a new connection is made.
+        // The server may have just closed this connection. In that case the request is retried on a
+        // new one.
         if sender.ready().await.is_ok()
             && let Ok(answer) = client::send(&mut sender, url, request()).await
         {
@@ -103,7 +107,7 @@ async fn post(
     Ok(answer)
 }
 
-/// Asks the leader of the moment over its peer URLs.
+/// Sends requests to the current leader over its peer URLs.
 #[derive(Clone)]
 pub struct LeaderClient {
     shared: Arc<Shared>,
@@ -112,7 +116,7 @@ pub struct LeaderClient {
 }
 
 impl LeaderClient {
-    /// The leader that `shared` names, dialled by `dialer`.
+    /// Creates a client that looks up the leader in `shared`, and connects with `dialer`.
     pub fn new(shared: Arc<Shared>, dialer: Dialer) -> Self {
         LeaderClient { shared, dialer, renewals: Arc::default() }
     }
@@ -142,7 +146,8 @@ impl LeaderClient {
         }
     }
 
-    /// Asks each URL of the leader, and again, until `ask` returns an answer. Returns `None` if this member leads itself.
+    /// Calls `ask` with each of the leader's URLs, and retries until it returns a result. Returns
+    /// `None` if this member is the leader.
     async fn ask<T, F>(
         &self,
         deadline: Instant,
@@ -167,7 +172,7 @@ impl LeaderClient {
             let answered = tokio::select! {
                 biased;
                 answered = asking => answered,
-                // A question does not wait for a hanging leader once there is another leader.
+                // Once there is a new leader, stop waiting for the old one, which may be hung.
                 _ = self.shared.leader_that(|other| other != leader) => continue,
                 () = tokio::time::sleep_until(deadline) => return Err(NoAnswer::TimedOut),
             };
@@ -181,7 +186,7 @@ impl LeaderClient {
         }
     }
 
-    /// Posts `body` to `path` until the leader's answer can be read by `read`.
+    /// POSTs `body` to `path` on the leader, and retries until `read` accepts the response.
     async fn post<T>(
         &self,
         deadline: Instant,
@@ -197,7 +202,8 @@ impl LeaderClient {
         self.ask(deadline, ask).await
     }
 
-    /// Renews a lease together with the others of this turn of the thread's loop. `None` if it has to be renewed alone.
+    /// Renews a lease in a batch with the other keep-alives of this event loop iteration. Returns
+    /// `None` if the lease has to be renewed individually.
     async fn renew_with_others(&self, id: LeaseId, deadline: Instant) -> Option<i64> {
         if !self.renewals.are_offered(self.shared.term()) {
             return None;
@@ -205,7 +211,8 @@ impl LeaderClient {
         let (ttl, is_first) = self.renewals.add(id);
         if is_first {
             let this = self.clone();
-            // The task runs after those that are ready now.
+            // The task runs after the tasks that are already ready, so their keep-alives join the
+            // batch.
             task(async move {
                 let mut waiting = this.renewals.take();
                 while waiting.len() > 1 {
@@ -223,7 +230,8 @@ impl LeaderClient {
             let (term, body) = (self.shared.term(), renewals::question(asked).into());
             match post(&self.dialer, &url, renewals::PATH, body).await {
                 Err(CallError::Connect { .. }) => None,
-                // Any other failure may have to do with the path, so each keep-alive goes alone.
+                // Any other failure may be specific to the batch endpoint, so the keep-alives are
+                // then sent individually.
                 answer => Some((term, answer)),
             }
         };
@@ -248,7 +256,7 @@ impl Leader for LeaderClient {
                 return Ok(Some(ttl));
             }
             let body = pb::LeaseKeepAliveRequest { id: id.0 }.encode_to_vec();
-            // Boxed, because it is large and most keep-alives do not get here.
+            // The future is boxed, because it is large and most keep-alives do not get here.
             Box::pin(self.post(deadline, "/leases", body, read)).await
         })
     }
@@ -299,7 +307,8 @@ impl Leader for LeaderClient {
     }
 }
 
-/// Reads the body of an answer with status 200. `read` gets `None` for status 404. Other answers are logged.
+/// Passes the body of a 200 response to `read`, or `None` for a 404. Any other result is logged,
+/// and returns `None`.
 fn answered<T>(
     url: &Url,
     answer: Result<http::Response<Bytes>, CallError>,
@@ -326,7 +335,7 @@ fn answered<T>(
     read
 }
 
-/// The leader's answer to a promotion. `None` if the leader is to be asked again.
+/// Parses the leader's response to a promotion. Returns `None` if the request should be retried.
 fn promotion(
     url: &Url,
     answer: Result<http::Response<Bytes>, CallError>,

@@ -1,19 +1,20 @@
-//! The peer port, and the network of members behind it (docs/etcd/peers.md, "Paths").
+//! The peer port, and the network between members (docs/etcd/peers.md, "Paths").
 //!
-//! [`network`] has a [`peer`] for every other member; all of them share [`context`]. [`stream`], [`pipeline`] and
-//! [`snapshot`] carry messages to a peer, [`codec`] makes their bytes. [`raft_routes`] takes the messages of the others.
+//! [`network`] has a [`peer`] for every other member, and all of them share a [`context`].
+//! [`stream`], [`pipeline`] and [`snapshot`] carry messages to a peer, and [`codec`] encodes them.
+//! [`raft_routes`] receives messages from other members.
 //!
 //! # The path of a message
 //!
 //! 1. The raft actor hands all messages of a `drive` to the network as one `Send`.
-//! 2. The network gives each peer its share.
+//! 2. The network groups the messages by recipient, and passes each group to its peer.
 //! 3. The peer writes them into the response body of an HTTP stream. As in etcd, the receiver
 //!    dials. Without a stream, the messages are posted.
 //! 4. The receiver passes all messages of a socket read to its raft actor as one `Step`.
 //! 5. `src/core/raft/validate.rs` checks each message before the `raft` crate sees it.
 //!
-//! A full queue or a broken connection drops messages, and raft is informed. A follower's *answers*
-//! wait for its disk. Its questions and proposals for the leader do not.
+//! A full queue or a broken connection drops messages, and raft is informed. A follower's
+//! *responses* wait for its WAL to be synced. Its requests and proposals to the leader do not.
 
 mod announcement;
 pub mod auto_promote;
@@ -57,13 +58,13 @@ use crate::api::http::pages::version_page;
 use crate::api::http::response::{method_not_allowed, not_found, text_error};
 use crate::member::Member;
 
-/// Answers every path of the peer port; others with 404.
+/// Returns the router for all paths of the peer port. Unknown paths get 404.
 pub fn router(access: Arc<Access>, peer_handler: Arc<PeerHandler>) -> Router {
     let needs_v2 = middleware::from_fn_with_state(access.member.clone(), v2_api_support::require);
     questions(access).merge(raft_routes::router(peer_handler).route_layer(needs_v2))
 }
 
-/// The paths that are not raft's.
+/// Returns the router for the paths that do not carry raft messages.
 pub fn questions(access: Arc<Access>) -> Router {
     let member = access.member.clone();
     Router::new()
@@ -93,7 +94,7 @@ async fn members(
     if request.method() != Method::GET {
         return method_not_allowed("GET");
     }
-    // An older list could hide from a wiped member that it has run before.
+    // A stale member list could hide from a wiped member that it has run before.
     member.wait_replayed().await;
     let now = member.now();
     let list: Vec<_> = now.members.members().collect();
@@ -106,9 +107,10 @@ async fn members(
     of_cluster(&member, ([json_type], founded, claim, json).into_response())
 }
 
-/// Whether only the release before the cluster's version may join. A member asks this before it joins. The answer is
-/// true from the start of a downgrade until the cluster's version is lowered. In etcd, it stays true until the
-/// downgrade ends, and after the version is lowered, no member can join.
+/// Returns whether only the release before the cluster version may join. A member queries this
+/// before it joins. The result is true from the start of a downgrade until the cluster version is
+/// lowered. In etcd it stays true until the downgrade ends, so no member can join once the version
+/// is lowered.
 async fn downgrading(State(member): State<Arc<Member>>, method: Method) -> Response {
     if method != Method::GET {
         return method_not_allowed("GET");

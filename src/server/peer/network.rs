@@ -6,9 +6,10 @@
 //! The network, its peers and their sockets run on raft's thread, so a message between raft and a socket wakes no other
 //! thread.
 //!
-//! A write to a follower crosses between raft and the network some ten times, and a wake-up costs
-//! more than the work behind it. Heartbeats pass both in any case, so a separate thread would not
-//! make them safer. Files are read, written and hashed on other threads.
+//! A write to a follower crosses between raft and the network about ten times, and a thread wake-up
+//! costs more than the work that it triggers. Heartbeats need both raft and the network anyway, so
+//! a separate thread would not make them more reliable. Files are read, written and hashed on other
+//! threads.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -25,7 +26,8 @@ use super::stream::StreamWriter;
 use super::urls;
 use crate::actors::peer_messages::{Members, Send};
 
-/// Senders that this member does not know as members. They name themselves, so their number needs a bound.
+/// The maximum number of senders that are not known members. Their IDs are self-reported, so the
+/// number must be bounded.
 const REMOTES_MAX: usize = 64;
 
 /// The answer to [`Attach`].
@@ -34,22 +36,22 @@ pub enum AttachResult {
     Yes,
     /// This member does not know the dialler as a member.
     Unknown,
-    /// The dialler is a member, but takes this member for another.
+    /// The dialler is a member, but its request is addressed to a different member.
     NotUs,
 }
 
-/// A peer has dialled a stream. From now on its messages leave by that stream.
+/// A peer has dialled a stream. From now on, messages to that peer are sent on this stream.
 #[derive(Message)]
 #[rtype(result = "AttachResult")]
 pub struct Attach {
     pub from: MemberId,
-    /// Whether the dialler asked for this member by its ID.
+    /// Whether the dialler addressed its request to this member's ID.
     pub for_us: bool,
     pub stream_writer: StreamWriter,
 }
 
-/// A sender has introduced itself. Messages for it can go to these URLs, even before this member has applied the entry
-/// that adds it.
+/// Registers the peer URLs that a sender has reported, so that messages can be sent to it before
+/// this member has applied the entry that adds it.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct AddRemote {
@@ -57,7 +59,7 @@ pub struct AddRemote {
     pub urls: String,
 }
 
-/// Asks for the state of the connections to a member. `None` for an unknown member.
+/// Requests the state of the connections to a member. The result is `None` for an unknown member.
 #[derive(Message)]
 #[rtype(result = "Option<PeerStatus>")]
 pub struct GetPeer(pub MemberId);
@@ -195,7 +197,7 @@ impl Handler<Attach> for Network {
     fn handle(&mut self, attach: Attach, _: &mut Self::Context) -> Self::Result {
         let Attach { from, for_us, stream_writer } = attach;
         let peer = self.peers.get(&from).filter(|_| !self.remotes.contains(&from));
-        // As in etcd, the dialler is checked before the member that it asked for.
+        // As in etcd, the sender's ID is checked before the recipient's.
         MessageResult(match peer {
             None => AttachResult::Unknown,
             Some(_) if !for_us => AttachResult::NotUs,

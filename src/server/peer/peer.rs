@@ -1,11 +1,12 @@
-//! Another member of the cluster: the way that messages take to it, and whether it can be reached.
+//! The actor for one other member of the cluster. It sends messages to that member, and tracks
+//! whether it is reachable.
 //!
 //! in:  `Deliver`, `Attach`, `Urls`, `Close` from network.rs, `StreamUp` and `StreamDown` from stream.rs
 //! out: `Step`, `Link`, `Unreachable`, `SnapshotDone` to actors/raft/mod.rs
 //!
-//! `MsgApp` goes over the msgapp stream, all other messages over the message stream. Without a
-//! stream, messages are posted. A snapshot is posted with its database. A message that does not fit
-//! is dropped and reported to raft, which would otherwise wait for an answer.
+//! `MsgApp` goes over the msgapp stream, and all other messages over the message stream. Without a
+//! stream, messages are POSTed. A snapshot is POSTed together with its database. If the queue is
+//! full, a message is dropped and reported to raft, which would otherwise wait for a response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,12 +30,13 @@ use super::v2_api_support;
 use crate::actors::raft::{Link, SnapshotDone, Unreachable};
 use crate::runtime::spawn::task;
 
-/// Forwarded proposals that wait for raft.
+/// The maximum number of forwarded proposals that are queued for raft.
 const PROPOSALS_MAX: usize = 4096;
 /// The most forwarded proposals that raft gets at once.
 const PROPOSALS_TOGETHER: usize = 1024;
 
-/// Three heartbeats fit into 5 s, the least time after which another member gives a silent stream up.
+/// The link heartbeat interval. Three heartbeats fit into 5 s, the shortest timeout after which
+/// another member closes a silent stream.
 const HEARTBEAT: Duration = Duration::from_millis(5000 / 3);
 
 /// Messages for this peer, in order.
@@ -47,7 +49,7 @@ pub struct Deliver(pub Vec<RaftMessage>);
 #[rtype(result = "()")]
 pub struct Attach(pub StreamWriter);
 
-/// The peer's URLs, and whether it is a member: then this member dials its streams.
+/// Sets the peer's URLs. `dial` means that the peer is a member, so this member dials its streams.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Urls {
@@ -55,7 +57,7 @@ pub struct Urls {
     pub dial: bool,
 }
 
-/// The peer was removed from the cluster. Messages in its queues still leave.
+/// The peer was removed from the cluster. Messages that are already queued are still sent.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Close;
@@ -73,7 +75,7 @@ pub struct StreamDown {
     pub error: StreamError,
 }
 
-/// The connections as they are now.
+/// Requests the current state of the connections.
 #[derive(Message)]
 #[rtype(result = "PeerStatus")]
 pub struct GetStatus;
@@ -89,14 +91,14 @@ pub struct PeerStatus {
     pub member: bool,
 }
 
-/// Each of the two streams.
+/// Whether each of the two streams is connected.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Streams {
     pub message: bool,
     pub msgapp: bool,
 }
 
-/// A task that ends with its owner.
+/// A task that is aborted when this handle is dropped.
 pub struct Task(tokio::task::JoinHandle<()>);
 
 impl Task {
@@ -122,14 +124,15 @@ pub fn undelivered(net: &PeerContext, to: MemberId, messages: &[RaftMessage]) {
     }
 }
 
-/// The two streams of a kind: the peer dials the stream to the peer, this member dials the stream from it.
+/// The two directions of one kind of stream. The peer dials the outgoing stream, and this member
+/// dials the incoming one.
 #[derive(Default)]
 struct StreamPair {
     /// The stream to the peer, if the peer has dialled it.
     stream_writer: Option<StreamWriter>,
     /// Whether the stream from the peer is connected.
     up: bool,
-    /// The last logged reason why it is not.
+    /// The last logged error of the stream from the peer.
     last_error: String,
 }
 
@@ -239,7 +242,7 @@ impl Peer {
         }
     }
 
-    /// The stream that messages of `kind` leave by, if there is one.
+    /// Returns the outgoing stream for messages of `kind`, if there is one.
     fn stream_writer(&mut self, kind: StreamKind) -> Option<&mut StreamWriter> {
         self.drop_if_closed(kind);
         match kind {
@@ -252,7 +255,8 @@ impl Peer {
         }
     }
 
-    /// Sends `batch`, whose messages are of the same kind. Returns the messages that do not fit.
+    /// Sends `batch`, whose messages are all of one kind. Returns the messages that did not fit in
+    /// the queue.
     fn send_kind(
         &mut self,
         kind: StreamKind,
@@ -301,8 +305,8 @@ impl Peer {
         undelivered(&self.net, self.id, lost);
     }
 
-    /// Reports messages to raft as lost that the peer must not get: it would end when it applies the requests of the v2
-    /// API in them.
+    /// Reports withheld messages to raft as lost. They contain v2 requests, and the peer would exit
+    /// on applying them.
     pub(super) fn hold_back(&self, held: &[RaftMessage]) {
         if !held.is_empty() && self.net.held_back.is_due() {
             tracing::warn!(
@@ -315,7 +319,8 @@ impl Peer {
         undelivered(&self.net, self.id, held);
     }
 
-    /// Handles the peer's answer that this member was removed. This member believes only members.
+    /// Handles the peer's response that this member was removed. It is ignored unless the peer is a
+    /// member.
     pub(super) fn told_of_removal(&self, error: &dyn std::error::Error) {
         if self.dial {
             self.net.removed(self.id, error);
@@ -325,7 +330,7 @@ impl Peer {
     fn reached(&mut self) {
         if !self.active {
             self.active = true;
-            // A peer that comes back may have been mended.
+            // Reset the backoff, because a peer that reconnects may have been fixed.
             self.snapshot_backoff = None;
             self.net.liveness.up(self.id);
             self.metrics.active.set(1.0);
@@ -456,7 +461,7 @@ impl Handler<StreamUp> for Peer {
             "established TCP streaming connection with remote peer"
         );
         self.is_reported_down = false;
-        // The last probe may be from before the peer's start.
+        // The last probe may have failed only because the peer had not started yet.
         self.metrics.reconnectable.set(1.0);
         self.reached();
     }

@@ -21,15 +21,16 @@ use super::context::PeerContext;
 use super::peer::{Peer, Task};
 use super::{announcement, client, v2_api_support};
 
-/// Messages that wait for their turn.
+/// The maximum number of queued messages.
 const QUEUE_MAX: usize = 64;
-/// Requests under way at once.
+/// The maximum number of concurrent requests.
 const CONCURRENT: usize = 4;
-/// etcd closes connections after 5 s without a request. A connection that is nearly as old is not used again.
+/// etcd closes connections after 5 s without a request, so a connection that has been idle almost
+/// that long is not reused.
 const IDLE_MAX: Duration = Duration::from_secs(4);
-/// The time limit for an answer. A peer that needs longer is overloaded, and the message is given up.
+/// The response timeout. A peer that takes longer is overloaded, and the message is dropped.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
-/// The explanation in a refusal.
+/// The maximum size of a response body, such as the text of an error.
 const ANSWER_MAX: usize = 64 << 10;
 
 /// Why a peer did not accept a message.
@@ -52,12 +53,12 @@ pub enum PostError {
     NoStamps,
 }
 
-/// A kept connection.
+/// A reusable connection to a peer.
 pub struct Connection {
     sender: SendRequest<Body>,
     _driver: Task,
     used: Instant,
-    /// Whether the process at the other end applies requests of the v2 API; `None` until it was asked.
+    /// Whether the process at the other end applies v2 requests. `None` until it has been queried.
     pub(super) applies_v2: Option<bool>,
     /// Whether that process has announced stamped proposals on this connection.
     pub(super) takes_stamps: bool,
@@ -86,7 +87,7 @@ impl Connection {
         !self.sender.is_closed() && self.used.elapsed() < IDLE_MAX
     }
 
-    /// Sends `request` and waits for the head of the answer, without a limit of time.
+    /// Sends `request` and waits for the response headers, without a timeout.
     pub async fn ask(&mut self, request: Request<Body>) -> Result<Response<Incoming>, PostError> {
         self.sender.ready().await?;
         let response = self.sender.send_request(request).await?;
@@ -94,7 +95,7 @@ impl Connection {
         Ok(response)
     }
 
-    /// Returns the status and the body of `path`, without a limit of time.
+    /// Sends a GET for `path`, and returns the status and the body. There is no timeout.
     pub(super) async fn get(
         &mut self,
         net: &PeerContext,
@@ -109,7 +110,7 @@ impl Connection {
         Ok((status, body.map(|body| body.to_bytes()).unwrap_or_default()))
     }
 
-    /// Posts `body` and waits for the answer, without a limit of time.
+    /// POSTs `body` and waits for the response, without a timeout.
     pub async fn post(
         &mut self,
         net: &PeerContext,
@@ -136,8 +137,8 @@ impl Connection {
         let text = body.map(|body| body.to_bytes()).unwrap_or_default();
         let text = String::from_utf8_lossy(&text).trim().to_string();
         Err(match status {
-            // Newer releases of etcd answer 403 to a message for another member, too. This member must not stop
-            // because a peer's address belongs to another member now.
+            // Newer etcd releases also return 403 for a message addressed to another member. This
+            // member must not stop just because a peer's address was reassigned to another member.
             StatusCode::FORBIDDEN if !text.contains("mismatch member") => {
                 PostError::Removed { url: url.to_string(), text }
             }
@@ -146,7 +147,7 @@ impl Connection {
     }
 }
 
-/// The messages that wait, and the connections to post them with.
+/// The queued messages, and the connections used to POST them.
 #[derive(Default)]
 pub struct Pipeline {
     queue: VecDeque<RaftMessage>,
@@ -160,7 +161,7 @@ impl Pipeline {
         QUEUE_MAX.saturating_sub(self.queue.len())
     }
 
-    /// Adds a message for which there is capacity.
+    /// Queues a message. The caller must have checked that there is room.
     pub fn push(&mut self, message: RaftMessage) {
         self.queue.push_back(message);
     }
@@ -208,7 +209,7 @@ async fn post(
         .await
         .unwrap_or(Err(PostError::TimedOut(ANSWER_WITHIN)));
     let result = match result {
-        // This member has only passed the message on. The member that was removed is the first sender.
+        // This member only forwarded the message, so the removed member is the original sender.
         Err(PostError::Removed { text, .. }) if message.from != net.local.0 => {
             Err(PostError::Refused { status: StatusCode::FORBIDDEN.as_u16(), text })
         }
@@ -218,7 +219,7 @@ async fn post(
 }
 
 impl Peer {
-    /// Posts waiting messages, up to the limit of requests under way.
+    /// POSTs queued messages, up to the limit on concurrent requests.
     pub(super) fn post(&mut self, ctx: &mut Context<Self>) {
         while self.pipeline.busy < CONCURRENT
             && let Some(message) = self.pipeline.queue.pop_front()

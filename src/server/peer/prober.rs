@@ -1,8 +1,8 @@
-//! Asks a peer every few seconds whether it is there, and compares the clocks. The results are only logged and
-//! measured: a slow link shows before raft suffers from it.
+//! Probes a peer every few seconds for reachability and clock drift. The results only feed logs and
+//! metrics, which reveal a slow link before it affects raft.
 //!
-//! Open streams outlive a wrong certificate. So one of the two probers makes a new TLS handshake each time, which proves
-//! that the members could connect again.
+//! Open streams keep working after a certificate becomes invalid. So one of the two probers makes a
+//! new TLS handshake each time, to verify that the members could reconnect.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,18 +24,19 @@ use super::context::PeerContext;
 use super::pipeline::{Connection, PostError};
 use super::urls::SharedUrls;
 
-/// The names of etcd's probes in its log: a name for each way to a peer.
+/// The names of etcd's two probers in its log, one for each transport to a peer.
 pub const NAMES: [&str; 2] = ["ROUND_TRIPPER_RAFT_MESSAGE", "ROUND_TRIPPER_SNAPSHOT"];
 const EVERY: Duration = Duration::from_secs(4);
-/// After a failure. A peer that is back must not count as unreachable for long.
+/// The probe interval after a failure. It is short, so that a recovered peer does not count as
+/// unreachable for long.
 const RETRY: Duration = Duration::from_millis(500);
-/// The interval at which the state is reported, and the interval while the state is bad.
+/// The reporting intervals while the peer is healthy and while it is unhealthy.
 const REPORT: Duration = Duration::from_secs(30);
 const REPORT_UNHEALTHY: Duration = Duration::from_secs(5);
-/// Clocks further apart are worth a line.
+/// A larger clock drift is logged.
 const DRIFT_MAX: Duration = Duration::from_secs(1);
 const ANSWER_MAX: usize = 64 << 10;
-/// Share of the newest round trip in the smoothed round trip.
+/// The weight of the newest sample in the smoothed round-trip time.
 const WEIGHT: f64 = 0.125;
 
 /// The answer of a peer.
@@ -47,7 +48,7 @@ struct Answer {
     now: String,
 }
 
-/// Probes a peer in one of the two ways until it is dropped.
+/// Probes a peer, as one of its two probers, until it is dropped.
 pub struct Prober {
     pub net: Arc<PeerContext>,
     pub remote: MemberId,
@@ -83,7 +84,8 @@ impl Health {
         }
     }
 
-    /// `None` after a single failure, which a busy machine causes too.
+    /// Returns whether the peer accepts new connections, or `None` after a single failure, which
+    /// may only mean a busy machine.
     fn is_reconnectable(&self) -> Option<bool> {
         (self.error.is_none() || self.has_failed_twice).then_some(self.error.is_none())
     }
@@ -187,13 +189,13 @@ impl Prober {
             return Err("the peer says that it is not well".to_string());
         }
         let ahead = parse_time(&answer.now)? - OffsetDateTime::now_utc();
-        // The peer looked at its clock half a round trip ago.
+        // The peer read its clock half a round trip ago.
         let drift = ahead.as_seconds_f64() + round_trip.as_secs_f64() / 2.0;
         Ok((connection, round_trip, drift))
     }
 }
 
-/// A time as members write it.
+/// Parses the RFC 3339 timestamp in a probe response.
 fn parse_time(text: &str) -> Result<OffsetDateTime, String> {
     OffsetDateTime::parse(text, &Rfc3339)
         .map_err(|error| format!("its time {text:?} is not as in RFC 3339: {error}"))

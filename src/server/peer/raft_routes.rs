@@ -51,7 +51,7 @@ pub fn router(peer_handler: Arc<PeerHandler>) -> Router {
         .merge(reports.unwrap_or_default())
 }
 
-/// Whether this release works with a server of `version`. The patch does not count.
+/// Whether this release works with a server of `version`. The patch version is ignored.
 pub fn is_compatible(version: Version) -> bool {
     let least = Version::parse(MIN_CLUSTER_VERSION).expect("a constant version parses");
     (version.major, version.minor) >= (least.major, least.minor)
@@ -62,13 +62,14 @@ fn version(headers: &HeaderMap, name: &str) -> Option<Version> {
     parse_version(headers.get(name).map_or(Ok("2.0.0"), HeaderValue::to_str).ok()?)
 }
 
-/// Reads a version as members write it.
+/// Parses the version string that a member sends.
 pub fn parse_version(text: &str) -> Option<Version> {
-    // The text behind the numbers, as in 3.7.0-rc.1, orders releases that are otherwise the same.
+    // A suffix, as in 3.7.0-rc.1, is ignored, because it only orders releases with the same
+    // numbers.
     Version::parse(text.split(['-', '+']).next().unwrap_or_default())
 }
 
-/// A refusal with the ID of this cluster.
+/// Returns an error response that carries this cluster's ID.
 fn refuse(net: &PeerContext, status: StatusCode, text: &str) -> Response {
     with_cluster(net, text_error(status, text))
 }
@@ -117,7 +118,7 @@ fn refuse_cluster(net: &PeerContext, headers: &HeaderMap) -> Option<Response> {
     None
 }
 
-/// Reads a member ID as members write it.
+/// Parses a member ID in hex.
 pub(super) fn member_id(text: &str) -> Option<MemberId> {
     // from_str_radix alone would accept a sign.
     let plain = text.bytes().all(|b| b.is_ascii_hexdigit());
@@ -136,8 +137,8 @@ fn learn(peer_handler: &PeerHandler, headers: &HeaderMap) {
     }
 }
 
-/// Checks a POST to raft; returns the ID that the sender gives itself. Any other text is left out,
-/// because the answer becomes a label of metrics.
+/// Checks a POST to a raft path, and returns the ID that the sender claims. If the header is not a
+/// valid ID, it returns an empty string, because the result becomes a metric label.
 fn check_post(
     peer_handler: &PeerHandler,
     request: &Request<Body>,
@@ -151,13 +152,13 @@ fn check_post(
     }
     learn(peer_handler, request.headers());
     let from = text_of(request.headers(), "X-Server-From").and_then(member_id);
-    // The sender may still know this address as another member's.
+    // The sender may still associate this address with another member.
     let for_us = text_of(request.headers(), "X-Raft-To").and_then(member_id) == Some(net.local);
     let witnessed = text_of(request.headers(), witness::HEADER).filter(|_| for_us);
     let witnessed = witnessed.and_then(|text| text.parse().ok());
     let claim = headers::claim(request.headers());
     let admitted = match from {
-        // A removed member gets the refusal that stops it, later.
+        // A removed member passes here, so that it later gets the 403 that stops it.
         Some(from) if net.is_removed(from) => check_removed(net, from, claim),
         Some(from) => net.check_sender(from, claim, witnessed),
         None => Ok(()),
@@ -168,20 +169,22 @@ fn check_post(
     Ok(from.map(|from| from.to_string()).unwrap_or_default())
 }
 
-/// Keeps a member of another restore from being told of a removal in this cluster.
+/// Refuses a sender from a different restore, so that it is not stopped by the removal of its ID
+/// from this cluster.
 fn check_removed(net: &PeerContext, from: MemberId, claim: Claim) -> Result<(), Distrust> {
     claim.lineage.restore.map_or(Ok(()), |_| net.check_restore(from, claim))
 }
 
-/// 403 with etcd's text. A sender that reads it concludes that it was removed, and stops. So only removed members get it.
+/// Returns 403 with etcd's text. A sender that receives it concludes that it was removed, and
+/// stops, so only removed members may get it.
 fn forbidden(net: &PeerContext) -> Response {
     let json = "{\"message\":\"cannot process message from removed member\"}";
     let json_type = (header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     with_cluster(net, (StatusCode::FORBIDDEN, [json_type], json).into_response())
 }
 
-/// Refuses a message from a removed member, and a message for another member. `sender` is the ID that the sender gives
-/// itself.
+/// Refuses a message from a removed member, or a message for another member. `sender` is the ID
+/// that the HTTP request's sender claims.
 pub fn refuse_message(net: &PeerContext, sender: &str, from: u64, to: u64) -> Option<Response> {
     if net.is_removed(MemberId(from)) {
         tracing::warn!(
@@ -189,8 +192,8 @@ pub fn refuse_message(net: &PeerContext, sender: &str, from: u64, to: u64) -> Op
             "removed-member-id" = %MemberId(from),
             "rejected Raft message from removed member"
         );
-        // A follower passes on the proposals and questions of others, which keep their first sender. etcd answers 403
-        // here as well, and that stops the follower.
+        // A follower forwards proposals and requests from other members, and these keep their
+        // original sender. etcd returns 403 here as well, which stops the follower.
         let is_removed = member_id(sender).is_none_or(|sender| net.is_removed(sender));
         return Some(match is_removed {
             true => forbidden(net),
@@ -203,8 +206,9 @@ pub fn refuse_message(net: &PeerContext, sender: &str, from: u64, to: u64) -> Op
             "mismatch-member-id" = %MemberId(to),
             "rejected Raft message to mismatch member"
         );
-        // etcd answers 403 here as well. That stops a healthy member which still knows this address as another
-        // member's. 412 makes the sender try again, as etcd does for the same fault on a stream.
+        // etcd returns 403 here as well, which stops a healthy member that still associates this
+        // address with another member. 412 makes the sender retry, and is what etcd returns for the
+        // same mismatch on a stream.
         return Some(refuse(net, StatusCode::PRECONDITION_FAILED, "to field mismatch"));
     }
     None

@@ -1,8 +1,10 @@
-//! Keep-alives that a follower passes to the leader together. etcd's path takes a request, and a connection, for each.
+//! Batches the keep-alives that a follower forwards to the leader. etcd's endpoint needs a request,
+//! and a connection, for each keep-alive.
 //!
-//! A transport thread gathers the keep-alives of a turn of its loop, and posts their IDs to [`PATH`]. The answer has a TTL for
-//! each. All numbers have 8 bytes, little-endian. This is only a quicker way. A keep-alive that gets no TTL here, for whatever
-//! reason, goes etcd's way alone. So none waits for another.
+//! A transport thread collects the keep-alives of one event loop iteration, and POSTs their lease
+//! IDs to [`PATH`]. The response has a TTL for each. All numbers are 8 bytes, little-endian. This
+//! is only a fast path. A keep-alive that gets no TTL here, for whatever reason, falls back to
+//! etcd's endpoint individually. So no keep-alive waits for another.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::ThreadId;
@@ -18,33 +20,35 @@ pub const PATH: &str = "/quorate/leases";
 /// The most leases in a request.
 pub const LEASES_MAX: usize = 1024;
 
-/// A keep-alive, and the way to its TTL. If this is dropped, the keep-alive goes alone.
+/// A queued keep-alive, with the channel for its TTL. If this is dropped, the keep-alive is sent
+/// individually.
 pub struct Renewal {
     id: LeaseId,
     ttl: oneshot::Sender<i64>,
 }
 
-/// The keep-alives that wait for the end of a turn.
+/// The keep-alives that each thread has queued in its current event loop iteration.
 #[derive(Default)]
 pub struct Renewals {
     waiting: Mutex<FxHashMap<ThreadId, Vec<Renewal>>>,
-    /// The first term whose leader is not known to lack the path.
+    /// The first term whose leader is not known to lack the batch endpoint.
     offered_from: AtomicU64,
 }
 
 impl Renewals {
-    /// Whether the leader of this term may have the path.
+    /// Whether the leader of `term` may support the batch endpoint.
     pub fn are_offered(&self, term: Term) -> bool {
         term.0 >= self.offered_from.load(Ordering::Relaxed)
     }
 
-    /// The leader of this term lacks the path. An upgrade of the leader begins another term.
+    /// Records that the leader of `term` lacks the batch endpoint. Upgrading the leader starts a
+    /// new term.
     pub fn were_refused(&self, term: Term) {
         self.offered_from.fetch_max(term.0.saturating_add(1), Ordering::Relaxed);
     }
 
-    /// Lets a keep-alive wait. The second answer tells whether it is the first of this thread: then the caller sees to it
-    /// that [`Renewals::take`] is called.
+    /// Queues a keep-alive. Returns the receiver for its TTL, and whether it is the first in this
+    /// thread's batch. If so, the caller must arrange for [`Renewals::take`] to be called.
     pub fn add(&self, id: LeaseId) -> (oneshot::Receiver<i64>, bool) {
         let (ttl, told) = oneshot::channel();
         let mut waiting = self.waiting.lock();
@@ -53,14 +57,14 @@ impl Renewals {
         (told, waiting.len() == 1)
     }
 
-    /// The keep-alives of this thread.
+    /// Removes and returns this thread's queued keep-alives.
     pub fn take(&self) -> Vec<Renewal> {
         self.waiting.lock().remove(&std::thread::current().id()).unwrap_or_default()
     }
 }
 
-/// The body of the request for these keep-alives. The lease of a client that has gone must not live longer, so it gets the ID
-/// 0, which no lease has.
+/// Encodes the request body for these keep-alives. If a client has disconnected, its lease must not
+/// be extended, so its ID is replaced with 0, which no lease has.
 pub fn question(renewals: &[Renewal]) -> Vec<u8> {
     let id = |renewal: &Renewal| if renewal.ttl.is_closed() { 0 } else { renewal.id.0 };
     renewals.iter().flat_map(|renewal| id(renewal).to_le_bytes()).collect()
@@ -78,14 +82,14 @@ pub fn answer(ttls: impl IntoIterator<Item = Option<i64>>) -> Vec<u8> {
     ttls.into_iter().flat_map(|ttl| ttl.unwrap_or(0).to_le_bytes()).collect()
 }
 
-/// Tells the keep-alives their TTLs, if the answer fits them.
+/// Delivers the TTLs in a response to their keep-alives, unless the response has the wrong length.
 pub fn tell(renewals: Vec<Renewal>, answer: &[u8]) {
     if answer.len() != 8 * renewals.len() {
         return;
     }
     for (renewal, ttl) in renewals.into_iter().zip(answer.as_chunks().0) {
         if let ttl @ 1.. = i64::from_le_bytes(*ttl) {
-            // Its client may have gone.
+            // The client may have disconnected.
             renewal.ttl.send(ttl).ok();
         }
     }
@@ -95,7 +99,8 @@ pub fn tell(renewals: Vec<Renewal>, answer: &[u8]) {
 mod tests {
     use super::*;
 
-    /// The TTLs of leases 1, -2 and 3 after `change` has changed the answer of a leader that renews all but the last.
+    /// Returns the TTLs delivered for leases 1, -2 and 3. The leader renews all but the last, and
+    /// `change` then modifies its response.
     fn told(change: impl FnOnce(&mut Vec<u8>)) -> [Option<i64>; 3] {
         let renewals = Renewals::default();
         let added = [1, -2, 3].map(|id| renewals.add(LeaseId(id)));

@@ -1,9 +1,9 @@
-//! Snapshots between members: the message, then the database, in one POST
+//! Transfers snapshots between members: the raft message and then the database, in one POST
 //! (docs/etcd/peers.md, "Snapshots").
 //!
-//! No database is ever in memory as a whole. The sender reads it from a file while it sends, or
-//! from the engine if its disk has no space. The receiver writes it to a file while it arrives.
-//! Both do so on threads that may block.
+//! A database is never held in memory in full. The sender streams it from a file, or directly from
+//! the engine if its disk has no space. The receiver writes it to a file as it arrives. Both use
+//! threads that may block.
 //!
 //! # The path of a snapshot
 //!
@@ -19,8 +19,8 @@
 //!    the lease manager, publishes store and engine together, and informs the watch hub and the
 //!    compactor. Readers get both as a pair, so they never mix old and new.
 //!
-//! After a crash at any step, `assembly/directory/` repairs the data directory at the next start:
-//! the WAL record says which `.snap.db` the engine has to hold.
+//! After a crash at any step, `assembly/directory/` repairs the data directory at the next start.
+//! The WAL record determines which `.snap.db` the engine has to hold.
 
 use std::collections::HashSet;
 use std::pin::Pin;
@@ -54,21 +54,23 @@ use crate::actors::applier::{Applier, snapshot_export};
 use crate::actors::raft::SnapshotDone;
 use crate::state::shared::Shared;
 
-/// Snapshots on their way at once, to all members: each is a file of the database's size.
+/// The maximum number of snapshots being sent at once, across all peers. Each is a file as large as
+/// the database.
 const SENDING_MAX: usize = 16;
 /// Bytes read from the file at a time.
 const READ_BYTES: usize = 256 << 10;
-/// Received chunks that wait for the disk.
+/// The maximum number of received chunks that wait to be written to disk.
 const UNWRITTEN_CHUNKS: usize = 16;
-/// The pause after a failed snapshot doubles from the first to the second, because each try reads all data.
+/// The backoff after a failed snapshot doubles from the minimum to the maximum, because each
+/// attempt reads all the data.
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(16);
-/// How long a receiver may take to bring the database to its disk.
+/// How long a receiver may take to persist the database and respond.
 const ANSWER_WITHIN: Duration = Duration::from_secs(300);
 
 /// Makes snapshots for other members.
 pub trait Export: Send + Sync {
-    /// The database with everything that is applied when this is called, or more.
+    /// Exports a database that contains at least everything applied at the time of the call.
     fn export(&self)
     -> Pin<Box<dyn Future<Output = Result<ExportedSnapshot, ExportError>> + Send>>;
 }
@@ -90,7 +92,7 @@ impl Export for FromEngine {
     }
 }
 
-/// The source and the directory of snapshots, and the snapshots under way.
+/// The snapshot exporter, the directory for received snapshots, and the transfers in progress.
 pub struct Snapshots {
     export: Box<dyn Export>,
     dir: SnapDir,
@@ -100,7 +102,7 @@ pub struct Snapshots {
 }
 
 impl Snapshots {
-    /// Fills in the data of a received snapshot that has none, once its database is on disk.
+    /// Fills in the data of a received snapshot message that has none, from its database on disk.
     pub(super) async fn complete(
         &self,
         message: &mut RaftMessage,
@@ -153,7 +155,7 @@ enum SendError {
 }
 
 impl SendError {
-    /// Whether the try got as far as reading the database.
+    /// Whether the attempt got as far as reading the database.
     fn was_costly(&self) -> bool {
         match self {
             SendError::Export(error) => matches!(error, ExportError::Write(_)),
@@ -164,7 +166,8 @@ impl SendError {
 
 /// The body of the POST: the envelope, then the file. `sent` counts bytes as the socket takes them.
 ///
-/// If the database is damaged or given up, the body fails instead of ending. So the receiver discards it.
+/// If the database is damaged or its export is aborted, the body ends with an error, so the
+/// receiver discards it.
 fn body(
     message: &RaftMessage,
     db: Database,
@@ -183,7 +186,8 @@ fn body(
     })
 }
 
-/// Fails when the receiver reads nothing for too long, or does not answer after it has read everything.
+/// Returns an error once the receiver has read nothing for too long, or does not respond after
+/// reading everything.
 async fn watch(sent: &AtomicUsize, whole: usize) -> SendError {
     let (mut before, mut since) = (0, Instant::now());
     let mut look = tokio::time::interval(STALL_TIMEOUT / 10);
@@ -237,11 +241,12 @@ async fn send(
 }
 
 impl Peer {
-    /// Sends the snapshot that `message` stands for, with a database as of now.
+    /// Sends the snapshot that raft requests in `message`, with a freshly exported database.
     pub(super) fn send_snapshot(&mut self, message: RaftMessage, ctx: &mut Context<Self>) {
         let sending = &self.net.snapshots.sending;
         if self.sending_snapshot {
-            // Raft learns how the snapshot under way ends, and then asks for another snapshot if it needs one more.
+            // Raft is informed when the current transfer ends, and then requests another snapshot
+            // if it still needs one.
             tracing::warn!(
                 "remote-peer-id" = %self.id,
                 "ignored a snapshot for a peer that is being sent one"
@@ -249,7 +254,7 @@ impl Peer {
             return;
         }
         if self.snapshot_backoff.is_some_and(|backoff| backoff.since.elapsed() < backoff.pause) {
-            // Raft asks again after the next heartbeat.
+            // Raft retries after the next heartbeat.
             return undelivered(&self.net, self.id, &[message]);
         }
         if sending.load(Ordering::Relaxed) >= SENDING_MAX {
@@ -311,7 +316,7 @@ impl Peer {
         }
     }
 
-    /// Ends the snapshot to this peer, whether or not it arrived.
+    /// Releases this peer's snapshot slot, whether or not the snapshot arrived.
     pub(super) fn end_sending(&mut self) {
         if std::mem::take(&mut self.sending_snapshot) {
             self.net.snapshots.sending.fetch_sub(1, Ordering::Relaxed);
@@ -346,14 +351,14 @@ pub enum ReceiveError {
 pub struct Incoming {
     frames: axum::body::BodyDataStream,
     patience: Duration,
-    /// Bytes that were read beyond the part that was asked for.
+    /// Bytes that were read from the body but not consumed yet.
     rest: Bytes,
     /// Bytes read so far.
     pub received: u64,
 }
 
 impl Incoming {
-    /// `patience` is how long the sender may be silent. There is no limit for the whole.
+    /// `patience` is the idle timeout. There is no timeout for the transfer as a whole.
     pub fn new(body: Body, patience: Duration) -> Self {
         Incoming { frames: body.into_data_stream(), patience, rest: Bytes::new(), received: 0 }
     }
@@ -376,7 +381,7 @@ impl Incoming {
 
     /// Exactly `count` bytes.
     async fn exactly(&mut self, count: usize) -> Result<Bytes, ReceiveError> {
-        // The count comes from the network, so only little memory is reserved for it ahead.
+        // The count comes from the network and is untrusted, so the initial allocation is capped.
         let mut bytes = BytesMut::with_capacity(count.min(READ_BYTES));
         while bytes.len() < count {
             let Some(mut part) = self.next().await? else {
@@ -388,10 +393,10 @@ impl Incoming {
         Ok(bytes.freeze())
     }
 
-    /// The message at the beginning.
+    /// Reads the raft message at the start of the body.
     ///
     /// # Errors
-    /// Every error except for errors of the disk.
+    /// Can return any error except a disk error.
     pub async fn message(&mut self) -> Result<RaftMessage, ReceiveError> {
         let bytes = self.exactly(8).await?.get_u64();
         if bytes > MESSAGE_BYTES_MAX as u64 {
@@ -400,11 +405,11 @@ impl Incoming {
         Ok(decode_message(self.exactly(bytes as usize).await?)?)
     }
 
-    /// Writes the rest into the file for the snapshot at `index`. The file is on disk, under its
-    /// name, when this returns. Returns its length.
+    /// Writes the rest of the body to the database file for the snapshot at `index`, and returns
+    /// its length. On return, the file is durable under its final name.
     ///
     /// # Errors
-    /// Anything but `TooLarge` and `Codec`. No file is left then.
+    /// Can return any error except `TooLarge` and `Codec`. No file is left behind.
     pub async fn database(
         &mut self,
         net: &Arc<PeerContext>,
@@ -413,7 +418,8 @@ impl Incoming {
         let held = ReceiveGuard::new(net, index).ok_or(ReceiveError::Twice(index))?;
         let (to_disk, mut parts) = mpsc::channel::<Part>(UNWRITTEN_CHUNKS);
         let writing = tokio::task::spawn_blocking(move || {
-            // The index is free again after the file is closed, even if the sender has left meanwhile.
+            // The guard moves into this thread, so the index is released only after the file is
+            // closed, even if the sender disconnects.
             let held = held;
             let mut file = held.net.snapshots.dir.receive_db(index)?;
             loop {
@@ -424,14 +430,14 @@ impl Incoming {
                         file.finish()?;
                         return Ok(size);
                     }
-                    // The snapshot is given up, and the unfinished file is removed.
+                    // The transfer was aborted. Dropping the unfinished file removes it.
                     None => return Err(ReceiveError::Stopped),
                 }
             }
         });
         let read = async {
             while let Some(bytes) = self.next().await? {
-                // The error of a writer that has failed is read below.
+                // If the writer has failed, its error is collected below.
                 if to_disk.send(Part::Bytes(bytes)).await.is_err() {
                     return Ok(());
                 }
@@ -452,7 +458,7 @@ enum Part {
     End,
 }
 
-/// The right to write the file of an index.
+/// The exclusive right to write the database file for an index.
 struct ReceiveGuard {
     net: Arc<PeerContext>,
     index: u64,

@@ -33,23 +33,23 @@ use super::urls::SharedUrls;
 use super::{announcement, headers, raft_routes, witness};
 use crate::actors::raft::Link;
 
-/// Messages that wait for a stream. Raft sends at most 512 appends ahead of a member's answers, so only a member that does
-/// not read reaches this bound.
+/// The maximum number of messages queued for a stream. Raft has at most 512 unacknowledged appends
+/// per member, so only a member that stops reading reaches this limit.
 const QUEUE_MAX: usize = 4096;
 /// Bytes after which a chunk ends and the next begins.
 pub const CHUNK_BYTES: usize = 1 << 20;
-/// The least time between two attempts to dial.
+/// The minimum interval between two dial attempts.
 const REDIAL: Duration = Duration::from_millis(100);
-/// Buffer for a read.
+/// The size of the read buffer.
 const READ_BYTES: usize = 64 << 10;
-/// The head of a response.
+/// The maximum size of a response's status line and headers.
 const HEAD_MAX: usize = 16 << 10;
-/// The explanation in a refusal.
+/// The maximum number of bytes read from the body of an error response.
 const REFUSAL_MAX: usize = 4 << 10;
 /// The most messages that raft gets at once.
 const STEP_MESSAGES: usize = 1024;
 
-/// The refusal of a member of another cluster.
+/// The error text that a member of another cluster gets.
 const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
 
 struct Chunk {
@@ -60,7 +60,7 @@ struct Chunk {
 /// The sending end of a stream that another member has dialled.
 pub struct StreamWriter {
     pub kind: StreamKind,
-    /// Whether the other side applies requests of the v2 API, as it said when it dialled.
+    /// Whether the other side applies v2 requests, as it announced when it dialled.
     pub applies_v2: bool,
     pub announced: Announcement,
     encoder: Encoder,
@@ -91,12 +91,13 @@ pub fn stream_writer(kind: StreamKind) -> (StreamWriter, StreamBody) {
 }
 
 impl StreamWriter {
-    /// Whether the other side has gone.
+    /// Whether the other side has disconnected.
     pub fn is_closed(&self) -> bool {
         self.chunks.is_closed()
     }
 
-    /// Sends as many of `messages` as fit, in order; returns their number and their bytes.
+    /// Sends as many of `messages` as fit in the queue, in order. Returns their count and their
+    /// size in bytes.
     pub fn send<'a>(&mut self, messages: impl Iterator<Item = &'a Message>) -> (usize, usize) {
         let room = QUEUE_MAX.saturating_sub(self.queued.load(Ordering::Relaxed));
         let (mut sent, mut bytes) = (0, 0);
@@ -118,7 +119,7 @@ impl StreamWriter {
         (sent, bytes)
     }
 
-    /// Sends a heartbeat of the link; returns its bytes.
+    /// Sends a link heartbeat, and returns its size in bytes.
     pub fn heartbeat(&mut self) -> usize {
         let mut chunk = BytesMut::new();
         self.encoder.heartbeat(&mut chunk);
@@ -194,20 +195,21 @@ pub enum ChunkedDecoder {
     Size,
     /// The number of bytes that are left of a chunk.
     Data(usize),
-    /// The end of a line is next, behind a chunk.
+    /// The CRLF after a chunk is next.
     DataEnd,
     /// The last chunk has come.
     End,
 }
 
-/// A chunk's size with its extensions.
+/// The maximum length of a chunk's size line, including extensions.
 const SIZE_LINE_MAX: usize = 256;
 
 impl ChunkedDecoder {
-    /// The next bytes of the body in `input`. `None` if more input is needed.
+    /// Returns the next bytes of the body from `input`, or `None` if more input is needed.
     ///
     /// # Errors
-    /// `Closed` at the end of the body, `NotStream` if the input is not chunked.
+    /// Fails with `Closed` at the end of the body, and with `NotStream` if the input is not validly
+    /// chunked.
     pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<Bytes>, StreamError> {
         let bad = |what| Err(StreamError::NotStream(what));
         loop {
@@ -271,10 +273,10 @@ pub struct Reader {
     pub metrics: PeerMetrics,
 }
 
-/// A stream whose head was read.
+/// A stream whose response headers have been read.
 struct OpenStream {
     stream: Box<dyn Connection>,
-    /// Bytes that came behind the head.
+    /// Bytes that were read after the headers.
     buffer: BytesMut,
 }
 
@@ -362,7 +364,7 @@ impl Reader {
                         }
                     }
                 };
-                // The received part of the explanation has to suffice.
+                // On a timeout, the part of the error text received so far is used.
                 tokio::time::timeout(self.net.options.read_timeout, reading).await.ok();
                 buffer.truncate(wanted);
                 let text = String::from_utf8_lossy(&buffer).trim().to_string();
@@ -388,9 +390,9 @@ impl Reader {
             if let Err(error) = decoded {
                 return error;
             }
-            // The decoder keeps no slice of the buffer, so this goes back to its start.
+            // The decoder keeps no slice of the buffer, so this reuses the same allocation.
             buffer.reserve(READ_BYTES);
-            // Setting the timer each time costs more than reading does.
+            // The timer is reset only occasionally, because a reset costs more than a read.
             let now = Instant::now();
             if silence.deadline() < now + patience * 9 / 10 {
                 silence.as_mut().reset(now + patience);
@@ -436,7 +438,7 @@ impl Reader {
     }
 }
 
-/// The head of a response, as far as it matters here.
+/// The relevant parts of a response's status line and headers.
 #[derive(Debug)]
 pub struct Head {
     /// The length of the head itself.
@@ -446,16 +448,16 @@ pub struct Head {
     pub chunked: bool,
     /// The Content-Length; 0 if it is missing.
     pub length: usize,
-    /// The version that the other side names.
+    /// The server version that the other side reports.
     pub version: Option<String>,
-    /// This member's last report, as the other side has kept it.
+    /// This member's last witness report, as recorded by the other side.
     pub witnessed: Option<Report>,
     pub claim: Claim,
     pub announced: Announcement,
 }
 
 impl Head {
-    /// Reads a head. `None` if the head has not arrived whole.
+    /// Parses a response head. Returns `None` if it is still incomplete.
     pub fn parse(bytes: &[u8]) -> Result<Option<Head>, StreamError> {
         let mut headers = [httparse::EMPTY_HEADER; 64];
         let mut response = httparse::Response::new(&mut headers);
@@ -530,7 +532,8 @@ mod tests {
         assert_eq!(stream_writer.send(many().take(4000)).0, 4000);
         assert_eq!(stream_writer.send(many().take(100)).0, 96);
         assert_eq!(stream_writer.send(many().take(100)), (0, 0));
-        // A heartbeat of the link always fits: it shows that the stream is there.
+        // A link heartbeat is queued even if the queue is full, because it shows that the stream is
+        // alive.
         assert!(stream_writer.heartbeat() > 0);
         let mut cx = Context::from_waker(std::task::Waker::noop());
         let polled = hyper::body::Body::poll_frame(Pin::new(&mut stream_body), &mut cx);

@@ -20,7 +20,7 @@ impl SharedUrls {
     /// Starts with the first of `urls`.
     ///
     /// # Panics
-    /// If `urls` is empty: [`parse`] never returns that.
+    /// Panics if `urls` is empty. [`parse`] never returns an empty list.
     pub fn new(urls: Vec<Url>) -> Self {
         assert!(!urls.is_empty(), "a peer has a URL");
         SharedUrls(Rc::new(RefCell::new(Picker { urls, picked: 0 })))
@@ -40,7 +40,7 @@ impl SharedUrls {
         }
     }
 
-    /// Takes over the peer's URLs. Returns whether they have changed.
+    /// Replaces the peer's URLs. Returns whether they have changed.
     pub fn set(&self, urls: Vec<Url>) -> bool {
         let mut picker = self.0.borrow_mut();
         let changed = picker.urls != urls;
@@ -51,7 +51,7 @@ impl SharedUrls {
     }
 }
 
-/// The URLs of a member that can be dialled. Other URLs are logged. `None` if no URL is left.
+/// Parses a member's peer URLs, logging and skipping invalid ones. Returns `None` if none is valid.
 pub fn parse<'a>(id: MemberId, texts: impl IntoIterator<Item = &'a str>) -> Option<Vec<Url>> {
     let mut urls = Vec::new();
     for text in texts {

@@ -1,14 +1,19 @@
-//! Members tell each other that they apply requests of the v2 API, and from which index their trees count.
+//! Negotiates the v2 API between members: whether each one applies v2 requests, and which index
+//! their v2 trees count from.
 //!
-//! etcd up to 3.5 applies them. etcd from 3.6 on, and the first release of this server, end at such an entry, and end
-//! again at each restart. Three rules keep them alive, and the trees of all members equal:
+//! etcd up to 3.5 applies v2 requests. etcd from 3.6 on, and the first release of this server, exit
+//! on such an entry, and again at each restart. Three rules keep those members alive, and the trees
+//! of all members equal:
 //!
-//! - A cluster does not begin to use the API before all members have said that they apply it ([`Agreement`]). It asks
-//!   again when members change, and a member that comes back says it again with each stream that it dials.
-//! - Even after an agreement, a member that does not apply them gets no message with such an entry, and no snapshot
-//!   with keys. A stream belongs to the process that has dialled it. Before a POST, the sender asks the process at the
-//!   other end of the same connection ([`check`]).
-//! - While there are keys, such a member is refused when it connects ([`require`]), so that its own log tells the operator.
+//! - A cluster does not start using the API until all members have confirmed that they apply it
+//!   ([`Agreement`]). The check is repeated when the membership changes, and a returning member
+//!   confirms again with each stream that it dials.
+//! - Even after an agreement, a member that does not apply v2 requests is sent no message with such
+//!   an entry, and no snapshot with v2 keys. A stream is tied to the process that dialled it, whose
+//!   support is known. Before a POST, the sender queries the process at the other end of the same
+//!   connection ([`check`]).
+//! - While there are v2 keys, such a member is refused when it connects ([`require`]), so that the
+//!   operator sees the problem in that member's own log.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -39,19 +44,19 @@ use crate::api::http::response::{method_not_allowed, text_error};
 use crate::member::Member;
 use crate::state::liveness::V2Support;
 
-/// The page on the peer port with a [`Count`]. Other servers have no such page.
+/// The path on the peer port that serves a [`Count`]. Other servers do not have it.
 pub const PATH: &str = "/quorate/v2";
-/// A member that sends it applies requests of the v2 API, whatever its version.
+/// A member that sends this header applies v2 requests, regardless of its version.
 pub const HEADER: &str = "X-Quorate-V2";
-/// The reason why a member does not get messages.
+/// The reason that is logged when messages are withheld from a member.
 pub const WHY_HELD_BACK: &str = "the member does not apply requests of the v2 API, which this cluster uses: upgrade it, or \
                                  delete all keys of the v2 API";
-/// The first release of etcd that does not.
+/// The first etcd release that does not apply v2 requests.
 const FIRST_WITHOUT: Version = Version { major: 3, minor: 6, patch: 0 };
-/// How long a refusal holds before the members are asked again.
+/// How long a refusal is cached before the members are queried again.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
-/// How a member counts the changes of its tree.
+/// The index of a member's v2 tree, and its status.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Count {
     pub index: u64,
@@ -107,15 +112,16 @@ pub fn has_requests(message: &RaftMessage) -> bool {
     message.entries.iter().any(|entry| V2Request::is_in(&entry.data))
 }
 
-/// Takes the messages with requests of the v2 API away.
+/// Removes the messages that contain v2 requests, and returns them.
 pub fn take_requests(messages: &mut Vec<RaftMessage>) -> Vec<RaftMessage> {
     messages.extract_if(.., |message| has_requests(message)).collect()
 }
 
-/// Asks the process at the other end of a connection, once, whether it applies the v2 API.
+/// Checks that the process at the other end of a connection applies v2 requests. The result is
+/// cached per connection.
 ///
 /// # Errors
-/// `HeldBack` if it does not; `Http`.
+/// Fails with `HeldBack` if it does not, or with `Http` if the query fails.
 pub async fn check(
     connection: &mut Connection,
     net: &PeerContext,
@@ -137,12 +143,12 @@ pub async fn check(
     if applies { Ok(()) } else { Err(PostError::HeldBack) }
 }
 
-/// The answer of another member.
+/// Another member's support for the v2 API, as far as a query has shown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum PeerStatus {
-    /// A member of this server.
+    /// A Quorate member, with the index of its tree.
     Counts(Count),
-    /// An etcd up to 3.5, whose tree always counts.
+    /// etcd up to 3.5, whose index always counts every change.
     Etcd,
     DoesNotApply,
     Nothing,
@@ -168,8 +174,8 @@ fn names(ids: &[MemberId]) -> String {
     ids.iter().map(MemberId::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Refuses members that do not apply the API. Members that say nothing count only before the API is used: after that,
-/// they have lived with its entries.
+/// Fails if any member does not apply v2 requests. Members whose support is unknown cause a failure
+/// only while the API is unused, because after that they have already survived its entries.
 fn judge(support: &V2Support, is_used: bool) -> Result<(), String> {
     if !support.refusing.is_empty() {
         return Err(format!(
@@ -186,7 +192,8 @@ fn judge(support: &V2Support, is_used: bool) -> Result<(), String> {
     Ok(())
 }
 
-/// The step that is needed before clients may write: nothing, or a new index for all trees.
+/// Returns the new index that all v2 trees must adopt before clients may write, or `None` if no
+/// renumbering is needed.
 fn number(local: Count, others: &[(MemberId, PeerStatus)]) -> Result<Option<u64>, String> {
     let who = |wanted: fn(&PeerStatus) -> bool| {
         let found = others.iter().filter(|(_, told)| wanted(told));
@@ -219,18 +226,18 @@ fn number(local: Count, others: &[(MemberId, PeerStatus)]) -> Result<Option<u64>
     Ok(Some(counts.iter().map(|count| count.index).max().unwrap_or(0) + 1))
 }
 
-/// Whether this cluster may use the v2 API.
+/// Decides whether this cluster may use the v2 API.
 pub struct Agreement {
     member: Arc<Member>,
     dialer: Dialer,
-    /// Whether the trees of all members count alike.
+    /// Whether the v2 trees of all members are known to use the same index numbering.
     is_numbered: AtomicBool,
     /// The last refusal.
     refusal: Mutex<Option<(Instant, String)>>,
 }
 
 impl Agreement {
-    /// The members are asked at the first request.
+    /// Creates the agreement. The members are not queried until the first request.
     pub fn new(member: Arc<Member>, dialer: Dialer) -> Self {
         Agreement { member, dialer, is_numbered: AtomicBool::new(false), refusal: Mutex::default() }
     }
@@ -265,10 +272,12 @@ impl Agreement {
         is_enough.then(|| judge(&support, now.v2.is_used()))
     }
 
-    /// Whether all members apply the API, as they said last. Members that have said nothing are asked.
+    /// Checks that all members apply v2 requests, according to their latest reports. Members that
+    /// have not reported are queried.
     ///
     /// # Errors
-    /// The members that do not apply the API, or the reason why this is not known.
+    /// The error lists the members that do not apply v2 requests, or explains why their support is
+    /// unknown.
     pub async fn check(&self) -> Result<(), String> {
         if let Some(known) = self.known() {
             return known;
@@ -289,7 +298,7 @@ impl Agreement {
     }
 
     async fn reach(&self) -> Result<(), String> {
-        // After this, all earlier agreements are applied here.
+        // The read index ensures that any earlier agreement has been applied on this member.
         self.member.read_index().await.map_err(|error| error.to_string())?;
         if let Some(known) = self.known() {
             return known;
@@ -322,7 +331,7 @@ impl Agreement {
     }
 }
 
-/// The answers of [`Agreement::check`] for the API, which does not know the members' network.
+/// Exposes [`Agreement::check`] to the API layer, which does not depend on the peer network.
 impl crate::api::v2::Admission for Agreement {
     fn check(&self) -> futures_util::future::BoxFuture<'_, Result<(), String>> {
         Box::pin(Agreement::check(self))

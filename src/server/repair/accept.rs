@@ -1,8 +1,8 @@
-//! Lets a stopped cluster continue from one member's copy, after all members were put back to
-//! different moments (docs/repair.md, "Accepting a rollback").
+//! Lets a stopped cluster continue from one member's copy, after all members were rolled back to
+//! different points in time (docs/repair.md, "Accepting a rollback").
 //!
-//! The named copy gets a last entry in a term above all others, so raft never prefers another log.
-//! Each other copy gets a mark, so it does not vote before a repair has replaced it.
+//! The chosen copy gets a final entry with a term above all others, so raft never prefers another
+//! log. Every other copy gets a damage mark, so it does not vote until a repair has replaced it.
 
 use std::time::Duration;
 
@@ -58,12 +58,12 @@ pub struct StoppedCopy {
     dir: DamagedDir,
     pub id: MemberId,
     pub members: Vec<MemberRecord>,
-    /// Its last entry, or why the WAL cannot be read.
+    /// The position of the last entry, or the error from reading the WAL.
     pub end: Result<Position, WalError>,
 }
 
 impl StoppedCopy {
-    /// Changes no file.
+    /// Reads a stopped member's directory, without changing any file.
     pub fn read(dir: DamagedDir) -> Result<Self, AcceptError> {
         let survey = dir.survey();
         let id = survey.member_id.filter(|_| !survey.is_empty).ok_or(AcceptError::NoMember)?;
@@ -88,7 +88,8 @@ impl StoppedCopy {
         join_all(urls.map(check)).await.into_iter().collect()
     }
 
-    /// Makes this member wait for the copy of `source`. Its files stay until that has arrived.
+    /// Marks this member to wait for the copy of `source`. Its files are kept until that copy has
+    /// arrived.
     pub fn give_way(&self, source: MemberId) -> Result<(), AcceptError> {
         let marks = self.dir.marks();
         if marks
@@ -105,7 +106,8 @@ impl StoppedCopy {
         Ok(())
     }
 
-    /// Refuses a copy with a finding other than a rollback. Removes the sync mark of a live copy, which would count as one.
+    /// Refuses a copy with any damage other than a rollback. Removes the sync mark of a live copy,
+    /// which would otherwise count as damage.
     pub fn prepare_source(&self) -> Result<(), AcceptError> {
         let DamagedDir { disk, wal_dir, .. } = &self.dir;
         self.end.as_ref().map_err(|error| AcceptError::Damaged(error.to_string()))?;
@@ -120,8 +122,8 @@ impl StoppedCopy {
     }
 
     /// Makes this the copy that the cluster continues from. All its entries count as committed,
-    /// because clients may have their answers. After a crash in between, it has to be repeated.
-    /// The next start raises the revision by `bump`.
+    /// because clients may already have their responses. If a crash interrupts the command, it must
+    /// be repeated. The next start raises the revision by `bump`.
     pub fn accept(&self, unix_ms: u64, bump: u64, options: WalOptions) -> Result<(), AcceptError> {
         self.prepare_source()?;
         let (marks, file) = (self.dir.marks(), self.dir.lineage_file());
@@ -149,7 +151,8 @@ impl StoppedCopy {
     }
 }
 
-/// The last entry that a leader has written. The entries of this command would make an old copy look the newest.
+/// Returns the position of the last entry that a leader has written. Entries added by
+/// `accept-rollback` are skipped, because they would make an old copy look like the newest.
 fn own_end(mut log: RecoveredWal) -> Position {
     loop {
         let end = log.end();
@@ -163,7 +166,8 @@ fn own_end(mut log: RecoveredWal) -> Position {
     }
 }
 
-/// The tool has no certificates, so with TLS an open port counts. Without TLS, a proxy with nothing behind it does not.
+/// Returns whether a member is running at `url`. The command has no certificates, so with TLS an
+/// open port counts as running. Without TLS, a proxy with no backend does not count.
 async fn runs(dialer: &Dialer, url: &Url) -> bool {
     if url.scheme() == Scheme::Https {
         return dialer.connect(&Url::new(Scheme::Http, url.host_name(), url.port())).await.is_ok();

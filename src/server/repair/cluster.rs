@@ -1,4 +1,5 @@
-//! What a damaged member learns about its cluster: from its files, its flags, and the answers of its peers.
+//! What a damaged member learns about its cluster from its files, its flags and the responses of
+//! its peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,15 +26,16 @@ pub(super) struct Cluster<'a> {
     config: &'a Config,
     pub(super) id: Option<ClusterId>,
     pub(super) own: Option<MemberId>,
-    /// The ID in the WAL. Without it the member goes by its peer URLs, where a lagging peer may list a predecessor.
+    /// The member ID recorded in the WAL. Without it, the member identifies itself by its peer
+    /// URLs, for which a lagging peer may still list a predecessor.
     recorded: Option<MemberId>,
     pub(super) is_removed: bool,
-    /// The best list so far. A member of `--initial-cluster` has the ID 0.
+    /// The best member list so far. Members known only from `--initial-cluster` have the ID 0.
     members: Vec<MemberRecord>,
-    /// What the member's own files tell.
+    /// The information read from the member's own files.
     pub(super) survey: Survey,
     saved: SavedLineage,
-    /// The last answers.
+    /// The latest response from each peer URL.
     pub(super) states: BTreeMap<Url, PeerState>,
 }
 
@@ -44,11 +46,13 @@ impl<'a> Cluster<'a> {
         mut survey: Survey,
         saved: SavedLineage,
     ) -> Self {
-        // Release 0.4.0 has marked a lone founder with its old IDs as rolled back.
+        // Release 0.4.0 marks a lone founder that has its old IDs as rolled back, so that case is
+        // treated as an empty directory too.
         let is_always_alone =
             survey.is_sole_voter() && survey.members.len() + survey.removed.len() == 1;
         if finding.is_founded_apart() {
-            // Its directory was empty, so the IDs in it may not be those of its cluster.
+            // The member's directory was empty when it founded a cluster, so the IDs in it may not
+            // be those of its real cluster.
             survey = Survey { is_empty: true, ..Survey::default() };
         } else if finding.is_rollback()
             && is_always_alone
@@ -59,7 +63,8 @@ impl<'a> Cluster<'a> {
         }
         let Survey { cluster_id: id, member_id: own, has_all_members, .. } = survey;
         let mut members = survey.members.clone();
-        // With a part of the list, the member would take itself for alone, or its peers for no majority.
+        // An incomplete list is filled up from `--initial-cluster`. Otherwise the member would
+        // conclude that it is alone, or that its peers are no majority.
         for (name, urls) in config.cluster.initial.iter().filter(|_| !has_all_members) {
             if find_own(&members, urls).is_none() {
                 members.push(MemberRecord {
@@ -101,13 +106,15 @@ impl<'a> Cluster<'a> {
         self.id.zip(cluster_id).is_none_or(|(ours, theirs)| ours.0 == theirs)
     }
 
-    /// Asks all known peers and `dialers` at once, and adopts the newest list of members that has this member.
+    /// Queries all known peers and `dialers` in parallel, and adopts the newest member list that
+    /// contains this member.
     pub(super) async fn poll(
         &mut self,
         dialer: &Dialer,
         mut dialers: BTreeMap<(u64, u64), MemberRecord>,
     ) {
-        // Former members dial too, with the same IDs.
+        // Diallers are used only if the WAL is lost, because former members dial too, with the same
+        // IDs.
         dialers.retain(|(cluster_id, _), _| {
             !self.survey.has_whole_wal && self.may_be(Some(*cluster_id))
         });
@@ -118,7 +125,8 @@ impl<'a> Cluster<'a> {
             .into_iter()
             .zip(states)
             .filter(|(_, state)| self.may_be(state.cluster_id))
-            // Such a peer lags, or still runs the cluster from before a `--force-new-cluster`.
+            // A peer that still lists a removed member is lagging, or still runs the cluster from
+            // before a `--force-new-cluster`.
             .filter(|(_, state)| {
                 !state.members.iter().any(|it| self.survey.removed.contains(&MemberId(it.id)))
             })
@@ -148,7 +156,7 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Whether `state` is of a peer that may stop or overwrite this member.
+    /// Whether the peer that sent `state` may stop or overwrite this member.
     fn trusts(&self, state: &PeerState) -> bool {
         let has_run = self.recorded.is_some_and(|own| trust::has_run(&state.members, own));
         let situation = if !self.survey.has_whole_wal {
@@ -162,7 +170,7 @@ impl<'a> Cluster<'a> {
         trust::may_stop_or_overwrite(self.saved.lineage.restore, theirs, situation)
     }
 
-    /// The finding, if a peer knows that a WAL which ends at `log_end` is outdated.
+    /// Returns a rollback finding if a peer knows that a WAL ending at `log_end` is outdated.
     pub(super) fn rollback(&self, log_end: Position) -> Option<Finding> {
         let own = self.own?.0;
         let receiver = Receiver { lineage: self.saved.lineage, log_end, is_sole_voter: false };
@@ -181,13 +189,15 @@ impl<'a> Cluster<'a> {
         })
     }
 
-    /// The directory that, as a peer remembers, had a mount which it lacks `now`.
+    /// Returns a directory that was on a mount according to a peer's records, but is not on it in
+    /// `now`.
     pub(super) fn missing_mount(&self, now: Mounts) -> Option<Directory> {
         let known = self.states.values().flat_map(|state| &state.mounts);
         known.filter(|(id, _)| Some(*id) == self.own).find_map(|(_, before)| now.missing(*before))
     }
 
-    /// The ID at this member's URLs, if all peers that list one agree that it has never run.
+    /// Returns the member ID at this member's URLs, if all peers that list one agree on it and on
+    /// its never having run.
     pub(super) fn new_id(&self) -> Option<MemberId> {
         let urls = &self.config.cluster.advertise_peer_urls;
         let listed: Vec<_> =
@@ -201,10 +211,11 @@ impl<'a> Cluster<'a> {
         self.saved.awaits
     }
 
-    /// The accepted copy that takes the place of a barrier for `finding`.
+    /// Returns the accepted rollback whose copy can repair `finding` without a barrier, if any.
     ///
-    /// A barrier makes up for lost votes and acknowledgements. Those from before the accepted copy
-    /// are given up. So it can be left out if nothing shows that the cluster has gone on since.
+    /// A barrier makes up for lost votes and acknowledgements, and the operator has given up those
+    /// from before the accepted copy. So no barrier is needed unless something shows that the
+    /// cluster has made progress since.
     fn accepted_copy(&self, finding: &Finding) -> Option<AcceptedRollback> {
         let is_named = |it: &AcceptedRollback| {
             self.awaits().map_or(finding.is_rollback(), |id| id == it.source)
@@ -213,7 +224,7 @@ impl<'a> Cluster<'a> {
         let accepted = pending.filter(is_named).max()?;
         let has_gone_on =
             |state: &PeerState| state.has_leader() || state.claim.term > accepted.term;
-        // The operator may have named this copy first, and then another.
+        // The operator may have accepted this member's copy first, and then another member's.
         let abandoned = self.awaits().and(self.saved.lineage.rollback).map(|own| own.term);
         let last_term = self.survey.last_term;
         ((last_term <= accepted.term || Some(last_term) == abandoned)
@@ -221,7 +232,8 @@ impl<'a> Cluster<'a> {
         .then_some(accepted)
     }
 
-    /// The copy to ask for in order to meet `need`, and the peers that can give it, the best first.
+    /// Returns the kind of copy to request in order to meet `need`, and the peers that can provide
+    /// it, best first.
     pub(super) fn donors(
         &self,
         finding: &Finding,
@@ -230,7 +242,8 @@ impl<'a> Cluster<'a> {
         let accepted = self.accepted_copy(finding).filter(|_| need == Need::Barrier);
         let need = accepted.map_or(need, |accepted| Need::Accepted(accepted.term));
         let has_copy = |Claim { lineage, term }| match need {
-            // Such a copy would join two logs that differ.
+            // A copy from the other side of an accepted rollback would splice two different logs
+            // together.
             Need::AtLeast(_) => {
                 let is_behind = |ours: AcceptedRollback| term < ours.term;
                 let is_ahead = |theirs: AcceptedRollback| self.survey.last_term < theirs.term;
@@ -270,7 +283,8 @@ impl<'a> Cluster<'a> {
     }
 }
 
-/// The state of the peer at `url`. A peer that gives no copy still names the members, one of which may.
+/// Fetches the state of the peer at `url`. For a peer that cannot provide a copy, it still fetches
+/// the member list, which may contain a possible donor.
 async fn ask(dialer: &Dialer, url: &Url) -> PeerState {
     let mut state = PeerState::of(dialer, url).await;
     if state.health == Health::Unsupported

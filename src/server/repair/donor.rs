@@ -1,4 +1,5 @@
-//! A sound member's part in the repair of a peer: it tells its state, and sends a copy of its data.
+//! The donor's side of a repair: a healthy member reports its state to a damaged peer, and sends it
+//! a copy of its data.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -40,7 +41,7 @@ use crate::peer::cluster_info::peer_urls;
 use crate::runtime::spawn::task;
 use crate::state::shared::Shared;
 
-/// The parts of a member that a copy needs.
+/// The parts of a member that are needed to send a copy.
 pub struct Donor {
     pub member: Arc<Member>,
     pub shared: Arc<Shared>,
@@ -180,7 +181,7 @@ impl Donor {
         Ok(url)
     }
 
-    /// The registered URL at which the member confirms that the request is its own.
+    /// Returns the registered peer URL at which the member confirms that it has sent the request.
     async fn confirm(&self, request: CopyRequest) -> Result<Url, DonorError> {
         let id = MemberId(request.member_id);
         let listed = self.member.now().members.get(id).cloned();
@@ -197,7 +198,7 @@ impl Donor {
         Err(DonorError::Unconfirmed(listed.peer_urls))
     }
 
-    /// Sends all that is applied now. Returns the bytes of the database.
+    /// Sends a copy of everything applied so far. Returns the size of the database.
     async fn send(&self, request: CopyRequest, url: &Url) -> Result<u64, DonorError> {
         let ExportedSnapshot { snapshot, db, .. } =
             snapshot_export::export(&self.shared, &self.actors.applier, &self.dir).await?;

@@ -1,5 +1,5 @@
-//! An empty directory need not be a lost disk: its volume may come late, its files may be put
-//! back, or it may belong to a new member.
+//! Handles empty data directories. An empty directory need not mean a lost disk: its volume may be
+//! mounted late, its files may be put back, or it may belong to a new member.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -16,7 +16,8 @@ use super::{LOG_EVERY, Repair};
 use crate::bootstrap::{ALREADY_BOOTSTRAPPED, BootstrapError, Plan};
 
 impl Repair {
-    /// Marks an empty directory with the ID under which a sound peer knows it.
+    /// Writes a damage mark into an empty directory, with the member ID by which a healthy peer
+    /// knows it.
     pub(super) async fn mark_if_empty(
         &self,
         finding: &Finding,
@@ -31,7 +32,8 @@ impl Repair {
         self.with_dir(move |dir| dir.mark_if_wiped(&finding)).await
     }
 
-    /// Lifts the mark of an empty directory if it no longer applies. Returns whether it has.
+    /// Removes the damage mark of an empty directory if it no longer applies. Returns whether it
+    /// was removed.
     pub(super) async fn lift_outdated_mark(
         &self,
         finding: &Finding,
@@ -40,7 +42,8 @@ impl Repair {
         if !finding.cause.contains(ALREADY_BOOTSTRAPPED) || cluster.awaits().is_some() {
             return Ok(false);
         }
-        // An interrupted repair has moved the engine aside first.
+        // A complete WAL is not enough, because an interrupted repair leaves one too, after moving
+        // the engine aside.
         if cluster.survey.has_whole_wal && self.with_dir(DamagedDir::has_engine).await? {
             tracing::warn!("lifted the mark of an empty directory, whose files were put back");
             self.with_dir(|dir| dir.marks().remove(DamageKind::Wal)).await?;
@@ -50,7 +53,7 @@ impl Repair {
         self.lift_mark_of_predecessor(finding, cluster).await
     }
 
-    /// Lifts the mark of an empty directory if its member was added again, under a new ID.
+    /// Removes the damage mark of an empty directory if its member was added again under a new ID.
     pub(super) async fn lift_mark_of_predecessor(
         &self,
         finding: &Finding,
@@ -61,7 +64,8 @@ impl Repair {
             && finding.cause.contains(ALREADY_BOOTSTRAPPED)
             && Plan::of(config, false) == Plan::Join
             && config.check_join().is_ok();
-        // A peer that lags may not know that the marked ID has run.
+        // The marked ID itself never counts as new, because a lagging peer may not know that it has
+        // run.
         let new_id =
             cluster.new_id().filter(|id| may_join && !finding.cause.contains(&id.to_string()));
         let Some(id) = new_id else { return Ok(false) };
@@ -69,9 +73,9 @@ impl Repair {
         self.with_dir(DamagedDir::begin_anew).await.map(|()| true)
     }
 
-    /// The directory whose volume is missing, as far as the peers can tell.
+    /// Returns the directory whose volume is not mounted, according to the peers' records.
     pub(super) async fn unmounted_dir(&self, cluster: &Cluster<'_>) -> Option<PathBuf> {
-        // The operator has looked at a directory that awaits a copy.
+        // If the directory awaits an accepted copy, the operator has already inspected it.
         if self.deps.config.extra().auto_repair_unmounted || cluster.awaits().is_some() {
             return None;
         }
@@ -82,9 +86,11 @@ impl Repair {
         })
     }
 
-    /// The mount ends this start, because it changes where the paths lead.
+    /// Waits for the volume, and never returns. The mount changes where the paths lead, which makes
+    /// the process exit.
     pub(super) async fn wait_for_mount(&self, dir: &Path) -> Infallible {
-        // Its files may be sound, so other damaged members must not give up.
+        // This member's files may be intact, so other damaged members must not count it as damaged
+        // and give up.
         self.port.lock().health = Health::Unknown;
         loop {
             tracing::warn!(

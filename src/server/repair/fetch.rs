@@ -1,4 +1,4 @@
-//! Asks a donor for a copy, and stores it.
+//! Requests a copy from a donor, and stores it.
 
 use std::time::Duration;
 
@@ -20,10 +20,11 @@ use super::{Repair, on_disk};
 use crate::peer::client::{self, CallError};
 use crate::peer::snapshot::{Incoming, ReceiveError};
 
-/// How often a donor is asked whether it is still making the copy. That takes as long as its data is large.
+/// The interval for checking that the donor is still preparing the copy, which takes time in
+/// proportion to its data.
 const DONOR_POLL: Duration = Duration::from_secs(1);
 
-/// Why a copy did not arrive. Unless it is this member's disk, another try may succeed.
+/// Why a copy did not arrive. A retry may succeed, unless this member's disk has failed.
 #[derive(thiserror::Error, Debug)]
 pub(super) enum FetchError {
     #[error(transparent)]
@@ -61,7 +62,8 @@ impl Repair {
             let text = String::from_utf8_lossy(answer.body());
             return Err(FetchError::Declined(text.trim().chars().take(500).collect()));
         }
-        // Other damaged members must not give up because of this one.
+        // This member is about to be repaired, so other damaged members must not count it as
+        // damaged and give up.
         self.port.lock().health = Health::Unknown;
         tracing::info!(%url, "fetching a copy from a peer");
 
@@ -75,7 +77,8 @@ impl Repair {
                 tokio::time::sleep(DONOR_POLL).await;
             }
         };
-        // The donor's disk may hang. Any other reads more than 1 MiB a second.
+        // The donor's disk may hang. The timeout assumes that a working disk reads more than 1 MiB
+        // a second.
         let patience = Duration::from_secs(60 + (live_bytes >> 20));
         tokio::select! {
             biased;
@@ -127,7 +130,7 @@ impl Repair {
     }
 }
 
-/// Returns the index of a copy that member `own` can start from.
+/// Checks that member `own` can start from the copy, and returns the copy's index.
 fn check(message: &raftpb::Message, own: u64, need: Need) -> Result<u64, &'static str> {
     let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
     let metadata = metadata.filter(|it| it.index > 0 && (1..=message.term).contains(&it.term));

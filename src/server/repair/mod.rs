@@ -1,14 +1,15 @@
 //! Repairs a damaged member from a peer, before its raft runs. docs/repair.md is the manual.
 //!
-//! [`Repair`] is the damaged side: `cluster.rs` finds a donor, `fetch.rs` gets the copy through `port.rs`, and
-//! `quorate_storage::repair` puts it in place. [`donor`] is the other side. `quorate_core::repair` decides.
+//! [`Repair`] is the damaged side: `cluster.rs` finds a donor, `fetch.rs` gets the copy through
+//! `port.rs`, and `quorate_storage::repair` installs it. [`donor`] is the healthy side.
+//! `quorate_core::repair` holds the decision logic.
 //!
-//! Every repair from a peer is part of a start: a running member that finds damage executes itself
-//! again (`src/quorate/daemon/reexec.rs`). So a failed checksum, a panic in an engine and a wiped
-//! directory take one path, and no actor has a half-repaired state.
+//! Every repair from a peer happens at startup: a running member that finds damage re-executes
+//! itself (`src/quorate/daemon/reexec.rs`). So a failed checksum, a panic in an engine and a wiped
+//! directory all take the same code path, and no actor has a half-repaired state.
 //!
-//! A barrier entry makes up for a lost WAL. The alternative, to learn the term of every voter,
-//! would need all of them up, and an election.
+//! A barrier entry makes up for a lost WAL. The alternative, learning the term of every voter,
+//! would require all voters to be up, and an election.
 //!
 //! # The protocol
 //!
@@ -17,25 +18,25 @@
 //! 2. It asks the donor for a copy (`POST /quorate/repair`), with a random token.
 //! 3. The donor dials the member's registered peer URL, and has the token confirmed there
 //!    (`GET /quorate/repair/copy`).
-//! 4. If the member has lost its WAL, the donor proposes a *barrier* and waits until it has applied
-//!    it. This entry is that of `etcdctl alarm list`, so it changes nothing and etcd can read it.
+//! 4. If the member has lost its WAL, the donor proposes a *barrier* entry and waits until it is
+//!    applied. This is the same entry as for `etcdctl alarm list`, so it changes nothing and etcd
+//!    can read it.
 //! 5. The donor exports a snapshot, which verifies every row, and sends it with its term and a
 //!    checksum (`PUT /quorate/repair/copy`).
 //! 6. The member moves its damaged files aside, records the snapshot in its WAL, and starts.
 //!
-//! A mark on disk lasts from before the first change until after the last. After a crash in
-//! between, the repair begins again.
-//! An empty directory is marked as soon as a peer knows its past, so that empty members found no
-//! new cluster. This mark is lifted if the files are put back, or if the member is added again
-//! under a new ID.
+//! A damage mark stays on disk from before the first change until after the last, so a crash in
+//! between restarts the repair. An empty directory is marked as soon as a peer knows that its
+//! member has run, so that empty members do not found a new cluster. That mark is removed if the
+//! files are put back, or if the member is added again under a new ID.
 //!
 //! # Why it is safe
 //!
 //! **A damaged engine** has lost only what can be copied. The member first checks its WAL against
 //! what its peers have witnessed, because a copy would hide a rollback. It keeps an intact WAL, and
-//! accepts only a copy that is not older than its newest snapshot.
-//! It takes the copy as raft takes a snapshot: if the WAL has the snapshot's last entry, all later
-//! entries stay. Otherwise none of them can be committed. This needs no quorum.
+//! accepts only a copy that is not older than its newest snapshot. It installs the copy as raft
+//! installs a snapshot: if the WAL has the snapshot's last entry, all later entries are kept.
+//! Otherwise none of them can be committed. This needs no quorum.
 //!
 //! **A damaged WAL** has lost votes and acknowledgements that others may count on. The barrier B is
 //! created after the loss, so a quorum Q commits it without this member. The member comes back with
@@ -46,9 +47,9 @@
 //!   for this member is beyond the copy.
 //! - A lost vote in a term up to T does no harm. The member takes no part in earlier terms, and
 //!   records that it has voted in T.
-//! - A lost vote in a term above T does no harm. The candidate asked for it before B existed, and
-//!   its log does not change while it campaigns. It needs a vote from Q. Each member of Q had not
-//!   reached that term when it stored B, and has refused logs without B since. So the candidate
+//! - A lost vote in a term above T does no harm. The candidate requested the vote before B existed,
+//!   and its log does not change while it campaigns. It needs a vote from Q. Each member of Q had
+//!   not reached that term when it stored B, and has refused logs without B since. So the candidate
 //!   never wins.
 //!
 //! If a member of Q loses its WAL too, its own barrier follows B, so it has B again before it
@@ -57,10 +58,10 @@
 //! # An accepted rollback
 //!
 //! The accepted copy ends with an empty, committed entry whose term is the Unix time in
-//! microseconds, and so exceeds the terms of all other copies without knowing them. The others take
-//! it without a barrier: no quorum exists yet, and the operator has given up their votes and
-//! acknowledgements. Once a peer has a leader or a later entry, or the member's own WAL has one, a
-//! barrier is needed again.
+//! microseconds. That term exceeds the terms of all other copies, which therefore need not be
+//! known. The other members take the copy without a barrier, because no quorum exists yet, and the
+//! operator has given up their votes and acknowledgements. A barrier is needed again once a peer
+//! has a leader or a later entry, or the member's own WAL has a later entry.
 
 pub mod accept;
 mod cluster;
@@ -104,12 +105,13 @@ use crate::assembly::check_ledger;
 use crate::peer::client::Dialer;
 use crate::runtime::spawn::blocking;
 
-/// The pause between two rounds of questions to the peers.
+/// The interval between two rounds of queries to the peers.
 const POLL: Duration = Duration::from_millis(250);
-/// The pause after a failed copy doubles up to this, because each try may cost a donor a scan of all data.
+/// The backoff after a failed copy doubles up to this limit, because each attempt may cost a donor
+/// a scan of all its data.
 const BACKOFF_MAX: Duration = Duration::from_secs(8);
-/// How long an obstacle has to last before the member gives up. Meanwhile, forgotten peers can dial it, and damaged peers
-/// can learn of it.
+/// How long an obstacle has to persist before the member gives up. This gives forgotten peers time
+/// to dial this member, and damaged peers time to learn its state.
 const GRACE: Duration = Duration::from_secs(1);
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
@@ -117,11 +119,11 @@ const LOG_EVERY: Duration = Duration::from_secs(10);
 pub struct Dependencies {
     pub config: Config,
     pub disk: SharedDisk,
-    /// The place of the engine's files, if it has any.
+    /// The location of the engine's files, if it has any.
     pub home: Option<Home>,
     pub wal: WalOptions,
     pub dialer: Dialer,
-    /// A random number.
+    /// A random number, from which the tokens of copy requests are derived.
     pub token: u64,
     pub now: Timestamp,
     /// The free space on the disk of a path, if it is known.
@@ -132,11 +134,12 @@ pub struct Dependencies {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
     Repaired,
-    /// Its mark was about files that are gone, or about its predecessor.
+    /// The damage mark was removed, because it referred to files that are gone, or to this member's
+    /// predecessor.
     MarkLifted,
 }
 
-/// What follows from the answers of the peers.
+/// The next step, given the responses of the peers.
 enum Next {
     Fetch(Need, Vec<(Url, Offer)>),
     RolledBack(Finding),
@@ -172,7 +175,7 @@ impl Repair {
         })
     }
 
-    /// The peer port, which has to be served while [`Repair::run`] runs.
+    /// Returns the router for the peer port, which must be served while [`Repair::run`] runs.
     pub fn router(&self) -> Router {
         port::router(self.port.clone())
     }
@@ -180,7 +183,7 @@ impl Repair {
     /// Replaces the damaged files, so that the member can start. Waits for as long as a peer may still help.
     ///
     /// # Errors
-    /// [`RepairError`], which tells the operator what to do.
+    /// Returns a [`RepairError`], which includes instructions for the operator.
     pub async fn run(&self) -> Result<Outcome, RepairError> {
         let mut finding = self.finding.clone();
         report(&finding);
@@ -219,10 +222,11 @@ impl Repair {
         let config = &self.deps.config;
         let is_allowed =
             config.auto_repair() && (config.extra().auto_repair_empty || !cluster.survey.is_empty);
-        // An operator has asked for an awaited copy.
+        // An awaited copy is fetched even without automatic repair, because an operator has
+        // requested it.
         if !is_allowed && cluster.awaits().is_none() {
             if cluster.own.is_none() {
-                // Only for the ID in the remedy.
+                // The peers are queried only to learn the member ID for the error message.
                 cluster.poll(&self.deps.dialer, BTreeMap::new()).await;
             }
             return Err(if config.auto_repair() { Refusal::Empty } else { Refusal::Disabled });
@@ -254,8 +258,9 @@ impl Repair {
         Ok(Outcome::Repaired)
     }
 
-    /// Reads the WAL, which a finding about the engine says nothing of. Also returns its end, if it
-    /// is sound.
+    /// Returns the kind of copy that is needed, and the end of the WAL if it is intact. After
+    /// engine damage, this reads the WAL too, and replaces `finding` if the WAL is damaged or
+    /// rolled back.
     async fn need(&self, finding: &mut Finding) -> Result<(Need, Option<Position>), WalError> {
         if finding.kind != DamageKind::Wal {
             *finding = match self.with_dir(DamagedDir::read_wal).await {
@@ -271,7 +276,8 @@ impl Repair {
         Ok((Need::Barrier, None))
     }
 
-    /// Tries the possible donors in turn, until a copy is on disk. `None` if the member needs none after all.
+    /// Tries the possible donors in turn, until a copy is on disk. Returns `None` if the member
+    /// turns out not to need one.
     async fn obtain_copy(
         &self,
         finding: &mut Finding,

@@ -1,4 +1,4 @@
-//! The peer port of a damaged member. It takes no message of raft.
+//! The peer port of a damaged member. It accepts no raft messages.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,11 +16,12 @@ use tokio::sync::oneshot;
 use super::wire::{self, PeerState, hex_header};
 use crate::api::http::response::text_error;
 
-/// Dialers name themselves, so their number and their URLs need a bound.
+/// Diallers report their own IDs and URLs, so the number of both must be bounded.
 const DIALERS_MAX: usize = 16;
 const URLS_MAX: usize = 4;
 
-/// A copy whose body is still unread. The receiver tells `arrived` if it was whole.
+/// A copy whose body is still unread. The receiver signals `arrived` once it has received the copy
+/// intact.
 pub(super) struct Delivery {
     pub(super) request: Request,
     pub(super) arrived: oneshot::Sender<()>,

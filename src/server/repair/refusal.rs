@@ -32,7 +32,7 @@ pub enum Refusal {
     Disk(#[from] ReplaceError),
 }
 
-/// The last words of a member that stays damaged.
+/// The fatal error of a member that cannot be repaired.
 #[derive(thiserror::Error, Debug)]
 #[error("{finding}. This member cannot repair itself: {refusal}. {remedy}")]
 pub struct RepairError {
@@ -47,7 +47,7 @@ impl RepairError {
     }
 }
 
-/// Writes commands with this member's names and paths.
+/// Builds the operator's recovery commands, with this member's names and paths filled in.
 pub(super) struct Remedies<'a> {
     pub(super) config: &'a Config,
     pub(super) dir: &'a DamagedDir,
@@ -128,7 +128,7 @@ impl Remedies<'_> {
         }
     }
 
-    /// What comes first if the files are sound, but older than the peers expect.
+    /// Returns the advice to print first if the files are intact, but older than the peers expect.
     fn for_copies(&self, finding: &Finding) -> String {
         let is_copy = || {
             finding.cause.contains(SYNC_MARK) && is_live_copy(&*self.dir.disk, &self.dir.wal_dir)

@@ -1,5 +1,5 @@
-//! Makes sure that the disk has space for a repair, if need be at the cost of the files that an
-//! earlier repair set aside.
+//! Ensures that the disk has space for a repair, if necessary by deleting the files that an earlier
+//! repair set aside.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -14,14 +14,15 @@ use quorate_storage::{FileError, wal};
 use super::{Refusal, Repair};
 
 impl Repair {
-    /// To be called only once a donor has offered its `live_bytes`.
+    /// Ensures that there is space for a copy of `live_bytes`. Call this only once a donor has
+    /// offered a copy.
     pub(super) async fn check_space(&self, need: Need, live_bytes: u64) -> Result<(), Refusal> {
         let (free_bytes, segment_bytes) = (self.deps.free_bytes, self.deps.wal.segment_end());
         self.with_dir(move |dir| make_room(dir, need, live_bytes, segment_bytes, &free_bytes)).await
     }
 }
 
-/// Deletes nothing unless the repair fits afterwards.
+/// Frees space for the repair. Nothing is deleted unless the repair would fit afterwards.
 fn make_room(
     dir: &DamagedDir,
     need: Need,
@@ -30,14 +31,15 @@ fn make_room(
     free_bytes: &dyn Fn(&Path) -> Option<u64>,
 ) -> Result<(), Refusal> {
     let snap_dir = dir.snapshots.dir();
-    // Creates the directory, and removes the part of a copy that a crash has left.
+    // Opening the directory creates it, and removes any partial copy that a crash has left.
     SnapDir::open(dir.disk.clone(), snap_dir).map_err(ReplaceError::from)?;
 
     let mut to_delete = Vec::new();
     // The WAL may be on another disk.
     for (place, live_bytes) in [(snap_dir, live_bytes), (&*dir.wal_dir, 0)] {
         let Some(mut free) = free_bytes(place) else { continue };
-        // The copy of an interrupted repair goes after the new copy has arrived, and before anything else is written.
+        // The copy left by an interrupted repair is deleted once the new copy has arrived, before
+        // anything else is written.
         let released = if device(place) == device(snap_dir) { received_bytes(snap_dir) } else { 0 };
         let needed = repair_bytes(need, live_bytes, segment_bytes)
             .saturating_sub(released)
@@ -67,8 +69,9 @@ fn make_room(
     Ok(())
 }
 
-/// The directories with an engine or a WAL of which the member has a newer one. After an interrupted repair, the files
-/// that were set aside are the newest that it has.
+/// Returns the set-aside directories whose engine or WAL has been superseded by a newer one. After
+/// an interrupted repair, the set-aside files are the newest that the member has, so they are
+/// excluded.
 fn superseded(dir: &DamagedDir) -> Vec<PathBuf> {
     let mut kept = dir.kept();
     kept.retain(|path| match path.ends_with(DAMAGED) {
@@ -118,8 +121,8 @@ mod tests {
     const OLD_WAL: &str = "wal/damaged.tmp/0000000000000000-0000000000000000.wal";
     const COPY: &str = "snap/0000000000000009.snap.db";
 
-    /// Makes room on a disk that lacks the space of `lacking` of the `files`. Returns whether the repair fits, and the
-    /// files that were deleted.
+    /// Runs `make_room` on a disk that is short of space by the size of `lacking` files. Returns
+    /// whether the repair fits, and which of the `files` were deleted.
     fn outcome(files: &[&'static str], lacking: u64) -> (bool, Vec<&'static str>) {
         let data_dir = tempfile::tempdir().unwrap();
         let member = data_dir.path().join("member");

@@ -19,7 +19,8 @@ use crate::peer::client::{self, Dialer};
 
 /// GET returns a [`PeerState`]. POST takes a [`CopyRequest`].
 pub const PATH: &str = "/quorate/repair";
-/// On the damaged member. GET confirms a token. PUT takes a copy, in the form of raft's snapshots.
+/// Served by the damaged member. GET confirms a token. PUT delivers a copy, in the format of a raft
+/// snapshot transfer.
 pub const COPY_PATH: &str = "/quorate/repair/copy";
 /// The header with [`CopyRequest::token`], in hex.
 pub const TOKEN: &str = "X-Quorate-Repair-Token";
@@ -38,17 +39,17 @@ pub struct PeerState {
     pub cluster_id: Option<u64>,
     pub members: Vec<MemberRecord>,
     pub removed: Vec<u64>,
-    /// The members for which it is making or sending a copy.
+    /// The members for which this member is preparing or sending a copy.
     pub sending_to: Vec<u64>,
-    /// The reports that it has witnessed, with the IDs of their members.
+    /// The witness reports that this member has recorded, by member ID.
     #[serde(default)]
     pub witnessed: Vec<(u64, String)>,
-    /// The mounts that these members had.
+    /// The mounts that those members have reported.
     #[serde(default)]
     pub mounts: Vec<(MemberId, Mounts)>,
     #[serde(default)]
     pub claim: Claim,
-    /// The members that have named its restore.
+    /// The members that have reported the same restore ID as this member.
     #[serde(default)]
     pub restored: Vec<MemberId>,
 }
@@ -72,7 +73,7 @@ impl PeerState {
         matches!(self.health, Health::Sound(offer) if offer.has_leader)
     }
 
-    /// Asks the member at `url`.
+    /// Fetches the state of the member at `url`.
     pub async fn of(dialer: &Dialer, url: &Url) -> Self {
         let request = Request::get(PATH).body(Full::default()).expect("a path makes a request");
         let state = match client::call(dialer, url, request, dialer.timeout).await {
@@ -95,12 +96,14 @@ impl IntoResponse for PeerState {
     }
 }
 
-/// Asks for a copy. It names no address: the donor takes that from its own list of members.
+/// A request for a copy. It contains no address, because the donor takes that from its own member
+/// list.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct CopyRequest {
     pub cluster_id: u64,
     pub member_id: u64,
-    /// Random and new for each request. So no copy is taken that was made before it.
+    /// A random token that is new for each request, so that a copy made before the request is never
+    /// accepted.
     pub token: u64,
     pub barrier: bool,
 }
@@ -113,7 +116,7 @@ pub fn hex_header(headers: &HeaderMap, name: &str) -> Option<u64> {
     u64::from_str_radix(headers.get(name)?.to_str().ok()?, 16).ok()
 }
 
-/// The head of a request to [`COPY_PATH`].
+/// Starts building a request to [`COPY_PATH`].
 pub fn about_copy(method: Method, token: u64) -> http::request::Builder {
     Request::builder().method(method).uri(COPY_PATH).header(TOKEN, format!("{token:x}"))
 }

@@ -13,7 +13,7 @@ use crate::runtime::damage::EngineFailure;
 /// Why the member stops by itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reason {
-    /// A part failed: `part` and its error. Exit code 1.
+    /// The component `part` has failed with `error`. The exit code is 1.
     Failed { part: &'static str, error: String },
     /// Its files are damaged. The next start repairs them.
     Damaged(Finding),
@@ -49,7 +49,8 @@ impl Exit {
         if !self.state.failed.swap(true, Ordering::AcqRel) {
             tracing::error!(part, error = %text, "member cannot go on and stops");
         }
-        // The daemon that would receive it may be gone already: then the process is ending anyway.
+        // The send fails only if the daemon is already gone, in which case the process is exiting
+        // anyway.
         drop(self.reasons.send(Reason::Failed { part, error: text }));
     }
 

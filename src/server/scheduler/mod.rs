@@ -16,8 +16,9 @@ use quorate_telemetry::metrics::Metrics;
 
 use self::readers::Readers;
 
-/// The bytes that a lane may have in raft. A write waits for all that were proposed before it, so the rest waits here,
-/// where the order is fair. Of the smallest writes, this admits fewer than etcd's limit on unapplied entries.
+/// The bytes that each lane may have in flight in raft. In raft a write waits for all earlier
+/// proposals, so the excess waits here instead, where the order is fair. Even with the smallest
+/// writes, the window holds fewer entries than etcd's limit on unapplied entries.
 const PROPOSAL_WINDOW: usize = 8 << 20;
 /// Threads for small reads. They mostly wait for the disk.
 const SMALL_READERS: usize = 8;
@@ -26,15 +27,16 @@ const BULK_READERS_MAX: usize = 8;
 /// The pools and reader threads of a member.
 pub struct Scheduler {
     plan: MemoryPlan,
-    /// Memory for long replies.
+    /// Memory for large replies.
     pub replies: Pool,
-    /// Admits one reply at a time that would take most of `replies`. There, all lists would wait for it.
+    /// Admits one at a time the replies that would take most of `replies`, where they would block
+    /// all other lists.
     pub oversize_replies: Pool,
     /// Memory for the responses of watch streams. The rest of their share is for the hub's mailbox.
     pub watch: Pool,
     /// Admits one revision at a time whose events do not fit in `watch`.
     pub oversize_scans: Pool,
-    /// The same for the encoding of a response.
+    /// Admits one watch response at a time whose encoding does not fit in `watch`.
     pub oversize_responses: Pool,
     small_writes: Pool,
     bulk_writes: Pool,
@@ -43,7 +45,8 @@ pub struct Scheduler {
 }
 
 impl Scheduler {
-    /// Without `has_threads`, reads run on their caller's thread, as the simulator needs.
+    /// Creates the scheduler. Unless `has_threads` is set, reads run on the caller's thread, as the
+    /// simulator requires.
     pub fn new(plan: MemoryPlan, has_threads: bool) -> Arc<Self> {
         let metrics = Metrics::global();
         for (share, bytes) in plan.shares() {
@@ -75,7 +78,7 @@ impl Scheduler {
         &self.plan
     }
 
-    /// Waits for the memory of an indivisible reply or of a sort.
+    /// Waits until memory is reserved for a sort, or for a reply that cannot be split.
     pub async fn reserve_indivisible(&self, flow: Flow, bytes: usize) -> Reservation {
         match bytes > self.replies.capacity() / 2 {
             true => &self.oversize_replies,
@@ -95,7 +98,8 @@ impl Scheduler {
 
     /// Runs `read` on a reader thread when it is the turn of `flow`.
     ///
-    /// The read needs no polling, so a client that stalls holds no thread. It is skipped if the future is dropped first.
+    /// The read runs without being polled, so a stalled client holds no thread. It is skipped if
+    /// the future is dropped before it starts.
     pub fn read<T: Send + 'static, R: FnOnce() -> T + Send + 'static>(
         &self,
         lane: Lane,

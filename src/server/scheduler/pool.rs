@@ -16,7 +16,7 @@ use super::QueueMetrics;
 /// It takes this many connections to fill a pool.
 const FLOWS_TO_FILL: usize = 4;
 
-/// Bytes that flows share fairly. Clones are the same pool.
+/// A pool of bytes that flows share fairly. Clones refer to the same pool.
 ///
 /// To avoid deadlock, never wait here while holding a reservation that only your own progress frees.
 #[derive(Clone)]
@@ -30,7 +30,7 @@ struct Inner {
 }
 
 struct State {
-    /// For each waiter: when it came, and the channel for the epoch of its grant.
+    /// Each waiter's arrival time, and the channel on which it receives the epoch of its grant.
     queue: FairQueue<(Instant, oneshot::Sender<u64>)>,
     /// Reservations of earlier epochs no longer count.
     epoch: u64,
@@ -57,7 +57,8 @@ impl Pool {
         self.0.state.lock().queue.held()
     }
 
-    /// Whether a request waits because the pool is full. One that waits only for its own connection does not count.
+    /// Whether a request is waiting because the pool is full. A request that waits only for its own
+    /// connection does not count.
     pub fn has_waiters(&self) -> bool {
         self.0.state.lock().queue.is_contended()
     }
@@ -67,7 +68,8 @@ impl Pool {
         self.0.state.lock().queue.is_blocked_by(connection)
     }
 
-    /// If `connection` takes capacity that another waits for: its bytes, and how long the next in turn has waited.
+    /// If `connection` holds capacity that another connection waits for, returns the bytes that it
+    /// holds, and how long the next waiter has waited.
     pub fn delay_by(&self, connection: u64) -> Option<(usize, Duration)> {
         let queue = &self.0.state.lock().queue;
         let (since, _) = queue.peek().filter(|_| queue.is_blocked_by(connection))?.request;
@@ -83,12 +85,14 @@ impl Pool {
         self.0.state.lock().queue.has_overdraft(connection)
     }
 
-    /// Lets others have the capacity that `connection` takes. It keeps its reservations.
+    /// Stops counting the bytes of `connection` against the capacity, so that others can use it.
+    /// The connection keeps its reservations.
     pub fn move_to_overdraft(&self, connection: u64) {
         self.change(|state| state.queue.move_to_overdraft(connection));
     }
 
-    /// Waits for `bytes`. More than the capacity is granted once the pool is empty.
+    /// Waits until `bytes` are reserved. A request larger than the capacity is granted once the
+    /// pool is empty.
     pub async fn reserve(&self, flow: Flow, bytes: usize) -> Reservation {
         if let Some(reservation) = self.try_reserve(flow, bytes) {
             return reservation;
@@ -131,7 +135,7 @@ impl Pool {
         Reservation { pool: self.clone(), flow, bytes, epoch }
     }
 
-    /// Changes the state, and grants what fits afterwards.
+    /// Applies `change` to the state, and then grants the waiting requests that fit.
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.0.state.lock();
         let held = state.queue.held();
@@ -145,7 +149,7 @@ impl Pool {
     }
 }
 
-/// Leaves nothing behind if its call is cancelled.
+/// A queued request. If its call is cancelled, dropping it leaves the queue and releases any grant.
 struct Waiter<'p> {
     pool: &'p Pool,
     flow: Flow,
@@ -165,7 +169,7 @@ impl Drop for Waiter<'_> {
     }
 }
 
-/// Bytes of a [`Pool`], until this is dropped.
+/// Bytes reserved in a [`Pool`], which are released on drop.
 #[must_use]
 pub struct Reservation {
     pool: Pool,
@@ -183,7 +187,8 @@ impl Reservation {
         &self.pool
     }
 
-    /// Corrects an estimate. It never waits, so it may overdraw the pool.
+    /// Changes the reservation to `bytes`, to correct an estimate. It never waits, so it may exceed
+    /// the pool's capacity.
     pub fn resize(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
         self.pool.change(|state| match bytes.checked_sub(before) {
@@ -204,7 +209,7 @@ impl Reservation {
         fits
     }
 
-    /// The same bytes, which keep the reservation until their last slice is dropped.
+    /// Ties the reservation to `bytes`, so that it is released when their last slice is dropped.
     pub fn attach(self, bytes: Bytes) -> Bytes {
         Bytes::from_owner(ReservedBytes { bytes, _reservation: self })
     }

@@ -36,7 +36,8 @@ struct State {
 }
 
 impl Readers {
-    /// Starts `threads` threads, each of which calls `set_priority`. Without threads, reads run on their caller's.
+    /// Starts `threads` threads, each of which calls `set_priority`. With zero threads, reads run
+    /// on the caller's thread.
     pub(super) fn new(name: &'static str, threads: usize, set_priority: fn()) -> Self {
         let queue = FairQueue::new(threads, threads);
         let inner = Arc::new(Inner {
@@ -114,7 +115,7 @@ impl Inner {
     }
 }
 
-/// The result of a read. To drop it takes the read out of its queue.
+/// A future for the result of a read. Dropping it removes the read from its queue.
 pub(super) struct PendingRead<T> {
     result: oneshot::Receiver<T>,
     queued: Option<(Arc<Inner>, Ticket)>,
@@ -136,7 +137,8 @@ impl<T> Drop for PendingRead<T> {
             let mut state = inner.state.lock();
             let job = state.queue.cancel(ticket);
             inner.queue_changed(&mut state);
-            // In this order: the job may own the last handle of the member, and so these readers.
+            // The lock is released first, because the job may own the last handle to the member,
+            // and dropping that drops these readers.
             drop((state, job));
         }
     }

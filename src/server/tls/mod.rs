@@ -1,4 +1,5 @@
-//! TLS as the configuration wants it, counted and logged. `quorate_net::tls` does the work.
+//! Builds the member's TLS from its configuration, and adds metrics and logging. `quorate_net::tls`
+//! implements TLS itself.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -19,8 +20,8 @@ use quorate_telemetry::metrics::{CertificateInUse, ClientCertificate, Metrics};
 
 use self::observer::{Expected, FileObserver};
 
-/// Sessions that a server remembers so that they can be resumed. Go's clients do not resume, so few
-/// use it; each is a few KiB.
+/// The size of a server's session resumption cache. Go clients do not resume sessions, so few
+/// clients use it. Each session takes a few KiB.
 const SESSIONS_MAX: usize = 1024;
 
 /// The kind of connections: with clients, or between members.
@@ -31,7 +32,7 @@ pub enum TlsRole {
 }
 
 impl TlsRole {
-    /// The word in metrics, directories and log lines.
+    /// Returns the name used in metrics, directories and log lines.
     pub const fn name(self) -> &'static str {
         match self {
             TlsRole::Client => "client",
@@ -57,7 +58,7 @@ impl TlsRole {
     }
 }
 
-/// The flags by which errors name the files.
+/// The flag names that error messages use to identify the files.
 struct Flags {
     certificate: &'static str,
     client_certificate: &'static str,
@@ -69,21 +70,22 @@ fn given(path: &Path) -> bool {
     !path.as_os_str().is_empty()
 }
 
-/// A side's configuration, checked.
+/// The validated TLS configuration of the client or the peer side.
 struct Settings {
     side: TlsRole,
     tls: quorate_config::Tls,
     allowed: AllowedNames,
     policy: Policy,
-    /// Certificate and key were made by the member, now or at an earlier start.
+    /// Whether the member generated its own certificate and key, at this or an earlier start.
     self_signed: bool,
     metrics: &'static Metrics,
-    /// Settings are made for one end.
+    /// The observer for one end, accepting or dialling. Each end gets its own `Settings`.
     observer: Arc<FileObserver>,
 }
 
 impl Settings {
-    /// The settings of a side. Makes a certificate for the hosts of `urls` if the configuration asks for it.
+    /// Builds the settings of a side. With auto TLS, it generates a certificate for the hosts of
+    /// `urls`.
     fn of(
         config: &Config,
         side: TlsRole,
@@ -124,9 +126,9 @@ impl Settings {
             TlsRole::Peer => &config.cluster.advertise_peer_urls,
         };
         let is_tls = |url: &&Url| url.scheme().is_tls() && !url.scheme().is_unix();
-        // Nobody verifies what a member has signed itself.
+        // A member's self-signed certificate is never verified.
         let is_verified = !self_signed && urls.iter().copied().flatten().any(|url| is_tls(&url));
-        // Containers often advertise 0.0.0.0, and their clients know another name.
+        // Containers often advertise 0.0.0.0, while their clients dial another name.
         let is_dialled = |host: &&str| !host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
         let hosts = advertised.iter().filter(is_tls).map(Url::host_name).filter(is_dialled);
         let expected = Expected {
@@ -138,7 +140,7 @@ impl Settings {
         Ok(Settings { side, tls, allowed, policy, self_signed, metrics, observer })
     }
 
-    /// The certificate that this member shows where it accepts.
+    /// Returns the certificate that this member presents as a server.
     fn certificate(&self) -> Option<Pair> {
         given(&self.tls.cert_file).then(|| Pair {
             flag: self.side.flags().certificate,
@@ -147,7 +149,8 @@ impl Settings {
         })
     }
 
-    /// The certificate that it shows where it dials, if there is an extra certificate for that.
+    /// Returns the separate certificate that this member presents when it dials, if one is
+    /// configured.
     fn client_certificate(&self) -> Option<Pair> {
         given(&self.tls.client_cert_file).then(|| Pair {
             flag: self.side.flags().client_certificate,
@@ -161,7 +164,7 @@ impl Settings {
     }
 }
 
-/// Whether a client must show a certificate. A file of CAs is enough to ask for it.
+/// Whether clients must present a certificate. Configuring a CA file is enough to require one.
 fn demands_certificates(tls: &quorate_config::Tls) -> bool {
     tls.client_cert_auth || given(&tls.trusted_ca_file)
 }
@@ -189,7 +192,7 @@ impl Server {
     /// TLS for the client and the metrics listeners. `None` without a certificate.
     ///
     /// # Errors
-    /// The first fault in the configuration or its files.
+    /// Returns the first error in the configuration or its files.
     pub fn for_clients(
         config: &Config,
         metrics: &'static Metrics,
@@ -198,13 +201,14 @@ impl Server {
         let urls: [&[Url]; 2] = [&listen.client_urls, &listen.client_http_urls];
         let settings = Settings::of(config, TlsRole::Client, &urls, metrics)?;
         if let Some(unused) = settings.client_certificate() {
-            // The gateway never shows this certificate, because it calls its services without a connection.
+            // This certificate is validated but never presented, because the gateway calls its
+            // services without a connection.
             unused.check(&settings.policy)?;
         }
         Self::with(&settings)
     }
 
-    /// The server alone, for listeners that count nothing.
+    /// Returns the underlying TLS server, for listeners that record no metrics.
     pub fn plain(&self) -> quorate_net::tls::Server {
         self.tls.clone()
     }
@@ -212,7 +216,7 @@ impl Server {
     /// TLS for the peer listeners. `None` without a certificate.
     ///
     /// # Errors
-    /// The first fault in the configuration or its files.
+    /// Returns the first error in the configuration or its files.
     pub fn for_peers(
         config: &Config,
         metrics: &'static Metrics,
@@ -233,7 +237,7 @@ impl Server {
         let demands_certificates = demands_certificates(&settings.tls);
         let (protocols, sessions_max): (&[&str], _) = match side {
             TlsRole::Client => (&["h2", "http/1.1"], SESSIONS_MAX),
-            // Members keep their connections and do not ask for their sessions.
+            // Members keep their connections open, and do not resume sessions.
             TlsRole::Peer => (&["http/1.1"], 0),
         };
         let tls = quorate_net::tls::Server::new(ServerSettings {
@@ -257,20 +261,20 @@ impl Server {
         }))
     }
 
-    /// Whether the common name of a certificate names a user.
+    /// Whether a certificate's Common Name is used as the user name.
     pub fn names_users(&self) -> bool {
         self.client_cert_auth
     }
 
-    /// Whether a client must show a certificate.
+    /// Whether clients must present a certificate.
     pub fn demands_certificates(&self) -> bool {
         self.demands_certificates
     }
 
-    /// Does the handshake. The caller bounds its time, see [`HANDSHAKE_TIMEOUT`].
+    /// Performs the handshake. The caller enforces the timeout, see [`HANDSHAKE_TIMEOUT`].
     ///
     /// # Errors
-    /// Why the other side is refused. The other side has got an alert.
+    /// Returns why the other side was refused. It has already been sent a TLS alert.
     pub async fn accept<IO>(&self, io: IO) -> Result<AcceptedTls<IO>, HandshakeFailure>
     where
         IO: AsyncRead + AsyncWrite + Unpin,
@@ -281,7 +285,8 @@ impl Server {
         done
     }
 
-    /// Records when the certificate of a new connection expires. The connection has to hold the result.
+    /// Records when the client certificate of a new connection expires. The connection must hold
+    /// the returned guard.
     pub fn record(
         &self,
         Expiries { leaf, ca }: Expiries,
@@ -296,26 +301,27 @@ impl Server {
         })
     }
 
-    /// Counts a handshake that the caller gave no more time.
+    /// Counts a handshake that the caller has aborted.
     pub fn count_cut_off(&self) {
         self.handshakes.cut_off.increment(1);
     }
 }
 
-/// TLS for dialling members. It exists without any setting, too. The system's CAs are read when the first
-/// member is dialled.
+/// Returns the TLS client for dialling members, which exists even without any TLS settings. The
+/// system's CAs are loaded when the first member is dialled.
 ///
 /// # Errors
-/// The first fault in the configuration or its files.
+/// Returns the first error in the configuration or its files.
 pub fn client_for_peers(config: &Config, metrics: &'static Metrics) -> Result<Client, TlsError> {
     let urls: [&[Url]; 1] = [&config.listen.peer_urls];
     client_with(&Settings::of(config, TlsRole::Peer, &urls, metrics)?)
 }
 
-/// Says of each certificate in `config` why a client or a peer would refuse it.
+/// Returns a message for each certificate in `config` that a client or a peer would refuse, with
+/// the reason.
 ///
 /// # Errors
-/// The first fault in the configuration or its files.
+/// Returns the first error in the configuration or its files.
 pub fn faults(config: &Config, metrics: &'static Metrics) -> Result<Vec<String>, TlsError> {
     let has_tls = |urls: &[Url]| urls.iter().any(|url| url.scheme().is_tls());
     let (listen, mut observers) = (&config.listen, Vec::new());
@@ -339,14 +345,14 @@ pub fn faults(config: &Config, metrics: &'static Metrics) -> Result<Vec<String>,
 fn client_with(settings: &Settings) -> Result<Client, TlsError> {
     Client::new(ClientSettings {
         identity: settings.client_certificate().or_else(|| settings.certificate()),
-        // Members that have made their certificates themselves know no CA.
+        // With self-signed certificates there is no CA to verify against.
         trust: match settings.self_signed {
             true => Trust::Everybody,
             false => Trust::CaCerts(settings.ca_certs()),
         },
         allowed: settings.allowed.clone(),
         policy: settings.policy.clone(),
-        // Never h2: etcd's peer server would agree to it and not speak it.
+        // h2 is not offered, because etcd's peer server would negotiate it but cannot speak it.
         protocols: &["http/1.1"],
         observer: settings.observer.clone(),
     })

@@ -1,4 +1,5 @@
-//! Logs and counts what happens to the TLS files of one end, and verifies its own certificate.
+//! Logs and counts the TLS file reloads of one end, accepting or dialling, and verifies the
+//! member's own certificate.
 
 use std::collections::BTreeSet;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -11,7 +12,7 @@ use super::TlsRole;
 
 /// What the other end of a connection expects of a certificate.
 pub(super) struct Expected {
-    /// The hosts of the advertised URLs. Only a server has to name them.
+    /// The hosts of the advertised URLs. Only a server certificate has to cover them.
     pub hosts: Vec<String>,
     pub is_verified_as_server: bool,
     pub is_verified_as_client: bool,
@@ -21,7 +22,8 @@ pub(super) struct FileObserver {
     side: TlsRole,
     metrics: &'static Metrics,
     expected: Expected,
-    /// The kinds of files that cannot be used now. The ends of a side may differ: each looks when it gets a connection.
+    /// The kinds of files that are currently unusable. The accepting and the dialling end may
+    /// disagree, because each checks its files only on a new connection.
     unusable: Mutex<BTreeSet<&'static str>>,
     fault: Mutex<Option<Fault>>,
 }
@@ -84,7 +86,8 @@ impl Observer for FileObserver {
         if !is_verified {
             return false;
         }
-        // The CA file for clients need not have the CA by which clients verify this member.
+        // The CA file for verifying clients need not contain the CA that clients use to verify this
+        // member.
         let verified = own.verify(hosts, self.side == TlsRole::Peer);
         if let Ok(ca) = &verified {
             let expiry = ca.as_ref().map_or(0, |ca| ca.not_after_s);

@@ -1,8 +1,8 @@
-//! Checks that a certificate comes from an address that it names: its alternative names against the address of the
-//! other side.
+//! Checks the subject alternative names (SANs) of a certificate against the remote address of its
+//! connection.
 //!
-//! Most certificates are decided at once. A certificate that names hosts, and not the address itself, needs the
-//! resolver, for at most [`LOOKUP_TIMEOUT`].
+//! Most certificates are decided without a lookup. A certificate that has DNS names, but not the
+//! address itself, needs the resolver, for at most [`LOOKUP_TIMEOUT`].
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -13,7 +13,8 @@ use tokio::time::timeout;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// A certificate counts as not matching after this time, which is half the time of a handshake.
+/// A certificate counts as not matching if its lookups take this long, which is half the handshake
+/// timeout.
 pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The alternative names of a certificate that can stand for a host.
@@ -23,7 +24,7 @@ pub struct Sans {
     pub dns: Vec<String>,
 }
 
-/// Why a certificate does not count for the address that it is shown from.
+/// Why a certificate does not match the remote address.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 pub enum SanError {
     /// The certificate cannot be read, though its chain was verified.
@@ -31,7 +32,7 @@ pub enum SanError {
     Unreadable(String),
     #[error("x509: certificate is valid for {}, not {remote}", list(ips))]
     Addresses { remote: IpAddr, ips: Vec<IpAddr> },
-    /// `why`: with a space and brackets, or empty.
+    /// `why` is either empty, or a detail in parentheses with a leading space.
     #[error("tls: \"{remote}\" does not match any of DNSNames [{}]{why}", quoted(dns))]
     Names { remote: IpAddr, dns: Vec<String>, why: String },
 }
@@ -81,8 +82,8 @@ impl Sans {
         }
     }
 
-    /// Whether one of the names belongs to `remote`. First the names of `remote` are looked up, then the addresses of
-    /// the names. The first step may take `reverse_timeout`.
+    /// Checks that one of the DNS names belongs to `remote`. It tries a reverse lookup of `remote`
+    /// first, for at most `reverse_timeout`, and then forward lookups of the names.
     async fn by_names(
         &self,
         remote: IpAddr,
@@ -117,7 +118,7 @@ impl Sans {
     }
 }
 
-/// Whether a host has the name in a certificate. `*.` stands for at least one label.
+/// Whether `host` matches `pattern`, a DNS name in a certificate. `*.` matches one or more labels.
 fn covers(pattern: &str, host: &str) -> bool {
     match pattern.strip_prefix('*').filter(|suffix| suffix.starts_with('.')) {
         Some(suffix) => {
@@ -151,10 +152,10 @@ impl Resolver for System {
     }
 }
 
-/// Checks that a verified certificate (DER) names the address that it is shown from.
+/// Checks that a verified certificate, in DER, matches the remote address.
 ///
 /// # Errors
-/// [`SanError`], with etcd's text.
+/// Returns a [`SanError`] with etcd's error text.
 pub async fn check(certificate: &[u8], remote: IpAddr) -> Result<(), SanError> {
     let sans = Sans::of(certificate)?;
     check_with(sans, remote, System, LOOKUP_TIMEOUT).await
@@ -254,7 +255,7 @@ mod tests {
             (sans(&["10.0.0.1"], &["a.example", "m.example"]), &back[..]),
             (sans(&[], &["*.example"]), &back[..]),
             (sans(&[], &["m.example"]), &forth[..]),
-            // The address has no name at all.
+            // The address has no reverse record.
             (sans(&[], &["m.example"]), &forth[1..]),
         ] {
             assert_eq!(judge(sans.clone(), "10.0.0.9", known).await, "accepted", "{sans:?}");
@@ -319,7 +320,7 @@ mod tests {
         let expected = sans(&["127.0.0.2", "fd00::1"], &["localhost"]);
         assert_eq!(Sans::of(der).unwrap(), expected);
         assert_eq!(check(der, IpAddr::from([127, 0, 0, 1])).await, Ok(()));
-        // Not of the system: it would ask the machine's DNS server.
+        // This uses the fake resolver, because the system's would query the machine's DNS server.
         let refused = judge(expected, "192.0.2.1", &[("localhost", "127.0.0.1")]).await;
         let start = r#"tls: "192.0.2.1" does not match any of DNSNames ["localhost"]"#;
         assert!(refused.starts_with(start), "{refused}");

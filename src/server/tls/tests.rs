@@ -1,4 +1,4 @@
-//! Both sides of a connection against certificates of every kind.
+//! Tests both ends of a TLS connection with certificates of every kind.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -25,7 +25,7 @@ use x509_parser::prelude::FromDer;
 
 use super::*;
 
-/// How long a test waits for an effect of the next look at the files.
+/// How long a test waits for changed files to be reloaded.
 const PATIENCE: Duration = Duration::from_secs(20);
 const UNKNOWN: &str = "x509: certificate signed by unknown authority: the issuer is ";
 
@@ -42,7 +42,8 @@ struct Rig {
 }
 
 impl Rig {
-    /// A member with a certificate for both sides, which demands no certificates.
+    /// Returns a member that has a certificate for clients and peers, and requires no client
+    /// certificates.
     fn new() -> Rig {
         let dir = TempDir::new().unwrap();
         let ca = Authority::new(&format!("the root in {}", dir.path().display()));
@@ -57,7 +58,7 @@ impl Rig {
         Rig { dir, ca, config, metrics: metrics() }
     }
 
-    /// A member that demands certificates of its CA.
+    /// Returns a member that requires client certificates from its CA.
     fn demanding() -> Rig {
         let mut rig = Rig::new();
         let path = rig.path("ca.crt");
@@ -89,7 +90,7 @@ impl Rig {
         }
     }
 
-    /// The value of a metric's line.
+    /// Returns the value of a metric series.
     fn shown(&self, series: &str) -> Option<f64> {
         let page = self.metrics.render();
         let line = page.lines().find_map(|line| line.strip_prefix(series));
@@ -97,7 +98,7 @@ impl Rig {
     }
 }
 
-/// A client that trusts `ca` and shows `issued`.
+/// Returns a client that trusts `ca` and presents `issued`.
 fn client(ca: &Authority, issued: Option<&Issued>) -> ClientConfig {
     client_speaking(ca, issued, rustls::ALL_VERSIONS)
 }
@@ -121,7 +122,8 @@ fn client_speaking(
         Some(issued) => {
             let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).unwrap();
             let key = aws_lc_rs::sign::any_supported_type(&key).unwrap();
-            // rustls looks at nothing here: it would not take all of them.
+            // A resolver bypasses the validation in rustls, which would reject some of the test
+            // certificates.
             let certified = rustls::sign::CertifiedKey::new(chain(issued), key);
             builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)))
         }
@@ -132,7 +134,7 @@ fn chain(issued: &Issued) -> Vec<CertificateDer<'static>> {
     CertificateDer::pem_slice_iter(issued.chain.as_bytes()).map(|c| c.unwrap()).collect()
 }
 
-/// A connection, as its two ends see it once each has read a byte of the other.
+/// Both ends of an established connection, after each has read a byte from the other.
 struct Stands {
     server: AcceptedTls<DuplexStream>,
     client: tokio_rustls::client::TlsStream<DuplexStream>,
@@ -150,7 +152,7 @@ impl Stands {
         self.client.read_exact(&mut byte).await.unwrap();
     }
 
-    /// The certificate that the server showed.
+    /// Returns the certificate that the server presented.
     fn shown(&self) -> CertificateDer<'static> {
         self.client.get_ref().1.peer_certificates().unwrap()[0].clone().into_owned()
     }
@@ -181,7 +183,7 @@ async fn outcome(server: &Server, client: ClientConfig) -> Result<(), String> {
     connect(server, &Arc::new(client)).await.map(|_| ())
 }
 
-/// Asks until `done` says that the files have been looked at.
+/// Polls `done` until it returns a value, which shows that the files have been reloaded.
 async fn until<T, F: Future<Output = Option<T>>>(mut done: impl FnMut() -> F) -> T {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -266,7 +268,7 @@ async fn a_refusal_is_told_as_go_tells_it() {
         let (_, dialled) = tokio::join!(server.accept(far), dialled);
         assert_eq!(reason(&dialled.unwrap_err()), format!("remote error: tls: {alert}"));
     }
-    // A member that does not like whom it dials says no more than that.
+    // A member that rejects the certificate of a peer that it dials sends only a generic alert.
     let (dialler, _) = peers(&Rig::demanding());
     let (_, server) = peers(&rig);
     let (near, far) = tokio::io::duplex(1 << 16);
@@ -336,7 +338,7 @@ async fn allowed_names_are_asked_of_the_leaf() {
     for (dns, ips) in allowed {
         assert_eq!(outcome(&server, with(dns, ips)).await, Ok(()), "{dns:?} {ips:?}");
     }
-    // A common name is no host name.
+    // The Common Name does not count as a host name.
     let refused: [(&[&str], &[&str]); 3] =
         [(&[], &["10.0.0.8"]), (&["*.com", "db.example.com.evil"], &[]), (&[], &[])];
     for (dns, ips) in refused {
@@ -419,7 +421,7 @@ fn files_are_read_at_the_start_and_named() {
     assert!(rig.refusal().ends_with("private key does not match the certificate"));
 }
 
-/// The key in a PKCS#8 file as the older form that its algorithm has.
+/// Converts a PKCS#8 key to the older, algorithm-specific format.
 fn older_form(pkcs8: &[u8], label: &str) -> String {
     let (_, parsed) = x509_parser::der_parser::parse_der(pkcs8).unwrap();
     let inner = parsed.as_sequence().unwrap()[2].as_slice().unwrap();
@@ -446,7 +448,7 @@ async fn keys_may_have_any_of_their_forms() {
     }
 }
 
-/// A DER list as PEM.
+/// Converts a revocation list from DER to PEM.
 fn crl_pem(der: &[u8]) -> String {
     use base64::Engine;
     let text = base64::engine::general_purpose::STANDARD.encode(der);
@@ -473,11 +475,11 @@ async fn revoked_certificates_are_refused_wherever_they_stand() {
     assert_eq!(outcome(&server, client(&rig.ca, Some(&below))).await, Ok(()));
     assert_eq!(outcome(&server, client(&rig.ca, Some(&bob))).await, Err(text.clone()));
 
-    // The list of another issuer counts as well: the operator vouches for the file.
+    // A list from another issuer counts too, because the operator vouches for the file.
     rig.revoke(&Authority::new("another root").revoke(&[&bob]));
     assert_eq!(outcome(&rig.server(), client(&rig.ca, Some(&bob))).await, Err(text));
 
-    // The revoked CA vouches for the leaf and is sent along with it.
+    // The revoked CA has signed the leaf, and is sent along with it.
     let taken = Issued { serial: middle_serial.clone(), ..bob.clone() };
     rig.revoke(crl_pem(&rig.ca.revoke(&[&taken])).as_bytes());
     let server = rig.server();
@@ -518,7 +520,7 @@ async fn the_revocation_list_is_read_again_and_nobody_passes_without_it() {
     replace(&path, &rig.ca.revoke(&[&alice]));
     let error = until(async || alice_now().await.err()).await;
     assert!(error.starts_with("transport: certificate serial "), "{error}");
-    // A file that is no list changes nothing.
+    // A file that is not a valid revocation list leaves the previous list in force.
     replace(&path, b"half a li");
     let failed =
         "quorate_tls_reloads_total{file=\"revocation list\",result=\"failed\",side=\"client\"}";
@@ -545,7 +547,7 @@ async fn nobody_passes_once_the_only_ca_is_revoked() {
     let carol = middle.issue(&Leaf::client("carol"));
     let middle_der = CertificateDer::from_pem_slice(middle.pem.as_bytes()).unwrap();
     let serial = X509Certificate::from_der(&middle_der).unwrap().1.raw_serial().to_vec();
-    // Only the leaf is sent, so that the CA is nowhere but among the trusted.
+    // Only the leaf is sent, so that the CA appears only in the trusted CA file.
     let leaf = carol.chain.split_inclusive("-----END CERTIFICATE-----\n").next().unwrap();
     let carol = Issued { chain: leaf.to_owned(), ..carol };
     replace(&rig.path("middle.crt"), middle.pem.as_bytes());
@@ -601,7 +603,7 @@ async fn certificate_and_key_are_replaced_while_connections_stand() {
         until: std::time::SystemTime::now() + Duration::from_secs(until_s),
         ..Leaf::named("next")
     });
-    // Only half of it at first, then with the old key: neither can be used.
+    // Neither a truncated certificate nor the new certificate with the old key is usable.
     let (half, _) = next.chain.split_at(next.chain.len() / 2);
     let failed =
         "quorate_tls_reloads_total{file=\"certificate\",result=\"failed\",side=\"client\"}";
@@ -755,7 +757,7 @@ async fn members_verify_each_other() {
         "is valid for localhost, 127.0.0.1, not elsewhere",
     );
 
-    // The allowed names hold for both directions.
+    // The allowed names apply in both directions.
     rig.config.peer_tls.allowed_cn = vec!["member".to_owned()];
     let (client, server) = peers(&rig);
     assert_eq!(dial(&client, &server, "localhost").await, Ok(()));
@@ -833,8 +835,7 @@ async fn a_member_makes_its_own_certificate_and_keeps_it() {
     assert_eq!(sans.dns, ["localhost"]);
     assert_eq!(sans.ips, [std::net::IpAddr::from([127, 0, 0, 1])]);
 
-    // A client that trusts the certificate connects. The next start keeps the certificate, and so does a member whose
-    // own certificates are given.
+    // A client that trusts the certificate can connect, and the next start keeps the certificate.
     let trusting = Client::new(ClientSettings {
         identity: None,
         trust: Trust::CaCerts(Source { flag: "--cacert", path: dir.join("cert.pem") }),
@@ -853,7 +854,7 @@ async fn a_member_makes_its_own_certificate_and_keeps_it() {
     }
     assert_eq!(std::fs::read_to_string(dir.join("cert.pem")).unwrap(), pem);
 
-    // Members with such certificates take each other's unseen.
+    // Members with self-signed certificates accept each other's without verification.
     let (from, _) = peers(&rig);
     let mut other = Rig::new();
     other.config.peer_tls = quorate_config::Tls { auto: true, ..quorate_config::Tls::default() };

@@ -1,4 +1,4 @@
-//! The memory and the calls of one connection.
+//! Tracks the memory and the open calls of one connection.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -17,12 +17,12 @@ use crate::audit::Client;
 use crate::scheduler::Reservation;
 use crate::socket::Addresses;
 
-/// How a connection is to end.
+/// How a connection is to be closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CloseMode {
-    /// The connection ends at once, because its memory is needed.
+    /// Close at once, because the connection's memory is needed.
     Now,
-    /// The connection ends after the client got GOAWAY and the open calls have ended.
+    /// Send GOAWAY, and close once the open calls have finished.
     Gracefully,
 }
 
@@ -39,7 +39,7 @@ pub struct Account {
     /// The first user that has authenticated on the connection.
     user: OnceLock<Name>,
     pub(crate) client: OnceLock<Client>,
-    /// Bytes of requests with which the connection is never refused.
+    /// Requests are never refused while the connection holds at most this many request bytes.
     assured: usize,
     requests: BatchedCounter<BYTES_GRAIN>,
     replies: BatchedCounter<BYTES_GRAIN>,
@@ -85,22 +85,22 @@ impl Account {
         }
     }
 
-    /// The number of this connection.
+    /// Returns the ID of this connection.
     pub fn id(&self) -> u64 {
         self.id
     }
 
-    /// The address of the other end, if it has any.
+    /// Returns the remote address, if the connection has one.
     pub fn remote(&self) -> Option<SocketAddr> {
         self.addresses.map(|addresses| addresses.remote)
     }
 
-    /// The address of this end, if it has any.
+    /// Returns the local address, if the connection has one.
     pub fn local(&self) -> Option<SocketAddr> {
         self.addresses.map(|addresses| addresses.local)
     }
 
-    /// Attributes the connection to `user`, unless it has one.
+    /// Attributes the connection to `user`, unless it is already attributed to a user.
     pub fn note_user(&self, user: Option<&str>) {
         if let Some(user) = user {
             self.user.get_or_init(|| Name::new(user.as_bytes()));
@@ -130,21 +130,21 @@ impl Account {
         self.budget.limits.may_reply(self.own(), self.budget.held())
     }
 
-    /// Whether there is capacity for requests that their service does not ask for yet.
+    /// Whether there is capacity to buffer request data that the service has not polled for yet.
     pub fn may_read_ahead(&self) -> bool {
         self.budget.limits.may_read_ahead(self.own(), self.budget.held())
     }
 
-    /// Whether so many requests wait that further ones are refused, unless they are tiny.
+    /// Whether so many requests are waiting that further ones are refused, unless they are tiny.
     pub fn is_overdrawn(&self) -> bool {
         ConnectionLimits::refuses(self.own(), self.budget.held(), self.assured)
     }
 
-    /// Waits in order until there is capacity for a small reply. This reserves nothing, so build
-    /// the reply at once.
+    /// Waits in FIFO order until there is capacity for a small reply. This reserves nothing, so the
+    /// caller must build the reply at once.
     pub async fn wait_for_capacity(&self) {
         if self.replies.get() > HELD_LITTLE {
-            // Boxed, because every call would reserve space for it.
+            // The future is boxed, or it would enlarge the future of every call.
             Box::pin(self.queue_for_capacity()).await;
         }
     }
@@ -170,20 +170,21 @@ impl Account {
         Charge::new(self.clone(), Account::add_requests, bytes)
     }
 
-    /// Waits for the memory of a large request. Its user is not known yet, so connections share the
-    /// pool.
+    /// Waits until the memory for a large request is reserved. The user is not known yet, so the
+    /// pool is shared per connection.
     pub async fn reserve_request(self: Arc<Self>, bytes: usize) -> Reservation {
         self.has_long_request.store(true, Ordering::Relaxed);
         self.budget.long_requests.reserve(Flow { user: 0, connection: self.id }, bytes).await
     }
 
-    /// Whether a large request has asked for memory since the last call.
+    /// Returns whether a large request has tried to reserve memory since this method was last
+    /// called.
     pub fn take_long_request(&self) -> bool {
         self.has_long_request.swap(false, Ordering::Relaxed)
     }
 
-    /// Whether large requests are admitted at once, and there is capacity for bytes that come
-    /// before they are read.
+    /// Whether large requests are admitted without waiting, and there is capacity to buffer bytes
+    /// that arrive before they are read.
     pub fn has_room_for_requests(&self) -> bool {
         let budget = &self.budget;
         budget.requests.get() <= budget.limits.requests && !budget.long_requests.has_waiters()
@@ -209,7 +210,7 @@ impl Account {
         }
     }
 
-    /// Opens a call. `None` if there are too many calls.
+    /// Registers an open call. Returns `None` if too many calls are open.
     pub fn call(self: &Arc<Self>) -> Option<CallGuard> {
         let budget = &self.budget;
         if budget.calls.get() >= budget.calls_max && !budget.shed_calls() {
@@ -220,7 +221,8 @@ impl Account {
         Some(CallGuard(self.clone()))
     }
 
-    /// Waits until this connection is to end. The connection's own task has to poll this, because it detects stalls.
+    /// Waits until this connection should be closed. The connection's own task must poll this
+    /// future, because it also runs the stall detection.
     pub async fn ended(&self) -> CloseMode {
         while self.stays() {
             self.end_changed().await;
@@ -231,14 +233,16 @@ impl Account {
         }
     }
 
-    /// Waits until this connection has to end at once, even if it was asked to end gracefully before.
+    /// Waits until this connection must be closed at once, even if a graceful close was requested
+    /// before.
     pub async fn ended_now(&self) {
         while self.end.load(Ordering::Acquire) != ENDS_NOW {
             self.end_changed().await;
         }
     }
 
-    /// Samples the client until others can only go on without it.
+    /// Samples the client's progress, and returns once the connection must be closed to unblock
+    /// others.
     async fn in_the_way(&self) -> Direction {
         loop {
             let stalled = self.progress.next_sample().await;
@@ -266,7 +270,8 @@ impl Account {
         self.ask_to_end(CloseMode::Now);
     }
 
-    /// About `time`, a tenth more or less, so that connections which began together do not end together.
+    /// Returns `time` with up to 10% of jitter either way, so that connections that were opened
+    /// together do not close together.
     pub fn spread(&self, time: Duration) -> Duration {
         // Fibonacci hashing: consecutive numbers come out far apart.
         let part = (self.id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as f64 / f64::from(u32::MAX);
@@ -298,7 +303,7 @@ impl Drop for Account {
     }
 }
 
-/// Bytes held on an account.
+/// Bytes charged to an account until this value is dropped.
 pub struct Charge {
     account: Arc<Account>,
     add: fn(&Account, isize),
@@ -331,7 +336,7 @@ impl Drop for Charge {
     }
 }
 
-/// A call that is open.
+/// Counts a call as open until it is dropped.
 pub struct CallGuard(Arc<Account>);
 
 impl Drop for CallGuard {

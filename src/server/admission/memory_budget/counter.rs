@@ -1,5 +1,5 @@
-//! Sums over all connections. A connection reports only larger changes, so that a small request does not write to memory
-//! that all threads share.
+//! Totals over all connections. A connection reports its changes in batches, so that a small
+//! request does not write to memory that all threads share.
 
 use std::sync::atomic::AtomicIsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,12 +10,12 @@ pub(super) struct Total(AtomicIsize);
 
 impl Total {
     pub(super) fn get(&self) -> usize {
-        // The reports of two threads may overtake each other.
+        // Reports from two threads may be reordered, so the total can briefly be negative.
         self.0.load(Relaxed).max(0) as usize
     }
 }
 
-/// A count that its [`Total`] knows to within `GRAIN`, and exactly when it is zero.
+/// A counter that is reported to its [`Total`] whenever it has drifted by `GRAIN`, or reaches zero.
 #[derive(Default)]
 pub(super) struct BatchedCounter<const GRAIN: usize> {
     now: AtomicIsize,

@@ -1,12 +1,14 @@
-//! The memory that clients tie up, and which connections end when that is too much.
+//! Limits the memory that clients tie up, and picks the connections to close when they hold too
+//! much.
 //!
-//! Each connection has an [`Account`] of its requests and small replies, and the port has a [`Budget`] for all accounts.
-//! [`ConnectionLimits`] decides who waits. If others wait for the memory of a slow client, that memory moves to an
-//! overdraft, and both go on. A connection is closed only if others need its memory, and its client has stalled, or is
-//! very slow while the overdraft is full.
+//! Each connection has an [`Account`] for its requests and small replies, and each port has a
+//! [`Budget`] for all its accounts. [`ConnectionLimits`] decides which connections must wait. If
+//! others are waiting for a slow client's memory, that memory is moved to an overdraft, so that all
+//! of them can proceed. A connection is closed only if others need its memory, and its client has
+//! stalled, or is very slow while the overdraft is full.
 //!
-//! Open calls are counted too, since each costs some memory even if it is silent. So are connections: at their limit,
-//! silent connections make room.
+//! Open calls are limited too, because even an idle call costs memory. So are connections: at the
+//! limit, idle connections are closed to make room.
 
 mod account;
 mod counter;
@@ -30,22 +32,24 @@ use super::progress::{Direction, Progress};
 use crate::scheduler::Pool;
 use crate::socket::Addresses;
 
-/// Open calls that all clients together may have on a port for few connections. A call takes a few kilobytes.
+/// The maximum number of open calls across all clients, on a port with a low connection limit. A
+/// call takes a few kilobytes.
 pub const CALLS_MAX: usize = 1 << 15;
-/// Open calls for each allowed connection, on a port for many connections.
+/// The number of open calls per allowed connection, on a port with a high connection limit.
 pub const CALLS_PER_CONNECTION: usize = 2;
 /// A connection with fewer open calls is not closed to make room for the calls of others.
 const CALLS_BLAMED: usize = 1 << 10;
 
-/// Bytes by which an account's sum has to change before the account reports it to its budget.
+/// An account reports its byte count to the budget once the count has changed by this much.
 const BYTES_GRAIN: usize = 64 << 10;
-/// Open calls by which an account's sum has to change before the account reports it.
+/// An account reports its open calls to the budget once their number has changed by this much.
 const CALLS_GRAIN: usize = 64;
-/// The pause between two looks at all connections while they have too many calls.
+/// The minimum interval between two scans of all connections while too many calls are open.
 const RELIEF_INTERVAL: Duration = Duration::from_millis(20);
-/// Age at which a connection without any call may be closed to make room for another.
+/// The age at which a connection that has never made a call may be closed to make room for another.
 const SILENT: Duration = Duration::from_secs(1);
-/// Silence after which a connection with earlier calls may be closed to make room for another.
+/// The idle time after which a connection that has made calls may be closed to make room for
+/// another.
 const IDLE: Duration = Duration::from_secs(5);
 /// A request waits this long before a client that still makes progress is disconnected for it.
 const STARVED: Duration = Duration::from_secs(3);
@@ -59,30 +63,31 @@ pub struct Budget {
     long_requests: Pool,
     /// The pools whose memory a client frees by reading.
     response_pools: Vec<Pool>,
-    /// The limit for the overdrafts of all pools. It is locked while one of them grows.
+    /// The limit on the total overdraft of all pools. The lock is held while an overdraft grows.
     overdraft_max: Mutex<usize>,
-    /// Bounds the connections that may send a large request unasked.
+    /// Limits the number of connections with wide HTTP/2 windows, which can send a large request
+    /// before it is admitted.
     wide_windows: Arc<Semaphore>,
     used: Gauge,
     calls: Total,
     calls_max: usize,
     accounts: Mutex<BTreeMap<u64, Weak<Account>>>,
     next: AtomicU64,
-    /// The time of the last look at all connections.
+    /// The time of the last scan of all connections.
     shed_at: AtomicU64,
     started: Instant,
-    /// Whether the last look at the calls found a connection to close.
+    /// Whether the last scan found a connection to close for having too many calls.
     blames: AtomicBool,
     closed: Counter,
 }
 
 impl Budget {
-    /// A budget for bytes and open calls.
+    /// Creates a budget that limits bytes and open calls.
     pub fn new(bytes_max: usize, calls_max: usize, metrics: &Metrics) -> Arc<Self> {
         Self::with_pools(bytes_max, calls_max, Vec::new(), 0, metrics)
     }
 
-    /// A budget that also keeps slow clients from delaying the waiters of `response_pools`.
+    /// Creates a budget that also keeps slow clients from delaying the waiters of `response_pools`.
     pub fn with_pools(
         bytes_max: usize,
         calls_max: usize,
@@ -112,7 +117,8 @@ impl Budget {
         })
     }
 
-    /// The account of a new connection. No request is refused while it has at most `assured` bytes of them.
+    /// Opens the account of a new connection. Its requests are never refused while it holds at most
+    /// `assured` request bytes.
     pub fn open(self: &Arc<Self>, addresses: Option<Addresses>, assured: usize) -> Arc<Account> {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let account = Arc::new(Account::new(self.clone(), id, addresses, assured));
@@ -120,7 +126,7 @@ impl Budget {
         account
     }
 
-    /// Milliseconds since the budget began.
+    /// Returns the milliseconds since the budget was created.
     fn now(&self) -> u64 {
         self.started.elapsed().as_millis() as u64
     }
@@ -135,7 +141,7 @@ impl Budget {
         }
     }
 
-    /// Whether others would gain from the end of a connection that holds `own`.
+    /// Whether other connections would benefit from closing `connection`, which holds `own`.
     fn needs_memory_of(&self, connection: u64, own: Held) -> bool {
         self.limits.is_needed(own, self.held())
             || self.pools().any(|(pool, _)| pool.is_blocked_by(connection))
@@ -144,14 +150,15 @@ impl Budget {
                 && self.pools().any(|(pool, _)| pool.has_waiters()))
     }
 
-    /// Each pool, with the direction in which a client's progress frees it.
+    /// Returns each pool, with the direction in which a client must make progress to free the
+    /// pool's memory.
     fn pools(&self) -> impl Iterator<Item = (&Pool, Direction)> {
         let responses = self.response_pools.iter().map(|pool| (pool, Direction::Response));
         responses.chain([(&self.long_requests, Direction::Request)])
     }
 
-    /// Moves memory of a connection to the overdraft, if others wait for it and its client is slow. If the connection has
-    /// to end instead, returns the direction in which it is slow.
+    /// Moves a slow connection's memory to the overdraft if others are waiting for that memory. If
+    /// the connection must be closed instead, returns the direction in which it is slow.
     fn let_others_pass(&self, connection: u64, progress: &Progress) -> Option<Direction> {
         self.pools().find_map(|(pool, direction)| {
             let (held, waited) = pool.delay_by(connection)?;
@@ -163,7 +170,9 @@ impl Budget {
         })
     }
 
-    /// The last connection may exceed the limit, so that a single slow client always fits.
+    /// Moves the connection's memory in `pool` to the overdraft, or returns false if the overdraft
+    /// is full. The last connection moved may exceed the limit, so that a single slow client always
+    /// fits.
     fn try_overdraw(&self, pool: &Pool, connection: u64) -> bool {
         let limit = self.overdraft_max.lock();
         let has_room = self.pools().map(|(pool, _)| pool.overdraft()).sum::<usize>() < *limit;
@@ -173,8 +182,8 @@ impl Budget {
         has_room
     }
 
-    /// The accounts of all connections that are not to end. The references are dropped outside of the lock, because
-    /// the last owner of an account takes the lock.
+    /// Returns the accounts of all connections that have not been asked to close. References are
+    /// dropped outside the lock, because dropping the last reference to an account takes the lock.
     fn staying(&self) -> Vec<Arc<Account>> {
         let accounts = self.accounts.lock();
         let all: Vec<_> = accounts.values().filter_map(Weak::upgrade).collect();
@@ -182,7 +191,7 @@ impl Budget {
         all.into_iter().filter(|account| account.stays()).collect()
     }
 
-    /// Whether all connections are to be looked at again, by this thread.
+    /// Returns whether a scan of all connections is due and this thread has won the race to run it.
     fn may_look(&self, now: u64) -> bool {
         let last = self.shed_at.load(Ordering::Relaxed);
         u128::from(now.saturating_sub(last)) >= RELIEF_INTERVAL.as_millis()
@@ -192,7 +201,8 @@ impl Budget {
                 .is_ok()
     }
 
-    /// Closes the connection with most open calls; returns whether a connection had too many.
+    /// Closes the connection with the most open calls, if it has too many. Returns whether there
+    /// was such a connection.
     fn shed_calls(&self) -> bool {
         if !self.may_look(self.now()) {
             return self.blames.load(Ordering::Relaxed);
@@ -212,7 +222,7 @@ impl Budget {
         true
     }
 
-    /// Asks a silent connection to end, so that another can be accepted.
+    /// Asks an idle connection to close, so that a new one can be accepted.
     pub fn make_room(&self) {
         let now = self.now();
         let idle = self.staying().into_iter().filter(|account| account.calls.get() == 0);

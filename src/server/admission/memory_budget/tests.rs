@@ -16,7 +16,7 @@ fn end(account: &Account) -> u8 {
     account.end.load(Ordering::Acquire)
 }
 
-/// A budget whose clock has run for a while.
+/// Advances the budget's clock by ten seconds.
 fn later(budget: &mut Arc<Budget>) {
     let budget = Arc::get_mut(budget).expect("nobody else has it yet");
     budget.started -= Duration::from_secs(10);
@@ -78,7 +78,8 @@ async fn a_connection_ends_only_if_it_stalls_and_another_waits_for_its_memory() 
     assert!(ends(&stalled).await);
 }
 
-/// Lets a client send 20 KB a second. Returns whether its connection ends within `seconds`.
+/// Simulates a client that sends 20 KB a second. Returns whether its connection is closed within
+/// `seconds`.
 async fn ends_while_slow(account: &Account, seconds: u64) -> bool {
     let _wait = account.progress.await_client(Direction::Request);
     let sending = async {

@@ -1,4 +1,4 @@
-//! Bodies between a connection and its services. Requests and unsent responses are charged to the connection's account.
+//! HTTP body wrappers that charge requests and unsent responses to their connection's account.
 
 mod request;
 mod response;

@@ -13,14 +13,14 @@ use tonic::Status;
 use crate::admission::memory_budget::Account;
 use crate::admission::request_charge::RequestCharge;
 
-/// Approximate bytes of a header field without its text.
+/// The approximate overhead of a header field in bytes, excluding its name and value.
 const FIELD_BYTES: usize = 100;
-/// Headers that count as part of an open call.
+/// Headers up to this size are not charged, and count as part of the cost of an open call.
 const HEADERS_SMALL: usize = 4 << 10;
 /// Length of the prefix of each gRPC message: whether it is compressed, and its length.
 pub const PREFIX: usize = 5;
 
-/// The approximate bytes of a request's headers. `None` if there are only few.
+/// Returns the approximate size of a request's headers, or `None` if they are too small to charge.
 pub fn header_bytes(headers: &HeaderMap) -> Option<usize> {
     let bytes = |(name, value): (&http::HeaderName, &http::HeaderValue)| {
         FIELD_BYTES + name.as_str().len() + value.len()
@@ -28,15 +28,15 @@ pub fn header_bytes(headers: &HeaderMap) -> Option<usize> {
     Some(headers.iter().map(bytes).sum()).filter(|bytes| *bytes > HEADERS_SMALL)
 }
 
-/// Progress within a stream of gRPC messages.
+/// Tracks the message boundaries in a stream of gRPC messages.
 #[derive(Default)]
 struct MessageFraming {
     prefix: [u8; PREFIX],
-    /// Bytes of the prefix that have come.
+    /// Bytes of the prefix received so far.
     filled: usize,
     /// Bytes of the message that are still to come.
     left: usize,
-    /// Bytes of the message that have come.
+    /// Bytes of the message received so far.
     come: usize,
 }
 
@@ -64,23 +64,23 @@ impl MessageFraming {
         }
     }
 
-    /// Bytes of a message that is not whole. `None` between two messages.
+    /// Returns the bytes received of an incomplete message, or `None` between messages.
     fn unfinished(&self) -> Option<usize> {
         (self.filled > 0).then_some(self.come)
     }
 }
 
-/// The body of a gRPC request. It is drained if the call is refused unread.
+/// The body of a gRPC request. It is drained if the call is refused before the body is read.
 pub struct MeteredRequest {
     inner: DrainOnDrop<Incoming>,
     messages: MessageFraming,
     charge: RequestCharge,
-    /// The limit for the only message. `None` for a stream of messages.
+    /// The size limit of a body with a single message. `None` for a stream of messages.
     single_max: Option<usize>,
 }
 
 impl MeteredRequest {
-    /// A stream of messages. Each is charged while it is unfinished.
+    /// Wraps a stream of messages. Each message is charged while it is incomplete.
     pub fn new(inner: Incoming, account: &Arc<Account>) -> Self {
         MeteredRequest {
             inner: DrainOnDrop::new(inner, false),
@@ -90,7 +90,8 @@ impl MeteredRequest {
         }
     }
 
-    /// The body has a single message of at most `length_max` bytes, whose memory is taken at its prefix.
+    /// Declares that the body has a single message of at most `length_max` bytes. Its memory is
+    /// claimed as soon as the length prefix arrives.
     pub fn expect_single(&mut self, length_max: usize, may_reserve: bool) {
         self.single_max = Some(length_max);
         self.charge.expect_message();
@@ -117,7 +118,8 @@ impl MeteredRequest {
                 self.charge.grow(length, length)?;
             }
             (Some(come), None) => {
-                // A stream's service may wait for the client, and would keep the reservation meanwhile.
+                // A streaming service may wait for the client, and would hold the reservation in
+                // the meantime.
                 self.charge.never_reserve();
                 self.charge.grow(come, come)?;
             }
@@ -138,7 +140,8 @@ impl Body for MeteredRequest {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = self.get_mut();
         let polled = this.charge.poll_frame(cx, &mut this.inner);
-        // A call that was served resets its stream when it ends, as in etcd.
+        // Once the service has polled the body, it is not drained: the stream is reset when the
+        // call ends, as in etcd.
         this.inner.cancel_drain();
         let Some(frame) = ready!(polled)? else { return Poll::Ready(None) };
         let frame = frame.map_err(|error| Status::from_error(error.into()))?;

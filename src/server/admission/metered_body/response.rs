@@ -13,14 +13,16 @@ use quorate_core::admission::Cost;
 use crate::admission::memory_budget::{Account, CallGuard, Charge};
 use crate::admission::progress::{ClientWait, Direction};
 
-/// Responses up to this size are not charged: every call has as much in flight.
+/// Responses up to this size are not charged, because every call uses that much memory anyway.
 const TINY: usize = 1 << 10;
 /// Larger chunks take turns on their connection.
 const SMALL: usize = Cost::SMALL.bytes as usize;
-/// The bytes of a turn. With their frame headers, they fill the connection's write buffer twice.
+/// The bytes sent in one turn. With their frame headers, they fill the connection's write buffer
+/// twice.
 const SLICE: usize = 127 << 10;
 
-/// A part of a response. Its memory is freed as a whole, so its charge does not shrink while it is sent.
+/// A part of a response. Its buffer is freed all at once, so the charge does not shrink while it is
+/// being sent.
 pub struct ChargedChunk {
     bytes: Bytes,
     _charge: Option<Charge>,
@@ -51,7 +53,8 @@ impl ResponseCharge {
     }
 }
 
-/// Marks the extensions of a response whose memory a pool or the watch hub accounts for.
+/// A response extension which marks that a pool or the watch hub already accounts for the
+/// response's memory.
 #[derive(Clone, Copy, Debug)]
 pub struct Reserved;
 
@@ -59,23 +62,26 @@ pub struct Reserved;
 pub struct MeteredResponse<B> {
     inner: B,
     account: Arc<Account>,
-    /// The charge for the response, until its first part is there.
+    /// The charge for the unencoded response, held until the body yields its first frame.
     reply: Option<ResponseCharge>,
     is_reserved: bool,
     shares_connection: bool,
-    /// Some clients of a JSON watch take each chunk of HTTP/1 for a whole message.
+    /// Whether chunks must not be sliced. Some JSON watch clients treat each HTTP/1 chunk as one
+    /// complete message.
     keeps_chunks: bool,
-    /// What hyper has not got of the current chunk. In HTTP/1 it would copy a whole chunk.
+    /// The part of the current chunk not yet passed to hyper. Over HTTP/1, hyper would copy the
+    /// entire chunk.
     rest: Bytes,
-    /// The charge for the current chunk. It leaves with the last slice.
+    /// The charge for the current chunk. It moves into the chunk's last slice.
     charge: Option<Charge>,
     turn: Option<BoxFuture<'static, ()>>,
-    /// Ends with the body.
+    /// Counts the call as open until the body is dropped.
     _call: Option<CallGuard>,
 }
 
 impl<B: Body> MeteredResponse<B> {
-    /// Takes over the charge that a service put into the response. `version` is that of the request.
+    /// Wraps the body, and takes over the charge that the service put into the response. `version`
+    /// is the request's HTTP version.
     pub fn of(
         response: http::Response<B>,
         version: Version,
@@ -111,7 +117,8 @@ impl<B: Body> MeteredResponse<B> {
     fn next_slice(&mut self) -> ChargedChunk {
         let is_counted = self.is_reserved || self.charge.is_some();
         let unread = is_counted.then(|| self.account.progress.await_client(Direction::Response));
-        // A short rest would not wait for a turn of its own, and pile up in h2.
+        // A short remainder is sent with the last slice. On its own it would not wait for a turn,
+        // and would pile up in h2.
         let (bytes, charge) = match self.rest.len() > SLICE + SMALL && !self.keeps_chunks {
             true => (self.rest.split_to(SLICE), None),
             false => (std::mem::take(&mut self.rest), self.charge.take()),

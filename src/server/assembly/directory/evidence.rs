@@ -1,4 +1,5 @@
-//! Checks whether a sound WAL is the one to go on with, by the other files of the data directory.
+//! Uses the other files in the data directory to check that an intact WAL is also the right one to
+//! start from.
 
 use std::path::Path;
 
@@ -13,12 +14,12 @@ use quorate_storage::wal::{self, RecoveredWal, SYNC_MARK};
 
 use super::DirectoryError;
 
-/// The member's files, without its engine.
+/// Returns a handle to the member's files, excluding its engine.
 fn member_files(config: &Config, disk: &SharedDisk) -> DamagedDir {
     DamagedDir::new(disk.clone(), &config.member.data_dir, &config.member.wal_dir(), None)
 }
 
-/// Refuses a WAL that ends before the entry which the member's own witness file records.
+/// Refuses a WAL that ends before the last applied entry recorded in the member's own witness file.
 pub fn check_ledger(config: &Config, disk: &SharedDisk, log_end: Position) -> Result<(), Finding> {
     let files = member_files(config, disk);
     let file = files.witness_file();
@@ -30,7 +31,8 @@ pub fn check_ledger(config: &Config, disk: &SharedDisk, log_end: Position) -> Re
         || config.cluster.force_new
         || config.storage.unsafe_no_fsync
         || files.lineage_file().read().is_ok_and(|saved| saved.lineage.has_given_up(own))
-        // Its live copy has read this file after the WAL, and no peer could repair it.
+        // A live copy of a sole voter may have read the witness file after the WAL, and no peer
+        // could repair such a member.
         || files.survey().is_sole_voter();
     if is_explained {
         return Ok(());
@@ -41,8 +43,9 @@ pub fn check_ledger(config: &Config, disk: &SharedDisk, log_end: Position) -> Re
     )))
 }
 
-/// Lets a sole voter start from a copy that has read the sync mark after the segments, as `tar`
-/// does. Such a copy is a backup of an earlier moment. Any other member is repaired instead.
+/// Lets a sole voter start from a live copy in which the sync mark was copied after the WAL
+/// segments, as `tar` does. Such a copy is a backup of an earlier moment. Any other member is
+/// repaired instead.
 pub fn accept_live_copy(config: &Config, disk: &SharedDisk) -> Result<(), FileError> {
     let wal_dir = config.member.wal_dir();
     if wal::is_live_copy(&**disk, &wal_dir) && member_files(config, disk).survey().is_sole_voter() {
@@ -55,8 +58,9 @@ pub fn accept_live_copy(config: &Config, disk: &SharedDisk) -> Result<(), FileEr
     Ok(())
 }
 
-/// Refuses a `--wal-dir` that does not continue the WAL which a restore has left in `member/wal`.
-/// The old WAL would replay all that the restore has undone. `applied` reads the engine's index.
+/// Refuses a `--wal-dir` that does not continue the WAL that a restore wrote to `member/wal`. The
+/// old WAL would replay everything that the restore has undone. `applied` returns the engine's
+/// applied index.
 pub fn check_wal_dir(
     config: &Config,
     disk: &SharedDisk,
@@ -72,7 +76,8 @@ pub fn check_wal_dir(
     let is_fine = inner.snapshots.newest_name()?.is_some_and(|name| name.index > restored.last_index)
         || continues(disk, &wal_dir, &restored, has_started)
         || !(has_started || inner.survey().is_restored)
-        // The member has gone on in --wal-dir before, perhaps as etcd. Damage is for the start to find.
+        // The member has already run on `--wal-dir`, perhaps as etcd. If the engine is unreadable,
+        // the start reports that later.
         || applied().is_none_or(|applied| applied > restored.last_index);
     if is_fine {
         return Ok(());
@@ -93,7 +98,8 @@ fn continues(disk: &SharedDisk, dir: &Path, restored: &RecoveredWal, has_started
     };
     let committed =
         restored.entries.partition_point(|entry| entry.index <= restored.hard_state.commit);
-    // The WALs of all restores begin alike. If this one has never run, a longer WAL is that of an earlier one.
+    // The WALs of all restores begin with the same entries. If this restore has never run, a longer
+    // WAL must belong to an earlier restore.
     let has_run = has_started || !is_of_restore(&restored.hard_state);
     log.metadata == restored.metadata
         && log.entries.starts_with(&restored.entries[..committed])

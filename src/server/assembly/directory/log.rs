@@ -1,4 +1,5 @@
-//! The WAL of a data directory: where it begins, and whether it fits the engine.
+//! Opens or creates the WAL of a data directory, picks the snapshot to start from, and checks the
+//! WAL against the engine.
 
 use quorate_config::Config;
 use quorate_core::repair::trust::Founding;
@@ -13,8 +14,8 @@ use quorate_storage::wal::{self, InspectedWal, RecoveredWal, WalLog, newest};
 
 use super::{DirectoryError, MemberStorage, evidence};
 
-/// Refuses a log that begins behind a snapshot if the engine's files are gone. Without a snapshot,
-/// the WAL fills a new engine. With a snapshot that a leader has sent, its database does.
+/// Fails if the engine's files are missing and the WAL starts from a snapshot. A new engine can
+/// only be filled from a complete WAL, or from the database of a snapshot that a leader has sent.
 pub(super) fn check_engine_is_there(
     config: &Config,
     member_storage: &MemberStorage,
@@ -53,22 +54,24 @@ pub(super) fn create(
         );
         return Err(Finding::new(DamageKind::Wal, cause).into());
     }
-    // Each founder has one entry, and a member that joins has none.
+    // The initial log has one entry per founding member, and is empty for a joining member.
     let is_alone = initial_log.entries.len() == 1;
     let founding = (is_alone && !config.cluster.force_new).then_some(Founding::Alone);
-    // First, so that no crash leaves the new log with the lineage of another.
+    // The lineage is written first, so that a crash cannot leave the new log with another log's
+    // lineage.
     LineageFile::new(member_storage.disk.clone(), &config.member.data_dir)
         .write(&SavedLineage { founding, ..initial_log.lineage.into() })?;
     initial_log.write_log(&member_storage.disk, &wal_dir, member_storage.wal)?;
     Ok(())
 }
 
-/// The WAL from a snapshot on.
+/// An open WAL, and the snapshot that it starts from.
 pub(super) struct OpenedWal {
     pub(super) log: WalLog,
     pub(super) recovered: RecoveredWal,
     pub(super) snapshot: raftpb::Snapshot,
-    /// The data of `snapshot`, if that has none itself. If there is none either, the file is lost.
+    /// The snapshot's data in its file, if `snapshot` does not hold the data itself. If both are
+    /// missing, the file is lost.
     pub(super) data: Option<SavedData>,
 }
 
@@ -81,7 +84,8 @@ pub(super) fn open(
     let MemberStorage { disk, snapshots, wal, .. } = member_storage;
     let wal_dir = config.member.wal_dir();
     let mut log = inspect_newest(config, member_storage, applied)?;
-    // Before a torn tail is cut off: it is no torn tail if the engine has applied it.
+    // These checks run before a torn tail is truncated, because a tail that the engine has applied
+    // is not a torn write.
     check_length(config, applied, log.recovered())?;
     evidence::check_ledger(config, disk, log.recovered().end())?;
     let newest = log.recovered().start.clone();
@@ -105,7 +109,7 @@ pub(super) fn open(
                     "snapshot-index" = record.index(),
                     "the newest snapshot file is missing or damaged; an older one and the WAL give the same state"
                 );
-                // Gives up the locks.
+                // Dropping the log releases its file locks.
                 drop(log);
                 log = InspectedWal::read(disk.clone(), &wal_dir, 0, |_| record)?;
                 snapshot = older;
@@ -125,8 +129,8 @@ pub(super) fn open(
     Ok(OpenedWal { log, recovered, snapshot, data })
 }
 
-/// Reads the WAL behind the newest snapshot, if its database is there. Older segments and their
-/// records may be left out.
+/// Reads the WAL from the newest snapshot on, provided that the snapshot's database is available.
+/// Older segments and their records may be skipped.
 fn inspect_newest(
     config: &Config,
     member_storage: &MemberStorage,
@@ -136,7 +140,8 @@ fn inspect_newest(
     let near = snapshots.newest_name()?.map_or(0, |name| name.index);
     Ok(InspectedWal::read(disk.clone(), &config.member.wal_dir(), near, |valid| {
         let newest = newest(valid);
-        // An engine in memory always begins where the WAL begins.
+        // An in-memory engine starts empty, so without the snapshot's database it must replay the
+        // WAL from the beginning.
         let received = installer.is_persistent()
             || newest.index() <= applied.0
             || !matches!(installer.has_received(newest.index()), Ok(false));
@@ -144,9 +149,9 @@ fn inspect_newest(
     })?)
 }
 
-/// Refuses a log that ends before the last entry that the engine has applied. Each such entry was
-/// on disk in the WAL before, so this log is damaged, older, or another member's. New entries would
-/// get numbers that the engine skips.
+/// Refuses a log that ends before the engine's last applied entry. Every applied entry was durable
+/// in the WAL first, so such a log is damaged, outdated or another member's. New entries would get
+/// indexes that the engine skips as already applied.
 pub(super) fn check_length(
     config: &Config,
     applied: Index,

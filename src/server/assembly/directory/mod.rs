@@ -1,12 +1,12 @@
 //! Reads a data directory: the member's identity, its state, and the WAL to continue.
 //!
-//! Engine and log are written separately, so a crash or a restored backup leaves the engine or the
-//! WAL ahead of the other. If the engine is behind, entries of the WAL are applied again, or a
-//! database that came with a snapshot takes the engine's place. An engine that is ahead of the WAL
-//! is refused.
+//! The engine and the WAL are written separately, so a crash or a restored backup can leave either
+//! one ahead of the other. If the engine is behind, WAL entries are replayed, or the engine is
+//! replaced with the database that came with a snapshot. An engine that is ahead of the WAL is
+//! refused.
 //!
-//! The newest `.snap` file is read while the WAL is. The result is used only if the WAL then names
-//! this file, and its checksum is right.
+//! The newest `.snap` file is read in parallel with the WAL. The result is used only if the WAL
+//! refers to that file and the file's checksum is correct.
 
 pub(super) mod evidence;
 mod log;
@@ -47,12 +47,12 @@ use quorate_telemetry::logging::with_causes;
 use crate::bootstrap::{BootstrapError, lone_founder};
 use crate::runtime::spawn::{hand_over, together};
 
-/// Why a data directory does not make a member.
+/// The reasons why a member cannot start from a data directory.
 #[derive(thiserror::Error, Debug)]
 pub enum DirectoryError {
     #[error("{0}")]
     Refused(String),
-    /// Engine and WAL do not fit together.
+    /// The engine and the WAL are inconsistent.
     #[error(transparent)]
     Damaged(#[from] Finding),
     #[error(transparent)]
@@ -110,7 +110,8 @@ impl DirectoryError {
         Some(Finding::new(kind, with_causes(self)))
     }
 
-    /// Whether files of the member may be unusable, although they show no damage that a repair knows.
+    /// Whether the member's files may be unusable, although the error is not a kind of damage that
+    /// a repair handles.
     pub fn needs_remedy(&self) -> bool {
         matches!(
             self,
@@ -138,14 +139,14 @@ fn is_damage(error: &EngineError) -> bool {
 pub struct MemberStorage {
     pub disk: SharedDisk,
     pub snapshots: SnapDir,
-    /// Opens the engine, and puts others in its place.
+    /// Opens the engine, and replaces it when a snapshot is installed.
     pub installer: Installer,
     pub wal: WalOptions,
-    /// The time of the start, by this machine's clock.
+    /// The local wall-clock time at startup.
     pub now: v2::Timestamp,
 }
 
-/// The member that a data directory holds.
+/// A member's state, as recovered from its data directory.
 pub struct RecoveredMember {
     pub member_id: MemberId,
     pub cluster_id: ClusterId,
@@ -156,18 +157,20 @@ pub struct RecoveredMember {
     pub machine: StateMachine,
     /// The revision of a compaction that was not finished.
     pub unfinished: Option<i64>,
-    /// The saved index that spared reading the whole engine.
+    /// The save point of the saved key index, if loading that index avoided a full scan of the
+    /// engine.
     pub saved_index: Option<SavePoint>,
-    /// Members that joined before this one, while the raft log does not name them yet.
+    /// Members that joined before this one, and that the local raft log does not contain yet.
     pub remotes: Vec<(MemberId, Vec<Url>)>,
-    /// The entries of `recovered`, once raft has taken them. The backup may lack the last ones.
+    /// A copy of the entries of `recovered`, which raft takes away. The continuous backup may not
+    /// have the latest of them yet.
     pub log_tail: Vec<raftpb::Entry>,
 }
 
-/// The installer of the engine that the configuration names.
+/// Returns the installer for the configured engine.
 ///
 /// # Errors
-/// `Refused`: the engine has no such option.
+/// Fails with `Refused` if the engine does not support a configured option.
 pub fn installer(
     config: &Config,
     disk: &SharedDisk,
@@ -177,7 +180,7 @@ pub fn installer(
     let options = engine
         .options_within(&config.storage.engine_options, config.memory_plan().engine_cache as u64)
         .map_err(|error| DirectoryError::Refused(format!("engine-options: {error}")))?;
-    // Engines do not tell how full their caches are.
+    // Engines do not report their cache usage, so the metric shows the configured size.
     let used = quorate_telemetry::metrics::Metrics::global().memory_used.with(&["engine_cache"]);
     used.set(engine.memory_bytes(&options) as f64);
     let home = engine.home(&config.member.data_dir);
@@ -187,10 +190,10 @@ pub fn installer(
         .with_open_alone(Arc::new(move |dir| engine.open(dir, &alone))))
 }
 
-/// Reads the data directory. `initial_log` makes the WAL of a member that has none.
+/// Reads the data directory. For a member without a WAL, the WAL is created from `initial_log`.
 ///
 /// # Errors
-/// [`DirectoryError`]; the content of the directory is as it was.
+/// Returns a [`DirectoryError`], and leaves the directory's content unchanged.
 pub fn read_directory(
     config: &Config,
     member_storage: &MemberStorage,
@@ -210,7 +213,7 @@ pub fn read_directory(
     if let Some(initial_log) = initial_log {
         log::create(config, member_storage, initial_log, applied)?;
     }
-    // All three take long if there is much to read, and none needs another.
+    // These three reads can be slow and are independent, so they run in parallel.
     let index_file = member_storage.installer.index_file();
     let (blank, ttl_min) = (blank(config), min_ttl(config.raft.election_ms));
     let engine = &*judged.engine;
@@ -228,7 +231,7 @@ pub fn read_directory(
     if was_run_by_etcd && data.is_none() {
         v2_state::save_if_absent(config, member_storage, &mut snapshot, &state.machine.members)?;
     }
-    // Before the engine is replaced: the file may be damaged.
+    // The snapshot file may be damaged, so it is read before the engine is replaced.
     let v2 = v2_state::read(
         config,
         member_storage,
@@ -249,7 +252,8 @@ pub fn read_directory(
             recovered.start.index(),
         )?;
     }
-    // An engine on disk holds the content of the database that came with the snapshot it starts from.
+    // A persistent engine already contains the database of the snapshot that it starts from, so
+    // that file can be deleted too.
     let needed = recovered.start.index() + u64::from(member_storage.installer.is_persistent());
     member_storage.snapshots.release_dbs(needed)?;
     log::check_length(config, state.applied(), &recovered)?;
@@ -268,7 +272,8 @@ pub fn read_directory(
         identify_restore(&file, &machine, &*engine)?;
     }
     Ok(RecoveredMember {
-        // A member that has got here without the awaited copy was told to go on with its own.
+        // A member that gets here without the awaited donor copy was instructed to continue with
+        // its own data.
         lineage: file.update(|saved| saved.awaits = None)?.lineage,
         member_id,
         cluster_id,
@@ -283,8 +288,8 @@ pub fn read_directory(
     })
 }
 
-/// Saves the identity of a restore whose member has not voted yet. The start derives it, and not the tool, so that it is
-/// the same after etcdutl.
+/// Saves the restore ID of a restored member that has not voted yet. The ID is derived at startup
+/// rather than by the restore tool, so that a restore by etcdutl gets the same ID.
 fn identify_restore(
     file: &LineageFile,
     machine: &StateMachine,
@@ -299,16 +304,16 @@ fn identify_restore(
     Ok(file.write(&SavedLineage { bump: file.read()?.bump, ..lineage.into() })?)
 }
 
-/// An engine that this server may go on with.
+/// An engine whose storage and cluster versions this server supports.
 struct CheckedEngine {
     engine: Arc<dyn Engine>,
     applied: Index,
-    /// Whether a release wrote it that stores its version: 3.6 or later.
+    /// Whether the data was written by release 3.6 or later, which records a storage version.
     has_storage_version: bool,
 }
 
 impl CheckedEngine {
-    /// Opens the engine, and reads only who wrote it and how far.
+    /// Opens the engine, checks its versions and reads its applied index, without loading the keys.
     fn open(config: &Config, installer: &Installer) -> Result<Self, DirectoryError> {
         let engine = installer.open()?;
         let view = engine.view()?;
@@ -328,17 +333,17 @@ fn blank(config: &Config) -> Membership {
     Membership::new(ClusterId(0), MemberId(0), config.cluster.max_learners as usize)
 }
 
-/// The engine, and the state machine that its content makes.
+/// The engine, and the state machine restored from it.
 struct State {
     engine: Arc<dyn Engine>,
     machine: StateMachine,
     unfinished: Option<i64>,
-    /// Whether a release wrote it that stores its version: 3.6 or later.
+    /// Whether the data was written by release 3.6 or later, which records a storage version.
     has_storage_version: bool,
     saved_index: Option<SavePoint>,
 }
 
-/// Reads the keys of an engine, beginning with the saved index if there is a good one.
+/// Loads an engine's keys, starting from the saved key index if that is usable.
 fn read_store(
     view: &dyn View,
     file: Option<&IndexFile>,
@@ -361,7 +366,7 @@ fn read_store(
     Ok((mvcc::Store::restore_by(view, hand_over)?, None))
 }
 
-/// Reads the content of an engine.
+/// Restores the state machine from an engine.
 fn read_engine(
     engine: &dyn Engine,
     file: Option<&IndexFile>,
@@ -396,14 +401,15 @@ impl State {
         self.machine.applied()
     }
 
-    /// Reads the engine again, whose content has changed.
+    /// Reloads the state machine after the engine's content has changed.
     fn reread(&mut self) -> Result<(), DirectoryError> {
         let restored = self.machine.replaced_by(&*self.engine.view()?)?;
         (self.machine, self.unfinished) = (restored.machine, restored.unfinished);
         Ok(())
     }
 
-    /// Puts the database that came with `snapshot`, at `index`, in the place of an engine that is behind it.
+    /// Replaces an engine that is behind `snapshot`, at `index`, with the database that came with
+    /// that snapshot.
     fn replaced(
         self,
         config: &Config,
@@ -426,7 +432,7 @@ impl State {
             return Err(Finding::new(DamageKind::Engine, cause).into());
         }
         let State { engine, machine, unfinished, has_storage_version, .. } = self;
-        // Closes the old engine, so that its files can go.
+        // The old engine is closed so that its files can be removed.
         drop(engine);
         let engine = installer.install_alone(snapshot)?;
         let mut state =
@@ -441,8 +447,8 @@ impl State {
         Ok(state)
     }
 
-    /// Gives the engine the members that snapshot and log make of the cluster, if it has others:
-    /// the votes of this member must follow the raft log.
+    /// Corrects the engine's membership if it differs from the membership that the snapshot and the
+    /// WAL yield, because this member's voting must follow the raft log.
     fn repair_members(
         &mut self,
         config: &Config,
@@ -474,7 +480,7 @@ impl State {
     }
 }
 
-/// Refuses data of a newer release, whose format may be another.
+/// Refuses data written by a newer release, whose format may differ.
 fn check_storage_version(config: &Config, stored: &str) -> Result<(), DirectoryError> {
     let ours = server_version();
     match Version::parse(stored) {
@@ -487,7 +493,7 @@ fn check_storage_version(config: &Config, stored: &str) -> Result<(), DirectoryE
     }
 }
 
-/// Refuses to be a member of a cluster of newer members.
+/// Refuses to start if the cluster version is newer than this server's version.
 fn check_cluster_version(config: &Config, members: &Membership) -> Result<(), DirectoryError> {
     let ours = server_version();
     match members.cluster_version {
@@ -503,11 +509,11 @@ fn check_cluster_version(config: &Config, members: &Membership) -> Result<(), Di
     }
 }
 
-/// Builds the raft node that goes on where the directory ends. It takes the entries out of `found`, because there may be
-/// many. Its election timeouts come from `seed`.
+/// Builds the raft node from the recovered state. The entries are moved out of `found`, because
+/// there may be many. `seed` randomises the election timeouts.
 ///
 /// # Errors
-/// `Raft`: the parts of the directory do not fit together.
+/// Fails with `Raft` if the parts of the directory are inconsistent.
 pub fn restore_node(
     config: &Config,
     found: &mut RecoveredMember,
@@ -515,7 +521,8 @@ pub fn restore_node(
 ) -> Result<Node, DirectoryError> {
     let recovered = &mut found.recovered;
     if config.backup().is_some() {
-        // The backup may end with the snapshot's last entry, and is recognised by it.
+        // The snapshot's last entry is included, because the backup may end there and is then
+        // matched by that entry.
         found.log_tail = recovered.start_entry.iter().chain(&recovered.entries).cloned().collect();
     }
     let raft = raft::Config {
@@ -555,8 +562,8 @@ mod tests {
     use super::*;
     use crate::actors::test_support::{CLUSTER, LEADER, LOCAL, Rig, put, transfer};
 
-    /// A data directory whose log begins with a snapshot that was received, and goes on for an entry; and
-    /// the snapshot's index.
+    /// Creates a data directory whose log holds a received snapshot followed by one entry. Also
+    /// returns the snapshot's index.
     fn received(engine: &'static BuiltIn) -> (tempfile::TempDir, Config, SnapDir, u64) {
         let dir = tempfile::tempdir().unwrap();
         let mut config = Config::default();
@@ -611,7 +618,7 @@ mod tests {
     #[test]
     fn a_start_installs_the_database_that_came_with_the_newest_snapshot() {
         let (_dir, config, snapshots, index) = received(engine_built_in::DEFAULT);
-        // The engine as it was before: there, and empty.
+        // Create the empty engine that the member had before it received the snapshot.
         let disk: SharedDisk = Arc::new(OsDisk);
         drop(installer(&config, &disk, &snapshots).unwrap().open().unwrap());
         check(&mut read(&config, &snapshots).unwrap(), index);
@@ -646,7 +653,7 @@ mod tests {
         let mut found = read(&config, &snapshots).unwrap();
         check(&mut found, index);
         assert_eq!(found.machine.members, right);
-        // The engine knows it now.
+        // The corrected membership was written to the engine.
         let blank = Membership::new(ClusterId(0), MemberId(0), 1);
         let stored = StoredState::read(&*found.engine.view().unwrap(), blank).unwrap();
         assert_eq!(stored.members.conf_state(), right.conf_state());

@@ -1,5 +1,5 @@
-//! The state of the v2 API in a data directory. Only the snapshot and the WAL behind it hold this
-//! state.
+//! Recovers the v2 API's state from a data directory. This state is stored only in the raft
+//! snapshot and the WAL entries after it.
 
 use std::path::PathBuf;
 
@@ -15,29 +15,29 @@ use quorate_storage::wal::SYNC_MARK;
 
 use super::{DirectoryError, MemberStorage};
 
-/// The state in a file that nobody has checked yet.
+/// The v2 state read from a snapshot file that has not been verified yet.
 pub(super) struct UncheckedState {
     name: SnapName,
     store: Store,
 }
 
-/// Reads the newest file, before the WAL has said which file counts. It is nearly always this one.
-/// A failure is told by [`read`], if it matters.
+/// Speculatively reads the newest snapshot file, before the WAL has determined which file to use.
+/// The newest is nearly always the right one. If a failure matters, [`read`] reports it.
 pub(super) fn read_ahead(member_storage: &MemberStorage) -> Option<UncheckedState> {
     let data = member_storage.snapshots.open_newest_unchecked().ok()??;
     Some(UncheckedState { name: data.name, store: Store::recover_from(&data).ok()? })
 }
 
-/// Whether etcd was the last to write the directory. It deletes Quorate's sync mark when it starts.
-/// This has to be asked before the WAL is opened.
+/// Returns whether etcd was the last to write to the directory. etcd deletes Quorate's sync mark
+/// when it starts. This must be called before the WAL is opened.
 pub(super) fn was_run_by_etcd(config: &Config, member_storage: &MemberStorage) -> bool {
     let has = |path: PathBuf| member_storage.disk.exists(&path).ok();
     has(config.member.wal_dir().join(SYNC_MARK)) == Some(false)
         && has(member_storage.snapshots.dir().join("db")) == Some(true)
 }
 
-/// Writes the snapshot file that etcd leaves out from 3.8 on, with the `members` of its database.
-/// Nothing can be lost by that, because etcd refuses keys of the v2 API from 3.6 on.
+/// Writes the snapshot file that etcd omits from 3.8 on, using the `members` in its database. This
+/// loses no data, because etcd refuses v2 keys from 3.6 on.
 pub(super) fn save_if_absent(
     config: &Config,
     member_storage: &MemberStorage,
@@ -54,7 +54,8 @@ pub(super) fn save_if_absent(
     Ok(())
 }
 
-/// The state in a snapshot, whose data may still be in its file. This file is sound.
+/// Returns the v2 state in `snapshot`. The snapshot's data may still be in its file, `data`, which
+/// has been verified.
 pub(super) fn read(
     config: &Config,
     member_storage: &MemberStorage,
@@ -88,8 +89,8 @@ pub(super) fn read(
     }
 }
 
-/// The state at the entry that the engine has applied. `store` is the state at the beginning of the
-/// WAL.
+/// Replays the WAL onto `store`, the v2 state at the start of the WAL, up to the engine's applied
+/// index.
 pub(super) fn replay(
     config: &Config,
     machine: &StateMachine,
@@ -101,7 +102,7 @@ pub(super) fn replay(
     store
         .replay(done, &machine.members, now)
         .map_err(|source| DirectoryError::V2 { dir: config.member.data_dir.clone(), source })?;
-    // An engine that has applied nothing may still know all members of an etcd.
+    // An engine that has applied nothing may still list all members of an etcd cluster.
     if machine.applied().0 > 0 {
         store.correct_members(&machine.members);
     }

@@ -1,6 +1,6 @@
-//! JSON web tokens (RFC 7519): signed claims about a user, which no member has to remember.
+//! JSON Web Tokens (RFC 7519): signed claims about a user, which need no state on the members.
 //!
-//! A token that names another algorithm than the configured one is refused before anything else in it is read.
+//! A token whose algorithm is not the configured one is refused before anything else in it is read.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -41,13 +41,13 @@ pub(super) struct Claims {
     pub user: Arc<str>,
     pub revision: u64,
     pub stamp: Option<Stamp>,
-    /// Seconds since 1970. `None`: the token never ends.
+    /// The expiry in seconds since the Unix epoch, or `None` if the token never expires.
     exp: Option<f64>,
     nbf: Option<f64>,
 }
 
 impl Claims {
-    /// Whether the claims hold at this time.
+    /// Whether the token is within its validity period at `unix_s`.
     pub fn hold(&self, unix_s: u64) -> bool {
         let now = unix_s as f64;
         self.exp.is_none_or(|exp| now < exp) && self.nbf.is_none_or(|nbf| now >= nbf)
@@ -72,7 +72,7 @@ struct ClaimsOut<'a> {
 #[derive(Deserialize)]
 struct ClaimsIn {
     username: String,
-    /// JSON of other writers may have a fraction or an exponent.
+    /// A float, because other token issuers may write a fraction or an exponent.
     revision: f64,
     quorate_stamp: Option<String>,
     exp: Option<f64>,
@@ -91,11 +91,11 @@ enum VerifyingKey {
     Public(ParsedPublicKey),
 }
 
-/// Signs and verifies.
+/// Signs and verifies tokens.
 pub(super) struct Jwt {
     method: String,
     ttl: Duration,
-    /// The first part of each token.
+    /// The encoded JWT header, which is the same for every token.
     header: String,
     signing: Option<SigningKey>,
     verifying: VerifyingKey,
@@ -160,8 +160,8 @@ impl<'a> File<'a> {
         KeyError::Unfit { option: self.option, path, method, why: why.to_string() }
     }
 
-    /// The key that `take` finds in the file's PEM blocks. Some tools write other blocks before the key, such as a
-    /// curve's parameters.
+    /// Returns the first key that `take` can parse from the file's PEM blocks. Some tools write
+    /// other blocks before the key, such as curve parameters.
     fn pem<T, E: ToString>(&self, take: impl Fn(&[u8]) -> Result<T, E>) -> Result<T, KeyError> {
         let mut why = "it holds no PEM block".to_string();
         for block in Pem::iter_from_buffer(&self.bytes) {
@@ -244,7 +244,7 @@ impl Jwt {
             signing,
             verifying,
         };
-        // This finds keys that do not belong together, whatever their formats.
+        // Signing and verifying a probe detects mismatched keys, regardless of their formats.
         if let Some(key) = &jwt.signing {
             let signed = key.sign(b"probe");
             let fits = signed.is_ok_and(|signed| jwt.verifying.verify(b"probe", &signed));
@@ -265,7 +265,7 @@ impl Jwt {
         unix_s: u64,
     ) -> Result<String, IssueError> {
         let key = self.signing.as_ref().ok_or(IssueError::VerifyOnly)?;
-        // As in etcd, a second that has begun counts as over.
+        // As in etcd, the expiry is rounded down to a full second.
         let exp = unix_s + self.ttl.as_secs();
         let quorate_stamp = format!("{:016x}", stamp.0);
         let claims =
@@ -302,11 +302,11 @@ impl Jwt {
     }
 }
 
-/// The options that a pair of keys needs at least.
+/// The error text for the options that an asymmetric algorithm requires.
 const EITHER: &str = "priv-key, or pub-key to verify only";
 
-/// The keys of an algorithm with a private and a public key. `None` if neither key is given. `read`
-/// reads the private key and returns its public part, too.
+/// Loads the keys of an asymmetric algorithm. Returns `None` if neither key is configured. `read`
+/// parses the private key, and also returns its public part.
 fn pair(
     private: Option<File<'_>>,
     public: Option<File<'_>>,

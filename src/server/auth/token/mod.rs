@@ -1,7 +1,7 @@
-//! Tokens, which users show instead of a password after they have logged in.
+//! Auth tokens, which users present instead of a password once they have logged in.
 //!
-//! Each thread remembers the tokens that it has verified, so a call with a token costs a lookup in a map of its own
-//! thread. When a token is revoked, all threads forget what they remember.
+//! Each thread caches the tokens that it has verified, so checking a token costs one thread-local
+//! map lookup. Revoking a token invalidates the caches of all threads.
 
 mod jwt;
 mod simple;
@@ -56,26 +56,27 @@ impl Clock for SystemClock {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Bearer {
     pub user: Arc<str>,
-    /// The revision of users and roles when the token was made. `None` for the current revision.
+    /// The auth revision at which the token was issued. `None` stands for the current revision.
     pub revision: Option<u64>,
-    /// The password that a signed token is bound to. `None` for other credentials, and for tokens of other signers.
+    /// Identifies the password that a signed token is bound to. `None` for other credentials, and
+    /// for tokens from other issuers.
     pub stamp: Option<Stamp>,
 }
 
 impl Bearer {
-    /// Whether the token is bound to a password that its user does not have in `store`.
+    /// Whether the token is bound to a password that is no longer its user's password in `store`.
     pub fn is_revoked(&self, store: &AuthStore) -> bool {
         let bound = self.stamp.zip(self.revision);
         bound.is_some_and(|(stamp, revision)| !store.has_password(&self.user, stamp, revision))
     }
 }
 
-/// The token of a user whose password was right.
+/// A token that was issued after a successful password check.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Issue {
-    /// The beginning of a token. The members complete it when they apply the login.
+    /// The prefix of a simple token. Members complete the token when they apply the login.
     Prefix(String),
-    /// The token.
+    /// A complete, signed token.
     Signed(String),
 }
 
@@ -99,15 +100,15 @@ enum Provider {
 pub struct Tokens {
     provider: Provider,
     clock: Box<dyn Clock>,
-    /// The generation of the tokens that threads remember. It changes when a token is revoked, and no two stores share a
-    /// generation.
+    /// The generation of the per-thread token caches. It changes when a token is revoked, and no
+    /// two `Tokens` share a generation.
     generation: AtomicU64,
 }
 
-/// Numbers for generations.
+/// The source of unique generation numbers.
 static GENERATIONS: AtomicU64 = AtomicU64::new(1);
 
-/// Tokens that a thread remembers. At this number it forgets them all.
+/// The maximum number of tokens in a thread's cache. A full cache is cleared.
 const REMEMBERED_MAX: usize = 4096;
 
 enum TokenKind {
@@ -125,7 +126,7 @@ type Map<V> = std::collections::HashMap<Box<str>, V, BuildHasherDefault<FxHasher
 #[derive(Default)]
 struct TokenCache {
     generation: u64,
-    // Only valid tokens come in, so an attacker cannot choose the keys.
+    // Only valid tokens are inserted, so an attacker cannot choose keys that collide.
     tokens: Map<CachedToken>,
 }
 
@@ -138,10 +139,10 @@ fn next_generation() -> u64 {
 }
 
 impl Tokens {
-    /// The provider that the configuration names. `ttl` is for simple tokens.
+    /// Creates the configured token provider. `ttl` applies to simple tokens.
     ///
     /// # Errors
-    /// The key file, and its fault.
+    /// Fails if a JWT key is missing or unusable.
     pub fn new(config: &AuthToken, ttl: Duration, clock: Box<dyn Clock>) -> Result<Self, KeyError> {
         let provider = match config {
             AuthToken::None => Provider::None,
@@ -151,11 +152,11 @@ impl Tokens {
         Ok(Tokens { provider, clock, generation: AtomicU64::new(next_generation()) })
     }
 
-    /// The user of `token`. `None` if the token is not valid. This renews the life of a simple token.
-    /// The result is cached, so the caller has to check [`Bearer::is_revoked`].
+    /// Returns the user of `token`, or `None` if the token is invalid. This renews the TTL of a
+    /// simple token. The result is cached, so the caller must check [`Bearer::is_revoked`].
     pub fn find(&self, token: &str) -> Option<Bearer> {
-        // The generation is read first: a token that is revoked from now on must not be remembered in the next
-        // generation.
+        // The generation is read first, so that a token that is revoked concurrently cannot be
+        // cached under the next generation.
         let generation = self.generation.load(Ordering::Acquire);
         let remembered = REMEMBERED.with_borrow_mut(|remembered| {
             if remembered.generation != generation {
@@ -204,7 +205,7 @@ impl Tokens {
         Some(bearer)
     }
 
-    /// Whether a token is valid at this time. Showing a simple token renews its life.
+    /// Returns whether a token is currently valid. This also renews the TTL of a simple token.
     fn holds(&self, known: &TokenKind) -> bool {
         match (known, &self.provider) {
             (TokenKind::Simple(stored), Provider::Simple(simple)) => {
@@ -221,8 +222,8 @@ impl Tokens {
         }
     }
 
-    /// The raft log index that `token` ends with, if it is a simple token: that of its login, or
-    /// the one before.
+    /// Returns the raft log index at the end of a simple token: the index of its login entry, or
+    /// the one before. Returns `None` for other tokens.
     pub fn named_index(&self, token: &str) -> Option<Index> {
         match &self.provider {
             Provider::Simple(_) => simple::index(token),
@@ -230,7 +231,8 @@ impl Tokens {
         }
     }
 
-    /// A token for `user`, whose password with `stamp` was right at auth revision `revision`.
+    /// Issues a token for `user`, whose password, identified by `stamp`, was verified at auth
+    /// revision `revision`.
     pub fn issue(&self, user: &str, revision: u64, stamp: Stamp) -> Result<Issue, IssueError> {
         match &self.provider {
             Provider::None => Err(IssueError::NoProvider),
@@ -252,7 +254,8 @@ impl TokenSink for Tokens {
             TokenChange::Ended { username } => simple.retain(&|user| user != username),
             TokenChange::AllEnded => simple.retain(&|_| false),
         }
-        // The generation changes last: a thread that found a revoked token before remembers it in the old generation.
+        // The generation changes last, so a thread that has just looked up a revoked token caches
+        // it only under the old generation.
         self.generation.store(next_generation(), Ordering::Release);
     }
 

@@ -1,4 +1,5 @@
-//! Simple tokens: random texts in memory. Every member that has applied the login knows the token.
+//! Simple tokens: random strings kept in memory. Every member that has applied the login knows the
+//! token.
 
 use std::hash::{BuildHasher, BuildHasherDefault};
 use std::sync::Arc;
@@ -17,16 +18,17 @@ const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXY
 /// The number of maps that share the tokens. A login locks only one of them.
 const SHARDS: usize = 16;
 
-/// A token's user and end.
+/// A token's user and expiry.
 pub(super) struct TokenEntry {
     pub user: Box<str>,
-    /// Milliseconds of uptime.
+    /// The expiry, in milliseconds of uptime.
     ends: AtomicU64,
 }
 
 struct Shard {
     tokens: Map<Arc<TokenEntry>>,
-    /// When expired tokens are removed next. Otherwise a token is removed only if a client shows it after its end.
+    /// The time of the next sweep for expired tokens. Without sweeps, an expired token would be
+    /// removed only when a client presents it.
     sweep_at: Uptime,
 }
 
@@ -36,7 +38,7 @@ pub(super) struct SimpleTokens {
     shards: Box<[RwLock<Shard>]>,
 }
 
-/// The first part of a token.
+/// Generates the random prefix of a token.
 pub(super) fn prefix() -> Result<String, IssueError> {
     let mut prefix = String::with_capacity(PREFIX_LETTERS);
     let mut random = [0; 2 * PREFIX_LETTERS];
@@ -50,10 +52,10 @@ pub(super) fn prefix() -> Result<String, IssueError> {
     Ok(prefix)
 }
 
-/// The raft log index at the end of a token. `None` if the text is no simple token.
+/// Returns the raft log index at the end of a token, or `None` if the string is not a simple token.
 pub(super) fn index(token: &str) -> Option<Index> {
     let (_, index) = token.split_once('.')?;
-    // With a plus sign, two texts would name the same index.
+    // `parse` accepts a plus sign, which would give one index two spellings.
     let digits = index.bytes().all(|byte| byte.is_ascii_digit());
     index.parse().ok().filter(|_| digits).map(Index)
 }
@@ -69,7 +71,8 @@ impl SimpleTokens {
 
     fn shard(&self, token: &str) -> &RwLock<Shard> {
         let hash = BuildHasherDefault::<FxHasher>::default().hash_one(token);
-        // Not the bits that place a token inside its map.
+        // The shard is picked by other hash bits than those that pick the bucket within the shard's
+        // map.
         &self.shards[(hash >> 32) as usize % self.shards.len()]
     }
 
@@ -77,7 +80,7 @@ impl SimpleTokens {
         self.shard(token).read().tokens.get(token).cloned()
     }
 
-    /// Renews the life of a token; returns false if the token has expired.
+    /// Renews a token's TTL. Returns false if the token has expired.
     pub fn renew(&self, stored: &TokenEntry, now: Uptime) -> bool {
         let ends = now.0 + self.ttl_ms;
         let renewed = stored.ends.fetch_update(Ordering::AcqRel, Ordering::Acquire, |was| {
@@ -99,9 +102,10 @@ impl SimpleTokens {
         }
     }
 
-    /// Takes in a token from the raft log.
+    /// Registers a token from an applied login entry.
     pub fn assign(&self, user: &str, token: &str, now: Uptime) {
-        // A member with another provider logs users in without a prefix. Such a token could be guessed.
+        // A member with a different token provider proposes logins without a prefix. Such a token
+        // could be guessed.
         if token.split_once('.').is_none_or(|(prefix, _)| prefix.len() < PREFIX_LETTERS) {
             tracing::warn!(
                 "user-name" = user,
@@ -113,7 +117,7 @@ impl SimpleTokens {
         let stored = Arc::new(TokenEntry { user: user.into(), ends });
         let mut shard = self.shard(token).write();
         if shard.sweep_at <= now {
-            // So a token takes memory for at most twice its life.
+            // With one sweep per TTL, a token stays in memory for at most twice its TTL.
             shard.sweep_at = Uptime(now.0 + self.ttl_ms);
             shard.tokens.retain(|_, stored| stored.ends.load(Ordering::Acquire) > now.0);
         }

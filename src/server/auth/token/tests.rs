@@ -1,4 +1,4 @@
-//! Tokens of each kind, with a clock that the tests move.
+//! Tests each kind of token against a manual clock.
 
 use std::path::{Path, PathBuf};
 
@@ -14,12 +14,12 @@ use super::*;
 
 const TTL: Duration = Duration::from_secs(300);
 
-/// A clock that stands still until it is moved.
+/// A manual clock, which advances only when the test advances it.
 #[derive(Clone, Default)]
 pub struct Hands(Arc<AtomicU64>);
 
 impl Hands {
-    /// Moves the clock on.
+    /// Advances the clock.
     pub fn pass(&self, time: Duration) {
         self.0.fetch_add(time.as_millis() as u64, Ordering::SeqCst);
     }
@@ -157,7 +157,7 @@ fn tokens_are_taken_back_on_every_thread() {
     let (alice, bob) = (assign(&tokens, "alice", 1), assign(&tokens, "bob", 2));
     let (ask, asked) = std::sync::mpsc::channel::<()>();
     let (tell, told) = std::sync::mpsc::channel();
-    // A thread that remembers both.
+    // This thread caches both tokens.
     let other = std::thread::spawn({
         let (tokens, alice, bob) = (tokens.clone(), alice.clone(), bob.clone());
         move || {
@@ -229,7 +229,7 @@ fn pem(label: &str, der: &[u8]) -> String {
     format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
 }
 
-/// A key's private and public part as files hold them.
+/// The private and public key of a key pair, in PEM.
 struct Pair {
     private: String,
     public: String,
@@ -248,7 +248,7 @@ fn rsa() -> &'static Pair {
 
 fn ec(algorithm: &'static s::EcdsaSigningAlgorithm) -> Pair {
     let pair = s::EcdsaKeyPair::generate(algorithm).unwrap();
-    // openssl writes the curve before the key, and the key has a form of its own.
+    // openssl writes the curve parameters before the key, and uses an EC-specific key format.
     let parameters = pem("EC PARAMETERS", &[6, 5, 43, 129, 4, 0, 35]);
     let key = AsDer::<aws_lc_rs::encoding::EcPrivateKeyRfc5915Der>::as_der(&pair.private_key());
     let public = AsDer::<aws_lc_rs::encoding::PublicKeyX509Der>::as_der(pair.public_key());
@@ -289,7 +289,7 @@ fn file(dir: &Path, name: &str, text: impl AsRef<[u8]>) -> PathBuf {
     path
 }
 
-/// Tokens of `method`; an empty path for a file that is not configured.
+/// Returns a JWT provider for `method`. An empty path means that the key is not configured.
 fn jwt(method: &str, pub_key: &Path, priv_key: &Path) -> Result<(Tokens, Hands), KeyError> {
     let options = JwtOptions {
         sign_method: method.into(),
@@ -344,7 +344,7 @@ fn signed_tokens_of_each_method() {
             r#"{"exp":1700000300,"revision":7,"username":"alice","quorate_stamp":"00000000000000ab"}"#
         );
 
-        // Every part counts.
+        // Tampering with any part of the token invalidates it.
         let at = token.rfind('.').unwrap();
         let claims = URL_SAFE_NO_PAD.encode(r#"{"exp":1700000300,"revision":7,"username":"root"}"#);
         let header = token.split('.').next().unwrap();
@@ -369,7 +369,8 @@ fn signed_tokens_of_each_method() {
         let (signing, _) = jwt(method, none, &private).unwrap();
         assert_eq!(signing.find(&token), Some(expected), "{method}");
 
-        // The token ends whether or not it is used, and a revocation does not touch it.
+        // Using a signed token does not extend its TTL, and revoking simple tokens does not affect
+        // it.
         hands.pass(TTL - Duration::from_secs(1));
         tokens.changed(&TokenChange::AllEnded);
         assert!(tokens.find(&token).is_some());
@@ -409,7 +410,7 @@ fn a_token_of_another_method_with_the_same_key_is_refused() {
     let (rs256, _) = jwt("RS256", none, &private).unwrap();
     let (rs512, _) = jwt("RS512", none, &private).unwrap();
     let (ps256, _) = jwt("PS256", none, &private).unwrap();
-    // The public key is no secret, so it must not be accepted as a secret.
+    // The public key is not secret, so a token that uses it as an HMAC secret must be refused.
     let (hs256, _) = jwt("HS256", none, &public).unwrap();
     for (tokens, others) in [(&rs256, [&rs512, &ps256, &hs256]), (&ps256, [&rs256, &rs512, &hs256])]
     {

@@ -1,10 +1,11 @@
-//! The default comparison of members: when it runs, and what follows from it.
+//! Schedules the default consistency check between members, and acts on its result.
 //!
-//! Each member compares itself with all others, so none has to trust another's verdict. Nothing goes into the raft log.
-//! `round.rs` gathers the digests, `wire.rs` carries them, and core/compare decides.
+//! Each member compares itself with all others, so none has to trust another's verdict. Nothing
+//! goes into the raft log. `round.rs` gathers the digests, `wire.rs` is the HTTP protocol, and
+//! core/compare evaluates the result.
 //!
-//! A vote on digests overwrites nothing, because a snapshot can spread old damage to a majority.
-//! Only a member's own checksums start its repair.
+//! Being outvoted never overwrites a member's data, because a snapshot can spread old damage to a
+//! majority. Only a member's own failed checksums start its repair.
 
 mod round;
 mod wire;
@@ -29,7 +30,8 @@ use crate::state::shared::{Divergence, Shared};
 
 /// The time from a start to the first comparison.
 const FIRST_AFTER: Duration = Duration::from_secs(5);
-/// A difference forbids maintenance, so its end has to show soon.
+/// The maximum interval while members differ. A difference rules out maintenance, so its resolution
+/// must be noticed soon.
 const AFTER_DIFFERENCE: Duration = Duration::from_secs(300);
 /// The first comparison leaves out the keys of a larger store, so that a rolling restart stays cheap.
 const FIRST_BYTES_MAX: u64 = 64 << 20;
@@ -43,7 +45,7 @@ pub struct Comparison {
     pub dialer: Dialer,
     pub applier: Addr<Applier>,
     pub exit: Exit,
-    /// The file by which an operator has this member's data replaced.
+    /// The path of the damage mark that an operator creates to have this member's data replaced.
     pub mark: PathBuf,
 }
 
@@ -58,7 +60,8 @@ impl Comparison {
         }
     }
 
-    /// Only a leader sends snapshots. So if this member refuses one, another has to lead.
+    /// Transfers leadership whenever this member, having diverged, refuses to send a snapshot. Only
+    /// a leader sends snapshots, so another member has to lead.
     async fn hand_over_for_snapshots(&self, mut refusals: mpsc::Receiver<()>) {
         while refusals.recv().await.is_some() {
             self.member.hand_over().await;
@@ -70,7 +73,8 @@ impl Comparison {
         for result in ["equal", "partial", "different"] {
             metrics.comparisons.with(&[result]).increment(0);
         }
-        // Up to half of the second wait is left out, so that members that start together do not read together.
+        // The second wait is shortened by up to half, so that members that start together do not
+        // scan their stores at the same time.
         let second = interval - interval / 200 * (self.member.id().0 % 100) as u32;
         let waits =
             [FIRST_AFTER.min(interval), second].into_iter().chain(std::iter::repeat(interval));
@@ -91,7 +95,8 @@ impl Comparison {
             let report = round::compare(&self.member, &self.dialer, with_keys).await;
             diverged = report.diverged(&diverged);
             self.set_diverged((!diverged.is_empty()).then(|| divergence.clone())).await;
-            // A failed checksum outranks any vote, and also decides a tie.
+            // Scrub the engine, because a failed checksum is stronger evidence than any vote, and
+            // also breaks a tie.
             let is_suspect = !diverged.is_empty() || !report.disputed.is_empty();
             if is_suspect && !is_scrubbed {
                 self.scrub().await;

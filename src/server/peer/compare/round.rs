@@ -1,4 +1,5 @@
-//! One comparison: finds questions that all members can answer while writes and compactions go on, and gathers the votes.
+//! Runs one comparison: finds an index and revision ranges that all members can hash while writes
+//! and compactions continue, and gathers their digests as votes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,15 +15,16 @@ use crate::peer::client::Dialer;
 use crate::peer::hashkv;
 use crate::runtime::spawn::blocking;
 
-/// How often a question is adjusted for members that cannot answer it.
+/// The maximum number of attempts to find a digest request that all members can serve.
 const TRIES: usize = 8;
 /// The pause before a slice is `PAUSE_FACTOR` times as long as the last slice took, within these bounds.
 const PAUSE_MIN: Duration = Duration::from_millis(30);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 const PAUSE_FACTOR: u32 = 4;
-/// `HashKV` reads a whole store for one answer.
+/// The timeout is long, because one `HashKV` request reads the entire store.
 const HASH_KV_TIMEOUT: Duration = Duration::from_secs(60);
-/// The time for a follower to reach the revision of a `HashKV`, for which it does not wait.
+/// The delay that lets followers reach the revision of a `HashKV` request, because `HashKV` itself
+/// does not wait.
 const HASH_KV_DELAY: Duration = Duration::from_millis(200);
 
 struct Round<'a> {
@@ -33,7 +35,7 @@ struct Round<'a> {
     pause: Duration,
 }
 
-/// Compares this member with all others; the keys only if `with_keys`.
+/// Compares this member with all others. Keys are compared only if `with_keys` is set.
 pub(super) async fn compare(member: &Arc<Member>, dialer: &Dialer, with_keys: bool) -> Report {
     let members = member.published().members.clone();
     let others = members.members().filter(|peer| peer.id != member.id().0);
@@ -52,7 +54,7 @@ pub(super) async fn compare(member: &Arc<Member>, dialer: &Dialer, with_keys: bo
     round.report
 }
 
-/// Separates the digests from the reasons for which there are none.
+/// Splits the responses into digests and refusals.
 fn sort(answers: Vec<(MemberId, Answer)>) -> (Votes, Vec<NoDigest>) {
     let refusals =
         answers.iter().filter_map(|(_, answer)| answer.as_ref().err().copied()).collect();
@@ -60,7 +62,8 @@ fn sort(answers: Vec<(MemberId, Answer)>) -> (Votes, Vec<NoDigest>) {
 }
 
 impl Round<'_> {
-    /// Counts the answers to a question. If they differ, it is asked a second time.
+    /// Collects digests with `ask`, and adds them to the report. If they differ, they are collected
+    /// a second time.
     async fn vote(&mut self, parts: &[Part], mut ask: impl AsyncFnMut(&mut Self) -> Votes) {
         let first = ask(self).await;
         let second = if differ(&first) { Some(ask(self).await) } else { None };
@@ -75,8 +78,9 @@ impl Round<'_> {
         join_all(asking).await.into_iter().flatten().collect()
     }
 
-    /// The digests of all but the keys, at an index that no member has passed and that all reach soon. In an idle
-    /// cluster this is the commit index. In a busy one it lies ahead of it.
+    /// Collects the digests of everything except the keys, at an index that no member has passed
+    /// and that all will reach soon. In an idle cluster that is the commit index. In a busy cluster
+    /// it is ahead of the commit index.
     async fn state(&mut self) -> Votes {
         let member = self.member;
         let (mut best, mut ahead) = (Votes::new(), 0);
@@ -122,7 +126,8 @@ impl Round<'_> {
         self.report.unconfirmed.insert(Part::Keys);
     }
 
-    /// The digests of a slice that begins at `from`, and its last revision. `None` if this member has no digest.
+    /// Collects the digests of a slice that begins at `from`, and returns them with the slice's
+    /// last revision. Returns `None` if this member has no digest.
     async fn slice(&mut self, from: i64, mut to: i64) -> Option<(Votes, i64)> {
         let (mut last, mut is_compacting) = (None, false);
         for _ in 0..TRIES {
@@ -130,7 +135,9 @@ impl Round<'_> {
             let started = Instant::now();
             let (index, floor) = {
                 let now = self.member.published();
-                // No compaction so far is above the newest revision. The price is the history in this slice.
+                // If compactions interfere, the floor is the newest revision, which no compaction
+                // so far exceeds. The cost is that superseded versions in this slice are not
+                // compared.
                 (
                     now.applied,
                     if is_compacting { now.store.revision() } else { now.store.compact_revision() },
@@ -156,11 +163,13 @@ impl Round<'_> {
                 }
             }
         }
-        // A peer that stays behind would cost every further slice all of its tries.
+        // Peers without a digest are dropped, because a lagging peer would use up all attempts of
+        // every later slice.
         last.inspect(|(votes, _)| self.peers.retain(|peer| votes.contains_key(&peer.id)))
     }
 
-    /// The `HashKV` of all members that have this member's compact revision.
+    /// Collects the `HashKV` results of all members that have the same compact revision as this
+    /// member.
     async fn hash_kv(&self) -> Option<Votes> {
         let member = self.member.clone();
         let (revision, keys) = {
@@ -168,8 +177,8 @@ impl Round<'_> {
             (now.store.revision(), now.store.live_keys())
         };
         let (own, _) = blocking(move || member.hash_kv(revision)).await.ok()?.ok()?;
-        // Without a live key, etcd's hash depends on the progress of its compaction. At the compact revision itself, its
-        // releases answer in different ways.
+        // Without a live key, etcd's hash depends on the progress of its compaction. At the compact
+        // revision itself, etcd's releases respond differently.
         if keys == 0 || revision <= self.member.published().store.compact_revision() {
             return None;
         }

@@ -1,4 +1,4 @@
-//! `POST /quorate/digest`: both ends of a question about digests (docs/formats.md, "Digests").
+//! The client and the server of `POST /quorate/digest` (docs/formats.md, "Digests").
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,24 +25,25 @@ use crate::peer::cluster_info;
 const PATH: &str = "/quorate/digest";
 const QUESTION_MAX: usize = 1 << 10;
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The bytes that the asking member reads for a slice.
+/// The bytes that the requesting member reads for a slice.
 pub(super) const SLICE_BYTES: usize = 1 << 20;
-/// A peer may read more, because it may still hold rows that the asking member has compacted.
+/// A peer may read more, because it may still hold rows that the requesting member has compacted.
 const PEER_SLICE_BYTES: usize = 4 * SLICE_BYTES;
 
 #[derive(Serialize, Deserialize)]
 struct Question {
     cluster: u64,
-    /// The member that is asked. Another one may have taken over its URL, and must not vote in its name.
+    /// The member that the request is for. Another member may have taken over its URL, and must not
+    /// vote in its place.
     member: u64,
     index: u64,
-    /// `None` asks for all but the keys.
+    /// The slice of keys to hash, or `None` for everything except the keys.
     keys: Option<Slice>,
 }
 
 pub(super) type Answer = Result<Digests, NoDigest>;
 
-/// Answers the questions of other members.
+/// Returns the router that serves digest requests from other members.
 pub fn router(member: Arc<Member>) -> Router {
     Router::new()
         .route(PATH, post(digest).layer(DefaultBodyLimit::max(QUESTION_MAX)))
@@ -95,7 +96,8 @@ impl Remote {
         Remote { id: MemberId(peer.id), urls, lacks_digests: false, cluster, connection }
     }
 
-    /// `None` if the peer gives no answer. It is not asked again then.
+    /// Requests digests from the peer. Returns `None` if the request fails, and for all later
+    /// calls.
     pub async fn ask(&mut self, index: Index, keys: Option<Slice>) -> Option<Answer> {
         let (url, mut sender) = self.connection.take()?;
         let question =

@@ -1,5 +1,6 @@
-//! Answers followers' questions to the leader: `/leases`, `/leases/internal`, `/members/promote/<id>`, and the path of
-//! `renewals.rs`. `leader_client.rs` posts these questions.
+//! Serves the requests that followers forward to the leader: `/leases`, `/leases/internal`,
+//! `/members/promote/<id>`, and the batch endpoint in `renewals.rs`. `leader_client.rs` is the
+//! client.
 
 use std::sync::Arc;
 
@@ -24,13 +25,13 @@ use crate::api::http::response::{method_not_allowed, text_error};
 use crate::auth::identity::Credentials;
 use crate::member::{ChangeError, NotPrimary};
 
-/// The most that a request of another member may hold, in bytes.
+/// The maximum size of a request body from another member, in bytes.
 const REQUEST_MAX: usize = 64 * 1024;
-/// The answers for a lease that does not exist, and of a member that does not lead.
+/// The error texts for an unknown lease, and for a member that is not the leader.
 const LEASE_NOT_FOUND: &str = "lease not found";
 const NOT_PRIMARY: &str = "not a primary lessor";
 
-/// Answers the questions.
+/// Returns the router for these requests.
 pub fn router(access: Arc<Access>) -> Router {
     Router::new()
         .route("/leases", any(renew))
@@ -56,7 +57,7 @@ async fn body(request: Request<Body>) -> Result<Bytes, Response> {
     Ok(body.to_bytes())
 }
 
-/// The same for a body that is a message.
+/// Like `body`, but also decodes the body as a protobuf message.
 async fn posted<T: prost::Message + Default>(request: Request<Body>) -> Result<T, Response> {
     T::decode(body(request).await?).map_err(|_| unreadable())
 }
@@ -85,7 +86,7 @@ async fn renew(State(access): State<Arc<Access>>, request: Request<Body>) -> Res
         Err(refusal) => return refusal,
     };
     let member = &access.member;
-    // A member that has lost its leadership without knowing must not give a lease more time.
+    // A deposed leader that does not know it yet must not extend a lease.
     if !member.leads().await {
         return text_error(StatusCode::BAD_REQUEST, NOT_PRIMARY);
     }
@@ -127,7 +128,7 @@ async fn time_to_live(State(access): State<Arc<Access>>, request: Request<Body>)
     };
     match left.await {
         Ok(Ok(Some(mut left))) => {
-            // A follower of etcd's fills in the header, so there has to be a header.
+            // An etcd follower fills in the header's fields, so the header must be present.
             left.header = Some(pb::ResponseHeader::default());
             let lease_time_to_live_response = Some(left);
             protobuf(&leasepb::LeaseInternalResponse { lease_time_to_live_response })
@@ -138,7 +139,7 @@ async fn time_to_live(State(access): State<Arc<Access>>, request: Request<Body>)
     }
 }
 
-/// An answer after which a follower of etcd's asks again.
+/// Returns an error response that makes an etcd follower retry.
 fn not_promoted() -> Response {
     let kind = HeaderValue::from_static("application/json");
     let body = "{\"message\":\"Internal Server Error\"}\n";
@@ -154,7 +155,7 @@ async fn promote_member(
     if method != Method::POST {
         return method_not_allowed("POST");
     }
-    // The follower has checked the permission, but it may know only old users and roles.
+    // The follower has already checked the permission, but its auth state may be stale.
     let token = headers.get(header::AUTHORIZATION).map(|token| token.to_str().unwrap_or_default());
     let request = pb::MemberPromoteRequest::default();
     if let Err(status) = access.let_in(Credentials::handed_on(token), &request).await {

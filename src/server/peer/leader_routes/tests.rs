@@ -39,13 +39,13 @@ fn port() -> (TcpListener, String) {
     (listener, url)
 }
 
-/// The way to the leader that `shared` names.
+/// Returns a client for the leader recorded in `shared`.
 fn asking(shared: &Arc<Shared>) -> LeaderClient {
     LeaderClient::new(shared.clone(), Dialer::clear(Duration::from_secs(1)))
 }
 
-/// The member `id` of a cluster whose members have these `urls` and the IDs from 1 on. It knows lease 7 of 60 s, with
-/// a key.
+/// Returns member `id` of a cluster whose members have these `urls` and IDs counting from 1. It has
+/// lease 7, with a TTL of 60 s and one key.
 fn member(id: u64, urls: &[&str], timeout: Duration) -> Silent {
     let mut members = Membership::new(ClusterId(1), MemberId(id), 1);
     let records = urls.iter().zip(1..).map(|(url, id)| MemberRecord {
@@ -60,12 +60,12 @@ fn member(id: u64, urls: &[&str], timeout: Duration) -> Silent {
     silent_beside(&machine, timeout, |shared| Box::new(asking(shared)))
 }
 
-/// Makes a silent member lead, with its leases, and serve on `listener`.
+/// Makes `silent` the leader, starts its lease manager, and serves its routes on `listener`.
 fn lead(silent: Silent, listener: TcpListener) -> Serving {
     lead_with(silent, listener, |router| router)
 }
 
-/// The same with other paths.
+/// Like `lead`, but `change` can modify the router.
 fn lead_with(
     silent: Silent,
     listener: TcpListener,
@@ -138,10 +138,11 @@ fn a_follower_asks_the_leader_over_one_connection() {
     });
 }
 
-/// The paths of the requests that a leader has got.
+/// The paths of the requests that a leader has received.
 type Paths = Arc<parking_lot::Mutex<Vec<String>>>;
 
-/// A leader that notes its requests, and a follower of it. Like etcd, the leader may lack the path for several keep-alives.
+/// Returns a leader that records its request paths, and a follower. Unless `has_path` is set, the
+/// leader lacks the batch keep-alive endpoint, as etcd does.
 fn noting(has_path: bool) -> (Serving, Paths, Arc<Member>) {
     let ((listener, url), paths) = (port(), Paths::default());
     let urls = [url.as_str(), "http://127.0.0.1:1"];
@@ -161,7 +162,7 @@ fn noting(has_path: bool) -> (Serving, Paths, Arc<Member>) {
     (leader, paths, follower)
 }
 
-/// Renews these leases in the same turn, and returns their TTLs.
+/// Renews these leases in the same event loop iteration, and returns their TTLs.
 async fn renewed(follower: &Arc<Member>, ids: &[i64]) -> Vec<i64> {
     let all = ids.iter().map(|id| follower.keep_alive(LeaseId(*id)));
     futures_util::future::try_join_all(all).await.unwrap()
@@ -196,7 +197,7 @@ fn a_leader_that_lacks_the_path_for_several_keep_alives_gets_each_alone() {
 #[test]
 fn a_member_without_a_page_about_downgrades_does_not_read_their_entries() {
     actix::System::new().block_on(async {
-        // Like Quorate 0.1, this server has no such page.
+        // Like Quorate 0.1, this server has no downgrade endpoint.
         let (listener, url) = port();
         let _old = lead(member(1, &[url.as_str()], PATIENCE), listener);
         let own = member(2, &[url.as_str()], PATIENCE).member;
@@ -210,7 +211,7 @@ fn a_member_without_a_page_about_downgrades_does_not_read_their_entries() {
 
 #[test]
 fn a_leader_that_hangs_is_left_for_the_next_one() {
-    // A keep-alive alone, and two together.
+    // Test both a single keep-alive and a batch of two.
     for ids in [&[7][..], &[7, 7]] {
         actix::System::new().block_on(async {
             // This socket accepts, and never answers.

@@ -1,4 +1,5 @@
-//! The exchange of reports: a POST with the sender's report, answered with the receiver's. Either body may be empty.
+//! Exchanges witness reports. A POST carries the sender's report, and the response carries the
+//! receiver's. Either body may be empty.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +33,8 @@ const BODY_MAX: usize = 256;
 const EVERY: Duration = Duration::from_secs(1);
 /// The longest time by which a round delays a start or a stop.
 const DELAY_MAX: Duration = Duration::from_millis(500);
-/// The pause for a peer without this path. After an upgrade, the peer begins the exchange itself.
+/// The backoff for a peer that lacks this endpoint. Once upgraded, the peer starts the exchange
+/// itself.
 const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(600);
 
 /// Handles the exchanges that other members begin.
@@ -70,9 +72,9 @@ async fn answer(State(witness): State<Arc<Witness>>, headers: HeaderMap, body: S
 #[derive(Default)]
 struct Link {
     urls: Vec<Url>,
-    /// Picks the URL.
+    /// The number of failed exchanges, which selects the URL to try next.
     failures: usize,
-    /// Kept, so that an exchange needs no TLS handshake.
+    /// The connection is reused, so that an exchange needs no TLS handshake.
     connection: Option<SendRequest<Full<Bytes>>>,
     /// This member's position at the last exchange.
     told: Position,
@@ -80,7 +82,8 @@ struct Link {
 }
 
 impl Witness {
-    /// Exchanges reports now, and from then on in a task of this thread. The member has published itself.
+    /// Exchanges reports once, and then periodically in a task on this thread. The member must have
+    /// published itself.
     pub async fn start(self: &Arc<Self>, dialer: Dialer) {
         self.published.store(true, Ordering::Release);
         let mut links = BTreeMap::new();
@@ -116,7 +119,8 @@ impl Witness {
             exchanges.push(async move {
                 match timeout(dialer.timeout, self.exchange(dialer, id, link)).await {
                     Ok(Some(())) => link.told = applied,
-                    // The streams log why a peer cannot be reached.
+                    // The failure is not logged, because the raft streams already log why a peer is
+                    // unreachable.
                     _ => link.failures += 1,
                 }
             });
@@ -128,7 +132,7 @@ impl Witness {
         let url = &link.urls[link.failures.checked_rem(link.urls.len())?];
         let mut connection = match link.connection.take().filter(SendRequest::is_ready) {
             Some(connection) => connection,
-            // Its task ends when the sender is dropped.
+            // The connection's task ends when its `SendRequest` is dropped.
             None => client::open(dialer, url).await.ok()?.0,
         };
         let mut request = Request::post(PATH)

@@ -1,8 +1,9 @@
-//! Finds out whether a peer that names no restore has joined since this member's restore.
+//! Determines whether a peer that reports no restore ID has joined since this member's restore.
 //!
-//! It may be a former member, or a rightful one that runs etcd or an older release. Raft cannot
-//! tell: both have the same IDs, and a former member's longer log would win an election. Their
-//! member lists differ, because a restore drops the client URLs that members have published.
+//! Such a peer is either a former member from before the restore, or a legitimate member that runs
+//! etcd or an older release. Raft cannot distinguish them, because both have the same IDs, and a
+//! former member's longer log would win an election. Their member lists differ, however, because a
+//! restore clears the client URLs that members have published.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,15 +23,16 @@ use crate::peer::cluster_info::{self, RemoteCluster, RemoteError, peer_urls};
 use crate::runtime::spawn::blocking;
 use crate::state::shared::Shared;
 
-/// The pause between two rounds of questions. A former member dials until it is stopped.
+/// The delay between two rounds of queries. A former member keeps dialling until it is stopped.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Senders name themselves, so their number needs a bound.
+/// Sender IDs are self-reported, so their number must be bounded.
 const SENDERS_MAX: usize = 64;
 
 pub(super) struct Joined {
     shared: Arc<Shared>,
     file: LineageFile,
-    /// Kept on disk, because the evidence ends when both members have published themselves.
+    /// The peers confirmed to have joined. They are persisted, because the evidence disappears once
+    /// both members have published themselves.
     confirmed: Mutex<BTreeSet<MemberId>>,
     unconfirmed: Mutex<BTreeSet<MemberId>>,
     has_work: Notify,
@@ -44,7 +46,7 @@ impl Joined {
         Joined { shared, file, confirmed, unconfirmed: Mutex::default(), has_work: Notify::new() }
     }
 
-    /// Whether `id` is known to have joined. A member without data takes any peer for one.
+    /// Whether `id` is known to have joined. A member without data assumes this of every peer.
     pub(super) fn has(&self, id: MemberId) -> bool {
         let members = &self.shared.published.load().members;
         members.get(id).is_some_and(|member| !member.client_urls.is_empty())
@@ -52,7 +54,7 @@ impl Joined {
             || self.confirmed.lock().contains(&id)
     }
 
-    /// Remembers whether `id` has named this member's restore.
+    /// Records whether `id` has reported the same restore ID as this member.
     pub(super) fn note_restore(&self, id: MemberId, restore: Option<RestoreId>) {
         let mut same = self.shared.same_restore.lock();
         if restore.is_some() && restore == self.shared.lineage.restore && self.shared.lists(id) {
@@ -64,7 +66,7 @@ impl Joined {
         }
     }
 
-    /// Has the next round examine `id`.
+    /// Schedules `id` to be examined in the next round.
     pub(super) fn examine(&self, id: MemberId) {
         let mut unconfirmed = self.unconfirmed.lock();
         if unconfirmed.len() < SENDERS_MAX {
@@ -86,7 +88,8 @@ impl Joined {
         }
     }
 
-    /// Returns those of `senders` whose own list, or that of a known member, shows that they have joined.
+    /// Returns the `senders` that have joined, according to their own member list or that of a
+    /// trusted member.
     async fn ask_peers(&self, dialer: &Dialer, senders: &BTreeSet<MemberId>) -> BTreeSet<MemberId> {
         let members = self.shared.published.load().members.clone();
         let ask = async |peer: &MemberRecord| {
@@ -100,7 +103,7 @@ impl Joined {
                     self.note_restore(peer, list.restore());
                     found.extend(senders.iter().filter(|id| self.shows_joined(peer, &list, **id)));
                 }
-                // A new member has no list before its first entries.
+                // A new member's list is empty until it has applied its first entries.
                 Err(RemoteError::NoMembers) => found.extend(senders.get(&peer)),
                 _ => {}
             }
@@ -108,20 +111,21 @@ impl Joined {
         found
     }
 
-    /// Whether `list`, the answer of `peer`, shows that `sender` has joined.
+    /// Whether `list`, the member list from `peer`, shows that `sender` has joined.
     fn shows_joined(&self, peer: MemberId, list: &RemoteCluster, sender: MemberId) -> bool {
         if peer != sender {
             let is_known = self.shared.trusts(peer) || (list.lineage.is_none() && self.has(peer));
             return is_known && has_run(&list.members, sender);
         }
-        // This release would name the restore, so it has founded the cluster without the data.
+        // A founder that sends a lineage would include its restore ID. Without one, it has founded
+        // the cluster without the restored data.
         let is_empty_founder = list.lineage.is_some() && list.founding_revision.is_some();
         list.restore().is_none()
             && !is_empty_founder
             && is_after_restore(&list.members, sender, self.shared.member_id)
     }
 
-    /// Adds `joined` to the confirmed peers, once the file has them.
+    /// Saves `joined` to the lineage file, and then adds it to the confirmed peers.
     async fn save(&self, mut joined: BTreeSet<MemberId>) {
         joined.extend(self.confirmed.lock().iter());
         let restored = self.shared.same_restore.lock().keys().copied().collect();

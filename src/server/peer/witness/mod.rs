@@ -1,12 +1,14 @@
-//! Detects that this member's data directory was rolled back, and lets other members detect it of theirs.
+//! Detects that this member's data directory was rolled back, and helps other members to detect
+//! their own rollbacks.
 //!
-//! Members exchange [`Report`]s of their last applied and synced entries (`exchange.rs`), and keep them on
-//! disk. Each stream and each POST of raft carries the receiver's last report in a header. So the
-//! receiver checks its raft log before it takes the first message of a witness, without a round
-//! trip.
+//! Members exchange [`Report`]s of their last applied and synced entries (`exchange.rs`), and store
+//! each other's reports on disk as witnesses. Each raft stream and each raft POST carries the
+//! receiver's last report in a header. So the receiver can check its raft log before it accepts the
+//! first message from a witness, without a round trip.
 //!
-//! They also carry the sender's lineage, because a member from before a restore is no witness. `joined.rs` examines the
-//! peers that name none, and `quorate_core::repair::trust` decides.
+//! Streams and POSTs also carry the sender's lineage, because a member from before a restore is not
+//! a valid witness. `joined.rs` examines the peers that report no restore, and
+//! `quorate_core::repair::trust` decides whom to trust.
 
 mod exchange;
 mod joined;
@@ -38,9 +40,10 @@ use crate::runtime::exit::Exit;
 use crate::runtime::spawn::blocking;
 use crate::state::shared::Shared;
 
-/// The header with the receiver's last report, as the sender has kept it.
+/// The header with the receiver's last report, as recorded by the sender.
 pub const HEADER: &str = "X-Quorate-Witnessed";
-/// The header of a founder's dial to a member that it has never seen serve, with the founder's first revision.
+/// The header that a founder sends when it dials a member that it has never seen serve. Its value
+/// is the founder's founding revision.
 pub(super) const NEW_HEADER: &str = "X-Quorate-Receiver-Is-New";
 
 /// This member's part in the detection of rollbacks.
@@ -54,10 +57,11 @@ pub struct Witness {
     joined: Joined,
     mounts: Mounts,
     run: u64,
-    /// The end of the raft log at the start. The present end would hide a loss once a leader has
-    /// sent a few entries.
+    /// The end of the raft log at startup. Using the current end would hide a rollback once a
+    /// leader has sent a few entries.
     log_end: Position,
-    /// Without fsync, a member may lose applied entries, so it reports none.
+    /// Whether fsync is enabled. Without it, a member may lose applied entries, so it sends no
+    /// reports.
     syncs: bool,
     /// Whether this member has applied an entry in this run. Until then its position may be that of a backup.
     published: AtomicBool,
@@ -98,12 +102,14 @@ impl Witness {
         })
     }
 
-    /// Examines peers without a lineage, for as long as it is polled. It has to run before the member can publish itself.
+    /// Examines peers that have no lineage, for as long as the future is polled. The member cannot
+    /// publish itself unless this is running.
     pub async fn examine_peers(self: Arc<Self>, dialer: Dialer) {
         self.joined.run(&dialer).await;
     }
 
-    /// Lets raft take messages from `from`, which has kept `report` of this member. Reports a rollback as damage.
+    /// Checks whether raft may accept messages from `from`. `report` is that peer's record of this
+    /// member's progress. If it shows a rollback, that is reported as damage.
     pub fn check_sender(
         &self,
         from: MemberId,
@@ -116,9 +122,10 @@ impl Witness {
             Verdict::Refuse(distrust) => return Err(self.refuse(from, distrust)),
             Verdict::RolledBack(finding) => finding,
         };
-        // The operator may want this log. A founder's own check decides about a restore, and a
-        // forced new cluster removes its witnesses when its raft log is applied. Any other witness
-        // comes again.
+        // Damage is not reported while the operator may want to keep this log. In quarantine, the
+        // founder's own check decides about a restore, and a forced new cluster removes its
+        // witnesses once its raft log is applied. Any other witness will reconnect and be checked
+        // again.
         let now = self.shared.published.load();
         let may_be_wanted = self.is_quarantined()
             || now.applied < self.shared.committed_at_start
@@ -129,13 +136,14 @@ impl Witness {
         Err(Distrust::Witnessed)
     }
 
-    /// Refuses a peer that is not of this member's restore.
+    /// Refuses a peer that does not belong to this member's restore.
     pub fn check_restore(&self, from: MemberId, claim: Claim) -> Result<(), Distrust> {
         let checked = self.receiver().check_restore(&self.sender(from, claim));
         checked.map_err(|distrust| self.refuse(from, distrust))
     }
 
-    /// Whether this member believes `from` that it was removed. The cluster before a restore may have removed its ID.
+    /// Whether to believe `from` when it reports that this member was removed. The cluster from
+    /// before a restore may have removed the same ID.
     pub(super) fn believes_removal(&self, from: MemberId) -> bool {
         let believes = self.shared.lineage.restore.is_none()
             || self.shared.trusts(from)
@@ -183,7 +191,7 @@ impl Witness {
         }
     }
 
-    /// The header lines of a dial to member `to`.
+    /// Returns the header lines for dialling member `to`.
     pub(super) fn dial_lines(&self, to: MemberId) -> String {
         let is_new = self.new_header_line(to).unwrap_or_default();
         format!("{}: {}\r\n{is_new}", headers::LINEAGE, headers::text(&self.shared.claim()))
@@ -205,7 +213,7 @@ impl Witness {
         reports.then(|| Report { run: self.run, applied: self.shared.settled() })
     }
 
-    /// Keeps a report of `member` and its mounts, and writes them to the file.
+    /// Records the report and the mounts of `member`, and writes them to the witness file.
     async fn record(&self, member: MemberId, report: Report, mounts: Option<Mounts>) {
         let file = self.file.clone().lock_owned().await;
         let (recorded, ledger) = {
@@ -216,14 +224,16 @@ impl Witness {
                 ledger.reports.remove(&removed);
                 ledger.mounts.remove(&removed);
             }
-            // Mounts change only with a start, whose report is written.
+            // Mounts need no write of their own. They change only at a restart, and the new run's
+            // report is written anyway.
             ledger.mounts.insert(member, mounts.unwrap_or_default());
             (ledger.record(member, report), ledger.clone())
         };
         if recorded == Recorded::Nothing {
             return;
         }
-        // A sync for each report would compete with those of the WAL.
+        // Only the first report of a peer's run is synced, because an fsync per report would
+        // compete with the WAL's.
         let sync = self.syncs && recorded == Recorded::NewRun;
         if let Ok(Err(error)) = blocking(move || file.write(&ledger, sync)).await
             && self.write_errors.is_due()
