@@ -1,4 +1,4 @@
-//! Reads keys from a moment of a continuous backup, for `diff`, `revert` and the console.
+//! Reads keys from a continuous backup at a point in time, for `diff`, `revert` and the console.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,13 +20,13 @@ use quorate_storage::offline::job::{Job, Progress};
 use crate::failure::{Exit, Failure};
 use crate::output::tell;
 
-/// The most memory for the keys that are read.
+/// The memory limit for the key-value pairs that are read.
 const BYTES_MAX: usize = 1 << 30;
 
 #[derive(Args, Clone, Debug)]
 pub struct BackupFlags {
     /// Backup with earlier states, as in the members' --backup-to: file:///DIR, s3://BUCKET/PREFIX or az://CONTAINER/PREFIX
-    // A string, because clap would repeat a refused URL, which may hold a secret.
+    // This is a string because clap would echo an invalid URL, which may contain a secret.
     #[arg(long, value_name = "string")]
     pub from: Option<String>,
     /// File with the private key of an encrypted backup; may be repeated
@@ -41,7 +41,7 @@ pub struct BackupFlags {
 }
 
 impl BackupFlags {
-    /// `None` without --from.
+    /// Returns the parsed flags, or `None` without `--from`.
     pub fn backup(&self) -> Result<Option<BackupArgs>, Failure> {
         let BackupFlags { from, private_key, history, temp_dir } = self.clone();
         let Some(from) = from else {
@@ -60,7 +60,7 @@ impl BackupFlags {
     }
 }
 
-/// Shows only at a terminal.
+/// A progress bar, which is drawn only on a terminal.
 struct Bar(ProgressBar);
 
 impl Progress for Bar {
@@ -103,7 +103,7 @@ fn replay(
     Ok(Replayed { pairs, name: format!("the backup of {}", Shown(past.point())) })
 }
 
-/// Ends the replay when it is dropped.
+/// Cancels the replay on drop.
 struct Cancel(Arc<AtomicBool>);
 
 impl Drop for Cancel {
@@ -112,11 +112,13 @@ impl Drop for Cancel {
     }
 }
 
-/// Replays the backup on a thread. If `stop` comes first, it waits until the temporary files are removed. To drop the
-/// future also ends the replay, but does not wait.
+/// Replays the backup on a blocking thread. If `stop` completes first, cancels the replay and waits
+/// until its temporary files are removed. Dropping the future also cancels the replay, but does not
+/// wait.
 ///
 /// # Errors
-/// Those of the backup, or the result of `stop`.
+/// If the backup cannot be read, or if `stop` completes first, in which case its output is the
+/// error.
 pub async fn read(
     backup: BackupArgs,
     moment: MomentArgs,

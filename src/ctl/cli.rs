@@ -175,7 +175,7 @@ pub enum Command {
     #[command(override_usage = "doctor [flags]")]
     Doctor(DoctorArgs),
     /// Prepare the cluster for an older release
-    // etcdctl takes `do` for it, which `doctor` would make ambiguous.
+    // etcdctl accepts the abbreviation `do`, which `doctor` would make ambiguous.
     #[command(subcommand, alias = "do")]
     Downgrade(DowngradeCommand),
     /// Show health, status and hash of servers
@@ -226,7 +226,7 @@ pub enum Command {
     #[command(subcommand)]
     Role(RoleCommand),
     /// Manage users and their roles
-    // etcdctl takes `u` for it, which `undo` would make ambiguous.
+    // etcdctl accepts the abbreviation `u`, which `undo` would make ambiguous.
     #[command(subcommand, alias = "u")]
     User(UserCommand),
 
@@ -248,7 +248,7 @@ pub enum Command {
     #[command(override_usage = "make-mirror [flags] <destination>")]
     MakeMirror(MirrorArgs),
     /// List the flags that all commands have
-    // etcdctl takes `o` for it, which `ok-to-stop` would make ambiguous.
+    // etcdctl accepts the abbreviation `o`, which `ok-to-stop` would make ambiguous.
     #[command(override_usage = "options", alias = "o")]
     Options,
     /// Print the version

@@ -47,7 +47,7 @@ pub async fn alarm(command: AlarmCommand, globals: &Globals) -> Result<(), Failu
     let (session, printer) = globals.open()?;
     let mut alarms = list_alarms(&session).await?;
     if let AlarmCommand::Disarm { .. } = command {
-        // The output lists the alarms that the servers say they have lifted.
+        // The output lists the alarms that the servers report as deactivated.
         let raised = std::mem::take(&mut alarms).alarms;
         for pb::AlarmMember { member_id, alarm } in raised {
             let action = AlarmAction::Deactivate.into();
@@ -143,7 +143,7 @@ pub async fn move_leader(args: MoveLeaderArgs, globals: &Globals) -> Result<(), 
     Err(Failure::arguments(message).hint("--endpoints has to have the leader"))
 }
 
-/// The reply has nothing that would fit the format `fields`.
+/// The result of `move-leader`. The response has nothing to print in the `fields` format.
 struct MoveLeaderReply {
     from: u64,
     to: u64,

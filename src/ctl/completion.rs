@@ -22,7 +22,7 @@ const SHELLS: [(&str, Shell); 4] = [
     ("powershell", Shell::PowerShell),
 ];
 
-/// Flags whose values are a few words, and the words that a script offers for them.
+/// The flags that take one of a fixed set of values, each with the values that completion offers.
 pub type Choices<'a> = [(&'a str, &'a [&'static str])];
 
 const CHOICES: &Choices<'static> = &[
@@ -33,8 +33,8 @@ const CHOICES: &Choices<'static> = &[
     ("load", &["small", "medium", "large", "xLarge"]),
 ];
 
-/// Makes the choices known to the generator. A command cannot have them itself: it takes other spellings too, and
-/// refuses wrong words in etcdctl's words.
+/// Adds the choices to `command` for the script generator. The real parser cannot declare them,
+/// because it also accepts other spellings and rejects invalid values with etcdctl's messages.
 fn with_choices(command: Command, choices: &Choices<'_>) -> Command {
     let command = command.mut_args(|arg| {
         match choices.iter().find(|(flag, _)| arg.get_long() == Some(*flag)) {
@@ -47,8 +47,8 @@ fn with_choices(command: Command, choices: &Choices<'_>) -> Command {
     command.mut_subcommands(|command| with_choices(command, choices))
 }
 
-/// The script for a shell that completes `command` under the name `program`, which may be several words. `None`: there is no
-/// script for this shell.
+/// Generates the completion script for `command` under the name `program`, which may be several
+/// words. Returns `None` if the shell is not supported.
 pub fn script(
     command: Command,
     program: &str,
@@ -58,7 +58,7 @@ pub fn script(
     let (_, shell) = SHELLS.iter().find(|(known, _)| shell == *known)?;
     let mut command = with_choices(command, choices);
     let words: Vec<&str> = program.split(' ').collect();
-    // `quorate ctl` is a command of `quorate`.
+    // In a name such as `quorate ctl`, each word is a subcommand of the word before it.
     for (index, word) in words.iter().enumerate().rev() {
         command = command.name((*word).to_owned());
         if index > 0 {
@@ -70,7 +70,8 @@ pub fn script(
     Some(script)
 }
 
-/// All commands, which have a flag and a command `help` of their own.
+/// Returns the command tree without clap's built-in help, because we define our own `help` flag and
+/// command.
 fn command() -> Command {
     Cli::command().disable_help_flag(true).disable_help_subcommand(true)
 }

@@ -1,4 +1,4 @@
-//! `doctor`: prints the report whose rules are in the console's crate.
+//! `doctor`: prints a health report. The rules behind the report are in the console's crate.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::program::{print_lines, wants_json};
 use crate::survey::{self, MetricsUrls};
 use crate::values::binary_size;
 
-/// The least time for a call that reads all data.
+/// The minimum timeout for a request that reads all data.
 const COSTLY_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Args, Debug)]

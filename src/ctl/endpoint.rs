@@ -1,4 +1,4 @@
-//! `endpoint`: questions to each server.
+//! `endpoint`: queries each server individually.
 
 use std::time::Instant;
 
@@ -48,7 +48,7 @@ struct HashArgs {
     rev: i64,
 }
 
-/// The servers to ask: those of --endpoints, or all members.
+/// Returns the servers to query: all members if `all` is set, otherwise those in `--endpoints`.
 ///
 /// # Errors
 /// If no server lists the members.
@@ -119,7 +119,8 @@ pub async fn run(args: EndpointArgs, globals: &Globals) -> Result<(), Failure> {
     }
 }
 
-/// Says that a server has not answered. The others are still asked, but not after a refused login.
+/// Reports on standard error that a request to `server` failed. Returns `Ok` if the other servers
+/// should still be queried, and `Err` after a refused login.
 pub fn missed(what: &str, server: &Server, failure: Failure) -> Result<Option<Failure>, Failure> {
     if failure.code == Exit::Connection as u8 {
         return Err(failure);
@@ -132,7 +133,7 @@ pub fn missed(what: &str, server: &Server, failure: Failure) -> Result<Option<Fa
     Ok(Some(Failure { hint: None, ..failure }))
 }
 
-/// Asks all servers at a time. Their answers are in the order of the servers.
+/// Checks all servers concurrently. The results are in the order of `servers`.
 async fn health(access: &Access, servers: Vec<Server>, wait: Wait) -> Vec<Health> {
     let mut tasks = JoinSet::new();
     for (index, server) in servers.into_iter().enumerate() {
@@ -160,12 +161,12 @@ async fn check(access: &Access, server: Server, wait: Wait) -> Health {
     Health { endpoint: server.text, is_healthy: error.is_empty(), took, error }
 }
 
-/// Whether a read that the cluster has to agree on succeeds, and no alarm is raised.
+/// Checks that a linearizable read succeeds and that no alarm is raised.
 async fn committed(access: &Access, server: &Server, wait: Wait) -> Result<(), Failure> {
     let session = access.session(std::slice::from_ref(server), wait)?;
     let read = pb::RangeRequest { key: "health".into(), ..Default::default() };
     match session.call(methods::RANGE, &read).await {
-        // The cluster has agreed that this user may not read the key.
+        // As in etcdctl, a permission error counts as healthy: the request went through consensus.
         Err(failure) if failure.message == "etcdserver: permission denied" => {}
         answer => drop(answer?),
     }
@@ -182,7 +183,7 @@ async fn committed(access: &Access, server: &Server, wait: Wait) -> Result<(), F
     }
 }
 
-/// The answer of a server.
+/// One server's result, which can be printed in each output format.
 trait Answer {
     const HEADING: &'static [&'static str];
 
@@ -295,7 +296,7 @@ impl Answer for Status {
         let status = &self.status;
         let id = status.header.map_or(0, |header| header.member_id);
         let downgrade = status.downgrade_info.clone().unwrap_or_default();
-        // A size below zero is none.
+        // A negative size is shown as zero.
         let size = |bytes: i64| size(bytes.max(0).unsigned_abs());
         let in_use = (status.db_size_in_use.saturating_mul(100)).checked_div(status.db_size);
         vec![

@@ -1,4 +1,4 @@
-//! Why a command ends without success, and with which exit code.
+//! The errors of commands, and their exit codes.
 
 use std::fmt;
 use std::io;
@@ -10,39 +10,40 @@ use quorate_proto::CODES;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Exit {
-    /// The server refused, or the command line has an unknown flag or command.
+    /// The server returned an error, or the command line has an unknown flag or command.
     Error = 1,
     /// There is no connection, or the login was refused.
     Connection = 2,
-    /// The text on standard input is wrong.
+    /// The input is invalid.
     Input = 3,
-    /// A flag is known, and its value is not.
+    /// A known flag has an unsupported value.
     Unsupported = 4,
-    /// The server ended a watch, or a snapshot was not saved.
+    /// The server cancelled a watch, or a snapshot was not saved.
     Interrupted = 5,
-    /// Something that was asked for is not restored. etcdctl's codes end at 6.
+    /// Some of the requested keys were not restored. etcdctl's codes end at 6.
     Incomplete = 7,
     /// The store differs from a file.
     Differs = 8,
-    /// A command was ended because its lock was lost. This is `EX_TEMPFAIL`, which commands rarely use.
+    /// A child process was killed because its lock was lost. This is `EX_TEMPFAIL`, which programs
+    /// rarely use.
     LockLost = 75,
-    /// Wrong arguments.
+    /// Invalid arguments.
     Arguments = 128,
 }
 
 /// The exit code by which a shell reports a program that wrote to a closed pipe.
 const BROKEN_PIPE: u8 = 141;
 
-/// How long an expired time limit is called by etcdctl. Scripts match it.
+/// etcdctl's message for a timeout. Scripts match on it.
 pub const DEADLINE: &str = "context deadline exceeded";
 
-/// The end of a command without success.
+/// The error that a command exits with.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
     pub code: u8,
-    /// etcdctl's words. Empty if everything has been said.
+    /// The message, in etcdctl's wording. Empty if the error has already been reported.
     pub message: String,
-    /// Advice that etcdctl does not give: the place of the failure, or the next step.
+    /// Advice that etcdctl does not give: where the failure occurred, or what to do next.
     pub hint: Option<String>,
 }
 
@@ -51,17 +52,17 @@ impl Failure {
         Failure { code: exit as u8, message: message.into(), hint: None }
     }
 
-    /// Wrong arguments.
+    /// Returns the failure for invalid arguments.
     pub fn arguments(message: impl Into<String>) -> Self {
         Failure::new(Exit::Arguments, message)
     }
 
-    /// A reply that does not decode.
+    /// Returns the failure for a response that cannot be decoded.
     pub fn malformed(error: prost::DecodeError) -> Self {
         Failure::new(Exit::Error, format!("malformed reply: {error}"))
     }
 
-    /// An end that needs no words.
+    /// Returns a failure that sets the exit code and prints nothing.
     pub fn silent(code: u8) -> Self {
         Failure { code, message: String::new(), hint: None }
     }
@@ -70,12 +71,12 @@ impl Failure {
         Failure { hint: Some(hint.into()), ..self }
     }
 
-    /// The same failure with another exit code.
+    /// Replaces the exit code.
     pub fn exit(self, exit: Exit) -> Self {
         Failure { code: exit as u8, ..self }
     }
 
-    /// The same failure with words around its message.
+    /// Rewrites the message with `tell`, for example to add context.
     pub fn told(self, tell: impl FnOnce(&str) -> String) -> Self {
         Failure { message: tell(&self.message), ..self }
     }
@@ -87,7 +88,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// Standard output cannot be written.
+/// Converts an error from writing to standard output.
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         match error.kind() {
@@ -97,9 +98,9 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// The server's own answer in etcdctl's words.
+/// Formats a gRPC status as etcdctl does.
 fn status(code: u32, message: &str) -> String {
-    // etcd's client knows the texts of the server, and shows all others with their code.
+    // etcd's client recognises the server's own errors, and shows all others with their gRPC code.
     if message.starts_with("etcdserver: ") {
         return message.to_owned();
     }
@@ -120,7 +121,7 @@ impl From<CallError> for Failure {
                 Some(answer) => Failure::new(Exit::Connection, answer),
                 None => Failure::new(Exit::Error, error.to_string()),
             },
-            // etcdctl tries to connect until its time is over.
+            // etcdctl would keep trying to connect, and then report a timeout.
             _ if error.is_certificate_refused() => {
                 Failure::new(Exit::Error, DEADLINE).hint(error.message())
             }

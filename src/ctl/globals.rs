@@ -1,4 +1,4 @@
-//! The flags that all commands have, and the servers that they lead to.
+//! The global flags, and the connections that they configure.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ use crate::password;
 use crate::session::{Limits, Session, Wait};
 use crate::values::duration;
 
-/// Servers take pings more often than this for an attack.
+/// The minimum interval between keepalive pings. Servers treat more frequent pings as abuse.
 const PING_PAUSE_MIN: Duration = Duration::from_secs(10);
 
 /// The flags of all commands. Each has a variable `ETCDCTL_...` of the same name.
@@ -135,7 +135,7 @@ pub struct Globals {
     pub connection_flags: Vec<String>,
 }
 
-/// A server: as the user wrote it, and as the client needs it.
+/// A server's endpoint, both as the user typed it and parsed.
 #[derive(Clone, Debug)]
 pub struct Server {
     pub text: String,
@@ -144,7 +144,7 @@ pub struct Server {
 
 impl Server {
     /// # Errors
-    /// If the text is no endpoint.
+    /// If `text` is not a valid endpoint.
     pub fn new(text: &str) -> Result<Self, Failure> {
         let text = text.trim().to_owned();
         match text.parse() {
@@ -169,8 +169,8 @@ const CONNECTION_FLAGS: [&str; 10] = [
 ];
 
 impl Globals {
-    /// Notes which flags were typed. A flag beside its variable is an error, so a printed command
-    /// must not repeat what a variable has set.
+    /// Records which flags were given on the command line. Setting both a flag and its environment
+    /// variable is an error, so a printed command must not repeat what a variable has set.
     pub fn note_sources(&mut self, matches: &ArgMatches) {
         self.has_command_timeout =
             matches.value_source("command_timeout") != Some(ValueSource::DefaultValue);
@@ -186,7 +186,8 @@ impl Globals {
         }
     }
 
-    /// The line that runs `quorate ctl` with `words` on the same cluster, in the same shell.
+    /// Returns a command line that runs `quorate ctl` with `words` against the same cluster, when
+    /// pasted into the same shell.
     pub fn command_line(&self, words: &[String]) -> String {
         let is_set = |word: &&String| {
             word.starts_with("--command-timeout=")
@@ -196,7 +197,7 @@ impl Globals {
         format!("quorate ctl {}", shell::line(&Vec::from_iter(words)))
     }
 
-    /// The flags with the servers that DNS names, if --discovery-srv asks for them.
+    /// Replaces the endpoints with those from the DNS SRV records, if `--discovery-srv` is set.
     ///
     /// # Errors
     /// If the domain has no records.
@@ -223,7 +224,7 @@ impl Globals {
         Ok(self)
     }
 
-    /// The servers that the flags name.
+    /// Parses `--endpoints`. Invalid entries are skipped with a warning.
     ///
     /// # Errors
     /// If no entry is valid.
@@ -237,7 +238,8 @@ impl Globals {
         Ok(servers)
     }
 
-    /// For commands that ask each server: they must not report success after an entry was left out.
+    /// Validates `--endpoints` for commands that query every server, which must not report success
+    /// if an entry was skipped.
     ///
     /// # Errors
     /// If an entry of --endpoints is invalid.
@@ -260,13 +262,14 @@ impl Globals {
             key: file("key", self.key.as_ref())?,
             insecure_skip_tls_verify: self.insecure_skip_tls_verify,
             insecure_transport: self.insecure_transport,
-            // Records without TLS are refused, so the certificates have to be those of the domain.
+            // If insecure SRV records are rejected, the servers' certificates have to match the
+            // discovery domain.
             server_name: Some(self.discovery_srv.clone())
                 .filter(|domain| !domain.is_empty() && !self.insecure_discovery),
         })
     }
 
-    /// How servers are reached. Asks for the password if it is not given.
+    /// Returns the connection settings. Prompts for the password if it was not given.
     ///
     /// # Errors
     /// If no password can be read, or the token has characters that a header cannot carry.
@@ -287,7 +290,7 @@ impl Globals {
         })
     }
 
-    /// The user that servers take this client for, if the flags tell.
+    /// Returns the user name that servers will see for this client, if the flags determine it.
     pub fn user_name(&self) -> Option<String> {
         match &*self.user {
             _ if !self.auth_jwt_token.is_empty() => None,
@@ -297,7 +300,8 @@ impl Globals {
         }
     }
 
-    /// The settings that also count for another cluster than that of --endpoints.
+    /// Returns the dial timeout and keepalive options, which also apply to clusters other than the
+    /// one in `--endpoints`.
     pub fn pace(&self) -> Options {
         let every = self.keepalive_time.max(PING_PAUSE_MIN);
         Options {
@@ -312,7 +316,8 @@ impl Globals {
         Limits::new(self.max_request_bytes, self.max_recv_bytes)
     }
 
-    /// Everything that a short command needs: each call ends within --command-timeout.
+    /// Opens a session and a printer for a short command. Each call has to finish within
+    /// `--command-timeout`.
     pub fn open(&self) -> Result<(Session, Printer), Failure> {
         self.open_for(Wait::Answer(self.command_timeout))
     }
@@ -323,7 +328,7 @@ impl Globals {
         self.open_for(Wait::Reach(self.command_timeout))
     }
 
-    /// [`Globals::open`] for a command that goes on until somebody ends it.
+    /// [`Globals::open`] for a command that runs until it is interrupted.
     pub fn open_forever(&self) -> Result<(Session, Printer), Failure> {
         self.open_for(Wait::Forever)
     }
@@ -334,7 +339,7 @@ impl Globals {
     }
 }
 
-/// How servers are reached, for any number of sessions.
+/// Connection settings, from which any number of sessions can be opened.
 #[derive(Clone)]
 pub struct Access {
     pub options: Options,
@@ -343,17 +348,18 @@ pub struct Access {
 
 impl Access {
     /// # Errors
-    /// If a file for TLS is wrong.
+    /// If a TLS file is invalid.
     pub fn session(&self, servers: &[Server], wait: Wait) -> Result<Session, Failure> {
         let endpoints = servers.iter().map(|server| server.endpoint.clone()).collect();
         Session::new(self.options.clone(), endpoints, self.limits, wait)
     }
 }
 
-/// A user and its password. `user` may have both, separated by a colon.
+/// Returns the credentials, and prompts for the password if none is given. `user` may be
+/// `name:password`.
 ///
 /// # Errors
-/// If the password has to be asked for and cannot be.
+/// If the password prompt fails.
 pub fn login(user: &str, password: &str, prompt: &str) -> Result<Credentials, Failure> {
     if !password.is_empty() {
         return Ok(Credentials::new(user, password));
@@ -364,15 +370,15 @@ pub fn login(user: &str, password: &str, prompt: &str) -> Result<Credentials, Fa
     }
 }
 
-/// The variable that sets a flag.
+/// Returns the name of the environment variable that sets `flag`.
 pub fn variable(flag: &str) -> String {
     format!("ETCDCTL_{}", flag.to_uppercase().replace('-', "_"))
 }
 
-/// The variables that no flag has, and that mean something.
+/// The recognised environment variables that do not correspond to a flag.
 const OTHER_VARIABLES: [&str; 3] = ["ETCDCTL_API", "ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
 
-/// The variables that look like a setting, but have no effect.
+/// Returns the `ETCDCTL_` variables that are not recognised and so have no effect.
 pub fn unknown_variables<'a>(
     names: impl Iterator<Item = OsString> + 'a,
     flags: &'a [String],
@@ -384,7 +390,8 @@ pub fn unknown_variables<'a>(
     })
 }
 
-/// The path in a flag. A script that sets it from an empty variable has a fault, and must not speak without TLS.
+/// Returns the path given to a TLS flag. An empty value fails, so that a script with an unset
+/// variable does not connect without TLS.
 pub fn file(flag: &str, path: Option<&OsString>) -> Result<PathBuf, Failure> {
     match path {
         Some(path) if path.is_empty() => {

@@ -1,4 +1,4 @@
-//! The help of commands, in the layout of etcdctl's help: people's scripts cut commands and flags out of it.
+//! Renders help in etcdctl's layout, because users' scripts parse commands and flags out of it.
 
 use std::fmt::Write;
 
@@ -6,7 +6,7 @@ use clap::{Arg, Command};
 
 use crate::cli::GROUPS;
 
-/// A flag's line: its names and type, and its meaning.
+/// Returns the two columns of a flag's help line: its names and type, and its description.
 fn flag_line(arg: &Arg) -> (String, String) {
     let short = arg.get_short().map_or("    ".to_owned(), |short| format!("-{short}, "));
     let mut names = format!("  {short}--{}", arg.get_long().unwrap_or_default());
@@ -32,7 +32,7 @@ fn flag_line(arg: &Arg) -> (String, String) {
     (names, meaning)
 }
 
-/// The lines of `flags` by their long names, which begin at the same column.
+/// Appends a line for each flag, sorted by long name, with the descriptions aligned.
 fn flag_lines<'a>(text: &mut String, flags: impl Iterator<Item = &'a Arg>, help: Option<&str>) {
     let mut lines: Vec<_> = flags.filter(|arg| !arg.is_hide_set()).map(flag_line).collect();
     lines.extend(help.map(|name| ("  -h, --help".to_owned(), format!("help for {name}"))));
@@ -47,7 +47,8 @@ fn about(command: &Command) -> String {
     command.get_about().map(ToString::to_string).unwrap_or_default()
 }
 
-/// The help of the last command in `path`, whose first command is called `program`.
+/// Returns the help of the last command in `path`. `program` is the name shown for the root
+/// command.
 pub fn help(program: &str, path: &[&Command]) -> String {
     let command = path[path.len() - 1];
     let names: Vec<&str> = path[1..].iter().map(|command| command.get_name()).collect();
@@ -86,7 +87,7 @@ pub fn help(program: &str, path: &[&Command]) -> String {
     }
     if path.len() > 1 {
         line("\nFlags:");
-        // The flags of all commands are in a list of their own: `options`.
+        // Global flags are listed separately, by `options`.
         let flags = path[1..].iter().flat_map(|command| command.get_opts());
         flag_lines(&mut text, flags, Some(command.get_name()));
     }
@@ -102,7 +103,7 @@ pub fn help(program: &str, path: &[&Command]) -> String {
     text
 }
 
-/// The help of a program without commands.
+/// Returns the help of a program that has no subcommands.
 pub fn single(program: &str, command: &Command) -> String {
     let long = command.get_long_about().map_or_else(|| about(command), ToString::to_string);
     let mut text = format!("{}\n\nUsage:\n  {program} [flags]\n\nFlags:\n", long.trim_end());
@@ -110,7 +111,7 @@ pub fn single(program: &str, command: &Command) -> String {
     text + "\nThe variables of `quorate ctl`, such as ETCDCTL_ENDPOINTS, set its flags here too.\n"
 }
 
-/// The list of global flags.
+/// Returns the help for the global flags.
 pub fn options(root: &Command) -> String {
     let mut text = "The following options can be passed to any command:\n\n".to_owned();
     flag_lines(&mut text, root.get_opts(), None);

@@ -15,10 +15,10 @@ use crate::output::{self, Confirmation, Members, Object, Page, Reply, Unsupporte
 use crate::session::{Session, breathe};
 use crate::values::signed;
 
-/// The server's answer where a lease is missing.
+/// The server's error for a lease that does not exist.
 pub const NOT_FOUND: &str = "etcdserver: requested lease not found";
 
-/// How long a lease is taken to live before its first renewal.
+/// The TTL that is assumed until the first keep-alive response arrives.
 const FIRST_ANSWER: Duration = Duration::from_secs(5);
 
 #[derive(Subcommand, Debug)]
@@ -64,7 +64,7 @@ fn lease_id(text: &OsStr) -> Result<i64, Failure> {
     })
 }
 
-/// The only argument.
+/// Returns the only argument, or fails with the message `wanted`.
 fn only<'a>(args: &'a [OsString], wanted: &str) -> Result<&'a OsStr, Failure> {
     match args {
         [arg] => Ok(arg),
@@ -72,7 +72,7 @@ fn only<'a>(args: &'a [OsString], wanted: &str) -> Result<&'a OsStr, Failure> {
     }
 }
 
-/// Renews a lease a single time. `None`: there is no such lease.
+/// Renews a lease once. Returns `None` if the lease does not exist.
 async fn renew(session: &Session, id: i64) -> Result<Option<pb::LeaseKeepAliveResponse>, Failure> {
     loop {
         let mut stream = session.stream(methods::LEASE_KEEP_ALIVE).await?;
@@ -82,7 +82,7 @@ async fn renew(session: &Session, id: i64) -> Result<Option<pb::LeaseKeepAliveRe
             Err(error) if !error.connection_lost() && !error.is_early_refusal() => {
                 return Err(error.into());
             }
-            // The server has gone, or is cut off. Another may answer.
+            // The server is down or partitioned, so retry: another server may respond.
             Ok(None) | Err(_) => breathe().await,
         }
     }
@@ -93,7 +93,7 @@ pub struct Renewal {
     session: Session,
     id: i64,
     next: Instant,
-    /// Without an answer until then, the lease has ended.
+    /// The lease counts as expired if no keep-alive response arrives by this time.
     end: Instant,
 }
 
@@ -103,10 +103,11 @@ impl Renewal {
         Renewal { session, id, next: now, end: now + FIRST_ANSWER }
     }
 
-    /// Waits for the time of the next renewal, and renews the lease. `None`: the lease has ended.
+    /// Waits until the next renewal is due, and renews the lease. Returns `None` if the lease has
+    /// expired or was revoked.
     ///
     /// # Errors
-    /// If the server refuses it.
+    /// If the server rejects the renewal.
     pub async fn next(&mut self) -> Result<Option<pb::LeaseKeepAliveResponse>, Failure> {
         sleep_until(self.next).await;
         let Ok(renewed) = timeout_at(self.end, renew(&self.session, self.id)).await else {
@@ -115,7 +116,7 @@ impl Renewal {
         let renewed = renewed?;
         if let Some(reply) = &renewed {
             let life = Duration::from_secs(reply.ttl.unsigned_abs());
-            // A third of its life leaves time for two failures.
+            // Renewing after a third of the TTL leaves time for two failed attempts.
             self.next = Instant::now() + life / 3;
             self.end = Instant::now() + life;
         }
@@ -160,7 +161,7 @@ async fn revoke(ids: &[OsString], globals: &Globals) -> Result<(), Failure> {
     if ids.is_empty() {
         return Err(Failure::arguments("lease revoke command needs 1 argument"));
     }
-    // All are read first, so that a slip in one revokes none.
+    // All IDs are parsed first, so that nothing is revoked if one has a typo.
     let ids = ids.iter().map(|id| lease_id(id)).collect::<Result<Vec<_>, _>>()?;
     let (session, printer) = globals.open()?;
     let mut missing = 0;
@@ -208,7 +209,8 @@ async fn keep_alive(args: &KeepAliveArgs, globals: &Globals) -> Result<(), Failu
     Ok(())
 }
 
-/// Go's structs for leases have the fields of the header among their own. As a protobuf message, only the header is left.
+/// Encodes only the header, as etcdctl does: Go's lease structs embed the header, so it is all that
+/// their protobuf form contains.
 fn header_bytes(header: Option<&pb::ResponseHeader>) -> Result<Vec<u8>, Unsupported> {
     Ok(header.map(Message::encode_to_vec).unwrap_or_default())
 }
@@ -270,10 +272,10 @@ impl Reply for pb::LeaseKeepAliveResponse {
     }
 }
 
-/// The time that a lease has left.
+/// The result of `lease timetolive`.
 struct TimeToLiveReply {
     reply: pb::LeaseTimeToLiveResponse,
-    /// Whether its keys were asked for.
+    /// Whether the attached keys were requested.
     keys: bool,
 }
 

@@ -58,14 +58,15 @@ pub use output::drawn as table;
 pub use values::size;
 pub use web_console::command as console_command;
 
-/// The release whose output this is.
+/// The etcdctl version whose output we reproduce.
 const ETCD_VERSION: &str = "3.7.5";
 
-/// Runs a program for backups that are files on this machine: `snapshot status FILE` and `snapshot restore FILE`.
+/// The entry point of `quorate utl`, which runs the offline commands `snapshot status FILE` and
+/// `snapshot restore FILE`.
 pub type Utl = fn(&[String]) -> ExitCode;
 
-/// Runs the command that `args` name, which do not have the program's name in front. The help calls the program
-/// `program`.
+/// Runs the command in `args`, which exclude the program name. `program` is the name shown in the
+/// help.
 pub fn run(program: &str, args: Vec<OsString>, utl: Utl) -> ExitCode {
     let done = match std::env::var("ETCDCTL_API").as_deref() {
         Ok("2") => Ok(v2::run(&args)),
@@ -84,7 +85,7 @@ fn failed(failure: Failure) -> ExitCode {
     ExitCode::from(failure.code)
 }
 
-/// The commands for the v3 API, and their flags.
+/// Returns the clap definition of the v3 commands and their flags.
 pub fn command() -> clap::Command {
     parser::with_rules(Cli::command())
 }
@@ -116,7 +117,7 @@ fn start(program: &str, args: &[OsString], utl: Utl) -> Result<ExitCode, Failure
             return match error.kind() {
                 ErrorKind::MissingSubcommand
                 | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => explain(),
-                // As in etcdctl, this is no error.
+                // As in etcdctl, an unknown subcommand prints the help and exits with success.
                 ErrorKind::InvalidSubcommand if path.len() > 1 => {
                     report(&parser::explain(&error, &name));
                     explain()
@@ -163,7 +164,7 @@ fn start(program: &str, args: &[OsString], utl: Utl) -> Result<ExitCode, Failure
     Ok(ExitCode::SUCCESS)
 }
 
-/// Says which settings are in effect, as variables. Passwords are left out.
+/// Prints the effective settings as environment variables, with credentials masked.
 fn tell_settings(root: &clap::Command, matches: &ArgMatches) {
     const SECRETS: [&str; 3] = ["auth-jwt-token", "password", "user"];
     for flag in root.get_opts().filter(|flag| !flag.is_hide_set()) {
@@ -246,7 +247,8 @@ fn online(command: Command, globals: &Globals) -> Result<ExitCode, Failure> {
     }))
 }
 
-/// `run` is boxed: a runtime would compile a future that has all commands in it once for each way to run it.
+/// Runs `run` on a single-threaded runtime. The future is boxed because it contains every command,
+/// and would otherwise be compiled once for each of the runtime's ways to run it.
 fn block_on(
     run: Pin<Box<dyn Future<Output = Result<(), Failure>> + '_>>,
 ) -> Result<ExitCode, Failure> {
@@ -255,7 +257,7 @@ fn block_on(
         .build()
         .map_err(|error| Failure::new(Exit::Error, format!("cannot start: {error}")))?;
     let done = runtime.block_on(run);
-    // A thread may still wait for a child or for standard input.
+    // A blocking thread may still be waiting for a child or for standard input.
     runtime.shutdown_background();
     done.map(|()| ExitCode::SUCCESS)
 }

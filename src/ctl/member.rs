@@ -28,7 +28,8 @@ pub enum MemberCommand {
     #[command(override_usage = "promote [flags] <member id>")]
     Promote { id: Vec<OsString> },
     /// Remove a member
-    // etcdctl takes `r` and `re` for it, which the next two commands would make ambiguous.
+    // etcdctl accepts the abbreviations `r` and `re`, which the next two commands would make
+    // ambiguous.
     #[command(override_usage = "remove [flags] <member id>", aliases = ["r", "re"])]
     Remove { id: Vec<OsString> },
     /// Replace a member by a new one, step by step
@@ -158,8 +159,8 @@ async fn add(args: &AddArgs, globals: &Globals) -> Result<(), Failure> {
     output::line(format_args!("\n{}", join_settings(name, &args.peer_urls, members)))
 }
 
-/// The variables that a new member starts with. `members` has the name and the peer URLs of each
-/// member, the new one too.
+/// Returns the environment variables that a new member has to start with. `members` yields the name
+/// and peer URLs of every member, including the new one.
 pub fn join_settings<'a>(
     name: &[u8],
     peer_urls: &str,
@@ -178,11 +179,11 @@ pub fn join_settings<'a>(
     )
 }
 
-/// A reply with the members of the cluster.
+/// A response that includes the member list.
 trait Membership {
     fn header(&self) -> Option<&pb::ResponseHeader>;
     fn members(&self) -> &[pb::Member];
-    /// The member that the request was about, if the reply has it.
+    /// Returns the member that the request was about, if the response includes it.
     fn member(&self) -> Option<&pb::Member> {
         None
     }
@@ -216,7 +217,8 @@ memberships! {
     MemberListResponse MemberPromoteResponse MemberRemoveResponse MemberUpdateResponse
 }
 
-/// `--hex` turns ids into texts, and keeps fields without a value.
+/// Writes a response as JSON. With `--hex`, IDs become hex strings and `members` is written even if
+/// it is empty.
 fn json(page: &mut Page, message: &(impl Membership + ?Sized)) {
     let hex = page.hex;
     Object::write(page, |object| {
@@ -252,7 +254,7 @@ fn hex_member(page: &mut Page, member: &pb::Member) {
     });
 }
 
-/// The reply to a change.
+/// The response to a membership change.
 struct MemberChangeReply<'a> {
     id: u64,
     how: &'static str,

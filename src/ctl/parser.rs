@@ -1,7 +1,9 @@
-//! What etcdctl adds to the rules of [`quorate_flags`], and its messages about wrong command lines.
+//! The parsing rules that etcdctl adds to those of [`quorate_flags`], and its messages for invalid
+//! command lines.
 //!
 //! - A command that takes no arguments ignores them.
-//! - A variable whose value its flag cannot have does not end the command. A switch is then off.
+//! - An environment variable with an invalid value does not fail the command. A boolean flag is
+//!   then false.
 
 use std::ffi::OsString;
 
@@ -14,7 +16,7 @@ use quorate_flags::value::{boolean, duration, size_limit};
 use crate::failure::{Exit, Failure};
 use crate::globals::variable;
 
-/// `command` with these rules, and with the variables that set global flags.
+/// Applies these rules to `command`, and binds the global flags to their environment variables.
 pub fn with_rules(command: Command) -> Command {
     with_own_rules(quorate_flags::command::with_rules(command))
 }
@@ -41,14 +43,15 @@ fn with_variable(arg: Arg) -> Arg {
     }
 }
 
-/// The variable that sets a flag, and its value. An empty variable is no setting.
+/// Returns the name and value of the environment variable that sets `flag`. An empty variable
+/// counts as unset.
 pub fn setting(flag: &Arg) -> Option<(String, OsString)> {
     let name = flag.get_long().filter(|_| flag.is_global_set()).map(variable)?;
     let value = std::env::var_os(&name).filter(|value| !value.is_empty())?;
     Some((name, value))
 }
 
-/// Whether the value of a variable is one that a global flag can have.
+/// Whether `value`, from an environment variable, is valid for the global flag `flag`.
 pub fn can_have(flag: &Arg, value: &str) -> bool {
     if is_switch(flag) {
         return boolean(value).is_ok();
@@ -82,13 +85,13 @@ fn texts(error: &clap::Error, kind: ContextKind) -> Vec<&str> {
     }
 }
 
-/// The flag's name in a text such as `--limit <int>`.
+/// Extracts the flag's name from text such as `--limit <int>`.
 fn flag_name(text: &str) -> &str {
     text.split([' ', '=', '[']).next().unwrap_or(text)
 }
 
-/// The fault of a command line, in the words of etcdctl, and the nearest correct word. `name` is the name of the
-/// command.
+/// Converts a clap error to etcdctl's wording, with a hint that suggests the closest valid word.
+/// `name` is the name of the command.
 pub fn explain(error: &clap::Error, name: &str) -> Failure {
     let text = |kind| texts(error, kind).first().copied().unwrap_or_default();
     let flag = flag_name(text(ContextKind::InvalidArg));
@@ -240,7 +243,8 @@ mod tests {
             words(&["lease", "--once=true", "keep-alive", "--", "list"]),
             "lease keep-alive --once=true -- list"
         );
-        // As in etcdctl, a switch of a later command would take the command's name.
+        // As in etcdctl, a subcommand's boolean flag is not known yet, so it would consume the
+        // subcommand's name as its value.
         assert_eq!(words(&["--prefix", "get", "a"]), "--prefix get a");
     }
 }

@@ -7,7 +7,7 @@ use console::Term;
 use crate::failure::{Exit, Failure};
 use crate::output;
 
-/// Asks for a password. On a terminal it is not shown.
+/// Prompts for a password. On a terminal, the input is not echoed.
 ///
 /// # Errors
 /// If nothing can be read.
@@ -16,7 +16,7 @@ pub fn ask(prompt: &str) -> Result<String, Failure> {
         |error: io::Error| Failure::new(Exit::Error, format!("failed to ask password: {error}"));
     let terminal = Term::stderr();
     if io::stdin().is_terminal() && terminal.is_term() {
-        // Not on standard output, which may go to a file.
+        // The prompt goes to standard error, because standard output may be redirected to a file.
         terminal.write_str(prompt).map_err(cannot)?;
         return terminal.read_secure_line().map_err(cannot);
     }
@@ -27,10 +27,10 @@ pub fn ask(prompt: &str) -> Result<String, Failure> {
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// The new password of a user: typed twice.
+/// Prompts twice for a user's new password.
 ///
 /// # Errors
-/// If it is empty, or the second time is not like the first.
+/// If the password is empty, or the two entries differ.
 pub fn ask_new(user: &str) -> Result<String, Failure> {
     let wrong = |failure: Failure| failure.exit(Exit::Arguments);
     let password = ask(&format!("Password of {user}: ")).map_err(wrong)?;
@@ -44,7 +44,7 @@ pub fn ask_new(user: &str) -> Result<String, Failure> {
     Ok(password)
 }
 
-/// The first word of standard input.
+/// Reads a line from standard input and returns its first word.
 pub fn read_word() -> Result<String, Failure> {
     let mut line = String::new();
     io::stdin()

@@ -14,7 +14,8 @@ pub use crate::snapshot::DigestVerifier;
 pub use crate::survey::MetricsUrls;
 use crate::{help, parser};
 
-/// Returns the flags of `C`. Those with the IDs in `hidden` are accepted, but not shown.
+/// Returns the clap command of `C`. Flags whose IDs are in `hidden` are accepted, but not shown in
+/// the help.
 pub fn command<C: Parser>(hidden: &[&str]) -> Command {
     parser::with_rules(C::command()).mut_args(|flag| {
         if hidden.contains(&flag.get_id().as_str()) { flag.hide(true) } else { flag }
@@ -49,7 +50,7 @@ pub fn run<C: Parser, F: Future<Output = Result<(), Failure>>>(
     start().unwrap_or_else(crate::failed)
 }
 
-/// Whether `--write-out` asks for JSON, for a report whose only other form is text.
+/// Whether `--write-out` selects JSON, for a report that is otherwise plain text.
 pub fn wants_json(globals: &Globals) -> Result<bool, Failure> {
     match globals.printer()?.format {
         Format::Fields | Format::Protobuf => {
@@ -60,13 +61,14 @@ pub fn wants_json(globals: &Globals) -> Result<bool, Failure> {
     }
 }
 
-/// Prints a report. Its lines quote servers and files, which must not steer the terminal.
+/// Prints a report, wrapped to the terminal's width. Control characters are removed, because the
+/// lines contain text from servers and files.
 pub fn print_lines(lines: &[String]) -> Result<(), Failure> {
     let terminal = console::Term::stdout();
     let width = terminal.size_checked().filter(|_| terminal.is_term()).map(|(_, it)| it.into());
     lines.iter().try_for_each(|text| {
         let text = printable(text);
-        // A command has to stay whole, so that it can be pasted.
+        // Commands are not wrapped, so that they can be pasted.
         match width.filter(|_| !text.trim_start().starts_with("$ ")) {
             Some(width) => line(wrapped(&text, width)),
             None => line(text),
@@ -74,12 +76,12 @@ pub fn print_lines(lines: &[String]) -> Result<(), Failure> {
     })
 }
 
-/// The text of a server, which must not steer the terminal.
+/// Replaces control characters with spaces, so that text from a server cannot control the terminal.
 pub(crate) fn printable(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
-/// Breaks `text` between words. Further lines begin below its last column of text.
+/// Word-wraps `text`. Continuation lines are indented to the start of its last column.
 fn wrapped(text: &str, width: usize) -> String {
     const INDENT_MAX: usize = 24;
     let head = &text.as_bytes()[..text.len().min(INDENT_MAX)];

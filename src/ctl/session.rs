@@ -1,4 +1,4 @@
-//! Calls to the servers that the flags name. A server that cannot be reached yet is waited for.
+//! Sends RPCs to the configured endpoints, and retries while no server is reachable.
 
 use std::time::Duration;
 
@@ -13,18 +13,19 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use crate::failure::{DEADLINE, Exit, Failure};
 use crate::output::tell;
 
-/// Pauses between attempts to reach a server. Each pause is twice as long as the last.
+/// The initial and maximum backoff between attempts to reach a server. The backoff doubles each
+/// time.
 const PAUSE_FIRST: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// How long a call waits.
+/// The timeout policy of a call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wait {
-    /// For its answer: this long.
+    /// The response has to arrive within this time.
     Answer(Duration),
-    /// For a server that can be reached: this long. For the answer: for ever.
+    /// A server has to be reached within this time, but the response may take any time.
     Reach(Duration),
-    /// For ever.
+    /// No timeout.
     Forever,
 }
 
@@ -37,7 +38,7 @@ impl Wait {
     }
 }
 
-/// The sizes that a message may have.
+/// The maximum sizes of messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
     pub request_bytes: usize,
@@ -45,7 +46,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// 0 stands for the default.
+    /// A size of 0 selects the default.
     pub fn new(request_bytes: usize, reply_bytes: usize) -> Self {
         let or = |bytes, default| if bytes == 0 { default } else { bytes };
         Limits {
@@ -55,7 +56,7 @@ impl Limits {
     }
 }
 
-/// Calls to a cluster.
+/// A cluster client with a timeout policy and message size limits.
 #[derive(Clone)]
 pub struct Session {
     client: Client,
@@ -63,7 +64,7 @@ pub struct Session {
     wait: Wait,
 }
 
-/// Repeated attempts until a time limit.
+/// The state of a retry loop with backoff and an optional deadline.
 struct Attempts {
     deadline: Option<Instant>,
     pause: Duration,
@@ -80,7 +81,7 @@ impl Attempts {
     /// Waits before the next attempt.
     ///
     /// # Errors
-    /// If the time is over.
+    /// If the deadline passes first.
     async fn pause(&mut self, error: ClientError) -> Result<(), Failure> {
         match self.failures.iter_mut().find(|known| known.endpoint == error.endpoint) {
             Some(known) => *known = error,
@@ -117,7 +118,7 @@ impl Attempts {
     }
 }
 
-/// Whether a server that answers is likely to come: as etcd's client does, the call waits for it.
+/// Whether the error is transient, so that the call should be retried, as in etcd's client.
 fn is_passing(error: &CallError, repeatable: bool) -> bool {
     const UNAVAILABLE: u32 = 14;
     match error {
@@ -128,10 +129,10 @@ fn is_passing(error: &CallError, repeatable: bool) -> bool {
 }
 
 impl Session {
-    /// Connects at the first call.
+    /// Creates a session, which connects on its first call.
     ///
     /// # Errors
-    /// If a file for TLS is wrong.
+    /// If a TLS file is invalid.
     ///
     /// # Panics
     /// If there is no endpoint.
@@ -148,10 +149,10 @@ impl Session {
         Ok(Session { client: Client::new(dialer, endpoints), limits, wait })
     }
 
-    /// Makes a call.
+    /// Makes a unary call.
     ///
     /// # Errors
-    /// The server's answer, or [`DEADLINE`].
+    /// The server's error, or [`DEADLINE`].
     pub async fn call<Q: Message, R: Message + Default>(
         &self,
         method: Method<Q, R>,
@@ -195,7 +196,8 @@ impl Session {
         }
     }
 
-    /// The client, once a server answers. Its calls have the time limit of this session, and wait for no server.
+    /// Waits until a server responds, and returns the underlying client. Its calls have this
+    /// session's timeout, but do not wait for an unreachable server.
     ///
     /// # Errors
     /// If the login is refused, or no server can be reached in time.
@@ -210,10 +212,11 @@ impl Session {
         }
     }
 
-    /// Does work that takes several calls or a stream, in the time of a single call.
+    /// Applies the timeout of a single call to `work`, which may make several calls or use a
+    /// stream.
     ///
     /// # Errors
-    /// The error of the work, or [`DEADLINE`].
+    /// The error of `work`, or [`DEADLINE`].
     pub async fn in_time<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>>,

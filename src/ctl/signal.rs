@@ -1,4 +1,4 @@
-//! Signals that ask a command to end.
+//! Handles the signals that stop a command.
 
 use quorate_signals::StopSignals;
 
@@ -9,7 +9,8 @@ use crate::failure::{Exit, Failure};
 pub struct Signal(quorate_signals::Signal);
 
 impl Signal {
-    /// The exit code by which a shell reports a program that this signal ended.
+    /// Returns a silent failure with the exit code that a shell reports for a program killed by
+    /// this signal.
     pub fn failure(self) -> Failure {
         Failure::silent(128 + self.0 as u8)
     }

@@ -1,4 +1,4 @@
-//! The way to a whole cluster, for the commands that ask every member.
+//! Builds the connection target for commands that query every member of a cluster.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ fn metrics_url(text: &str) -> Result<Endpoint, String> {
 }
 
 /// # Errors
-/// If an endpoint or a file for TLS is wrong.
+/// If an endpoint or a TLS file is invalid.
 pub fn target(
     globals: &Globals,
     metrics: MetricsUrls,

@@ -23,7 +23,7 @@ pub struct TopArgs {
 
 pub async fn run(args: TopArgs, globals: &Globals) -> Result<(), Failure> {
     let mut printer = globals.printer()?;
-    // The simple form consists of tables.
+    // The `simple` format already prints tables.
     if printer.format == Format::Table {
         printer.format = Format::Simple;
     }
@@ -53,13 +53,13 @@ fn explained(failure: Failure) -> Failure {
     }
 }
 
-/// Clients choose the names, so no control character or invalid UTF-8 may pass.
+/// Escapes control characters and invalid UTF-8, because clients choose these names.
 fn escaped(name: &[u8]) -> String {
     let text = quoted(name);
     text[1..text.len() - 1].to_owned()
 }
 
-/// Endpoints with their answers.
+/// Each endpoint with its response.
 struct Reports(Vec<(String, TopResponse)>);
 
 impl Reply for Reports {

@@ -1,4 +1,4 @@
-//! Values of flags and arguments, as Go's tools read them.
+//! Parses and formats the values of flags and arguments as Go's tools do.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -7,7 +7,7 @@ use bytes::Bytes;
 pub use quorate_flags::duration::GoDuration;
 pub use quorate_flags::value::duration;
 
-/// Why a text is no number, in Go's words: scripts match them.
+/// Returns Go's `strconv` error for an invalid number. Scripts match on it.
 fn no_number(function: &str, text: &str, is_digits: bool) -> String {
     let why = if is_digits { "value out of range" } else { "invalid syntax" };
     format!("strconv.{function}: parsing {}: {why}", crate::output::quoted(text.as_bytes()))
@@ -19,7 +19,7 @@ fn has_only_digits(text: &str, radix: u32) -> bool {
 }
 
 /// # Errors
-/// Go's words for a text that is no number.
+/// Go's error message, if `text` is not a valid number.
 pub fn signed(text: &OsStr, radix: u32) -> Result<i64, String> {
     let text = text.to_string_lossy();
     i64::from_str_radix(&text, radix)
@@ -33,22 +33,23 @@ pub fn unsigned(text: &OsStr, radix: u32) -> Result<u64, String> {
     number.ok_or_else(|| no_number("ParseUint", &text, digits))
 }
 
-/// The bytes of an argument: keys and values need not be text.
+/// Returns the raw bytes of an argument, because keys and values need not be UTF-8.
 pub fn bytes(argument: &OsStr) -> Bytes {
     Bytes::copy_from_slice(argument.as_bytes())
 }
 
-/// The argument with these bytes.
+/// Converts raw bytes to an argument.
 pub fn argument(bytes: Vec<u8>) -> OsString {
     OsString::from_vec(bytes)
 }
 
-/// The end of the range of all keys that begin with `prefix`. The single byte 0 stands for no end.
+/// Returns the `range_end` for the keys with `prefix`. A single zero byte means an open-ended
+/// range.
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
     quorate_inspect::span::Span::prefix(prefix).range_end()
 }
 
-/// Sizes as etcdctl prints them: `20 kB`, `2.1 GB`.
+/// Formats a size as etcdctl does: `20 kB`, `2.1 GB`.
 pub fn size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {
@@ -60,7 +61,7 @@ pub fn size(bytes: u64) -> String {
     format!("{tenths:.decimals$} {}", UNITS[unit])
 }
 
-/// Sizes as Quorate's own commands and the console print them: `20 KiB`, `1.43 MiB`.
+/// Formats a size as Quorate's own commands and the console do: `20 KiB`, `1.43 MiB`.
 pub fn binary_size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     let unit = bytes.max(1).ilog(1024);

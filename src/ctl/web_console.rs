@@ -20,7 +20,8 @@ use crate::{program, signal};
 
 const PROGRAM: &str = "quorate console";
 
-/// Flags of `ctl` that are accepted, so that its variables and aliases work, but have no effect here.
+/// Flags of `ctl` that have no effect here. They are accepted so that environment variables and
+/// shell aliases for `ctl` still work.
 const IDLE: [&str; 5] = ["debug", "hex", "max_recv_bytes", "max_request_bytes", "write_out"];
 
 /// Serve a web console on loopback, for any cluster of Quorate or etcd
@@ -94,7 +95,8 @@ async fn serve(Cli { globals, listen, metrics, backup }: Cli) -> Result<(), Fail
         Failure::new(Exit::Error, format!("cannot listen on {listen}: {error}"))
             .hint("choose another port with --listen")
     })?;
-    // A wrong password ends the command. A cluster that is down does not: the page shows when it is back.
+    // A wrong password is fatal. A cluster that is down is not, because the page shows when it
+    // comes back.
     match target.client().call(methods::STATUS, &StatusRequest {}).await {
         Err(failed) if failed.error.is_of_endpoint() && target.is_leaderless().await => {
             tell("the cluster has no leader, and a login needs a quorum; the console keeps trying");
@@ -113,7 +115,7 @@ async fn serve(Cli { globals, listen, metrics, backup }: Cli) -> Result<(), Fail
         tell("Open this address in a browser. It holds a secret. Ctrl-C ends the console.");
         match listener.serve(target).await {}
     };
-    // The handlers are in place before anybody learns the address.
+    // `biased` installs the signal handlers before the URL is printed.
     tokio::select! {
         biased;
         signal = signal::interrupted() => signal.map(drop),

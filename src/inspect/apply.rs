@@ -1,4 +1,4 @@
-//! Writes a plan in guarded transactions.
+//! Applies a plan in transactions that are guarded by each key's `mod_revision`.
 
 use std::collections::VecDeque;
 
@@ -12,17 +12,19 @@ use quorate_proto::etcdserverpb::response_op::Response;
 use crate::error::{INVALID_ARGUMENT, PERMISSION_DENIED, UNAUTHENTICATED};
 use crate::{Change, Inspector, Outcome, Plan};
 
-/// Within the default limits of servers. A batch that is refused for its size is halved.
+/// The initial batch limits, which are within the servers' defaults. A batch that is rejected as
+/// too large is halved.
 const BATCH_KEYS: usize = 128;
 const BATCH_BYTES: usize = 1 << 20;
 
 impl Change {
-    /// The `mod_revision` that the key must still have. It is 0 for a key that does not exist.
+    /// Returns the `mod_revision` that the key must still have, which is 0 if it must not exist.
     fn guard(&self) -> i64 {
         self.before.as_ref().map_or(0, |before| before.mod_revision)
     }
 
-    /// About its share of a transaction, which names the key three times.
+    /// Estimates the bytes that this change adds to a transaction, which contains the key three
+    /// times.
     fn request_bytes(&self) -> usize {
         48 + 3 * self.key.len() + self.after.as_ref().map_or(0, |after| after.value_bytes as usize)
     }
@@ -36,7 +38,8 @@ impl Change {
     }
 }
 
-/// Writes all of `batch`, or else reads which of its keys have changed.
+/// Builds a transaction that writes all of `batch` or, if a guard fails, reads the keys to find
+/// which have changed.
 fn transaction(batch: &[Change]) -> pb::TxnRequest {
     let mut txn = pb::TxnRequest::default();
     let op = |request| pb::RequestOp { request: Some(request) };
@@ -65,7 +68,8 @@ fn transaction(batch: &[Change]) -> pb::TxnRequest {
     txn
 }
 
-/// For each key of `batch`, whether its guard has failed. `None` if the reply names no such key.
+/// Returns, for each key of `batch`, whether its guard failed. Returns `None` if the response shows
+/// no changed key.
 fn failed_guards(batch: &[&Change], reply: &pb::TxnResponse) -> Option<Vec<bool>> {
     let failed = batch.iter().zip(&reply.responses).map(|(change, read)| {
         let Some(Response::ResponseRange(range)) = &read.response else { return None };
@@ -85,8 +89,8 @@ fn is_too_large(error: &CallError) -> bool {
     matches!(error, CallError::Status { message, .. } if TEXTS.iter().any(|it| message.contains(it)))
 }
 
-/// Whether the transaction has certainly not been applied. That is not so for "database space exceeded": etcd may
-/// apply the write that crosses its quota.
+/// Whether the error proves that the transaction was not applied. "database space exceeded" does
+/// not, because etcd may apply the write that crosses its quota.
 fn is_refusal(error: &CallError) -> bool {
     error.is_before_execution()
         || [INVALID_ARGUMENT, PERMISSION_DENIED, UNAUTHENTICATED].contains(&error.code())
@@ -97,8 +101,8 @@ fn keys<'a>(changes: impl IntoIterator<Item = &'a Change>) -> impl Iterator<Item
     changes.into_iter().map(|change| change.key.clone())
 }
 
-/// The number of changes at the front of `left` that make the next batch: at least one.
-/// A batch attaches at most one lease, so that a refusal tells which lease has ended.
+/// Returns how many changes from the front of `left` form the next batch, at least one. A batch
+/// attaches at most one lease, so that "lease not found" identifies the expired lease.
 fn batch_len(left: &VecDeque<&Change>, keys_max: usize, bytes_max: usize) -> usize {
     let (mut bytes, mut lease) = (0, None);
     let fitting = left.iter().take(keys_max).take_while(|change| {
@@ -110,8 +114,9 @@ fn batch_len(left: &VecDeque<&Change>, keys_max: usize, bytes_max: usize) -> usi
 }
 
 impl Inspector {
-    /// Makes the writes of `plan`, but for keys that have changed since. Before each transaction, `go_on` gets the
-    /// outcome so far and can end the revert. To drop the future loses the outcome.
+    /// Applies `plan`, except for keys that have changed since it was made. Before each
+    /// transaction, `go_on` receives the outcome so far and can return `false` to stop. Dropping
+    /// the future loses the outcome.
     pub async fn apply(
         &self,
         plan: &Plan,
@@ -145,7 +150,8 @@ impl Inspector {
                 }
                 continue;
             }
-            // The limit for replies does not apply: to refuse this one would hide what was written.
+            // This bypasses the response size limit, because rejecting the response would hide what
+            // was written.
             match self.client.call(methods::TXN, &request).await {
                 Ok(reply) if reply.succeeded => {
                     for change in left.drain(..len) {
@@ -189,7 +195,7 @@ impl Inspector {
                 }
                 Err(failed) => {
                     done.lacks_space = failed.error.message().contains("database space exceeded");
-                    // etcd may have applied the write that it answers so. A read settles that.
+                    // etcd may have applied the write despite this error, so a read has to decide.
                     let is_unwritten = done.lacks_space && self.is_unchanged(batch[0]).await;
                     if !is_refusal(&failed.error) && !is_unwritten {
                         done.uncertain.extend(keys(left.drain(..len)));
@@ -204,7 +210,7 @@ impl Inspector {
         done
     }
 
-    /// Whether the key of `change` is known to be as the plan has found it.
+    /// Whether a read confirms that the key of `change` is unchanged since the plan was made.
     async fn is_unchanged(&self, change: &Change) -> bool {
         let planned = change.before.as_ref().map(|value| value.mod_revision);
         let found = self.get(&change.key, 0).await;

@@ -1,4 +1,4 @@
-//! Compares two states of some keys.
+//! Compares two states of a key or a prefix.
 
 use std::cmp::Ordering;
 
@@ -12,11 +12,13 @@ use crate::{Change, Diff, DiffRequest, Error, Inspector, Value, rows};
 /// A page ends once its values have this many bytes.
 const PAGE_BYTES: usize = 4 << 20;
 
-/// Keys as they once were, from a source such as a backup. Their revisions need not be those of the cluster.
+/// An earlier state of the keys, from a source such as a backup. Its revisions need not match the
+/// cluster's.
 pub struct Saved(Vec<KeyValue>);
 
 impl Saved {
-    /// `pairs` has to have all keys of the key or prefix that is compared, each once, in any order. Others are ignored.
+    /// `pairs` must contain every key in the compared range exactly once, in any order. Keys
+    /// outside the range are ignored.
     pub fn new(mut pairs: Vec<KeyValue>) -> Self {
         pairs.sort_by(|a, b| a.key.cmp(&b.key));
         Saved(pairs)
@@ -28,7 +30,8 @@ impl Value {
         Value::of(pair, usize::MAX)
     }
 
-    /// With a copy of at most `bytes_max` of the value. A slice would keep a whole reply in memory.
+    /// Copies at most `bytes_max` bytes of the value. A slice would keep the entire response in
+    /// memory.
     pub(crate) fn of(pair: &KeyValue, bytes_max: usize) -> Value {
         Value {
             value: Bytes::copy_from_slice(&pair.value[..pair.value.len().min(bytes_max)]),
@@ -42,14 +45,14 @@ impl Value {
 }
 
 impl Change {
-    /// The bytes of the key and both values.
+    /// Returns the total size of the key and both values.
     pub(crate) fn bytes(&self) -> usize {
         self.key.len()
             + self.before.iter().chain(&self.after).map(|it| it.value.len()).sum::<usize>()
     }
 }
 
-/// A state, in the order of its keys.
+/// One side of a comparison, which yields its keys in order.
 pub(crate) enum Side<'a> {
     Live(Box<Reader<'a>>),
     Saved(&'a [KeyValue], &'a Scope),
@@ -60,7 +63,8 @@ impl Side<'_> {
         match self {
             Side::Live(reader) => reader.peek().await,
             Side::Saved(pairs, scope) => {
-                // The cluster does not show the other keys, so they would all seem deleted.
+                // Skip the keys that the caller may not read. The cluster hides them, so they would
+                // all appear deleted.
                 let hidden =
                     pairs.iter().take_while(|it| !scope.readable.contains(&it.key)).count();
                 *pairs = &pairs[hidden..];
@@ -81,7 +85,7 @@ impl Side<'_> {
     }
 }
 
-/// A key that at least one state has.
+/// A key that exists in at least one of the two states.
 pub(crate) struct Compared {
     key: Bytes,
     before: Option<KeyValue>,
@@ -100,7 +104,7 @@ impl Compared {
         Ok(Some(Compared { key, before, after: order.is_ge().then(|| after.pop()).flatten() }))
     }
 
-    /// `None` if value and lease are equal.
+    /// Returns the change, or `None` if the value and the lease are equal in both states.
     pub fn change(&self) -> Option<Change> {
         let sides = [&self.before, &self.after].map(Option::as_ref);
         let [old, new] = sides.map(|side| side.map(|pair| (&pair.value, pair.lease)));
@@ -112,7 +116,8 @@ impl Compared {
 }
 
 impl Inspector {
-    /// The keys from `start` on: those of `saved`, or else those of `revision`.
+    /// Opens one side of a comparison at the key `start`. It reads from `saved` if given, otherwise
+    /// from the cluster at `revision`.
     pub(crate) async fn side<'a>(
         &'a self,
         scope: &'a Scope,
@@ -133,10 +138,10 @@ impl Inspector {
         }
     }
 
-    /// A page of the differences between two revisions, or between `old` and a revision.
+    /// Returns a page of the differences between two revisions, or between `old` and a revision.
     ///
     /// # Errors
-    /// If the request is wrong, a revision cannot be read, or a call fails.
+    /// If the request is invalid, a revision cannot be read, or a call fails.
     pub async fn diff(&self, request: &DiffRequest, old: Option<&Saved>) -> Result<Diff, Error> {
         let (budget, limit) = (Budget::start(), rows(request.limit));
         let scope = self.scope(&request.keys).await?;

@@ -1,8 +1,8 @@
-//! Why a request fails.
+//! The errors of this crate.
 
 use quorate_client::ClientError;
 
-/// gRPC's codes.
+/// gRPC status codes.
 pub(crate) const INVALID_ARGUMENT: u32 = 3;
 pub(crate) const NOT_FOUND: u32 = 5;
 pub(crate) const PERMISSION_DENIED: u32 = 7;
@@ -16,7 +16,7 @@ pub(crate) const UNAUTHENTICATED: u32 = 16;
 #[derive(thiserror::Error, Debug)]
 #[non_exhaustive]
 pub enum Error {
-    /// The request is wrong.
+    /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
     #[error("permission denied: your roles allow you to read none of these keys")]
@@ -37,7 +37,7 @@ pub enum Error {
     Watch(String),
     #[error("malformed reply: {0}")]
     Malformed(String),
-    /// The file of an import is wrong.
+    /// The file to import is invalid.
     #[error("{0}")]
     File(String),
     #[error("cannot keep the plan in a temporary file: {0}; TMPDIR names its directory")]
@@ -47,7 +47,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// The gRPC code of this kind of failure.
+    /// Returns the gRPC status code for this error.
     pub fn code(&self) -> u32 {
         match self {
             Error::Invalid(_) | Error::File(_) => INVALID_ARGUMENT,

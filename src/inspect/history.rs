@@ -12,13 +12,14 @@ use crate::scope::Scope;
 use crate::span::shared_length;
 use crate::{Error, Event, History, HistoryRequest, Inspector, Keys, Revision, Value, rows};
 
-/// The events that a revision lists.
+/// The maximum number of events that are listed per revision.
 const EVENTS_MAX: usize = 10;
-/// A watch over this many revisions is cheap enough to make unasked.
+/// Replaying up to this many revisions with a watch is cheap enough to do without the caller
+/// requesting another page.
 const CHEAP_REPLAY: i64 = 10_000;
 
 impl Revision {
-    /// Counts a change. A deleted key has version 0.
+    /// Adds an event to this revision. A `pair` with version 0 is a deletion.
     pub(crate) fn add(&mut self, pair: &KeyValue, value_max: usize) {
         let is_put = pair.version > 0;
         if self.events.is_empty() {
@@ -41,11 +42,11 @@ impl Revision {
 }
 
 impl Inspector {
-    /// A page of the revisions that changed a key or a prefix. The oldest version of a key may be from before
-    /// [`History::oldest`].
+    /// Returns a page of the revisions that changed a key or a prefix. The oldest version of a key
+    /// may predate [`History::oldest`].
     ///
     /// # Errors
-    /// If the request is wrong, its revision cannot be read, or a call fails.
+    /// If the request is invalid, its revision cannot be read, or a call fails.
     pub async fn history(&self, request: &HistoryRequest) -> Result<History, Error> {
         let (scope, limit) = (self.scope(&request.keys).await?, rows(request.limit));
         let at = self.resolve(&scope, request.revision).await?;
@@ -64,7 +65,8 @@ impl Inspector {
         Ok(History { revisions, next, oldest, restricted: scope.restricted })
     }
 
-    /// The versions of a key from Quorate's index, and the revision of the next page.
+    /// Reads the versions of a key from Quorate's index. Returns them with the revision of the next
+    /// page, or `None` if the server lacks the RPC.
     async fn versions(
         &self,
         scope: &Scope,
@@ -83,7 +85,8 @@ impl Inspector {
         Ok(None)
     }
 
-    /// The same from etcd: each version names the revision before it. Only a watch finds a deletion.
+    /// The fallback of `versions` for etcd: walks backwards by reading the key just before each
+    /// version's `mod_revision`. A deletion can only be found with a watch.
     async fn walk(
         &self,
         replay: &Replay<'_>,

@@ -1,4 +1,5 @@
-//! The JSON forms of bytes and of 64-bit numbers, which JavaScript would round.
+//! Serde helpers that encode bytes as base64, and 64-bit numbers as strings because JavaScript
+//! would round them.
 
 use ::base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;

@@ -8,10 +8,10 @@ use serde::{Deserialize, Deserializer};
 const PROTOBUF: &[u8] = b"k8s\0";
 /// The tag "self-described CBOR".
 const CBOR: &[u8] = b"\xd9\xd9\xf7";
-/// Longer than any kind with its group.
+/// An upper bound for the length of a kind with its group.
 const NAME_MAX: usize = 320;
 
-/// The envelope of a value in protobuf, without the object.
+/// The envelope of a protobuf value, without the object.
 #[derive(Message)]
 struct Envelope {
     #[prost(message, optional, tag = "1")]
@@ -29,7 +29,7 @@ struct TypeMeta {
     kind: String,
 }
 
-/// The envelope again, with the path to the object's `deletionTimestamp`.
+/// The same envelope, with only the fields that lead to the object's UID and `deletionTimestamp`.
 #[derive(Message)]
 struct ProtobufValue {
     #[prost(message, optional, tag = "2")]
@@ -66,7 +66,8 @@ struct Metadata {
 #[serde(transparent)]
 struct Uid(#[serde(deserialize_with = "text")] String);
 
-/// Kubernetes writes the strings of CBOR as byte strings.
+/// Deserialises a string or a byte string, because Kubernetes encodes strings in CBOR as byte
+/// strings.
 fn text<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
     struct Text;
     impl serde::de::Visitor<'_> for Text {
@@ -114,7 +115,8 @@ pub(crate) fn uid(value: &[u8]) -> Option<String> {
     }
 }
 
-/// Whether kube-apiserver owns the value. A manifest that an application keeps has no UID.
+/// Whether kube-apiserver owns the value. A manifest stored by an application is told apart by
+/// having no UID.
 pub fn is_object(key: &[u8], value: &[u8]) -> bool {
     let is_in_registry = key.starts_with(b"/registry/");
     if value.starts_with(CBOR) {
@@ -125,7 +127,8 @@ pub fn is_object(key: &[u8], value: &[u8]) -> bool {
         || type_meta(value).is_some() && (is_in_registry || uid(value).is_some())
 }
 
-/// Whether the value is a Secret. The key tells so also of one that is damaged.
+/// Whether the value is a Secret. The key is checked too, so that a corrupt Secret is still
+/// recognised.
 pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
     key.starts_with(b"/registry/secrets/") || type_meta(value).is_some_and(|it| it.kind == "Secret")
 }
@@ -140,7 +143,8 @@ pub(crate) fn is_marked(key: &[u8], value: &[u8]) -> bool {
         && is_object(key, value)
 }
 
-/// The kind with its group, as kubectl writes them. `None` if the value is no such object.
+/// Returns the kind with its group, as kubectl writes them, or `None` if the value is not a
+/// Kubernetes object.
 pub(crate) fn kind(pair: &KeyValue) -> Option<String> {
     let value = &pair.value[..];
     let name = if is_encrypted(value) {
@@ -156,7 +160,8 @@ pub(crate) fn kind(pair: &KeyValue) -> Option<String> {
     (is_plain && (1..=NAME_MAX).contains(&name.len())).then_some(name)
 }
 
-/// The resource in a key such as `/registry/secrets/...` or `/registry/example.com/widgets/...`.
+/// Extracts the resource from a key such as `/registry/secrets/...` or
+/// `/registry/example.com/widgets/...`.
 fn resource(key: &[u8]) -> Option<String> {
     let mut parts = str::from_utf8(key).ok()?.trim_start_matches('/').split('/').skip(1);
     match parts.next()? {

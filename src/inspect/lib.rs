@@ -1,12 +1,14 @@
 //! Lists, measures, compares and reverts the keys of a cluster. `quorate ctl` and the console both show its results.
 //!
-//! On Quorate, lists, sizes and searches run in the server (`quoratepb.Inspect`). Any other server of etcd's v3 API is
-//! read page by page. Both ways fill their pages with [`page`], so their results are equal.
+//! On Quorate, lists, sizes and searches run in the server (`quoratepb.Inspect`). Any other server
+//! of etcd's v3 API is read with paginated ranges. Both paths build their pages with [`page`], so
+//! their results are identical.
 //!
-//! A caller whose roles allow only some keys gets results for these keys. To drop a future cancels its work.
+//! A caller whose roles allow only some keys gets results for those keys. Dropping a future cancels
+//! its work.
 //!
-//! The calls to the server are bounded pages, not streams, so they pin no revision and pass
-//! proxies. The price: a compaction past their revision ends a scan.
+//! The RPCs return bounded pages rather than streams, so they pin no revision and work through
+//! proxies. In exchange, a compaction past their revision aborts a scan.
 
 #![forbid(unsafe_code)]
 
@@ -41,7 +43,7 @@ pub use diff::Saved;
 pub use error::Error;
 pub use types::*;
 
-/// Looks into a cluster with the credentials of its client. It is cheap to clone.
+/// Inspects a cluster with the credentials of its client. Cheap to clone.
 #[derive(Clone)]
 pub struct Inspector {
     client: Client,
@@ -62,19 +64,20 @@ impl Inspector {
         }
     }
 
-    /// Names the client's user. etcd tells what a user may read only to those who know the name.
+    /// Sets the client's user name, which is needed to look up the user's permissions on etcd.
     #[must_use]
     pub fn with_user(self, name: impl Into<String>) -> Self {
         Inspector { user: Some(name.into()), ..self }
     }
 
-    /// Lists and searches the copy of the member that answers. It needs no quorum, but may be stale.
+    /// Uses serializable reads for lists and searches. They need no quorum, but may be stale.
     #[must_use]
     pub fn serializable(self) -> Self {
         Inspector { serializable: true, ..self }
     }
 
-    /// Limits the size of messages. Transactions and pages of ranges shrink to fit; any other call fails.
+    /// Limits the size of messages. Transactions and range pages shrink to fit, and any other
+    /// oversized call fails.
     #[must_use]
     pub fn with_limits(self, request_bytes_max: usize, reply_bytes_max: usize) -> Self {
         Inspector { request_bytes_max, reply_bytes_max, ..self }
@@ -101,13 +104,14 @@ impl Inspector {
         self.call(methods::RANGE, &RangeRequest { serializable, ..request.clone() }).await
     }
 
-    /// `None` if the server lacks the method. Each call may find this, because a cluster can have members of etcd.
+    /// Calls one of Quorate's own RPCs. Returns `None` if the server lacks it, which can happen on
+    /// any call because a cluster may include etcd members.
     async fn call_extension<Q: Message, R: Message + Default>(
         &self,
         method: Method<Q, R>,
         request: &Q,
     ) -> Result<Option<R>, Error> {
-        // Quorate's own methods are linearizable.
+        // Quorate's own RPCs are always linearizable, so they cannot serve a serializable read.
         if self.serializable {
             return Ok(None);
         }
@@ -118,7 +122,7 @@ impl Inspector {
     }
 }
 
-/// The rows that a request's `limit` stands for.
+/// Returns the page size for a request's `limit`, applying the default and the maximum.
 fn rows(limit: u32) -> usize {
     if limit == 0 { 100 } else { (limit as usize).min(page::ROWS_MAX) }
 }

@@ -1,4 +1,4 @@
-//! A level of the tree of keys, and searches.
+//! Lists one level of the key tree, or searches keys and values.
 
 use bytes::Bytes;
 use quorate_client::methods;
@@ -27,7 +27,8 @@ impl Entry {
     }
 }
 
-/// Where to go on after a page of `span` that names `next`. `None` behind the last of all keys.
+/// Returns the key at which to resume after a page of `span` whose response has `next`. Returns
+/// `None` at the end of the key space.
 pub(crate) fn resume(span: Span, next: Bytes) -> Result<Option<Bytes>, Error> {
     match next {
         next if next.is_empty() => Ok(span.to),
@@ -49,10 +50,10 @@ fn append(entries: &mut Vec<Entry>, keys: Vec<pb::KeyInfo>, directories: Vec<pb:
 }
 
 impl Inspector {
-    /// A page of keys and directories.
+    /// Returns a page of keys and directories.
     ///
     /// # Errors
-    /// If the request is wrong, its revision cannot be read, or a call fails.
+    /// If the request is invalid, its revision cannot be read, or a call fails.
     pub async fn list(&self, request: &ListRequest) -> Result<Listing, Error> {
         let (budget, limit) = (Budget::start(), rows(request.limit));
         let scope = self.scope(&Keys::Prefix(request.prefix.clone())).await?;
@@ -79,7 +80,7 @@ impl Inspector {
                 _ => None,
             };
             match rest_of_directory {
-                // A page does not end within a directory, whose count would be wrong.
+                // A page must not end inside a directory, or the directory's count would be wrong.
                 Some(rest) => span = rest,
                 None if entries.len() >= limit || has_begun && budget.is_spent() => {
                     break Some(span.from);

@@ -1,5 +1,5 @@
-//! Reads a list of keys at a revision: in large ranges where they are neighbours in the store,
-//! and in small ones where other keys lie between them.
+//! Reads a list of keys at a revision. It uses large ranges where the keys are adjacent in the
+//! store, and small ones where other keys lie between them.
 
 use std::collections::VecDeque;
 
@@ -13,7 +13,7 @@ use crate::span::{Span, successor};
 use crate::{Error, Inspector};
 
 pub(crate) struct Lookup<'a> {
-    /// Paces the calls.
+    /// Used only to throttle the calls.
     reader: Reader<'a>,
     scope: &'a Scope,
     revision: i64,
@@ -35,7 +35,7 @@ impl<'a> Lookup<'a> {
         Lookup { reader, scope, revision, unread: keys, answers: VecDeque::new(), limit }
     }
 
-    /// Returns the next key of the list, or `None` if the store lacks it.
+    /// Returns the stored pair for the next key of the list, or `None` if that key does not exist.
     pub async fn next(&mut self) -> Result<Option<KeyValue>, Error> {
         while self.answers.is_empty() && !self.unread.is_empty() {
             self.read_page().await?;
@@ -47,7 +47,8 @@ impl<'a> Lookup<'a> {
         let from = self.unread[0].clone();
         let readable = self.scope.readable.starting(&from).next().filter(|it| it.from == from);
         let readable = readable.ok_or(Error::Denied)?;
-        // etcd counts all keys of a range, so the range covers few more than the page can hold.
+        // etcd counts all keys of a range despite the limit, so the range spans only a few pages'
+        // worth of keys.
         let asked = &self.unread[..self.unread.len().min(8 * self.limit)];
         let asked = &asked[..asked.partition_point(|key| readable.contains(key))];
         let span = Span { from, to: asked.last().map(|key| successor(key)) };

@@ -11,11 +11,12 @@ use crate::replay::Replay;
 use crate::usage::{TREE_BYTES_MAX, Tree};
 use crate::{Directory, Error, Inspector, Keys, OldVersions, UsageRequest, rows};
 
-/// The memory for the counts of single keys. Beyond it, the smaller half is forgotten.
+/// The memory limit for per-key counts. When it is exceeded, the half of the keys with the fewest
+/// bytes is dropped.
 const KEY_BYTES_MAX: usize = 16 << 20;
 const ENTRY_BYTES: usize = 96;
 
-/// The number and the bytes of versions, by name.
+/// The number of versions and their total bytes, per key or directory.
 #[derive(Default)]
 struct Counts {
     by_name: BTreeMap<Bytes, (u64, u64)>,
@@ -47,10 +48,11 @@ impl Counts {
 }
 
 impl Inspector {
-    /// What the history takes, up to the revision of `request`. It reads the whole history twice over.
+    /// Measures the space that the history uses up to the revision of `request`. This reads the
+    /// entire history twice over.
     ///
     /// # Errors
-    /// If the request is wrong, its revision cannot be read, or a call fails.
+    /// If the request is invalid, its revision cannot be read, or a call fails.
     pub async fn old_versions(&self, request: &UsageRequest) -> Result<OldVersions, Error> {
         let (scope, limit) = (self.scope(&request.keys).await?, rows(request.limit));
         let (Keys::Key(prefix) | Keys::Prefix(prefix)) = &request.keys;

@@ -1,5 +1,5 @@
-//! Fills the pages of `quoratepb.Inspect` with keys, which come in order. A member feeds them from its store. For etcd,
-//! the client feeds them from ranges.
+//! Builds the response pages of `quoratepb.Inspect` from keys in ascending order. A Quorate member
+//! supplies the keys from its store. With etcd, the client supplies them from range reads.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -11,18 +11,18 @@ use quorate_proto::quoratepb as pb;
 
 use crate::kubernetes;
 
-/// The most rows that a request can ask for.
+/// The maximum number of rows per request.
 pub const ROWS_MAX: usize = 1000;
 /// A page ends once it has about this many bytes.
 pub const BYTES_MAX: usize = 256 << 10;
-/// About the bytes of a row beside its name.
+/// The approximate size of a row, excluding its name.
 const ROW_BYTES: usize = 48;
-/// Of a search's text, and of a delimiter.
+/// The maximum length of a search text or a delimiter.
 const TEXT_MAX: usize = 4096;
-/// The most levels of directories that a request can ask for.
+/// The maximum directory depth of a request.
 pub const DEPTH_MAX: u32 = 16;
 
-/// The rows that a request's `limit` stands for.
+/// Returns the page size for a request's `limit`, where 0 means the maximum.
 pub fn rows(limit: u32) -> usize {
     if limit == 0 { ROWS_MAX } else { (limit as usize).min(ROWS_MAX) }
 }
@@ -34,7 +34,7 @@ fn check_length(what: &str, text: &[u8]) -> Result<(), String> {
     }
 }
 
-/// The length of `key` up to and with the first delimiter behind `from` bytes.
+/// Returns the length of `key` up to and including the first delimiter at or after offset `from`.
 pub(crate) fn directory_end(key: &[u8], from: usize, delimiter: &[u8]) -> Option<usize> {
     let found = match delimiter {
         [] => None,
@@ -46,7 +46,7 @@ pub(crate) fn directory_end(key: &[u8], from: usize, delimiter: &[u8]) -> Option
 
 fn info(pair: &KeyValue) -> pb::KeyInfo {
     pb::KeyInfo {
-        // A slice would keep the value in memory.
+        // Copy the key, because a slice would keep the value in memory.
         key: Bytes::copy_from_slice(&pair.key),
         value_bytes: pair.value.len() as u64,
         create_revision: pair.create_revision,
@@ -56,8 +56,8 @@ fn info(pair: &KeyValue) -> pb::KeyInfo {
     }
 }
 
-/// Adds to the last group if it has this name, or else to a new one. Returns by how many bytes the
-/// page grows.
+/// Adds the counts to the last group if it has this name, or else to a new group. Returns the
+/// number of bytes by which the page grows.
 fn add_run(groups: &mut Vec<pb::Group>, name: &[u8], keys: u64, bytes: u64) -> usize {
     if let Some(last) = groups.last_mut().filter(|last| last.name == name) {
         last.keys += keys;
@@ -68,7 +68,7 @@ fn add_run(groups: &mut Vec<pb::Group>, name: &[u8], keys: u64, bytes: u64) -> u
     ROW_BYTES + name.len()
 }
 
-/// Keeps the `limit` largest keys, the largest first. Of equal ones, the first keys stay.
+/// Keeps the `limit` largest keys, largest first. On a tie, the earlier key is kept.
 pub(crate) fn keep_largest(keys: &mut Vec<pb::KeyInfo>, limit: usize) {
     keys.sort_by_key(|key| Reverse(key.key.len() as u64 + key.value_bytes));
     keys.truncate(limit);
@@ -79,7 +79,8 @@ struct Matcher {
     finder: Finder<'static>,
 }
 
-/// Letter by letter, because a final sigma must fold like any other. Bytes that are not UTF-8 stay.
+/// Lowercases each character on its own, so that a final sigma folds like any other sigma. Invalid
+/// UTF-8 is left unchanged.
 fn lowercase(bytes: &[u8]) -> Vec<u8> {
     let mut lower = Vec::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
@@ -124,7 +125,7 @@ pub enum Need<'k> {
     Count(&'k [u8]),
 }
 
-/// A reply that is being filled.
+/// A response page that is being built.
 pub trait Page {
     fn is_full(&self) -> bool;
 
@@ -132,11 +133,11 @@ pub trait Page {
 
     fn add(&mut self, pair: &KeyValue);
 
-    /// A directory's keys may come in several parts.
+    /// Adds `keys` to a directory's count. May be called several times for the same directory.
     fn add_directory(&mut self, prefix: &[u8], keys: u64);
 }
 
-/// The reply to `List`.
+/// Builds the response to `List`.
 pub struct ListPage {
     request: pb::ListRequest,
     matcher: Option<Matcher>,
@@ -151,7 +152,7 @@ impl ListPage {
         Ok(ListPage { request: request.clone(), matcher, reply: Default::default(), bytes: 0 })
     }
 
-    /// The reply, without its header.
+    /// Returns the response, without its header.
     pub fn finish(self, next: Option<Bytes>) -> pb::ListResponse {
         pb::ListResponse { next: next.unwrap_or_default(), ..self.reply }
     }
@@ -188,15 +189,15 @@ impl Page for ListPage {
     }
 }
 
-/// The reply to `Sizes`.
+/// Builds the response to `Sizes`.
 pub struct SizesPage {
     request: pb::SizesRequest,
     directories: Vec<pb::Group>,
-    /// Up to twice as many as are asked for.
+    /// Candidates for the largest keys: up to twice as many as were requested.
     largest: Vec<pb::KeyInfo>,
     /// A key needs more bytes than this to be among the largest.
     threshold: u64,
-    /// Keys and bytes.
+    /// The number of keys and bytes per Kubernetes kind.
     kinds: BTreeMap<String, (u64, u64)>,
     bytes: usize,
 }
@@ -234,7 +235,7 @@ impl SizesPage {
         self.threshold = self.largest.last().map_or(0, |it| it.key.len() as u64 + it.value_bytes);
     }
 
-    /// The reply, without its header.
+    /// Returns the response, without its header.
     pub fn finish(mut self, next: Option<Bytes>) -> pb::SizesResponse {
         self.trim_largest();
         let group =

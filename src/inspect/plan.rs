@@ -14,13 +14,13 @@ use crate::{
 };
 
 const PLAN_BYTES_DEFAULT: u64 = 1 << 30;
-/// An import keeps further values in a temporary file once its plan has this many bytes.
+/// Once the plan of an import reaches this size, further values are spooled to a temporary file.
 const SPOOL_AFTER_BYTES: usize = 8 << 20;
 
-/// Where the wanted values come from.
+/// Where the target values come from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// The cluster's own history, so their revisions can be followed further back.
+    /// The cluster's own history, so earlier versions of a value can be looked up.
     History,
     Backup,
     File,
@@ -33,7 +33,7 @@ pub(crate) struct Planner<'a> {
     origin: Origin,
     plan: Plan,
     bytes: usize,
-    /// For each lease that was looked up, why it cannot be attached.
+    /// A cache of lease lookups: why the lease cannot be attached, or `None` if it can.
     leases: HashMap<i64, Option<Reason>>,
 }
 
@@ -97,7 +97,8 @@ impl<'a> Planner<'a> {
         origin: Origin,
         options: PlanOptions,
     ) -> Self {
-        // A file names its keys, so those that the caller cannot read are listed one by one.
+        // An import knows its keys from the file, so it lists unreadable keys as skipped instead of
+        // marking the plan as restricted.
         let restricted = scope.restricted && origin != Origin::File;
         let (keys, readable) = (scope.keys.clone(), scope.readable.clone());
         let plan = Plan { base: scope.newest, restricted, keys, readable, ..Plan::default() };
@@ -110,9 +111,10 @@ impl<'a> Planner<'a> {
         self.options.check_memory(self.bytes)
     }
 
-    /// Adds a key with its present and its wanted state. Each key may be added once.
+    /// Adds a key with its current and its target state. Each key may be added only once.
     pub async fn add(&mut self, mut change: Change, is_conflict: bool) -> Result<(), Error> {
-        // An earlier undo may have restored the object with its mark.
+        // An unchanged object may still need a write, if an earlier undo restored it with its
+        // `deletionTimestamp`.
         let needs_write = change.differs() || self.options.unmarked && change.restores_mark();
         if !needs_write {
             return Ok(());
@@ -129,7 +131,7 @@ impl<'a> Planner<'a> {
                 && let Some((revision, value)) = self.last_unmarked(&change).await?
             {
                 warning.unmarked_revision = revision;
-                // Only this lease has been checked.
+                // Keep the change's lease, because it is the only one that has been checked.
                 warning.unmarked = Some(Box::new(Value { lease: change.lease(), ..value }));
             }
             self.bytes += warning.memory();
@@ -144,12 +146,12 @@ impl<'a> Planner<'a> {
         self.options.check_memory(self.bytes)
     }
 
-    /// Returns why the change is left out, if it is.
+    /// Returns the reason to skip the change, if there is one.
     async fn obstacle(&mut self, change: &Change) -> Result<Option<Reason>, Error> {
         if !self.scope.writable.contains(&change.key) {
             return Ok(Some(Reason::ReadOnly));
         }
-        // To write such a key can revive a lock, and to delete one takes a lock from its holder.
+        // Writing a leased key can revive a lock, and deleting one takes a lock from its holder.
         let lease = change.after.as_ref().or(change.before.as_ref()).map_or(0, |it| it.lease);
         if lease != 0 && !self.options.with_leases {
             return Ok(Some(Reason::Leased));
@@ -183,7 +185,8 @@ impl<'a> Planner<'a> {
                     revision = pair.mod_revision.min(revision) - 1;
                 }
                 Ok(Some(pair)) => return Ok(Some((revision, Value::whole(&pair)))),
-                // The object was restored with its mark before, so look behind its deletion.
+                // The object was deleted and then restored with its `deletionTimestamp`, so
+                // continue before that deletion.
                 Ok(None) => {
                     let request =
                         HistoryRequest { keys: Keys::Key(change.key.clone()), revision, limit: 1 };
@@ -209,7 +212,7 @@ fn find<'a>(changes: &'a [Change], key: &[u8]) -> Option<&'a Change> {
 }
 
 impl Summary {
-    /// Returns the number of keys that were asked for and will not be written.
+    /// Returns the number of keys that were requested but will not be written.
     pub fn left_out(&self) -> u64 {
         self.conflict + self.leased + self.lease_ended + self.read_only
     }
@@ -266,7 +269,8 @@ impl Plan {
         self.sorted_and_counted()
     }
 
-    /// Returns the plan without the keys that `selected`, a selection of it, has surely written.
+    /// Returns the plan without the keys that were definitely written by applying `selected`, which
+    /// is a subset of this plan.
     pub fn rest(mut self, selected: &Plan, outcome: &Outcome) -> Plan {
         let mut written: HashSet<Bytes> =
             selected.changes.iter().map(|it| it.key.clone()).collect();
@@ -277,7 +281,8 @@ impl Plan {
         self.sorted_and_counted()
     }
 
-    /// Returns the plan for a choice of its keys. Keys that it lacks are ignored.
+    /// Applies the exclusions and overwrites of `selection`. Keys that are not in the plan are
+    /// ignored.
     pub fn select(mut self, selection: &Selection) -> Plan {
         let exclude: HashSet<Bytes> =
             selection.exclude.iter().filter(|key| self.has(key)).cloned().collect();
@@ -298,12 +303,13 @@ impl Plan {
         find(&self.changes, key).or_else(|| find(&self.conflicts, key))
     }
 
-    /// Returns a change of this plan with its values, which an import may keep in a file.
+    /// Returns a change of this plan with its values, which are read back if they were spooled to a
+    /// file.
     pub fn load(&self, change: &Change) -> Result<Change, Error> {
         self.spool.load(change).map_err(Error::Spool)
     }
 
-    /// Returns the deletes and then the overwrites. People have to see these first.
+    /// Returns the deletes and then the overwrites, which the user has to see first.
     pub fn destructive(&self) -> impl Iterator<Item = &Change> {
         let existing = || self.changes.iter().filter(|it| it.before.is_some());
         existing().filter(|it| it.after.is_none()).chain(existing().filter(|it| it.after.is_some()))
@@ -313,7 +319,7 @@ impl Plan {
         self.changes.iter().filter(|it| it.before.is_none())
     }
 
-    /// Returns the skipped keys, beginning with those that were asked for.
+    /// Returns the skipped keys, starting with those that the user wanted written.
     pub fn skipped_by_urgency(&self) -> impl Iterator<Item = &Skipped> {
         let is_intended =
             |it: &&Skipped| matches!(it.reason, Reason::Newer | Reason::Exists | Reason::Excluded);
@@ -333,8 +339,9 @@ impl Plan {
         self.warnings.iter().filter(applies)
     }
 
-    /// Whether its writes restore all that was asked for. Keys that the caller cannot read and
-    /// encrypted objects were not checked, and an object with a `deletionTimestamp` does not last.
+    /// Whether the plan restores everything that was requested. It does not if unreadable keys or
+    /// encrypted objects could not be checked, or if Kubernetes will delete a restored object again
+    /// for its `deletionTimestamp`.
     pub fn is_complete(&self) -> bool {
         self.summary.left_out() == 0
             && !self.restricted
@@ -342,7 +349,7 @@ impl Plan {
             && self.at_risk(Risk::Encrypted).next().is_none()
     }
 
-    /// Returns about how many bytes the plan holds.
+    /// Estimates the memory that the plan uses, in bytes.
     pub fn memory(&self) -> usize {
         let changes = self.changes.iter().chain(&self.conflicts).map(Change::memory);
         let skipped = self.skipped.iter().map(|it| size_of::<Skipped>() + it.key.len());
@@ -351,8 +358,8 @@ impl Plan {
 }
 
 impl Inspector {
-    /// [`Plan::select`] for keys that were typed. It refuses an exclusion that is neither in the
-    /// plan nor in the store, because the key that was meant would be written.
+    /// [`Plan::select`] for keys that the user typed. Rejects an excluded key that is in neither
+    /// the plan nor the store, because after such a typo the intended key would be written.
     pub async fn select(&self, plan: Plan, selection: &Selection) -> Result<Plan, Error> {
         for key in &selection.exclude {
             if !plan.has(key) && self.get(key, 0).await?.is_none() {
@@ -365,7 +372,7 @@ impl Inspector {
         Ok(plan.select(selection))
     }
 
-    /// Checks that the caller may now read all that the maker of `plan` could.
+    /// Checks that the caller may read every key that the creator of `plan` could.
     pub async fn check_access(&self, plan: &Plan) -> Result<(), Error> {
         let readable = self.scope(&plan.keys).await?.readable;
         let is_covered =

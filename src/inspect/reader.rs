@@ -1,7 +1,8 @@
 //! Reads keys with `Range`, page by page.
 //!
-//! etcd counts all keys up to the end of a range for each page, and has no admission control. So the pages name a near
-//! end, have about a megabyte, and leave etcd idle for half of the time.
+//! etcd counts all keys up to the end of the range for each page, and has no admission control. So
+//! the reader keeps `range_end` close, aims for pages of about a megabyte, and pauses to leave etcd
+//! idle half of the time.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,22 +16,22 @@ use crate::page::{Need, Page};
 use crate::span::{Span, prefix_end, shared_length, successor};
 use crate::{Error, Inspector};
 
-/// Keys in a page. The first is short, because nothing is known about the sizes of values.
+/// The number of keys per page. The first page is small, because the value sizes are not known yet.
 pub(crate) const KEYS_FIRST: usize = 32;
 pub(crate) const KEYS_MAX: usize = 2000;
 const GROWTH: usize = 8;
 pub(crate) const PAGE_BYTES: usize = 1 << 20;
-/// Shorter pauses add up until they are worth a timer.
+/// Shorter pauses are accumulated until they are long enough to be worth a sleep.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
-/// When a result's page should end, so that a person sees progress.
+/// The time budget for one page of a result, so that the user sees progress.
 pub(crate) struct Budget(Instant);
 
 impl Budget {
     const TIME: Duration = Duration::from_millis(300);
-    /// A reader's first call is its costliest, so it is not given up before it has read this many
-    /// pages.
+    /// A reader's first call is its most expensive, so a reader makes at least this many calls
+    /// before the budget stops it.
     const CALLS_MIN: usize = 8;
 
     pub fn start() -> Self {
@@ -44,13 +45,13 @@ impl Budget {
 
 pub(crate) struct Reader<'a> {
     inspector: &'a Inspector,
-    /// The keys that are not read yet.
+    /// The ranges that remain to be read.
     spans: VecDeque<Span>,
     revision: i64,
     keys_only: bool,
     buffer: VecDeque<KeyValue>,
     page_keys: usize,
-    /// The end of the next page's range, if it is to be nearer than the end of the span.
+    /// The `range_end` for the next page, if it should be closer than the end of the span.
     near_end: Option<Bytes>,
     /// The pause before the next call. `None` for a server with admission control.
     pause: Option<Duration>,
@@ -77,7 +78,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads values one by one, for a page that needs few of them.
+    /// Fetches pages without values, and reads each needed value separately. This suits a page that
+    /// needs few values.
     pub fn keys_only(self, keys_only: bool) -> Self {
         Reader { keys_only, ..self }
     }
@@ -97,7 +99,7 @@ impl<'a> Reader<'a> {
         Ok(reply)
     }
 
-    /// Goes on at `key` in the first span, or in the next span if that has no such key.
+    /// Continues at `key` if it is in the first span, and otherwise moves to the next span.
     fn advance(&mut self, key: Option<Bytes>) {
         match (self.spans.front_mut(), key) {
             (Some(span), Some(key)) if span.contains(&key) => span.from = key,
@@ -129,7 +131,8 @@ impl<'a> Reader<'a> {
         let Some((first, last)) = ends.filter(|(_, last)| span.contains(&last.key)) else {
             return Err(Error::Malformed("a page of a range has no key of that range".into()));
         };
-        // The keys that share one byte less than those of this page fill some more pages.
+        // Shortening this page's common prefix by one byte gives a range that should cover a few
+        // more pages.
         let shared = shared_length(&first.key, &last.key);
         self.near_end = prefix_end(&last.key[..shared.saturating_sub(1)]);
         let bytes: usize = reply.kvs.iter().map(|pair| pair.0.len()).sum();
@@ -140,7 +143,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// The next key, which stays the next.
+    /// Returns the next key without consuming it.
     pub async fn peek(&mut self) -> Result<Option<&KeyValue>, Error> {
         while self.buffer.is_empty()
             && let Some(span) = self.spans.front()
@@ -150,12 +153,12 @@ impl<'a> Reader<'a> {
         Ok(self.buffer.front())
     }
 
-    /// Takes the key that [`Reader::peek`] has shown.
+    /// Consumes the key that [`Reader::peek`] returned.
     pub fn pop(&mut self) -> Option<KeyValue> {
         self.buffer.pop_front()
     }
 
-    /// Passes the next keys with `prefix`, and returns their number.
+    /// Skips the upcoming keys with `prefix`, and returns how many there were.
     async fn skip(&mut self, prefix: &[u8]) -> Result<u64, Error> {
         let buffered = self.buffer.partition_point(|pair| pair.key.starts_with(prefix));
         self.buffer.drain(..buffered);

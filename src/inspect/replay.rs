@@ -1,6 +1,7 @@
-//! Finds the newest changes of some keys with watches.
+//! Finds the most recent changes in a key range by replaying history with watches.
 //!
-//! A watch only goes forward. So the watches begin ever further back, until they have found enough.
+//! A watch only moves forward, so each new watch starts further back, until enough changes have
+//! been found.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -17,15 +18,18 @@ use crate::scope::Scope;
 use crate::span::Span;
 use crate::{Error, Inspector, Revision};
 
-/// The revisions of the first watch. Each further one has at least `GROWTH` times as many.
+/// The number of revisions that the first watch covers. Each further window is at least `GROWTH`
+/// times as large.
 const WINDOW_FIRST: i64 = 1000;
 const GROWTH: i64 = 8;
 const VALUE_BYTES_MAX: usize = 256;
-/// etcd ignores a request for progress while the watch is behind, so it is repeated.
+/// The interval at which progress requests are repeated, because etcd ignores them while the
+/// watcher is unsynced.
 const PROGRESS_EVERY: Duration = Duration::from_millis(25);
-/// A watch that is silent for this long is given up.
+/// The timeout for a watch that makes no progress.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Old releases report progress before they have sent all events. Their watch counts as complete after this silence.
+/// Old etcd releases send a progress notification before all events have been sent. On those, a
+/// watch counts as complete only after this long without an event.
 const SILENCE_OF_OLD_RELEASES: Duration = Duration::from_secs(1);
 
 pub(crate) struct Replay<'a> {
@@ -40,7 +44,7 @@ fn reports_progress_early(version: &str) -> bool {
     matches!(numbers[..], [3, ..=3, ..] | [3, 4, ..=30] | [3, 5, ..=12])
 }
 
-/// The newest revisions that were seen.
+/// Collects the newest `limit` revisions seen.
 struct Newest {
     revisions: BTreeMap<i64, Revision>,
     limit: usize,
@@ -62,11 +66,12 @@ enum Side {
     After,
 }
 
-/// Takes a change. A deleted key has version 0.
+/// The callback for each change. A deletion has version 0.
 type Visit<'a> = dyn FnMut(&KeyValue) -> Result<(), Error> + Send + 'a;
 
 impl Replay<'_> {
-    /// Visits the changes of the readable keys in `within`, those of each key in order.
+    /// Visits the changes of the readable keys in `within`. Each key's changes are visited in
+    /// revision order.
     pub async fn each(
         &self,
         within: &Span,
@@ -93,8 +98,8 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Up to `limit` revisions from `at` backwards, and the revision at which to go on. It finds at least one, if there
-    /// is one.
+    /// Returns up to `limit` revisions from `at` backwards, and the revision at which to resume.
+    /// Returns at least one revision if any exists.
     pub async fn newest(&self, mut at: i64, limit: usize) -> Result<(Vec<Revision>, i64), Error> {
         let (budget, silence) = (Budget::start(), self.silence_at_end().await);
         let (mut found, mut window) = (Newest { revisions: BTreeMap::new(), limit }, WINDOW_FIRST);
@@ -112,7 +117,8 @@ impl Replay<'_> {
                 Some((oldest, _)) if found.revisions.len() >= limit => at = oldest - 1,
                 Some(_) if budget.is_spent() => {}
                 _ => {
-                    // A watch may read up to the newest revision, so a shorter window would save nothing.
+                    // The server may scan up to the newest revision for each watch, so a shorter
+                    // window would save nothing.
                     window = window.saturating_mul(GROWTH).max(self.scope.newest - at);
                     continue;
                 }
@@ -122,7 +128,7 @@ impl Replay<'_> {
         Ok((found.revisions.into_values().rev().collect(), at))
     }
 
-    /// Whether the server tells when a watch has sent all events.
+    /// Whether the server's progress notifications reliably show that a watch has sent all events.
     pub async fn is_reliable(&self) -> bool {
         self.silence_at_end().await.is_zero()
     }
@@ -133,7 +139,8 @@ impl Replay<'_> {
         }
         match self.inspector.call(methods::STATUS, &pb::StatusRequest {}).await {
             Ok(status) if !reports_progress_early(&status.version) => Duration::ZERO,
-            // Some releases tell their version only to root.
+            // Some releases report their version only to root, so an error counts as an old
+            // release.
             _ => SILENCE_OF_OLD_RELEASES,
         }
     }
@@ -163,8 +170,9 @@ impl Replay<'_> {
             Ok::<_, Error>(stream)
         };
         let progress = request(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
-        // etcd measures a fragment again for each event that it adds, which takes minutes for many
-        // small ones. So it is asked for fragments only after a reply was too large to receive.
+        // etcd recomputes a fragment's size for each event that it adds, which takes minutes for
+        // many small events. So fragments are requested from etcd only after a response was too
+        // large to receive.
         let (mut next, mut fragment) = (*revisions.start(), self.scope.is_quorate());
         let mut stream = open(next, fragment).await?;
         let mut heard = Instant::now();

@@ -1,4 +1,4 @@
-//! Plans to put a key or a prefix back as it was.
+//! Plans a revert of a key or a prefix to an earlier state.
 
 use bytes::Bytes;
 
@@ -7,8 +7,8 @@ use crate::plan::{Origin, Planner};
 use crate::{Error, Inspector, Plan, Reason, RevertRequest, Saved};
 
 impl Inspector {
-    /// Returns the writes that put keys back as they were at a revision, or as they are in
-    /// `wanted`. It changes nothing.
+    /// Returns the plan that restores the keys to their state at a revision, or to their state in
+    /// `wanted`. Writes nothing.
     pub async fn plan(
         &self,
         request: &RevertRequest,

@@ -1,4 +1,5 @@
-//! Finds the keys and revisions that the caller can read. Every request begins with this.
+//! Determines which keys and revisions the caller can read. This is the first step of every
+//! request.
 
 use bytes::Bytes;
 use quorate_client::methods;
@@ -11,7 +12,7 @@ use crate::span::{Span, Spans};
 use crate::{Error, Inspector, Keys, Revisions};
 
 pub(crate) struct Scope {
-    /// What was asked for.
+    /// The requested keys.
     pub keys: Keys,
     /// Never empty.
     pub readable: Spans,
@@ -19,7 +20,7 @@ pub(crate) struct Scope {
     pub restricted: bool,
     pub cluster: u64,
     pub newest: i64,
-    /// Only Quorate tells it.
+    /// The oldest readable revision. Only Quorate reports it.
     oldest: Option<i64>,
 }
 
@@ -31,10 +32,10 @@ impl Scope {
 }
 
 impl Keys {
-    /// The range of these keys.
+    /// Returns the range that covers these keys.
     ///
     /// # Errors
-    /// For the empty key, which no store has.
+    /// If the key is empty, which is never valid.
     pub fn span(&self) -> Result<Span, Error> {
         match self {
             Keys::Key(key) if key.is_empty() => Err(Error::Invalid("the key is empty".into())),
@@ -44,13 +45,13 @@ impl Keys {
     }
 }
 
-/// The cheapest read: whether a key exists.
+/// Builds the cheapest possible read, a count of a single key.
 fn probe(key: &Bytes, revision: i64) -> RangeRequest {
     RangeRequest { key: key.clone(), revision, count_only: true, ..Default::default() }
 }
 
 impl Inspector {
-    /// The revisions that can be read.
+    /// Returns the range of revisions that can be read.
     ///
     /// # Errors
     /// If a call fails, or the caller may read no key.
@@ -89,14 +90,15 @@ impl Inspector {
         })
     }
 
-    /// The readable and the writable part of `span` on etcd.
+    /// Returns the readable and the writable parts of `span` on an etcd server.
     async fn permitted(&self, span: &Span) -> Result<[Spans; 2], Error> {
-        // etcd checks the permission before the revision, so this reads nothing.
+        // etcd checks permissions before the revision, so a request for a future revision tests
+        // access without reading anything.
         let never = RangeRequest { count_only: true, ..span.range(i64::MAX) };
         let name = match (self.range(&never).await, &self.user) {
             (Err(error), Some(name)) if error.code() == PERMISSION_DENIED => name.clone(),
             (Err(error), _) if error.code() != OUT_OF_RANGE => return Err(error),
-            // Keys that are not writable show at the first write.
+            // Assume that the span is writable too. If it is not, the first write fails.
             _ => return Ok([(); 2].map(|()| Spans(vec![span.clone()]))),
         };
         let mut granted = Vec::new();
@@ -120,7 +122,8 @@ impl Inspector {
         }
     }
 
-    /// The oldest revision that can be read. No cheap call of etcd tells it, so it is found by bisection.
+    /// Returns the oldest readable revision. etcd has no cheap call for it, so it is found by
+    /// binary search.
     pub(crate) async fn oldest(&self, scope: &Scope) -> Result<i64, Error> {
         if !self.is_compacted(scope, 1).await? {
             return Ok(1);
@@ -136,7 +139,7 @@ impl Inspector {
         Ok(readable)
     }
 
-    /// The revision that a request's `revision` stands for, if it can be read.
+    /// Validates a request's `revision`, and resolves 0 to the newest revision.
     pub(crate) async fn resolve(&self, scope: &Scope, revision: i64) -> Result<i64, Error> {
         match revision {
             0 => Ok(scope.newest),

@@ -4,18 +4,18 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::quoratepb as pb;
 
-/// The first of all keys. As the end of a range in a request, it stands for no end.
+/// The smallest possible key. As a `range_end`, it means an open-ended range.
 const ZERO: Bytes = Bytes::from_static(b"\0");
 
 /// The keys `from <= key < to`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Span {
     pub from: Bytes,
-    /// `None` for no end.
+    /// `None` if the range is open-ended.
     pub to: Option<Bytes>,
 }
 
-/// The first key behind all that begin with `prefix`, if there is one.
+/// Returns the smallest key that is greater than all keys with `prefix`, if there is one.
 pub fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
     let last = prefix.iter().rposition(|&byte| byte != 0xff)?;
     let mut end = prefix[..=last].to_vec();
@@ -23,18 +23,18 @@ pub fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
     Some(end.into())
 }
 
-/// The first key behind `key`.
+/// Returns the smallest key that is greater than `key`.
 pub(crate) fn successor(key: &[u8]) -> Bytes {
     [key, b"\0"].concat().into()
 }
 
-/// The length of the longest prefix of both keys.
+/// Returns the length of the longest common prefix of two keys.
 pub fn shared_length(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
 impl Span {
-    /// The keys that `key` and `range_end` of a request name.
+    /// Converts a request's `key` and `range_end` to a span.
     pub fn new(key: &Bytes, range_end: &Bytes) -> Span {
         let to = match &range_end[..] {
             [] => Some(successor(key)),
@@ -48,7 +48,7 @@ impl Span {
         Span { from: Bytes::copy_from_slice(prefix).max(ZERO), to: prefix_end(prefix) }
     }
 
-    /// `key` and all keys behind it.
+    /// Returns the open-ended span that starts at `key`.
     pub fn starting(key: &Bytes) -> Span {
         Span::new(key, &ZERO)
     }
@@ -57,19 +57,19 @@ impl Span {
         self.from[..] <= *key && self.to.as_ref().is_none_or(|to| *key < to[..])
     }
 
-    /// The keys of both. `None` if there are none.
+    /// Returns the intersection, or `None` if it is empty.
     pub fn intersect(&self, other: &Span) -> Option<Span> {
         let from = (&self.from).max(&other.from);
         let to = self.to.iter().chain(&other.to).min();
         to.is_none_or(|to| from < to).then(|| Span { from: from.clone(), to: to.cloned() })
     }
 
-    /// The end as a request has it.
+    /// Returns the end in the form of a request's `range_end`.
     pub fn range_end(&self) -> Bytes {
         self.to.clone().unwrap_or(ZERO)
     }
 
-    /// A request for these keys.
+    /// Builds a range request for this span.
     pub fn range(&self, revision: i64) -> RangeRequest {
         let (key, range_end) = (self.from.clone(), self.range_end());
         RangeRequest { key, range_end, revision, ..Default::default() }
@@ -88,12 +88,12 @@ impl From<&Span> for pb::Span {
     }
 }
 
-/// A set of keys: spans in order, with gaps between them.
+/// A set of keys, as sorted spans that neither overlap nor touch.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Spans(pub Vec<Span>);
 
 impl Spans {
-    /// The keys of `within` that any of `spans` has.
+    /// Returns the union of `spans`, clipped to `within`.
     pub fn union(spans: impl Iterator<Item = Span>, within: &Span) -> Spans {
         let mut spans: Vec<Span> = spans.filter_map(|span| span.intersect(within)).collect();
         spans.sort_by(|a, b| a.from.cmp(&b.from));
@@ -107,7 +107,7 @@ impl Spans {
         Spans(spans)
     }
 
-    /// The parts from `key` on.
+    /// Returns the spans, clipped to the keys from `key` on.
     pub fn starting(&self, key: &Bytes) -> impl Iterator<Item = Span> {
         let rest = Span::starting(key);
         self.0[self.ended_before(key)..].iter().filter_map(move |span| span.intersect(&rest))

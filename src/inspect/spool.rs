@@ -1,4 +1,4 @@
-//! Keeps the values of a large plan in a temporary file without a name.
+//! Keeps the values of a large plan in an anonymous temporary file.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -14,7 +14,7 @@ use crate::Change;
 pub(crate) struct Spool {
     file: Option<Arc<File>>,
     len: u64,
-    /// Where the present value of a key begins. The wanted one follows it.
+    /// The file offset of each key's current value. The target value follows it.
     offsets: BTreeMap<Bytes, u64>,
 }
 

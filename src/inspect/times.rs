@@ -1,4 +1,4 @@
-//! The times of revisions, and the revision at a time, by the clock of the member that answers.
+//! Maps revisions to times and back, by the clock of the member that responds.
 
 use quorate_client::methods;
 pub use quorate_flags::time::{UnixMs, local_seconds as local, parse_past as parse, rfc3339};
@@ -7,9 +7,9 @@ use serde::Serialize;
 
 use crate::{Error, Inspector};
 
-/// The most revisions and times in a call.
+/// The maximum number of revisions and times in one request.
 pub const QUESTIONS_MAX: usize = 1000;
-/// The most bytes of a response's header, and of each answer in it.
+/// The maximum size of a response's header, and of each of its entries.
 const HEADER_BYTES: usize = 48;
 const ANSWER_BYTES: usize = 16;
 
@@ -32,9 +32,10 @@ pub enum Unknown {
 /// The store's revision at some time.
 #[derive(Serialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RevisionAt {
-    /// The newest revision that was surely applied.
+    /// The newest revision that had definitely been applied by that time.
     pub revision: i64,
-    /// The revisions up to this one were applied within about a second, before or after.
+    /// The revisions after `revision` and up to this one were applied within about a second of that
+    /// time.
     pub latest: i64,
 }
 
@@ -86,7 +87,7 @@ impl Inspector {
     ) -> Result<Option<pb::RevisionTimesResponse>, Error> {
         let request = pb::RevisionTimesRequest { revisions: revisions.into(), times: times.into() };
         let reply = self.call_extension(methods::REVISION_TIMES, &request).await?;
-        // Other requests take revision 0 for the newest.
+        // Revision 0 has to be rejected, because other requests would take it to mean the newest.
         let is_valid = |at: &pb::RevisionAtTime| at.revision > 0 || check(at.status).is_err();
         if let Some(reply) = &reply
             && ((reply.times.len(), reply.revisions.len()) != (revisions.len(), times.len())

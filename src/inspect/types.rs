@@ -10,7 +10,7 @@ use crate::json::{base64, base64_list, base64_option, decimal};
 use crate::span::Spans;
 use crate::spool::Spool;
 
-/// A key, or all keys with a prefix. The empty prefix has all keys.
+/// A key, or all keys with a prefix. The empty prefix matches all keys.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 #[serde(rename_all = "snake_case")]
 pub enum Keys {
@@ -35,18 +35,19 @@ pub struct Revisions {
     pub server_side: bool,
 }
 
-/// Asks for a page of the keys with a prefix, in the order of their bytes.
+/// Requests a page of the keys with a prefix, in byte order.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Default, Debug)]
 #[serde(default, deny_unknown_fields)]
 pub struct ListRequest {
     #[serde(with = "base64")]
     pub prefix: Bytes,
-    /// Keys that have it behind the prefix are folded into directories. If it is empty, none are. A search ignores it.
+    /// Keys that contain the delimiter after the prefix are grouped into directories. An empty
+    /// delimiter disables grouping. A search ignores it.
     #[serde(with = "base64")]
     pub delimiter: Bytes,
     #[serde(with = "decimal")]
     pub revision: i64,
-    /// [`Listing::next`] of the page before, or any key to begin at.
+    /// [`Listing::next`] of the previous page, or any key to start at.
     #[serde(with = "base64")]
     pub start: Bytes,
     /// By default 100, at most 1,000.
@@ -54,7 +55,7 @@ pub struct ListRequest {
     pub search: Option<Search>,
 }
 
-/// Selects the keys that contain some bytes.
+/// Selects the keys whose name or value contains `text`.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Default, Debug)]
 #[serde(default, deny_unknown_fields)]
 pub struct Search {
@@ -75,17 +76,18 @@ pub enum Within {
     Both,
 }
 
-/// A page of keys and directories. It ends early if it takes long, so it may be short or empty and still have `next`.
+/// A page of keys and directories. A page ends early when its time budget is spent, so it may be
+/// short or empty and still have `next`.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Listing {
-    /// Further pages have to ask for this revision.
+    /// The revision to use when requesting further pages.
     #[serde(with = "decimal")]
     pub revision: i64,
     pub entries: Vec<Entry>,
-    /// The `start` of the next page. `None` on the last.
+    /// The `start` of the next page, or `None` on the last page.
     #[serde(with = "base64_option")]
     pub next: Option<Bytes>,
-    /// Whether the caller's roles allow only a part of the keys that were asked for.
+    /// Whether the caller's roles allow only some of the requested keys.
     pub restricted: bool,
 }
 
@@ -113,24 +115,25 @@ pub struct KeyInfo {
     pub mod_revision: i64,
     #[serde(with = "decimal")]
     pub version: i64,
-    /// 0 for none.
+    /// 0 if the key has no lease.
     #[serde(with = "decimal")]
     pub lease: i64,
 }
 
-/// Asks what takes the space.
+/// Requests a breakdown of space usage.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Default, Debug)]
 #[serde(default, deny_unknown_fields)]
 pub struct UsageRequest {
     pub keys: Keys,
-    /// If it is empty, there are no directories.
+    /// An empty delimiter disables grouping into directories.
     #[serde(with = "base64")]
     pub delimiter: Bytes,
     #[serde(with = "decimal")]
     pub revision: i64,
     /// The levels of directories, at most 16. With 0, there is only the total.
     pub depth: u32,
-    /// The most children of a directory, and the most of [`Usage::largest`]. By default 100, at most 1,000.
+    /// The maximum number of children per directory, and of entries in [`Usage::largest`]. By
+    /// default 100, at most 1,000.
     pub limit: u32,
     /// Whether to fill [`Usage::kinds`].
     pub kinds: bool,
@@ -144,31 +147,33 @@ pub struct Usage {
     pub total: Directory,
     /// The largest keys, the largest first.
     pub largest: Vec<KeyInfo>,
-    /// Kubernetes objects by kind, the largest first. Other keys are in none.
+    /// Kubernetes objects by kind, the largest first. Other keys are not included.
     pub kinds: Vec<Kind>,
     pub restricted: bool,
 }
 
-/// The bytes of the versions that were overwritten or deleted, and are not compacted yet. The `keys` of its directories
-/// count versions.
+/// The space used by versions that were overwritten or deleted but not yet compacted. In its
+/// directories, `keys` counts versions.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
 pub struct OldVersions {
     /// The revision at which the history begins.
     #[serde(with = "decimal")]
     pub oldest: i64,
     pub total: Directory,
-    /// The keys with the most history, the largest first. Among very many keys, their figures are lower bounds.
+    /// The keys with the most history, the largest first. If there are very many keys, the figures
+    /// are lower bounds.
     pub largest: Vec<Directory>,
 }
 
-/// All keys with a prefix. What the children leave of it is in keys directly below it, and in omitted directories.
+/// The totals for all keys with a prefix. Whatever `children` do not account for is in keys
+/// directly under the prefix, or in omitted directories.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Default, Debug)]
 pub struct Directory {
     #[serde(with = "base64")]
     pub prefix: Bytes,
     pub keys: u64,
     pub bytes: u64,
-    /// The largest first.
+    /// The subdirectories, the largest first.
     pub children: Vec<Directory>,
     /// The number of smaller children that are left out.
     pub omitted: u64,
@@ -182,12 +187,12 @@ pub struct Kind {
     pub bytes: u64,
 }
 
-/// Asks for a page of the revisions that changed a key or a prefix, the newest first.
+/// Requests a page of the revisions that changed a key or a prefix, the newest first.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Default, Debug)]
 #[serde(default, deny_unknown_fields)]
 pub struct HistoryRequest {
     pub keys: Keys,
-    /// The newest revision of interest: [`History::next`] of the page before.
+    /// The newest revision to list. For further pages, [`History::next`] of the previous page.
     #[serde(with = "decimal")]
     pub revision: i64,
     /// By default 100, at most 1,000.
@@ -198,26 +203,26 @@ pub struct HistoryRequest {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct History {
     pub revisions: Vec<Revision>,
-    /// The `revision` of the next page. 0 on the last.
+    /// The `revision` of the next page, or 0 on the last page.
     #[serde(with = "decimal")]
     pub next: i64,
-    /// The oldest revision that can be read. Above 1, compaction has removed what was before.
+    /// The oldest revision that can be read. If it is above 1, earlier history has been compacted.
     #[serde(with = "decimal")]
     pub oldest: i64,
     pub restricted: bool,
 }
 
-/// What a revision did to the keys.
+/// The changes that one revision made to the requested keys.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Default, Debug)]
 pub struct Revision {
     #[serde(with = "decimal")]
     pub revision: i64,
     pub puts: u64,
     pub deletes: u64,
-    /// The bytes with which all of their keys begin.
+    /// The common prefix of all changed keys.
     #[serde(with = "base64")]
     pub common_prefix: Bytes,
-    /// The first 10 of them.
+    /// The first 10 events.
     pub events: Vec<Event>,
 }
 
@@ -232,7 +237,7 @@ pub struct Event {
 /// A version of a key.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Value {
-    /// Only its beginning, if it is shorter than `value_bytes`.
+    /// The value, which is truncated if it is shorter than `value_bytes`.
     #[serde(with = "base64")]
     pub value: Bytes,
     pub value_bytes: u64,
@@ -246,7 +251,7 @@ pub struct Value {
     pub lease: i64,
 }
 
-/// Asks for a page of the keys whose value or lease differs between two states.
+/// Requests a page of the keys whose value or lease differs between two states.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Default, Debug)]
 #[serde(default, deny_unknown_fields)]
 pub struct DiffRequest {
@@ -256,7 +261,7 @@ pub struct DiffRequest {
     pub from: i64,
     #[serde(with = "decimal")]
     pub to: i64,
-    /// [`Diff::next`] of the page before.
+    /// [`Diff::next`] of the previous page.
     #[serde(with = "base64")]
     pub start: Bytes,
     /// By default 100, at most 1,000.
@@ -266,7 +271,7 @@ pub struct DiffRequest {
 /// A page may be short or empty and still have `next`.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Diff {
-    /// Further pages have to ask for this revision.
+    /// The revision to use as `to` when requesting further pages.
     #[serde(with = "decimal")]
     pub to: i64,
     pub changes: Vec<Change>,
@@ -275,7 +280,7 @@ pub struct Diff {
     pub restricted: bool,
 }
 
-/// A key in two states. `None`: it does not exist there.
+/// A key in two states. A side is `None` if the key does not exist in that state.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Change {
     #[serde(with = "base64")]
@@ -284,26 +289,27 @@ pub struct Change {
     pub after: Option<Value>,
 }
 
-/// Asks what it takes to put keys back as they were.
+/// Requests a plan that restores keys to an earlier state.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Default, Debug)]
 #[serde(default, deny_unknown_fields)]
 pub struct RevertRequest {
     pub keys: Keys,
-    /// The revision of the wanted state. It is ignored if that state is given as [`Saved`](crate::Saved).
+    /// The revision of the target state. It is ignored if that state is given as
+    /// [`Saved`](crate::Saved).
     #[serde(with = "decimal")]
     pub revision: i64,
-    /// The revision that is compared with the wanted state. It becomes [`Plan::base`].
+    /// The revision that is compared with the target state. It becomes [`Plan::base`].
     #[serde(with = "decimal")]
     pub base: i64,
-    /// Whether to delete the keys that the wanted state lacks.
+    /// Whether to delete the keys that the target state lacks.
     pub delete_newer: bool,
     pub options: PlanOptions,
 }
 
-/// Asks what it takes to take back the revisions `first..=last`.
+/// Requests a plan that undoes the revisions `first..=last`.
 #[derive(Clone, Default, Debug)]
 pub struct UndoRequest {
-    /// Their changes to other keys stay.
+    /// Only changes to these keys are undone.
     pub keys: Keys,
     pub first: i64,
     pub last: i64,
@@ -315,26 +321,26 @@ pub struct UndoRequest {
 pub struct PlanOptions {
     /// Leaves all existing keys alone.
     pub only_missing: bool,
-    /// Also restores the keys whose lease lives, and deletes keys that have one.
+    /// Also restores keys whose lease is still alive, and deletes leased keys.
     pub with_leases: bool,
-    /// Takes an object that has a `deletionTimestamp` from the last revision without it.
+    /// Restores an object that has a `deletionTimestamp` from the last revision without it.
     pub unmarked: bool,
-    /// The most memory for the plan. By default 1 GiB.
+    /// The memory limit for the plan. By default 1 GiB.
     pub max_bytes: u64,
 }
 
-/// A choice among the keys of a plan.
+/// The user's exclusions and overwrites for a plan.
 #[derive(Clone, Default, Debug)]
 pub struct Selection {
-    /// Keys to leave alone, whatever the other fields say.
+    /// Keys to skip. This takes precedence over the other fields.
     pub exclude: Vec<Bytes>,
-    /// Conflicts to write.
+    /// Conflicting keys to write anyway.
     pub overwrite: Vec<Bytes>,
     pub overwrite_all: bool,
 }
 
-/// The writes of a revert, an undo or an import. It holds the values, so a compaction does it no
-/// harm. Its lists are sorted by key.
+/// The writes of a revert, an undo or an import. A plan holds its values, so a compaction does not
+/// invalidate it. Its lists are sorted by key.
 #[derive(Clone, Default, Debug)]
 pub struct Plan {
     /// A key that has changed since this revision will be left alone.
@@ -343,15 +349,16 @@ pub struct Plan {
     /// `before` is the key at `base`, and `after` is what it will be. Read the values through
     /// [`Plan::load`].
     pub changes: Vec<Change>,
-    /// Keys that differ and stay as they are.
+    /// Keys that differ but will not be written.
     pub skipped: Vec<Skipped>,
-    /// Keys that have changed since the undone revisions. They are written only if selected.
+    /// Keys that have changed since the undone revisions or the export. They are written only if
+    /// selected.
     pub conflicts: Vec<Change>,
-    /// About `changes` and `conflicts`.
+    /// Warnings about `changes` and `conflicts`.
     pub warnings: Vec<Warning>,
     pub restricted: bool,
     pub(crate) spool: Spool,
-    /// What was asked for, and the part of it that its maker could read.
+    /// The requested keys, and the part of them that the plan's creator could read.
     pub(crate) keys: Keys,
     pub(crate) readable: Spans,
 }
@@ -361,7 +368,8 @@ pub struct Warning {
     #[serde(with = "base64")]
     pub key: Bytes,
     pub risk: Risk,
-    /// With [`Risk::Marked`], the last revision without the mark. 0 if it cannot be read.
+    /// With [`Risk::Marked`], the last revision without a `deletionTimestamp`, or 0 if it cannot be
+    /// read.
     #[serde(with = "decimal")]
     pub unmarked_revision: i64,
     /// The value at that revision.
@@ -376,7 +384,7 @@ pub enum Risk {
     DeletesObject,
     /// The object has a `deletionTimestamp`, so Kubernetes deletes it again.
     Marked,
-    /// The object is encrypted at rest, so it may have that mark.
+    /// The object is encrypted at rest, so it cannot be checked for a `deletionTimestamp`.
     Encrypted,
     /// The key is attached to its old lease, which can revive a lock.
     RevivesLease,
@@ -400,7 +408,7 @@ impl Risk {
     ];
 }
 
-/// The numbers of keys in a plan.
+/// The number of keys in each category of a plan.
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Summary {
     pub create: u64,
@@ -427,43 +435,44 @@ pub struct Skipped {
 pub enum Reason {
     /// The key had a lease, or has one and would be deleted.
     Leased,
-    /// The wanted state lacks the key, and `delete_newer` is off.
+    /// The target state lacks the key, and `delete_newer` is off.
     Newer,
     /// The caller may not write the key.
     ReadOnly,
-    /// `with_leases` is on, but the key's lease has ended.
+    /// `with_leases` is on, but the key's lease has expired or was revoked.
     LeaseEnded,
     /// The key exists, and `only_missing` is on.
     Exists,
-    /// The user has left the key out.
+    /// The user has excluded the key.
     Excluded,
 }
 
-/// What became of a plan. Each of its changes is in exactly one of `applied`, `conflicts`, `uncertain` and `remaining`.
+/// The result of applying a plan. Each change is in exactly one of `applied`, `conflicts`,
+/// `uncertain` and `remaining`.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Default, Debug)]
 pub struct Outcome {
     pub applied: u64,
-    /// These three add up to `applied`.
+    /// `created`, `updated` and `deleted` add up to `applied`.
     pub created: u64,
     pub updated: u64,
     pub deleted: u64,
-    /// Keys that somebody else has changed since the plan. They were left alone.
+    /// Keys that another client changed after the plan was made. They were not written.
     #[serde(with = "base64_list")]
     pub conflicts: Vec<Bytes>,
-    /// The keys of a transaction that got no answer. Either all of them were written, or none.
+    /// The keys of a transaction whose result is unknown. Either all of them were written, or none.
     #[serde(with = "base64_list")]
     pub uncertain: Vec<Bytes>,
-    /// Keys that were not written, because the revert ended early.
+    /// Keys that were not written because of `error`.
     #[serde(with = "base64_list")]
     pub remaining: Vec<Bytes>,
-    /// The transactions that were applied.
+    /// The number of transactions that were applied.
     pub batches: u64,
-    /// The revision of the last of them, or 0.
+    /// The revision of the last applied transaction, or 0.
     #[serde(with = "decimal")]
     pub revision: i64,
-    /// Why the revert ended early.
+    /// Why some changes were not applied.
     pub error: Option<String>,
-    /// Whether that is the alarm NOSPACE.
+    /// Whether `error` is due to the NOSPACE alarm.
     #[serde(skip)]
     pub lacks_space: bool,
 }

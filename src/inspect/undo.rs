@@ -1,4 +1,4 @@
-//! Plans to take back the changes of some revisions, and nothing else.
+//! Plans to undo the changes of a range of revisions, and no others.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +13,10 @@ use crate::scope::Scope;
 use crate::span::{Span, successor};
 use crate::{Change, Error, Inspector, Plan, UndoRequest, Value};
 
-/// About the memory for a touched key beside its bytes.
+/// The approximate memory overhead per touched key, in addition to the key itself.
 const KEY_OVERHEAD: usize = 128;
 
-/// What became of a key that the revisions wrote.
+/// What happened to a key that the undone revisions wrote.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fate {
     Put,
@@ -29,7 +29,7 @@ fn content(pair: Option<&KeyValue>) -> Option<(&Bytes, i64)> {
 }
 
 impl Inspector {
-    /// Returns the writes that take back some revisions. It changes nothing.
+    /// Returns the plan that undoes a range of revisions. Writes nothing.
     pub async fn plan_undo(&self, request: &UndoRequest) -> Result<Plan, Error> {
         let UndoRequest { first, last, options, .. } = *request;
         if first < 2 {
@@ -82,7 +82,7 @@ impl Inspector {
             let mut visit = |pair: &KeyValue| note(&pair.key, pair.version > 0);
             replay.each(&Span::prefix(b""), first..=last, &mut visit).await?;
         } else {
-            // To compare both states reads much more than a watch, but cannot miss a key.
+            // Comparing both states reads much more than a watch, but cannot miss a key.
             let mut earlier = self.side(scope, &Bytes::new(), first - 1, None).await?;
             let mut undone = self.side(scope, &Bytes::new(), last, None).await?;
             while let Some(compared) = Compared::next(&mut earlier, &mut undone).await? {
@@ -96,7 +96,8 @@ impl Inspector {
             return Err(Error::Invalid(format!("{} changed none of {keys}", request.name())));
         }
 
-        // A key that was created and deleted again since has left no trace in the present state.
+        // A key that was recreated and deleted again since `last` looks unchanged in the current
+        // state, so only a replay finds that conflict.
         let mut deleted = touched.iter().filter(|it| *it.1 == Fate::Deleted).map(|it| it.0);
         if let Some(from) = deleted.next().filter(|_| last < scope.newest) {
             let to = Some(successor(deleted.next_back().unwrap_or(from)));

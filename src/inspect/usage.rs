@@ -12,14 +12,17 @@ use crate::page::{SizesPage, directory_end, keep_largest};
 use crate::reader::Reader;
 use crate::{Directory, Error, Inspector, Keys, Kind, Usage, UsageRequest, rows};
 
-/// The most memory for the directories of a result.
+/// The memory limit for the directory tree of a result.
 pub(crate) const TREE_BYTES_MAX: usize = 64 << 20;
-/// Values choose the names of kinds, so further names count as one.
+/// The limit on distinct kinds, whose names come from stored values. Further kinds are merged into
+/// one entry.
 const KINDS_MAX: usize = 10_000;
 
-/// Builds the tree from directories that come in order. It forgets small ones as it goes.
+/// Builds the directory tree from directories in key order, and drops the smallest children along
+/// the way.
 pub(crate) struct Tree<'a> {
-    /// The directories around the last key, the outermost first. None is counted in its parent yet.
+    /// The ancestor directories of the last key, outermost first. None has been added to its
+    /// parent's totals yet.
     open: Vec<Directory>,
     delimiter: &'a [u8],
     limit: usize,
@@ -97,10 +100,10 @@ fn add_kind(kinds: &mut BTreeMap<String, Kind>, group: &pb::Group) {
 }
 
 impl Inspector {
-    /// What takes the space. It reads every value, so it may take long.
+    /// Measures space usage. This reads every value, so it may be slow.
     ///
     /// # Errors
-    /// If the request is wrong, its revision cannot be read, or a call fails.
+    /// If the request is invalid, its revision cannot be read, or a call fails.
     pub async fn usage(&self, request: &UsageRequest) -> Result<Usage, Error> {
         let (scope, limit) = (self.scope(&request.keys).await?, rows(request.limit));
         let (Keys::Key(prefix) | Keys::Prefix(prefix)) = &request.keys;
@@ -115,7 +118,8 @@ impl Inspector {
         };
         let mut tree = Tree::new(prefix, &request.delimiter, limit);
         let (mut largest, mut kinds) = (Vec::new(), BTreeMap::new());
-        // Set once a server has lacked the call. It reads all that is left.
+        // The client-side fallback. Once a server lacks the `Sizes` RPC, it reads all remaining
+        // keys.
         let mut reader = None;
         let mut start = Some(Bytes::new());
         while let Some(span) = start.and_then(|key| scope.readable.starting(&key).next()) {

@@ -1,4 +1,4 @@
-//! Judges the running cluster by the model that `ctl doctor` uses.
+//! Checks the running cluster with the health model that `ctl doctor` uses.
 
 use quorate_console::health::{Claim, Cluster, Verdict};
 
@@ -7,7 +7,8 @@ use crate::report::{Stop, failed, not_made};
 pub fn check(cluster: &Cluster) -> Result<String, Stop> {
     let doubts = |wanted| {
         let doubts = cluster.health.doubts().filter(|(proof, _)| proof.verdict == wanted);
-        // etcd never tells that. The step Settings makes this member's handshakes itself.
+        // etcd never reports on its certificates, so that claim is always unknown. The Settings
+        // step tests this member's TLS handshakes instead.
         let doubts =
             doubts.filter(|(it, _)| (it.claim, wanted) != (Claim::Certificates, Verdict::Unknown));
         Vec::from_iter(doubts.map(|(_, text)| text))

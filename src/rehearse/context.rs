@@ -1,4 +1,4 @@
-//! What all steps share: the progress on a terminal, the runtime, and the signals that end them.
+//! The state that all steps share: the progress display, the runtime, and signal handling.
 
 use std::ffi::c_int;
 use std::os::fd::BorrowedFd;
@@ -14,39 +14,40 @@ use tokio::time::{Instant, timeout};
 use crate::Daemon;
 use crate::report::{Stop, failed, not_made};
 
-/// The pause of all loops that wait.
+/// The interval of all polling loops.
 pub const POLL: Duration = Duration::from_millis(20);
 
 static SIGNAL: AtomicU8 = AtomicU8::new(0);
 
-/// Returns the number of the signal that has asked for an end, if any.
+/// Returns the number of the termination signal that was received, if any.
 pub fn signal() -> Option<u8> {
     Some(SIGNAL.load(Ordering::Relaxed)).filter(|number| *number != 0)
 }
 
-/// Fails after a signal.
+/// Fails if a termination signal was received.
 pub fn check_signal() -> Result<(), Stop> {
     signal().map_or(Ok(()), |_| Err(not_made("interrupted")))
 }
 
-/// Even a second Ctrl-C does not end the process at once: the copy has to be removed first.
+/// Installs handlers that only record the signal. Even a second Ctrl-C does not kill the process,
+/// because the copy has to be removed first.
 fn catch_signals() {
     extern "C" fn note(number: c_int) {
         SIGNAL.store(number as u8, Ordering::Relaxed);
     }
     for signal in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGQUIT, Signal::SIGHUP] {
-        // SAFETY: the handler only stores to an atomic, and the former one is never called.
+        // SAFETY: the handler only stores to an atomic, and the previous handler is never called.
         let handle = |handler| unsafe { nix::sys::signal::signal(signal, handler) };
         let was_ignored = matches!(handle(SigHandler::Handler(note)), Ok(SigHandler::SigIgn));
         if was_ignored && signal == Signal::SIGHUP {
-            // Started by nohup.
+            // The process was started by `nohup`, so keep ignoring SIGHUP.
             handle(SigHandler::SigIgn).ok();
         }
     }
 }
 
-/// While a snapshot or a watch is open, etcd's database grows and its defragmentation blocks. Only a
-/// running rehearsal sees that and gives up.
+/// Prevents suspension from the terminal. While a snapshot or a watch is open, etcd's database
+/// grows and its defragmentation blocks, and a suspended rehearsal could not detect that and abort.
 fn refuse_suspension() {
     extern "C" fn explain(_: c_int) {
         const TEXT: &[u8] =
@@ -61,7 +62,7 @@ fn refuse_suspension() {
         (Signal::SIGTTIN, SigHandler::SigIgn),
         (Signal::SIGTTOU, SigHandler::SigIgn),
     ] {
-        // SAFETY: the handler makes one system call, and the former one is never called.
+        // SAFETY: the handler makes one system call, and the previous handler is never called.
         unsafe { nix::sys::signal::signal(signal, handler) }.ok();
     }
 }
@@ -69,7 +70,7 @@ fn refuse_suspension() {
 pub struct Context {
     pub daemon: Daemon,
     runtime: Handle,
-    /// It is hidden unless stderr is a terminal.
+    /// Hidden unless stderr is a terminal.
     spinner: ProgressBar,
 }
 
@@ -77,7 +78,8 @@ impl Context {
     pub fn new(daemon: Daemon) -> Self {
         catch_signals();
         refuse_suspension();
-        // If memory runs out after all, the kernel shall pick this process, and not etcd.
+        // If memory runs out despite our checks, the OOM killer should pick this process rather
+        // than etcd.
         std::fs::write("/proc/self/oom_score_adj", "1000").ok();
         let style = ProgressStyle::with_template("{spinner} {elapsed} {wide_msg}");
         let spinner = ProgressBar::new_spinner().with_style(style.expect("a constant template"));
@@ -85,7 +87,7 @@ impl Context {
         Context { daemon, runtime: Handle::current(), spinner }
     }
 
-    /// Shows what is being done.
+    /// Shows the current activity next to the spinner.
     pub fn show(&self, doing: impl Into<String>) {
         self.spinner.set_message(doing.into());
     }
@@ -95,7 +97,7 @@ impl Context {
         self.spinner.suspend(|| quorate_ctl::program::tell(line));
     }
 
-    /// Waits for `work`, a signal, or the end of `limit`.
+    /// Blocks until `work` completes. Fails on a signal, or after the timeout `limit`.
     pub fn wait<T>(&self, limit: Duration, work: impl Future<Output = T>) -> Result<T, Stop> {
         self.runtime.block_on(async {
             let (mut work, started) = (std::pin::pin!(work), Instant::now());

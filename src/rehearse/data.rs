@@ -109,7 +109,8 @@ fn decode_all<M: Message + Default>(view: &dyn View, table: Table) -> Result<Vec
 
 impl Rows {
     pub fn read(view: &dyn View) -> Result<Self, Stop> {
-        // A compaction may have removed the row of the newest revision.
+        // Start from the compaction revision, because a compaction may have removed the row of the
+        // newest revision.
         let compacted = view.get(Table::Meta, SCHEDULED)?.and_then(|row| parse_revision_key(&row));
         let revision = compacted.map_or(1, |(revision, _)| revision.main.max(1));
         let mut expected = Expected { revision, keys: BTreeMap::new() };
@@ -129,7 +130,7 @@ impl Rows {
         })
     }
 
-    /// Compares with what Quorate has made of the same rows.
+    /// Compares these rows with the state that Quorate has loaded from them.
     pub fn compare(&self, Replayer { engine, machine, .. }: &Replayer) -> Result<String, Stop> {
         let (store, values) = (machine.store.now(), ValueReader::new(&*engine.engine));
         self.expected.compare(|key, end| {
@@ -179,7 +180,7 @@ impl Rows {
             let found = (auth.user_roles(&name).ok(), auth.password_of(&name).ok());
             equal(format_args!("user {name:?}"), stored, found)?;
         }
-        // The role root has all permissions, whatever its row says.
+        // The root role has all permissions, regardless of its stored row.
         for role in self.roles.iter().filter(|role| role.name != "root") {
             let name = String::from_utf8_lossy(&role.name);
             let found = auth.role_permissions(&name).ok();
@@ -189,15 +190,16 @@ impl Rows {
     }
 }
 
-/// The message leaves the values out, because some are secret.
+/// Fails if the two values differ. The message omits them, because some are secret.
 fn equal<T: PartialEq>(what: impl std::fmt::Display, etcd: T, copy: T) -> Result<(), Stop> {
     if etcd == copy { Ok(()) } else { Err(failed(format!("{what} differs in the copy"))) }
 }
 
-/// Builds the state machine as a start does.
+/// Builds the state machine as a member does at startup.
 pub fn open(engine: NamedEngine, pace: Pace<'_>) -> Result<Replayer, Stop> {
     let members = Membership::new(ClusterId(0), MemberId(0), usize::MAX);
-    // No minimum TTL: it would hide the stored ones, and nothing expires by itself in a replay.
+    // The minimum TTL is 0, because a higher one would mask the stored TTLs, and leases do not
+    // expire on their own in a replay.
     let restored = StateMachine::restore(&*engine.view()?, members, 0, server_version())?;
     Ok(Replayer::new(engine, restored.machine, restored.unfinished, pace)?)
 }
@@ -210,7 +212,7 @@ mod tests {
 
     use super::*;
 
-    /// One row for each table that is compared. Each depends on `n`.
+    /// Returns one row for each table that is compared. The content of each row depends on `n`.
     fn rows(n: i64) -> Batch {
         let (mut batch, text) = (Batch::default(), n.to_string());
         let (key, value) = ("k".into(), text.clone().into());

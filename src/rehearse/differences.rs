@@ -1,4 +1,4 @@
-//! Picks the rows of docs/differences.md that a cluster's settings and data bring into play.
+//! Selects the rows of docs/differences.md that apply to a cluster's settings and data.
 
 use quorate_config::{AuthToken, Config};
 use quorate_core::apply::StateMachine;

@@ -1,5 +1,5 @@
-//! The keys that etcd has, with digests in place of their values. No code of Quorate's MVCC store
-//! has a part in them, so they can judge it.
+//! A reference model of etcd's keys, with digests in place of their values. It shares no code with
+//! Quorate's MVCC store, so it can be used to check that store.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -13,7 +13,7 @@ pub struct KeyState {
     pub revision: i64,
     pub lease: i64,
     pub value_bytes: usize,
-    /// Of the value, the version and the create revision.
+    /// A hash of the value, the version and the create revision.
     digest: u64,
 }
 
@@ -26,7 +26,7 @@ impl KeyState {
     }
 }
 
-/// A put, or without a state a delete.
+/// A put, or a delete if `state` is `None`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Change {
     pub revision: i64,
@@ -41,7 +41,7 @@ impl Change {
         Change { revision: pair.mod_revision, key: pair.key[..].into(), state }
     }
 
-    /// Describes a difference at this change.
+    /// Returns the failure for a mismatch at this change.
     pub fn differs(&self, how: &str) -> Stop {
         failed(format!("key \"{}\" at revision {}: {how}", self.key.escape_ascii(), self.revision))
     }
@@ -75,14 +75,15 @@ impl Expected {
     pub fn apply(&mut self, Change { revision, key, state }: Change) {
         self.revision = self.revision.max(revision);
         match state {
-            // A restore raises the revision by a row without a key.
+            // A restore bumps the revision with a row that has an empty key.
             Some(state) if !key.is_empty() => self.keys.insert(key, state),
             _ => self.keys.remove(&key),
         };
     }
 
-    /// Compares all keys with what `range` returns for a key and a range end. The ranges cover the
-    /// key space without a limit, because etcd counts all remaining keys for each limited page.
+    /// Compares all keys with what `range` returns for a key and a range end. The key space is
+    /// split into bounded ranges instead of using a limit, because etcd counts all remaining keys
+    /// for each limited page.
     pub fn compare(
         &self,
         mut range: impl FnMut(&[u8], &[u8]) -> Result<Vec<KeyValueBytes>, Stop>,

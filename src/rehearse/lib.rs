@@ -1,13 +1,15 @@
 //! `quorate rehearse`: tries the move from etcd on a copy of its data (docs/rehearse.md).
 //!
-//! `steps.rs` has the order of the steps. All comparisons have one reference, the `Expected` keys.
-//! They come from etcd alone: from the rows of its snapshot, and then from its watch events.
+//! `steps.rs` defines the order of the steps. All comparisons use one reference, the `Expected`
+//! keys, which come only from etcd: from the rows of its snapshot, and then from its watch events.
 //!
 //! **Invariants**:
-//! - etcd is only read. `live.rs` has all calls to its client port, and `wal.rs` and `v2.rs` all reads of its files.
-//! - Nothing is started with the member's settings. `server.rs` has the only command lines.
-//! - The process cannot be suspended from its terminal, because etcd's open snapshot would outlast its guard.
-//! - A step counts as not made until it records another result.
+//! - etcd is only read. `live.rs` contains all calls to its client port, and `wal.rs` and `v2.rs`
+//!   contain all reads of its files.
+//! - No server is started with the member's settings. `server.rs` builds the only command lines.
+//! - The process cannot be suspended from its terminal, because etcd's snapshot would stay open
+//!   while nothing monitors it.
+//! - A step is reported as "not made" until it records another result.
 
 mod cluster;
 mod context;
@@ -44,17 +46,17 @@ use settings::Settings;
 /// What a rehearsal needs from the daemon, which is in a higher layer.
 #[derive(Clone, Copy)]
 pub struct Daemon {
-    /// Loads certificates and keys as a start does, and returns why others would refuse them. It may write only to
-    /// the given directory.
+    /// Loads certificates and keys as at startup, and returns the reasons why peers or clients
+    /// would reject them. It may write only to the given directory.
     pub check: fn(&Config, &Path) -> Result<Vec<String>, String>,
-    /// Dials a peer URL as the member would, with the same restriction.
+    /// Dials a peer URL as the member would. It too may write only to the given directory.
     pub dial: fn(&Config, &Path, Url) -> Dialling,
     pub available_memory: fn() -> u64,
 }
 
 pub type Dialling = Pin<Box<dyn Future<Output = Handshake>>>;
 
-/// How a new connection to a peer has ended.
+/// The result of dialling a peer.
 pub enum Handshake {
     Served,
     Refused(String),

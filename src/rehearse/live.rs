@@ -1,4 +1,4 @@
-//! All calls to the running etcd. Each only reads.
+//! All calls to the running etcd. They are all read-only.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,19 +21,19 @@ use crate::expected::Change;
 use crate::report::{Stop, failed, not_made};
 use crate::settings::{Settings, address};
 
-/// The time for a call that reads all data.
+/// The timeout for a call that reads all data.
 const COSTLY_TIMEOUT: Duration = Duration::from_secs(300);
 const SIZE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The most memory for events that wait for the replay.
+/// The memory limit for watch events that are waiting to be compared with the replay.
 pub const BACKLOG_BYTES: usize = 256 << 20;
 
-/// The servers that the flags name, or else the member's settings.
+/// The servers to connect to, taken from the flags or else from the member's settings.
 pub struct Target {
     options: Options,
     endpoints: Vec<Endpoint>,
-    /// Whether `endpoints` are only the addresses at which the member may be reached.
+    /// Whether `endpoints` are alternative addresses of one member, derived from its settings.
     is_guessed: bool,
-    /// Where else a member may serve HTTP.
+    /// Other addresses at which a member may serve HTTP.
     pages: Vec<Endpoint>,
     quota: Option<u64>,
     timeout: Duration,
@@ -60,7 +60,8 @@ impl Target {
         })
     }
 
-    /// Connects to `member` if it is among the endpoints, and else to the first that answers.
+    /// Connects to `member` if it is among the endpoints, and otherwise to the first endpoint that
+    /// responds.
     pub fn connect<'a>(&self, member: Option<u64>, context: &'a Context) -> Result<Live<'a>, Stop> {
         let rank = |answer: &Result<Live<'_>, Stop>| match answer {
             Ok(live) => u8::from(member.is_some_and(|id| id != live.header().member_id)),
@@ -100,7 +101,7 @@ impl Target {
         Ok(Live { first_status: live.status()?, ..live })
     }
 
-    /// Asks all members, as `ctl doctor` does.
+    /// Surveys all members, as `ctl doctor` does.
     pub fn survey(&self, live: &Live<'_>) -> Result<Cluster, Stop> {
         let endpoints =
             if self.is_guessed { vec![live.endpoint.clone()] } else { self.endpoints.clone() };
@@ -111,7 +112,7 @@ impl Target {
     }
 }
 
-/// One running member.
+/// A connection to one running member.
 pub struct Live<'a> {
     pub endpoint: Endpoint,
     pub first_status: pb::StatusResponse,
@@ -134,7 +135,8 @@ impl Live<'_> {
         Ok(answer.map_err(|stop| stop.within(&self.endpoint))??)
     }
 
-    /// etcd up to 3.5 tells its status to anybody, so a missing login would show only at the snapshot.
+    /// Fails early if a login is missing. etcd up to 3.5 serves its status without one, so the
+    /// error would otherwise appear only at the snapshot.
     fn check_login(&self) -> Result<(), Stop> {
         let (key, count_only, serializable) = (vec![0].into(), true, true);
         let request = pb::RangeRequest { key, count_only, serializable, ..Default::default() };
@@ -146,7 +148,8 @@ impl Live<'_> {
         }
     }
 
-    /// `None` unless the page is that of this member.
+    /// Fetches the metrics from `page`. Returns `None` if that fails or if they belong to another
+    /// member.
     fn metrics_at(&self, page: &v2::Client) -> Option<String> {
         let request = v2::Request::new(http::Method::GET, "/metrics");
         let reply = self.context.wait(self.timeout, page.send(&request)).ok()?.ok()?;
@@ -177,15 +180,15 @@ impl Live<'_> {
 
     pub fn hash_kv(&self, revision: i64) -> Result<pb::HashKvResponse, Stop> {
         let request = pb::HashKvRequest { revision };
-        // A new method is never retried, unlike the constant.
+        // A method built from the path is never retried, unlike the `HASH_KV` constant.
         let once = quorate_client::Method::new(methods::HASH_KV.path());
         Ok(self.context.wait(COSTLY_TIMEOUT, self.client.call(once, &request))??)
     }
 
-    /// Passes the pieces of a new snapshot to `write`.
+    /// Streams a new snapshot, and passes its chunks to `write`.
     ///
-    /// While etcd sends it, it reuses no freed page, and its quota counts the growing file. So this
-    /// gives up once half of the remaining quota is gone.
+    /// While etcd sends a snapshot, it cannot reuse freed pages, and the growing file counts
+    /// against its quota. So the transfer is aborted once half of the remaining quota is used.
     pub fn snapshot(&self, mut write: impl FnMut(&[u8]) -> Result<(), Stop>) -> Result<(), Stop> {
         let told = u64::try_from(self.first_status.db_size_quota).ok().filter(|quota| *quota > 0);
         let quota =
@@ -215,7 +218,7 @@ impl Live<'_> {
         Ok(())
     }
 
-    /// Watches all keys from `start_revision` on, or with 0 from now on.
+    /// Watches all keys from `start_revision`, or from the current revision if it is 0.
     pub fn watch(&self, start_revision: i64) -> Result<Watch, Stop> {
         let mut stream = self.context.wait(self.timeout, self.client.stream(methods::WATCH))??;
         let (key, range_end) = (vec![0].into(), vec![0].into());
@@ -249,7 +252,8 @@ fn memory_of(changes: &[Change]) -> usize {
     changes.iter().map(|change| 2 * size_of::<Change>() + change.key.len()).sum()
 }
 
-/// Never applies backpressure, because a slow watcher is expensive for etcd.
+/// Forwards the watch events to `sender`. It never applies backpressure, because a slow watcher is
+/// expensive for etcd.
 async fn forward(
     mut stream: WatchStream,
     sender: &Sender<Result<Vec<Change>, Stop>>,
@@ -264,7 +268,7 @@ async fn forward(
         if backlog.fetch_add(memory_of(&changes), Ordering::Relaxed) > BACKLOG_BYTES {
             return Err(failed("the replay is too far behind it; raise --write-rate"));
         }
-        // A response never has only a part of a revision.
+        // A revision is never split across responses.
         for revision in changes.chunk_by(|a, b| a.revision == b.revision) {
             sender.send(Ok(revision.to_vec())).ok();
         }
@@ -279,7 +283,8 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Returns the changes of the first revision after `after`, or `None` if none come in `wait`.
+    /// Returns the changes of the first revision after `after`, or `None` if none arrive within
+    /// `wait`.
     pub fn next(&self, after: i64, wait: Duration) -> Result<Option<Vec<Change>>, Stop> {
         loop {
             let changes = match self.revisions.recv_timeout(wait) {

@@ -37,7 +37,7 @@ impl Step {
     }
 }
 
-/// From the best to the worst.
+/// A step's status, ordered from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Status {
@@ -74,7 +74,8 @@ impl Stop {
         Stop { reason: format!("{place}: {}", self.reason), ..self }
     }
 
-    /// For an error that says nothing about Quorate, such as a file that this user cannot read.
+    /// Downgrades the status to "not made", for an error that is not Quorate's fault, such as a
+    /// file that this user cannot read.
     pub fn into_not_made(self) -> Self {
         not_made(self.reason)
     }
@@ -98,7 +99,7 @@ struct Outcome {
     text: String,
 }
 
-/// What a server takes on this data.
+/// The resources that a server needs for this data.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Cost {
@@ -113,9 +114,9 @@ pub struct Cost {
 pub struct Report {
     steps: BTreeMap<Step, Outcome>,
     pub cost: Vec<Cost>,
-    /// What the member would warn of at its start.
+    /// The warnings that the member would log at startup.
     pub warnings: Vec<String>,
-    /// The listed differences from etcd that touch this cluster.
+    /// The documented differences from etcd that affect this cluster.
     pub differences: Vec<String>,
 }
 
@@ -134,7 +135,7 @@ impl Report {
         Report { steps, cost: Vec::new(), warnings: Vec::new(), differences: Vec::new() }
     }
 
-    /// A step that has passed says what it has shown.
+    /// Records the result of a step. `Ok` holds a description of what the step has proved.
     pub fn record(&mut self, step: Step, result: Result<String, Stop>) {
         let outcome = match result {
             Ok(text) => Outcome { status: Status::Passed, text },

@@ -19,16 +19,17 @@ use crate::report::{Stop, failed};
 use crate::settings::Directories;
 
 const PREFIX: &str = "quorate-rehearse-";
-/// The disk space that stays free: several WAL segments, for etcd and for the copy.
+/// The disk space to leave free: several WAL segments, for etcd and for the copy.
 const DISK_RESERVE: u64 = 512 << 20;
 const MEMORY_RESERVE: u64 = 256 << 20;
-/// This many bytes are written between two fsyncs, so that etcd's never wait behind many more.
+/// The number of bytes written between two fsyncs, which bounds how much data etcd's own fsyncs can
+/// queue behind.
 const STEP_BYTES: u64 = 4 << 20;
 
 pub struct Scratch<'a> {
     dir: TempDir,
     context: &'a Context,
-    /// Bytes a second; 0 for no limit.
+    /// The write rate limit in bytes per second, or 0 for no limit.
     rate: u64,
     step_bytes: u64,
     step_began: Instant,
@@ -61,7 +62,8 @@ impl<'a> Scratch<'a> {
                 ));
             }
         }
-        // A release build does not unwind.
+        // Release builds abort on panic without running `Drop`, so the panic hook removes the
+        // directory.
         let (path, report) = (dir.path().to_owned(), std::panic::take_hook());
         std::panic::set_hook(Box::new(move |panic| {
             fs::remove_dir_all(&path).ok();
@@ -75,7 +77,8 @@ impl<'a> Scratch<'a> {
         self.dir.path()
     }
 
-    /// Fails unless this many bytes are free, beyond the reserves.
+    /// Fails unless `disk` bytes of disk and `memory` bytes of memory are free, in addition to the
+    /// reserves.
     pub fn check_room(&self, disk: u64, memory: u64) -> Result<(), Stop> {
         let memory = memory + MEMORY_RESERVE + if is_tmpfs(self.path()) { disk } else { 0 };
         let (disk, free) = (disk + DISK_RESERVE, free_bytes(self.path()).unwrap_or(0));
@@ -96,7 +99,8 @@ impl<'a> Scratch<'a> {
         Ok(())
     }
 
-    /// Counts written bytes. After each step it calls `sync`, and waits as the rate demands.
+    /// Throttles writes. After every `STEP_BYTES` it calls `sync`, and sleeps as long as the rate
+    /// limit requires.
     pub fn pace(
         &mut self,
         bytes: usize,
@@ -118,7 +122,8 @@ impl<'a> Scratch<'a> {
         check_signal()
     }
 
-    /// Paces a compaction. Its deletes are in revision order, so a few of them share a page.
+    /// Throttles a compaction. Its deletes are in revision order, so a few of them share a page and
+    /// each counts as 1 KiB.
     pub fn pace_deletes(&mut self, copy: &NamedEngine, deletes: usize) -> Result<(), OfflineError> {
         self.pace(deletes << 10, || sync(copy)).map_err(|stop| OfflineError::Refused(stop.reason))
     }
@@ -148,7 +153,8 @@ fn is_tmpfs(dir: &Path) -> bool {
 }
 
 fn default_dir(etcds: &[&PathBuf]) -> Result<TempDir, Stop> {
-    // This user may not be allowed into etcd's directory.
+    // This user may not have access to etcd's directory, so fall back to its nearest accessible
+    // ancestor.
     let device = |dir: &Path| Some(dir.ancestors().find_map(|it| fs::metadata(it).ok())?.dev());
     let taken = Vec::from_iter(etcds.iter().filter_map(|dir| device(dir)).chain(locked_by_etcd()));
     [std::env::temp_dir(), "/var/tmp".into(), ".".into()]
@@ -165,8 +171,8 @@ fn default_dir(etcds: &[&PathBuf]) -> Result<TempDir, Stop> {
         })
 }
 
-/// Returns the devices on which a process named etcd holds a lock. That finds its file system
-/// without its settings.
+/// Returns the devices on which a process named etcd holds a file lock. This finds etcd's file
+/// system even without its settings.
 fn locked_by_etcd() -> Vec<u64> {
     // 1: FLOCK  ADVISORY  WRITE 4711 fe:00:1234 0 EOF
     let device = |line: &str| {

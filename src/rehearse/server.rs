@@ -28,14 +28,16 @@ use crate::report::{Cost, Stop, failed, not_made};
 
 const NAME: &str = "rehearsal";
 const DATA_DIR: &str = "data";
-/// Files in the scratch directory. etcd 3.4 takes only names of this form.
+/// The names of the Unix sockets in the scratch directory. etcd 3.4 accepts only names of the form
+/// `host:port`.
 const CLIENT_SOCKET: &str = "localhost:1";
 const PEER_SOCKET: &str = "localhost:2";
-/// The time for a start, a call or a stop.
+/// The timeout for a start, a call or a stop.
 const TIMEOUT: Duration = Duration::from_secs(600);
 const VERSION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Describes the new member. The random name of `scratch` gives it IDs of its own.
+/// Returns the restore plan for the new member. The random name of `scratch` serves as the cluster
+/// token, which makes its IDs unique.
 pub fn plan(scratch: &Path) -> Result<Plan, Stop> {
     let initial = [(NAME.to_owned(), vec![Url::parse(&format!("unix://{PEER_SOCKET}"))?])];
     let members = founders(&initial.into(), &scratch.to_string_lossy())?;
@@ -53,7 +55,7 @@ pub fn plan(scratch: &Path) -> Result<Plan, Stop> {
     })
 }
 
-/// Replaces the members in the copy by the new one, and keeps the cluster version.
+/// Replaces the copy's members with the new member, and keeps the cluster version.
 pub fn prepare(
     mut copy: Replayer,
     staging: Staging<'_>,
@@ -62,7 +64,8 @@ pub fn prepare(
 ) -> Result<(), Stop> {
     copy.commit()?;
     let Replayer { engine, machine, .. } = copy;
-    // The rehearsal may have no password. The private directory protects the socket.
+    // Auth is disabled, because the rehearsal may have no password. The private directory protects
+    // the socket.
     let mut batch = Batch::default();
     batch.put(Table::Auth, auth::ENABLED, vec![0]);
     engine.engine.commit(&batch, Durability::Buffered)?;
@@ -75,7 +78,8 @@ pub fn prepare(
     Ok(())
 }
 
-/// Finds a program as a shell does. The server has neither this `PATH` nor this working directory.
+/// Resolves a program to an absolute path as a shell does, because the server runs without this
+/// `PATH` and in another working directory.
 pub fn locate(program: &Path) -> Result<PathBuf, Stop> {
     let path = std::env::var_os("PATH").filter(|_| program.components().count() == 1);
     let dirs = path.iter().flat_map(std::env::split_paths).chain([".".into()]);
@@ -84,8 +88,8 @@ pub fn locate(program: &Path) -> Result<PathBuf, Stop> {
     Ok(std::path::absolute(found.ok_or_else(missing)?)?)
 }
 
-/// Refuses a program that is not an etcd of the minor version `wanted`, because it would prove the
-/// way back to something else.
+/// Refuses a program that is not etcd of the minor version `wanted`, because it would test a
+/// rollback to the wrong release.
 pub fn check_release(
     program: &Path,
     wanted: &str,
@@ -118,19 +122,20 @@ async fn wait_for(child: &mut Child) -> Result<(), Stop> {
     Ok(())
 }
 
-/// A server on the copy. It is killed when this is dropped.
+/// A server process running on the copy. It is killed on drop.
 pub struct Server<'a> {
     child: Child,
     client: Client,
     log: PathBuf,
     start_time: Duration,
     context: &'a Context,
-    /// The client reaches the socket through it, because a socket's path has at most 107 bytes.
+    /// The open scratch directory. The client reaches the socket through this descriptor, because a
+    /// socket path is limited to 107 bytes.
     _scratch: File,
 }
 
 impl<'a> Server<'a> {
-    /// Returns once the server answers a linearizable read.
+    /// Starts the server, and waits until it serves a linearizable read.
     pub fn start(
         program: &Path,
         flags: &[&str],
@@ -173,7 +178,8 @@ impl<'a> Server<'a> {
         Ok(server)
     }
 
-    /// The log is removed with the scratch directory, so the report has to quote it.
+    /// Returns the log line that explains an exit. The report has to quote it, because the log is
+    /// removed with the scratch directory.
     fn last_error(&self) -> String {
         let log = String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned();
         let is_fatal = |line: &&str| line.contains("fatal") || line.contains("panic");
@@ -187,7 +193,8 @@ impl<'a> Server<'a> {
         Ok(self.context.wait(TIMEOUT, self.client.call(methods::RANGE, &request))??)
     }
 
-    /// Reads at a fixed revision, because leases expire on a running server.
+    /// Compares the server's keys with `expected`. Reads at a fixed revision, because leases expire
+    /// on a running server.
     pub fn compare(&self, expected: &Expected) -> Result<(), Stop> {
         expected.compare(|key, end| Ok(self.range(key, end, expected.revision)?.kvs))
     }
@@ -209,7 +216,7 @@ impl<'a> Server<'a> {
         })
     }
 
-    /// Stops the server as an operator would.
+    /// Stops the server gracefully with SIGTERM.
     pub fn stop(mut self) -> Result<(), Stop> {
         kill(Pid::from_raw(self.child.id().cast_signed()), Signal::SIGTERM)?;
         self.context.wait(TIMEOUT, wait_for(&mut self.child))?

@@ -22,10 +22,10 @@ use crate::traffic::{self, Replayed, Traffic};
 use crate::v2::V2Keys;
 use crate::{Cli, cluster, differences, v2, wal};
 
-/// An estimate of the memory for a key: in the expected keys, and in the index of etcd or Quorate.
+/// The estimated memory per key, covering both the expected keys and the index of etcd or Quorate.
 const KEY_BYTES: u64 = 600;
 
-/// Fails only if the rehearsal cannot begin.
+/// Runs all steps and returns the report. Fails only if the rehearsal cannot start.
 pub fn run(
     cli: &Cli,
     settings: Result<Settings, Stop>,
@@ -78,7 +78,8 @@ fn no_endpoints() -> Stop {
     not_made("needs a running member: give --endpoints")
 }
 
-/// Returns the member that is to be swapped: the `owner` of the directory, or else the one at the endpoint.
+/// Returns the member to be swapped: the `owner` of the directory, or else the member at the
+/// endpoint.
 fn running_member<'a>(
     cluster: &'a Cluster,
     owner: Option<u64>,
@@ -125,7 +126,8 @@ impl<'a> Rehearsal<'a> {
         self.live.ok_or_else(no_endpoints)
     }
 
-    /// States the load before causing it, and fails if this machine has no room for it.
+    /// Prints the expected load before causing it, and fails if this machine lacks the disk space
+    /// or memory.
     fn announce(&mut self) -> Result<(), Stop> {
         let bytes = self.source().bytes()?;
         let keys = self.live.and_then(|live| live.gauge("etcd_debugging_mvcc_keys_total"));
@@ -165,10 +167,12 @@ impl<'a> Rehearsal<'a> {
         self.scratch.check_room(disk, memory)
     }
 
-    /// An error is that of the step `Data`, which all others build on.
+    /// Runs the steps that need the copy. An error is recorded for the step `Data`, which all the
+    /// others depend on.
     fn run(&mut self) -> Result<(), Stop> {
         let (cli, context) = (self.cli, self.context);
-        // A watch that begins before the snapshot needs no history, so no compaction can end it.
+        // A watch that starts before the snapshot needs no history, so a compaction cannot cancel
+        // it.
         let is_early = self.files.is_ok() && cli.snapshot.is_none();
         let watch = self.live.filter(|_| is_early).map(|live| live.watch(0));
         let plan = server::plan(self.scratch.path())?;
@@ -247,7 +251,7 @@ impl<'a> Rehearsal<'a> {
         Ok((copy, rows.expected))
     }
 
-    /// Returns etcd's directories, unless they belong to another cluster than the copy.
+    /// Returns etcd's directories, or fails if they belong to a different cluster than the copy.
     fn directories(&self, copy: &Replayer) -> Result<&'a Directories, Stop> {
         let (directories, owner) = self.files.clone()?;
         let is_of_endpoint =
@@ -261,7 +265,7 @@ impl<'a> Rehearsal<'a> {
         Err(failed(format!("{wal} belongs to another cluster than the endpoint or the snapshot")))
     }
 
-    /// Returns the running member, if the directories are its own.
+    /// Returns the running member, or fails if it does not own the directories.
     fn owner(&self) -> Result<&'a Live<'a>, Stop> {
         let (live, (_, owner)) = (self.live()?, self.files.clone()?);
         let other = || not_made("the directory's own member is not among --endpoints");

@@ -15,26 +15,26 @@ use crate::report::{Stop, failed, not_made};
 use crate::scratch::{Scratch, sync};
 use crate::wal::WalTail;
 
-/// How long the watch or the WAL may lack what etcd has already reported.
+/// How long the watch or the WAL may lag behind the status that etcd has reported.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// What the replay has shown.
 pub enum Replayed {
     Events(String),
-    /// No v3 key has changed. There were this many requests of the v2 API.
+    /// No v3 key has changed. Holds the number of v2 API requests.
     OnlyV2(u64),
 }
 
 pub struct Traffic<'a> {
     pub copy: &'a mut Replayer,
-    /// It advances only through revisions that were equal.
+    /// The reference state, which advances only by revisions that compared equal.
     pub expected: &'a mut Expected,
     pub live: &'a Live<'a>,
     pub watch: Watch,
     pub context: &'a Context,
 }
 
-/// etcd had `revision` no later than at `index`.
+/// A point in etcd's history: etcd had reached `revision` by raft index `index` at the latest.
 #[derive(Clone, Copy)]
 struct Position {
     revision: i64,
@@ -72,7 +72,8 @@ impl Traffic<'_> {
                     })?;
                     progressed = Instant::now();
                 }
-                // etcd writes the commit index of its last entries only with the next ones.
+                // etcd persists the commit index of its last entries only together with the next
+                // entries, so do not wait for it.
                 (None, Some(end)) if tail.last_index() >= end.index => break end,
                 (None, Some(end)) if progressed.elapsed() > PATIENCE => {
                     return Err(not_made(format!(
@@ -86,7 +87,8 @@ impl Traffic<'_> {
                 (None, _) => std::thread::sleep(POLL),
             }
         };
-        // etcd's later revisions can only come from entries that were not replayed, one from each.
+        // Each entry that was not replayed can account for at most one more revision. If etcd is
+        // further ahead than that, the copy has missed a change.
         let last = self.expected.revision;
         let idle =
             tail.pending().filter(|it| it.index <= end.index && !may_change_keys(it)).count();
@@ -114,7 +116,8 @@ impl Traffic<'_> {
         self.copy.machine.applied().0
     }
 
-    /// A status is not read atomically, so its revision is paired with the index of a later one.
+    /// Returns etcd's current position. A status is not an atomic snapshot, so the revision of one
+    /// status is paired with the index of a later one.
     fn position(&self) -> Result<Position, Stop> {
         let revision = self.live_revision()?;
         Ok(Position {
@@ -145,7 +148,8 @@ impl Traffic<'_> {
         Ok(())
     }
 
-    /// Returns etcd's next revision. It is empty if etcd has applied as far as the copy without one.
+    /// Returns the changes of etcd's next revision. They are empty if etcd has applied as many
+    /// entries as the copy without creating a revision.
     fn next_revision(&self) -> Result<Vec<Change>, Stop> {
         let (last, started) = (self.expected.revision, Instant::now());
         while started.elapsed() < PATIENCE {
@@ -173,7 +177,7 @@ fn may_change_keys(entry: &raftpb::Entry) -> bool {
         .is_ok_and(|it| matches!(it.command, Put(_) | DeleteRange(_) | Txn(_) | LeaseRevoke(_)))
 }
 
-/// Compares the whole history up to `revision` with the running member.
+/// Compares the HashKV of the history up to `revision` with the running member's.
 pub fn compare_hash(copy: &mut Replayer, revision: i64, live: &Live<'_>) -> Result<String, Stop> {
     let theirs = live.hash_kv(revision).map_err(Stop::into_not_made)?;
     copy.commit()?;

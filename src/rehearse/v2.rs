@@ -1,7 +1,7 @@
 //! Compares the keys of the v2 API. A snapshot lacks them, so no other step covers them.
 //!
-//! Quorate builds them from etcd's `.snap` file and WAL, as at the swap. The reference is what the
-//! running etcd lists, at the same index of its v2 store.
+//! Quorate rebuilds the keys from etcd's `.snap` file and WAL, as it would at the swap. They are
+//! compared with the running etcd's listing, at the same v2 store index.
 
 use std::collections::BTreeMap;
 use std::slice;
@@ -36,7 +36,7 @@ impl V2Keys {
     }
 }
 
-/// `owner` is the running member that the directories belong to.
+/// Compares the v2 keys. `owner` is the running member that the directories belong to.
 pub fn check(
     members: &Membership,
     etcd: Result<&Directories, Stop>,
@@ -45,7 +45,7 @@ pub fn check(
     if members.cluster_version >= Some(FIRST_NAMED) {
         return Ok(V2Keys::None("etcd 3.6 and later have none"));
     }
-    // The file is opened first, so that it is not newer than the listing.
+    // The `.snap` file is opened first, so that it is not newer than the listing.
     let (mut store, tail) = open(etcd?).map_err(Stop::into_not_made)?;
     let listing = owner.and_then(Live::v2_keys);
     let end = listing.as_ref().map_or(u64::MAX, |listing| listing.index);
@@ -70,7 +70,7 @@ fn open(etcd: &Directories) -> Result<(Store, WalTail), Stop> {
     Ok((store, WalTail::open(&etcd.wal, index + 1)?))
 }
 
-/// Applies entries until the store has the index `end`, or the WAL ends.
+/// Applies entries until the store reaches the index `end`, or the WAL ends.
 fn replay(
     store: &mut Store,
     mut tail: WalTail,
@@ -83,7 +83,8 @@ fn replay(
         check_signal()?;
         store.replay(slice::from_ref(&entry), members, Timestamp(0))?;
     }
-    // etcd writes the commit index of its last entries only with the next ones.
+    // etcd persists the commit index of its last entries only together with the next entries, so
+    // those may still look uncommitted.
     for entry in tail.pending() {
         if store.tree().index() < end {
             store.replay(slice::from_ref(entry), members, Timestamp(0))?;
@@ -92,7 +93,7 @@ fn replay(
     Ok(())
 }
 
-/// The value, the indexes of creation and last change, and whether it expires.
+/// A node's value, created index and modified index, and whether it expires.
 type Facts = (Option<String>, u64, u64, bool);
 
 fn compare(store: &Store, listing: Response) -> Result<V2Keys, Stop> {

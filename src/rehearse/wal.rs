@@ -1,7 +1,8 @@
 //! Follows the WAL of a running member, without a lock, and yields its committed entries.
 //!
-//! A new leader may overwrite entries, so each waits until a later record commits it. A record
-//! that does not decode in the last segment may be half written, and is read again next time.
+//! A new leader may overwrite entries, so each entry is held back until a later record commits it.
+//! A record in the last segment that does not decode may be partially written, and is read again on
+//! the next call.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -18,7 +19,7 @@ use crate::context::check_signal;
 use crate::report::{Status, Stop, failed, not_made};
 
 const READ_BYTES: usize = 256 << 10;
-/// A running member completes a half-written record within this time.
+/// A running member finishes writing a partial record within this time.
 const WRITE_TIME: Duration = Duration::from_secs(1);
 
 fn segments(dir: &Path) -> Result<Vec<SegmentName>, Stop> {
@@ -44,7 +45,8 @@ pub fn owner(dir: &Path) -> Result<walpb::Metadata, Stop> {
     read().map_err(Stop::into_not_made)
 }
 
-/// Reads all segments. etcd does so at each start, also those that Quorate no longer needs.
+/// Verifies the checksums of all segments, including those that Quorate no longer needs, because
+/// etcd reads them all at each start.
 pub fn verify(dir: &Path, is_running: bool) -> Result<String, Stop> {
     let names = segments(dir).map_err(Stop::into_not_made)?;
     let none = || not_made(format!("{} holds no WAL", dir.display()));
@@ -80,7 +82,7 @@ struct Records {
     decoder: Decoder,
     /// The offset of the next record.
     at: u64,
-    /// The bytes from `at` on begin at `used`.
+    /// Buffered file contents. `buffer[used..]` starts at file offset `at`.
     buffer: Vec<u8>,
     used: usize,
     /// The length of the file when `buffer` was read.
@@ -102,7 +104,8 @@ impl Records {
             if let Some(record) = self.decode(true)? {
                 return Ok(Some(record));
             }
-            // A segment is complete only in what is read after its successor was seen.
+            // List the segments before reading, because a segment is known to be complete only if
+            // it is read after its successor was seen.
             let successor = segments(&self.dir)?.into_iter().find(|name| *name > self.name);
             self.fill(READ_BYTES)?;
             let record = self.decode(successor.is_none())?;
@@ -156,10 +159,10 @@ impl Records {
     }
 }
 
-/// The committed entries from some index on.
+/// Yields the committed entries of a WAL, starting at a given index.
 pub struct WalTail {
     records: Records,
-    /// The index of the next entry to return, with which `pending` begins.
+    /// The index of the next entry to return, which is the first in `pending`.
     next: u64,
     pending: VecDeque<raftpb::Entry>,
     commit: u64,
@@ -184,7 +187,7 @@ impl WalTail {
         self.pending.iter()
     }
 
-    /// Returns `None` if the WAL commits no further entry yet.
+    /// Returns the next committed entry, or `None` if there is none yet.
     pub fn next(&mut self) -> Result<Option<raftpb::Entry>, Stop> {
         while self.commit < self.next {
             let record = self.records.next().map_err(Stop::into_not_made)?;

@@ -1,4 +1,5 @@
-//! `accept-rollback`: shows how far a copy goes, and prepares it for the copy that the operator names.
+//! `accept-rollback`: shows the last term and index of a member's restored data directory, and
+//! prepares it to continue from the copy that the operator chooses.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -91,7 +92,7 @@ fn describe(copy: &StoppedCopy, json: bool) -> String {
     }
 }
 
-/// The listed member that `from` names.
+/// Finds the member whose name or ID is `from` in this copy's member list.
 fn find(copy: &StoppedCopy, from: &str) -> Result<MemberId, UtlError> {
     let (from, members) = (from.trim(), copy.members.iter());
     let id = u64::from_str_radix(from, 16).ok();
@@ -111,7 +112,7 @@ fn find(copy: &StoppedCopy, from: &str) -> Result<MemberId, UtlError> {
     )))
 }
 
-/// No thread is left when this returns.
+/// Fails if a peer is still running. Leaves no thread behind, which the fork in `verify` relies on.
 fn check_peers_stopped(copy: &StoppedCopy) -> Result<(), UtlError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime =
@@ -119,12 +120,13 @@ fn check_peers_stopped(copy: &StoppedCopy) -> Result<(), UtlError> {
     Ok(runtime.block_on(copy.check_peers_stopped(&Dialer::clear(DIAL_TIMEOUT)))?)
 }
 
-/// Verifies all checksums, because a start does not, and all other copies are about to go.
+/// Verifies all checksums, because startup does not, and all other copies are about to be
+/// discarded.
 fn verify(dir: &DamagedDir, job: &Job<'_>) -> Result<(), UtlError> {
     // SAFETY: no other thread runs, and the check starts none.
     let isolate: &Isolate = &|limit, work| unsafe { crash::in_child(limit, work) };
     let report = check(&dir.data_dir, Some(&dir.wal_dir), job, isolate)?;
-    // This mark was found to be that of a rollback.
+    // Ignore the WAL damage marker, which has already been attributed to the rollback.
     let mark = dir.marks().path(DamageKind::Wal).display().to_string();
     match report.problems.into_iter().find(|problem| !problem.what.starts_with(&mark)) {
         Some(problem) => Err(AcceptError::Damaged(problem.what).into()),

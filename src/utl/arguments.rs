@@ -25,7 +25,7 @@ pub struct Cli {
     pub command: Task,
 }
 
-// A process has a single value of it.
+// A process has only one value of this type, so its size does not matter.
 #[allow(clippy::large_enum_variant)]
 #[derive(Subcommand, Debug)]
 pub enum Task {
@@ -74,7 +74,7 @@ pub enum Task {
     Version,
 }
 
-// A process has a single value of it.
+// A process has only one value of this type, so its size does not matter.
 #[allow(clippy::large_enum_variant)]
 #[derive(Subcommand, Debug)]
 pub enum SnapshotTask {
@@ -241,10 +241,10 @@ pub struct ConvertArgs {
     pub engine_options: String,
 }
 
-/// The arguments of `dump-logs` with two dashes before each flag.
+/// Rewrites the single-dash long flags of `dump-logs` to two dashes.
 pub fn with_two_dashes(args: &[String]) -> Vec<String> {
     let widened = args.iter().map(|arg| match arg.strip_prefix('-') {
-        // A short flag has a single letter.
+        // Short flags, including `-w` with an attached value, keep their single dash.
         Some(name)
             if !name.starts_with('-') && name.len() > 2 && !name.starts_with('w')
                 || is_wal_dir(arg) =>
@@ -256,7 +256,7 @@ pub fn with_two_dashes(args: &[String]) -> Vec<String> {
     widened.collect()
 }
 
-/// `-wal-dir` begins with the letter of a short flag.
+/// `-wal-dir` needs a special case, because it starts like the short flag `-w`.
 fn is_wal_dir(arg: &str) -> bool {
     arg.starts_with("-wal-dir")
 }

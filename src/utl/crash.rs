@@ -1,5 +1,5 @@
-//! Keeps a damaged engine from ending a command without advice. The libraries of engines trust their files: they may
-//! panic, loop, or follow a wild pointer.
+//! Turns a crash on a damaged engine into an error with advice. Engine libraries trust their files,
+//! so they may panic, loop, or follow a wild pointer.
 
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -14,16 +14,16 @@ use crate::signals::is_signalled;
 use quorate_storage::offline::check::Crash;
 use quorate_storage::offline::error::OfflineError;
 
-/// The signals that a process gets for its own faults.
+/// The signals that are raised by a process's own faults.
 const FAULTS: [Signal; 5] =
     [Signal::SIGSEGV, Signal::SIGBUS, Signal::SIGABRT, Signal::SIGILL, Signal::SIGFPE];
 
-/// From now on, a panic or a fault ends the process with advice and exit code 1.
+/// Installs handlers so that a panic or a fault prints advice and exits with code 1.
 pub fn advise_on_crash() {
     extern "C" fn advise(_: libc::c_int) {
         const ADVICE: &str = "Error: the command has crashed, probably on a damaged file: `quorate utl check DIR` says \
                               what is damaged and what to do\n";
-        // SAFETY: a signal handler may call both.
+        // SAFETY: `write` and `_exit` are async-signal-safe.
         unsafe {
             libc::write(libc::STDERR_FILENO, ADVICE.as_ptr().cast(), ADVICE.len());
             libc::_exit(1);
@@ -42,12 +42,13 @@ pub fn advise_on_crash() {
     }
 }
 
-/// Does `work` in a child process, which gets the time `limit`. A fork needs neither the path nor the name of the program.
+/// Runs `work` in a child process with the timeout `limit`. It forks without exec, so it needs
+/// neither the path nor the name of the program.
 ///
 /// # Safety
 /// The process must have no other thread.
 /// # Errors
-/// `Interrupted`; `Refused` if the system does not run the child to its end.
+/// `Interrupted` on a signal, or `Refused` if the system cannot start the child or kills it.
 pub unsafe fn in_child(
     limit: Duration,
     work: &dyn Fn() -> String,
@@ -59,9 +60,10 @@ pub unsafe fn in_child(
     from_child
         .set_read_timeout(Some(Duration::from_millis(100)))
         .map_err(|error| failed(&error))?;
-    // SAFETY: it installs no handler. If the signal were ignored, the child's status would be lost.
+    // SAFETY: this installs no handler. The default is restored because ignoring `SIGCHLD` would
+    // lose the child's exit status.
     unsafe { signal(Signal::SIGCHLD, SigHandler::SigDfl) }.ok();
-    // SAFETY: no other thread can hold a lock.
+    // SAFETY: the process has no other thread that could hold a lock.
     let ForkResult::Parent { child } = unsafe { fork() }.map_err(|error| failed(&error))? else {
         run_child(to_parent, work)
     };
@@ -94,13 +96,13 @@ pub unsafe fn in_child(
 fn run_child(parent: UnixStream, work: &dyn Fn() -> String) -> ! {
     fn end(mut parent: &UnixStream, answer: &str, code: libc::c_int) -> ! {
         parent.write_all(answer.as_bytes()).ok();
-        // SAFETY: it runs no destructors, whose files and locks are the parent's.
+        // SAFETY: `_exit` runs no destructors, which would touch the parent's files and locks.
         unsafe { libc::_exit(code) }
     }
     nix::sys::prctl::set_pdeathsig(Signal::SIGKILL).ok();
     setrlimit(Resource::RLIMIT_CORE, 0, 0).ok();
     for fault in FAULTS {
-        // SAFETY: it installs no handler.
+        // SAFETY: this installs no handler.
         unsafe { signal(fault, SigHandler::SigDfl) }.ok();
     }
     let parent: &UnixStream = Box::leak(Box::new(parent));

@@ -1,4 +1,4 @@
-//! `defrag`: gives the free space of a directory's engine back to the file system.
+//! `defrag`: returns the free space in a data directory's engine to the file system.
 
 use std::path::Path;
 
@@ -9,11 +9,11 @@ use super::error::UtlError;
 use quorate_storage::offline::backend::LockedEngine;
 use quorate_storage::offline::job::Job;
 
-/// Gives space back in the data directory `dir`. Waits for a member that uses it. Returns the text
-/// to print.
+/// Defragments the data directory `dir`, waiting for its lock if a member is using it. Returns the
+/// message to print.
 ///
 /// # Errors
-/// `Refused`, in the words of etcdutl.
+/// `Refused`, with etcdutl's message.
 pub fn defrag(dir: &Path, job: &Job<'_>) -> Result<String, UtlError> {
     reclaim(dir, job).map_err(|error| {
         UtlError::Refused(format!("Failed to defragment etcd data[{}] ({error})", dir.display()))
@@ -32,7 +32,7 @@ fn reclaim(dir: &Path, job: &Job<'_>) -> Result<String, UtlError> {
     }
     let reclaimed = opened.engine.reclaim_alone().map_err(|error| opened.failed(error))?;
     let Reclaimed { before, after } = reclaimed;
-    // Begins with etcdutl's words: scripts wait for them.
+    // The message starts as etcdutl's does, because scripts wait for that text.
     Ok(format!(
         "finished defragmenting directory {} (engine {}): {}, {} before",
         dir.display(),

@@ -15,10 +15,10 @@ use quorate_storage::wal::WalError;
 pub enum UtlError {
     #[error("{0}")]
     Refused(String),
-    /// Wrong arguments, where etcdutl has an exit code of its own for them.
+    /// Invalid arguments, in the cases where etcdutl has a dedicated exit code.
     #[error("{0}")]
     Arguments(String),
-    /// The output format is unknown, or the command does not have it.
+    /// The output format is unknown, or the command does not support it.
     #[error("{0}")]
     Format(String),
     #[error("cannot write the result: {0}")]
@@ -45,7 +45,7 @@ impl From<BackupError> for UtlError {
 }
 
 impl UtlError {
-    /// Whether the files of a member do not hold what was written to them.
+    /// Whether the error means that a member's files are corrupt.
     pub fn is_damage(&self) -> bool {
         use OfflineError::{Data, Database, Engine, Rows, Wal};
         match self {
@@ -57,7 +57,7 @@ impl UtlError {
         }
     }
 
-    /// The exit code of etcdutl for such a failure.
+    /// Returns the exit code that etcdutl uses for this kind of failure.
     pub fn exit_code(&self) -> u8 {
         match self {
             UtlError::Arguments(_) => 128,

@@ -1,4 +1,5 @@
-//! `hashkv`: the hash by which members compare their keys, of a file or a directory.
+//! `hashkv`: computes, for a file or a data directory, the hash that members use to compare their
+//! keys.
 
 use std::path::Path;
 
@@ -12,7 +13,7 @@ use super::output::Cell;
 use quorate_storage::offline::backend::Backend;
 use quorate_storage::offline::job::Job;
 
-/// The hash, as `-w json` has it.
+/// The result, with the fields that `-w json` prints.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Debug)]
 #[serde(rename_all = "camelCase")]
 pub struct Hash {
@@ -22,7 +23,7 @@ pub struct Hash {
 }
 
 impl Hash {
-    /// The values with their names.
+    /// Returns the values with their labels, for output.
     pub fn cells(&self) -> [Cell; 3] {
         let cell =
             |heading, field, text: String| Cell { heading, field, exact: text.clone(), text };
@@ -34,8 +35,8 @@ impl Hash {
     }
 }
 
-/// Hashes the revisions up to `revision`, 0 meaning the newest one. Waits for a member that uses the file or the
-/// directory at `path`.
+/// Hashes the revisions up to `revision`, where 0 means the newest. Waits for the lock if a member
+/// is using `path`.
 ///
 /// # Errors
 /// The errors of [`Backend::open`]; `Refused` for a revision that cannot be read.

@@ -40,18 +40,19 @@ use progress::TerminalProgress;
 use signals::{end_by_signal, is_signalled, note_signals};
 use snapshot::restore;
 
-/// The tools of etcd that the binary becomes through links with their names, and their commands here.
+/// The etcd tools that the binary emulates when it is called through a link with their name, each
+/// with the subcommand that it maps to.
 const LINKS: [(&str, Option<&str>); 3] =
     [("etcdutl", None), ("etcd-dump-logs", Some("dump-logs")), ("etcd-dump-db", Some("dump-db"))];
 
-/// Whether the binary is one of these tools if it is called by this name.
+/// Whether `name` is one of the etcd tools that the binary emulates.
 pub fn is_link(name: &str) -> bool {
     LINKS.iter().any(|(link, _)| *link == name)
 }
 
-/// Runs the command in `args`. Exit codes are those of etcdutl: 1 for a failed command and for a command line that
-/// cannot be read, 4 for an unknown output format, 128 for wrong arguments of some commands. A command that is
-/// interrupted ends by the signal.
+/// Runs the command in `args`. Exit codes are etcdutl's: 1 for a failed command or an unparsable
+/// command line, 4 for an unknown output format, and 128 for invalid arguments of some commands. An
+/// interrupted command terminates by re-raising the signal.
 pub fn run(args: &[String]) -> ExitCode {
     run_as("quorate utl", args)
 }
@@ -99,7 +100,7 @@ pub fn command() -> clap::Command {
     quorate_flags::command::with_rules(Cli::command())
 }
 
-/// Prints help, or the fault of a command line and the nearest correct word.
+/// Prints the help, or a usage error with a suggestion of the closest valid word.
 fn explain(error: &clap::Error) -> ExitCode {
     let is_help = error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand;
     if !error.use_stderr() || is_help {
@@ -195,7 +196,7 @@ fn run_task(cli: Cli, program: &str) -> Result<ExitCode, UtlError> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The engine of this name, with these options.
+/// Looks up an engine by name, and parses its options.
 fn engine(name: &str, options: &str) -> Result<(&'static BuiltIn, Options), UtlError> {
     let refused = |what: String| UtlError::Refused(what);
     let engine = engine_built_in::find(name).ok_or_else(|| {
@@ -246,7 +247,7 @@ pub mod fuzzing {
     pub use crate::dump_db::row::decoded as row;
     use crate::dump_logs::message::Messages;
 
-    /// A log entry as `dump-logs` shows it.
+    /// Formats a log entry as `dump-logs` does.
     pub fn entry(data: &[u8]) -> Option<(String, serde_json::Value)> {
         static MESSAGES: LazyLock<Messages> = LazyLock::new(Messages::new);
         let shown = MESSAGES.read(".etcdserverpb.InternalRaftRequest", data)?;

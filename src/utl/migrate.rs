@@ -1,4 +1,4 @@
-//! `migrate`: gives the tables of a data directory the version of another release.
+//! `migrate`: changes the storage version of a data directory to that of another release.
 
 use std::path::Path;
 
@@ -14,13 +14,13 @@ use quorate_storage::wal;
 use super::error::UtlError;
 use super::output::tell;
 
-/// The oldest version that there is a way to.
+/// The oldest supported target version.
 const OLDEST: Version = Version { major: 3, minor: 5, patch: 0 };
 
-/// Reads `X.Y`.
+/// Parses a target version of the form `X.Y`.
 ///
 /// # Errors
-/// `Arguments`, in the words of etcdutl.
+/// `Arguments`, with etcdutl's message.
 pub fn target(text: &str) -> Result<Version, UtlError> {
     if text.matches('.').count() != 1 {
         return Err(UtlError::Arguments(format!(
@@ -42,11 +42,13 @@ pub fn target(text: &str) -> Result<Version, UtlError> {
     Ok(version)
 }
 
-/// Gives the data directory `dir` the version `target`. With `force`, also if the WAL has entries
-/// that the release does not know. Waits for a member that uses the directory.
+/// Migrates the data directory `dir` to the version `target`. With `force`, it does so even if the
+/// WAL has entries that the target release does not know. Waits for the lock if a member is using
+/// the directory.
 ///
 /// # Errors
-/// `Migration` if there is no way to this version; `Refused`, `Wal`, and the errors of [`LockedEngine::open`].
+/// `Migration` if the data cannot be migrated to this version. Also `Refused`, `Wal`, and the
+/// errors of [`LockedEngine::open`].
 pub fn run(dir: &Path, target: Version, force: bool, job: &Job<'_>) -> Result<(), UtlError> {
     let place = LockedEngine::open(dir, job)?;
     let opened = &place.opened;
@@ -58,7 +60,7 @@ pub fn run(dir: &Path, target: Version, force: bool, job: &Job<'_>) -> Result<()
             dir.display()
         ))
     })?;
-    // Lines of etcdutl's log: scripts wait for them.
+    // These lines match etcdutl's log, because scripts wait for them.
     let log = |message: &str, version: Version| {
         let Version { major, minor, .. } = version;
         tell(format_args!("{message}\t{{\"storage-version\": \"{major}.{minor}\"}}"));

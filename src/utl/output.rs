@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::error::UtlError;
 
-/// A format of results.
+/// An output format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Format {
     Simple,
@@ -16,10 +16,10 @@ pub enum Format {
 }
 
 impl Format {
-    /// The format that `--write-out` names.
+    /// Parses the value of `--write-out`.
     ///
     /// # Errors
-    /// `Format`, in the words of etcdutl.
+    /// `Format`, with etcdutl's message.
     pub fn named(name: &str) -> Result<Self, UtlError> {
         match name {
             "simple" => Ok(Format::Simple),
@@ -33,7 +33,8 @@ impl Format {
         }
     }
 
-    /// The format, for a command that has only `simple` and `json`.
+    /// Parses `--write-out` for a command that supports only `simple` and `json`. Returns `true`
+    /// for `json`.
     pub fn is_json(name: &str) -> Result<bool, UtlError> {
         match Format::named(name)? {
             Format::Simple => Ok(false),
@@ -45,19 +46,19 @@ impl Format {
     }
 }
 
-/// A value of a result, under its names in the formats.
+/// One value of a result, with its label for each format.
 pub struct Cell {
     /// The heading of its column in a table.
     pub heading: &'static str,
     /// Its name in the format `fields`.
     pub field: &'static str,
-    /// The value in a table, and in a line.
+    /// The value in the `table` and `simple` formats.
     pub text: String,
     /// The value in the format `fields`.
     pub exact: String,
 }
 
-/// A result with these cells, in a format. `json` has the same values.
+/// Formats a result. `json` holds the same values as `cells`, and is used for the `json` format.
 pub fn formatted(form: Format, cells: &[Cell], json: &impl Serialize) -> String {
     match form {
         Format::Simple => {

@@ -18,7 +18,7 @@ impl TerminalProgress {
         TerminalProgress(ProgressBar::hidden().with_style(style))
     }
 
-    /// Takes the bar away.
+    /// Removes the bar from the terminal.
     pub fn finish(&self) {
         self.0.finish_and_clear();
     }

@@ -1,4 +1,4 @@
-//! Bytes as texts between quotes, as Go's tools print them.
+//! Quotes and escapes bytes as Go's tools do.
 
 use std::fmt::Write;
 
@@ -13,7 +13,7 @@ pub enum Escapes {
     Octal,
 }
 
-/// `bytes` between quotes.
+/// Returns `bytes` quoted and escaped.
 pub fn quoted(bytes: &[u8], escapes: Escapes) -> String {
     let mut text = String::with_capacity(bytes.len() + 2);
     text.push('"');
@@ -48,7 +48,7 @@ fn push(text: &mut String, char: char, escapes: Escapes) {
     }
     let mut buffer = [0; 4];
     let bytes = char.encode_utf8(&mut buffer).as_bytes();
-    // Rust, too, escapes characters that cannot be printed.
+    // Rust's `escape_debug` also escapes unprintable characters, so it serves as the test.
     let is_printed = char.escape_debug().len() == 1 && char != '\u{a0}';
     match escapes {
         Escapes::Octal => bytes.iter().for_each(|byte| push_byte(text, *byte, escapes)),

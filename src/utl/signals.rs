@@ -1,22 +1,23 @@
-//! Lets the first signal end long work in an orderly way.
+//! Lets the first signal stop long-running work gracefully.
 
 use std::sync::atomic::{AtomicI32, Ordering};
 
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, raise, sigaction};
 
-/// The signal that asked for an end; 0 for none.
+/// The number of the termination signal that was received, or 0.
 static SIGNALLED: AtomicI32 = AtomicI32::new(0);
 
 extern "C" fn on_signal(number: libc::c_int) {
     SIGNALLED.store(number, Ordering::Relaxed);
 }
 
-/// Whether a signal has asked for an end since [`note_signals`].
+/// Whether a termination signal has been received since [`note_signals`].
 pub fn is_signalled() -> bool {
     SIGNALLED.load(Ordering::Relaxed) != 0
 }
 
-/// Lets the first interrupt stop the work in an orderly way, and a second one at once.
+/// Installs handlers so that the first signal stops the work gracefully, and a second one kills the
+/// process.
 pub fn note_signals() {
     let action =
         SigAction::new(SigHandler::Handler(on_signal), SaFlags::SA_RESETHAND, SigSet::empty());
@@ -27,15 +28,15 @@ pub fn note_signals() {
             && signal == Signal::SIGHUP
             && matches!(before.handler(), SigHandler::SigIgn)
         {
-            // Started by nohup: the terminal may go. SAFETY: it is as it was.
+            // SAFETY: this restores the previous action. Under `nohup`, SIGHUP has to stay ignored.
             unsafe { sigaction(signal, &before) }.ok();
         }
     }
 }
 
-/// Ends as a program does that was interrupted, so that a shell's loop ends too.
+/// Terminates by re-raising the received signal, so that a calling shell loop stops too.
 pub fn end_by_signal() {
-    // The action of this signal was reset when it was noted.
+    // `SA_RESETHAND` restored the default action when the signal was first handled.
     if let Ok(signal) = Signal::try_from(SIGNALLED.load(Ordering::Relaxed)) {
         raise(signal).ok();
     }

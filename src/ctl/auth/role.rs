@@ -15,7 +15,7 @@ use crate::globals::Globals;
 use crate::output::{Confirmation, Object, Page, Reply, Unsupported, as_message, quoted};
 use crate::values::{bytes, prefix_end};
 
-/// The end of a range without an end.
+/// The `range_end` of an open-ended range.
 const OPEN: &[u8] = b"\0";
 
 #[derive(Subcommand, Debug)]
@@ -54,7 +54,7 @@ pub struct PermissionArgs {
 }
 
 impl PermissionArgs {
-    /// The range that the words `key` and `end` mean.
+    /// Returns the key and `range_end` that the arguments `<key> [range_end]` and the flags select.
     fn range(&self, words: &[OsString]) -> Result<(Bytes, Bytes), Failure> {
         let (prefix, from_key) = (self.prefix, self.from_key);
         if prefix && from_key {
@@ -62,7 +62,7 @@ impl PermissionArgs {
         }
         let key = bytes(&words[0]);
         if key.is_empty() {
-            // The empty key stands for the first key there can be.
+            // An empty key stands for the smallest possible key.
             let end = if prefix || from_key { OPEN } else { b"" };
             return Ok((Bytes::from_static(OPEN), Bytes::from_static(end)));
         }
@@ -207,7 +207,7 @@ fn range(page: &mut Page, permission: &Permission) {
 impl Reply for Role {
     fn simple(&self, page: &mut Page) {
         page.line(format_args!("Role {}", self.name));
-        // The role root may do everything, and has no permission.
+        // The root role has full access without any explicit permission.
         let everything = Permission {
             perm_type: Type::Readwrite.into(),
             key: Bytes::new(),
@@ -233,7 +233,7 @@ impl Reply for Role {
         page.header(self.reply.header.as_ref());
         for Permission { perm_type, key, range_end } in &self.reply.perm {
             let kind = Type::try_from(*perm_type).map_or("UNKNOWN", |kind| kind.as_str_name());
-            // With a second space, as in etcdctl.
+            // etcdctl prints a second space here.
             page.field("PermType", format_args!(" {kind}"));
             page.field("Key", quoted(key));
             page.field("RangeEnd", quoted(range_end));

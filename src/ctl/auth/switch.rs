@@ -11,7 +11,7 @@ use crate::globals::Globals;
 use crate::output::{self, Page, Reply, as_message};
 use crate::session::Session;
 
-/// The server's answer where the role `root` is missing or the user `root` does not have it.
+/// The server's error if the role `root` is missing or is not granted to the user `root`.
 const NO_ROOT_ROLE: &str = "etcdserver: root user does not have root role";
 
 #[derive(Subcommand, Debug)]

@@ -9,20 +9,21 @@ use super::{CheckContext, report_errors};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, tell};
 
-/// Keys, and clients, of each load.
+/// The number of keys and the number of clients for each load size.
 const LOADS: [(u64, usize); 4] =
     [(10_000, 50), (100_000, 200), (1_000_000, 500), (3_000_000, 1000)];
 const PAIR_BYTES: usize = 1024;
 
 const METRIC: &str = "process_resident_memory_bytes";
 
-/// The value of the metric on the page that Prometheus reads.
+/// Extracts the value of `METRIC` from a page of Prometheus metrics.
 fn resident(page: &str) -> Option<f64> {
     let value = page.lines().find_map(|line| line.strip_prefix(METRIC)?.strip_prefix(' '))?;
     value.trim().parse().ok()
 }
 
-/// The memory of the first server. Why it is unknown is said on standard error.
+/// Returns the resident memory of the first server, or `None` if it is unknown. A failed request is
+/// reported on standard error.
 async fn memory(site: &CheckContext) -> Option<f64> {
     let security = site.access.options.security.clone();
     let options = Options { security, ..Options::default() };
@@ -64,7 +65,7 @@ pub async fn run(site: &CheckContext, index: usize) -> Result<(), Failure> {
     };
     let work = async {
         let tally = put(site, load).await?;
-        // Before the keys are deleted.
+        // Memory has to be measured before the keys are deleted.
         Ok((tally, memory(site).await))
     };
     let ((tally, after), deleted) = site.cleaned(work).await?;

@@ -1,4 +1,4 @@
-//! Puts by many clients, each with a connection of its own.
+//! Generates a load of puts from many clients, each with its own connection.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,14 +16,14 @@ use crate::failure::Failure;
 use crate::session::Wait;
 use crate::values::bytes;
 
-/// The work of the clients.
+/// The parameters of the load.
 pub struct Load {
     pub clients: usize,
     pub key_bytes: usize,
     pub value_bytes: usize,
     /// When the next put may begin.
     pub turns: PutSchedule,
-    /// Moves with each put.
+    /// Advances with each put.
     pub bar: ProgressBar,
 }
 
@@ -32,7 +32,7 @@ pub struct Load {
 pub enum PutSchedule {
     /// This many puts, as fast as possible.
     Count(u64),
-    /// This many puts per second, for a while. A late put does not hurry those behind it.
+    /// A fixed rate of puts for `time`. Later puts do not speed up to make up for a late one.
     Pace { per_second: u32, time: Duration },
 }
 
@@ -43,7 +43,7 @@ struct State {
 }
 
 impl PutSchedule {
-    /// Waits for the next turn; false if there is none.
+    /// Waits until the next put is due. Returns `false` if the schedule has ended.
     async fn next(self, state: &Mutex<State>) -> bool {
         let at = {
             let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
@@ -69,10 +69,10 @@ impl PutSchedule {
 /// The result of the puts.
 #[derive(Default, Debug)]
 pub struct Tally {
-    /// Seconds of each put.
+    /// The latency of each successful put, in seconds.
     pub took: Vec<f64>,
     pub errors: BTreeMap<String, u64>,
-    /// Seconds from the first put to the last answer.
+    /// Seconds from the first put to the last response.
     pub time: f64,
 }
 
@@ -99,7 +99,7 @@ impl Tally {
     }
 }
 
-/// A key of `len` random bytes and zeros, as etcdctl makes them.
+/// Returns `prefix` followed by `len` bytes: a random number padded with zeros, as in etcdctl.
 fn key(prefix: &Bytes, len: usize) -> Bytes {
     let mut key = prefix.to_vec();
     key.extend_from_slice(&fastrand::u64(..).to_le_bytes());
@@ -107,7 +107,7 @@ fn key(prefix: &Bytes, len: usize) -> Bytes {
     key.into()
 }
 
-/// Runs the clients until there is no turn left.
+/// Runs the clients until the schedule ends.
 pub async fn run(site: &CheckContext, load: Load) -> Result<Tally, Failure> {
     let started = Instant::now();
     let end = match load.turns {

@@ -1,4 +1,4 @@
-//! `check`: how a cluster performs under a load that is known.
+//! `check`: measures how a cluster performs under a predefined load.
 
 mod datascale;
 mod load;
@@ -19,7 +19,7 @@ use crate::session::{Session, Wait};
 use crate::signal::interrupted;
 use crate::values::bytes;
 
-/// The time that each step of the work afterwards may take.
+/// The timeout of each request, including those of the cleanup.
 const AFTERWARDS: Duration = Duration::from_secs(30);
 
 #[derive(Subcommand, Debug)]
@@ -66,7 +66,7 @@ struct CleanupArgs {
     auto_defrag: bool,
 }
 
-/// The loads by their names, smallest first.
+/// The short and long name of each load size, smallest first.
 const LOADS: [[&str; 2]; 4] = [["s", "small"], ["m", "medium"], ["l", "large"], ["xl", "xLarge"]];
 
 fn load_index(name: &str) -> Result<usize, Failure> {
@@ -76,7 +76,7 @@ fn load_index(name: &str) -> Result<usize, Failure> {
     })
 }
 
-/// The place where a check works.
+/// The cluster and the key prefix that a check runs against.
 struct CheckContext {
     access: Access,
     servers: Vec<Server>,
@@ -87,7 +87,7 @@ struct CheckContext {
 
 impl CheckContext {
     /// # Errors
-    /// If there are keys below the prefix: they would be deleted afterwards.
+    /// If the prefix already has keys, because the cleanup would delete them.
     async fn open(
         globals: &Globals,
         prefix: OsString,
@@ -110,8 +110,8 @@ impl CheckContext {
         Ok(CheckContext { access, servers, session, prefix, cleaning })
     }
 
-    /// Does the work, and then deletes its keys, also if the work is interrupted. Returns the
-    /// revision of the deletion beside the result of the work.
+    /// Runs `work` and then deletes all keys under the prefix, even if `work` is interrupted.
+    /// Returns the result of `work` and the revision of the deletion.
     async fn cleaned<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>>,
@@ -127,7 +127,8 @@ impl CheckContext {
         Ok((done?, revision))
     }
 
-    /// Compacts up to `revision`, if there is one, and defragments, as far as the flags ask for it.
+    /// Compacts up to `revision`, if given, with `--auto-compact`, and defragments with
+    /// `--auto-defrag`.
     async fn reclaim(&self, revision: Option<i64>) -> Result<(), Failure> {
         if let Some(revision) = revision.filter(|_| self.cleaning.auto_compact) {
             output::line(format_args!("Compacting with revision {revision}"))?;
@@ -149,7 +150,7 @@ impl CheckContext {
     }
 }
 
-/// Says which errors the load met. Returns whether there were none.
+/// Prints the errors that occurred during the load. Returns `true` if there were none.
 fn report_errors(load: &load::Tally) -> Result<bool, Failure> {
     if load.errors.is_empty() {
         return Ok(true);

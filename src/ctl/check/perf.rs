@@ -9,15 +9,15 @@ use super::{CheckContext, report_errors};
 use crate::failure::{Exit, Failure};
 use crate::output;
 
-/// Puts per second, and clients, of each load.
+/// The puts per second and the number of clients for each load size.
 const LOADS: [(u32, usize); 4] = [(150, 50), (1000, 200), (8000, 500), (15000, 1000)];
 const TIME: Duration = Duration::from_secs(60);
 
-/// Seconds that the slowest put may take, and the standard deviation of all.
+/// The limits, in seconds, for the slowest put and for the standard deviation of the latency.
 const SLOWEST_MAX: f64 = 0.5;
 const DEVIATION_MAX: f64 = 0.1;
 
-/// The lines of the report, and whether the cluster is fast enough.
+/// Returns whether the cluster passes, and the lines of the report.
 fn judge(tally: &Tally, per_second: u32) -> (bool, [String; 3]) {
     let (rate, slowest, deviation) = (tally.per_second(), tally.slowest(), tally.deviation());
     let is_fast = rate / f64::from(per_second) > 0.9;
@@ -52,7 +52,7 @@ pub async fn run(site: &CheckContext, index: usize) -> Result<(), Failure> {
         bar: ProgressBar::new(puts).with_style(style),
     };
     let (tally, deleted) = site.cleaned(put(site, load)).await?;
-    // The verdict on a minute of work comes in any case.
+    // A failed cleanup must not discard the result of a minute-long run.
     if let Err(failure) = &deleted {
         output::line(format_args!("FAIL: Cleanup failed during key deletion: ERROR({failure})"))?;
     }

@@ -1,4 +1,4 @@
-//! A program in a process group of its own, so that it can be ended with all that it has started.
+//! Runs a program in its own process group, so that it can be killed together with its descendants.
 
 use std::ffi::OsString;
 use std::future::poll_fn;
@@ -15,12 +15,14 @@ use tokio::time::{Instant, sleep};
 use super::{Variables, prepared, started};
 use crate::failure::{Exit, Failure};
 
-/// A terminal or a supervisor sends these to this process's group, which the program has left.
+/// The signals to forward. A terminal or a supervisor sends them to our process group, which the
+/// child is not in.
 const FORWARDED: [Signal; 4] = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP, Signal::SIGQUIT];
 /// The time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// Whether this process was started to ignore `kind`, as by `nohup`. A handler would undo that.
+/// Whether this process was started with `kind` ignored, as by `nohup`. Installing a handler would
+/// undo that.
 fn is_ignored(kind: Signal) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
@@ -41,8 +43,8 @@ async fn end(group: Pid) {
     }
 }
 
-/// Runs a program to its end. Returns `None` if `stop` comes first. In either case, no process of
-/// the group is left.
+/// Runs a program until it exits. Returns `None` if `stop` completes first. In either case, no
+/// process of the group is left.
 pub async fn run_until(
     command: &[OsString],
     variables: Variables,
@@ -56,7 +58,7 @@ pub async fn run_until(
         .filter(|kind| !is_ignored(*kind))
         .map(listen)
         .collect::<Result<Vec<_>, Failure>>()?;
-    // A suspended holder would lose the lock while its program goes on.
+    // If this process were suspended, it would lose the lock while the child keeps running.
     let _ignored = listen(Signal::SIGTSTP)?;
     let (id, exit) = started(prepared(command, variables)?.process_group(0))?;
     let group = Pid::from_raw(id as i32);
@@ -69,7 +71,8 @@ pub async fn run_until(
         Poll::Pending
     });
     let status = tokio::select! {
-        // A program that has ended at about the same time may have worked without the lock.
+        // `stop` has priority: a child that exited at about the same time may have run without the
+        // lock.
         biased;
         () = stop => None,
         status = exit => Some(status),

@@ -1,4 +1,4 @@
-//! Programs that a command runs.
+//! Runs the child processes of commands.
 
 pub mod group;
 
@@ -9,7 +9,7 @@ use std::process::{Command, ExitStatus, Stdio};
 
 use crate::failure::{Exit, Failure};
 
-/// What a program has in its environment, besides that of this process.
+/// The environment variables that a child gets in addition to those it inherits.
 type Variables = Vec<(&'static str, OsString)>;
 
 fn prepared(command: &[OsString], variables: Variables) -> Result<Command, Failure> {
@@ -21,7 +21,7 @@ fn prepared(command: &[OsString], variables: Variables) -> Result<Command, Failu
     Ok(child)
 }
 
-/// Returns the process ID, and the wait for its end.
+/// Spawns the child. Returns its process ID and a future for its exit status.
 fn started(
     command: &mut Command,
 ) -> Result<(u32, impl Future<Output = Result<ExitStatus, Failure>> + use<>), Failure> {
@@ -34,7 +34,7 @@ fn started(
     }))
 }
 
-/// Runs a program to its end. Meanwhile, the connections stay alive.
+/// Runs a program until it exits. The wait does not block the runtime, so connections stay alive.
 pub async fn run(command: &[OsString], variables: Variables) -> Result<ExitStatus, Failure> {
     started(&mut prepared(command, variables)?)?.1.await
 }
@@ -46,7 +46,7 @@ fn unstarted(program: &OsStr, error: &io::Error) -> String {
     }
 }
 
-/// How a program ended without success, in the words of etcdctl.
+/// Describes an unsuccessful exit status in etcdctl's wording.
 pub fn told(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit status {code}"),

@@ -78,7 +78,7 @@ async fn campaign(
     }
 }
 
-/// Prints the leader, and each change of it.
+/// Prints the current leader, and then every change of the leader or its value.
 async fn observe(session: &Session, name: &[u8], printer: Printer) -> Result<(), Failure> {
     loop {
         let found = queue::first(session, name).await?;
@@ -125,12 +125,12 @@ async fn news(watch: &mut Watch) -> Result<pb::WatchResponse, Failure> {
     }
 }
 
-/// The pair of an event that is no deletion.
+/// Returns the key-value pair of a put event, or `None` for a deletion.
 fn put(event: Event) -> Option<KeyValueBytes> {
     event.kv.filter(|_| event.r#type == i32::from(EventType::Put))
 }
 
-/// Waits for the first key of an election.
+/// Waits until a candidate's key appears in the election.
 async fn candidate(
     session: &Session,
     key: bytes::Bytes,
@@ -143,7 +143,8 @@ async fn candidate(
     loop {
         let news = news(&mut watch).await?;
         if let Some(pair) = news.events.into_iter().find_map(put) {
-            // The response may have later changes, which the next watch must not miss.
+            // Use the key's revision, because the response may include later events that the next
+            // watch must not miss.
             let revision = pair.parse().map_err(Failure::malformed)?.mod_revision;
             return Ok((pb::ResponseHeader { revision, ..news.header.unwrap_or_default() }, pair));
         }

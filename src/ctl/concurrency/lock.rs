@@ -16,7 +16,7 @@ use crate::output::{Printer, tell};
 use crate::signal::interrupted;
 use crate::values::{argument, bytes};
 
-/// The end of the lease while the command waits for the lock.
+/// The error if the lease expires while the command waits for the lock.
 const EXPIRED: &str = "mutex: session is expired";
 
 #[derive(Args, Debug)]
@@ -39,7 +39,7 @@ pub async fn run(args: LockArgs, globals: &Globals) -> Result<(), Failure> {
     let (session, printer) = globals.open_forever()?;
     let mut owner = LeaseSession::new(session, args.ttl).await?;
     let done = hold(&mut owner, &bytes(name), command, args.kill_on_loss, printer).await;
-    // The lock is given up before this process ends, also after a failure.
+    // The lock is released before this process exits, even after a failure.
     let left = owner.leave().await;
     done.and(left)
 }
@@ -70,7 +70,7 @@ async fn hold(
     }
 }
 
-/// Runs `command` while `owner` holds the lock `key`, which it has had at `revision`.
+/// Runs `command` while `owner` holds the lock `key`, which was acquired at `revision`.
 async fn guard(
     owner: &mut LeaseSession,
     key: Bytes,
@@ -84,7 +84,8 @@ async fn guard(
     ];
     let session = owner.session.clone();
     let loss = async {
-        // The renewals also end without an answer, when no server could report the deletion.
+        // `lost` also completes if keep-alives get no response, which covers the case where no
+        // server is reachable to report the deletion.
         tokio::select! {
             () = owner.lost() => {}
             () = queue::gone(&session, key, revision) => {}
@@ -95,7 +96,7 @@ async fn guard(
         let lost = || Failure::new(Exit::LockLost, "the lock is lost, so the command was ended");
         return ended(status.ok_or_else(lost)?);
     }
-    // Ctrl-C reaches the command as well, and the lock is held until it ends.
+    // Ctrl-C also reaches the child, and the lock is held until the child exits.
     let mut running = std::pin::pin!(child::run(command, variables));
     tokio::select! {
         status = &mut running => return ended(status?),
@@ -108,7 +109,7 @@ fn ended(status: ExitStatus) -> Result<(), Failure> {
     if status.success() {
         return Ok(());
     }
-    // A signal has no exit code.
+    // A child that was killed by a signal has no exit code.
     let code = status.code().map_or(u8::MAX, |code| code as u8);
     Err(Failure { code, ..Failure::new(Exit::Error, child::told(status)) })
 }

@@ -1,4 +1,4 @@
-//! Locks and elections: queues of keys that live as long as their owners.
+//! Locks and elections. Both are queues of keys, each attached to its owner's lease.
 
 pub mod elect;
 pub mod lock;
@@ -17,10 +17,10 @@ use crate::lease::{NOT_FOUND, Renewal};
 use crate::output::tell;
 use crate::session::Session;
 
-/// The time that a command takes at most to leave a queue.
+/// The timeout for revoking the lease when a command leaves a queue.
 const LEAVING: Duration = Duration::from_secs(3);
 
-/// A lease that is renewed in the background. A key that is attached to it goes when this process goes.
+/// A lease that is renewed in the background, so that its keys expire if this process dies.
 struct LeaseSession {
     session: Session,
     lease: i64,
@@ -38,21 +38,21 @@ impl LeaseSession {
         Ok(LeaseSession { session, lease, renewing })
     }
 
-    /// The key of this owner in the queue `name`. Other clients of etcd make the same key.
+    /// Returns this owner's key in the queue `name`, in the same format as other etcd clients use.
     fn key(&self, name: &[u8]) -> Bytes {
         [name, format!("/{:x}", self.lease).as_bytes()].concat().into()
     }
 
-    /// Waits for the end of the lease.
+    /// Waits until the lease can no longer be renewed.
     async fn lost(&mut self) {
         // The task never panics, and is never aborted.
         let _ended = (&mut self.renewing).await;
     }
 
-    /// Ends the lease, which deletes the key.
+    /// Revokes the lease, which deletes the key.
     ///
     /// # Errors
-    /// If no server does it. The key then goes when its time is over.
+    /// If the revocation fails or times out. The key then remains until the lease expires.
     async fn leave(self) -> Result<(), Failure> {
         self.renewing.abort();
         let request = pb::LeaseRevokeRequest { id: self.lease };

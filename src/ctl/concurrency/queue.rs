@@ -1,4 +1,4 @@
-//! A queue: the keys below a name, the oldest first.
+//! The queue of a lock or an election: the keys under a name, ordered by create revision.
 
 use std::time::Duration;
 
@@ -14,12 +14,13 @@ use crate::kv::prefix_range;
 use crate::session::Session;
 use crate::watch::stream::{Watch, WatchMessage};
 
-/// The end of a watch that a command relies on.
+/// The hint that is shown if the server cancels the watch on a key's deletion.
 const LOST: &str = "lost watcher waiting for delete";
 
 const WATCH_AGAIN: Duration = Duration::from_millis(500);
 
-/// The keys below `name`, the newest that is not newer than `max` alone, or the oldest alone.
+/// Builds a request for a single key of the queue `name`: the oldest with `Ascend`, the newest with
+/// `Descend`. Keys created after revision `max` are ignored, unless `max` is 0.
 fn ends(name: &[u8], order: SortOrder, max: i64) -> pb::RangeRequest {
     let (key, range_end) = prefix_range([name, b"/"].concat().into());
     pb::RangeRequest {
@@ -33,7 +34,7 @@ fn ends(name: &[u8], order: SortOrder, max: i64) -> pb::RangeRequest {
     }
 }
 
-/// The oldest key of a queue.
+/// Reads the oldest key of a queue.
 pub async fn first(session: &Session, name: &[u8]) -> Result<pb::RangeResponse, Failure> {
     session.call(methods::RANGE, &ends(name, SortOrder::Ascend, 0)).await
 }
@@ -60,7 +61,7 @@ async fn deleted(session: &Session, key: Bytes, revision: i64) -> Result<(), Fai
 /// Waits until `key`, which existed at `revision`, is gone.
 pub async fn gone(session: &Session, key: Bytes, mut revision: i64) {
     let request = pb::RangeRequest { key: key.clone(), count_only: true, ..Default::default() };
-    // A compaction or an expired token ends a watch, and says nothing about the key.
+    // A compaction or an expired token also cancels the watch, so the key has to be checked again.
     while deleted(session, key.clone(), revision).await.is_err() {
         match session.call(methods::RANGE, &request).await {
             Ok(found) if found.count == 0 => return,
@@ -71,8 +72,8 @@ pub async fn gone(session: &Session, key: Bytes, mut revision: i64) {
     }
 }
 
-/// Puts the owner's key into the queue `name`, and waits until it is the oldest. Returns the key,
-/// and the revision of the cluster. `expired` is the message for a lease that has ended meanwhile.
+/// Puts the owner's key into the queue `name` and waits until it is the oldest. Returns the key and
+/// the cluster's revision. Fails with the message `expired` if the lease expires during the wait.
 pub async fn enter(
     owner: &LeaseSession,
     name: &[u8],
@@ -86,7 +87,7 @@ pub async fn enter(
     let own = entered.header.map_or(0, |header| header.revision);
     let mut revision = own;
     loop {
-        // Its predecessor alone is watched: an end does not wake the whole queue.
+        // Only the predecessor is watched, so that a deletion does not wake every waiter.
         let before = session.call(methods::RANGE, &ends(name, SortOrder::Descend, own - 1)).await?;
         revision = before.header.map_or(revision, |header| header.revision);
         let Some(pair) = before.kvs.first() else { break };

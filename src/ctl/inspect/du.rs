@@ -72,7 +72,8 @@ impl Report {
         self.columns([&binary_size(bytes), &share, &keys.to_string(), name]);
     }
 
-    /// A row for what `parts`, as keys and bytes, leave of `whole`.
+    /// Adds a row for the remainder of `whole` after subtracting `parts`, each a pair of keys and
+    /// bytes.
     fn rest(&mut self, whole: &Directory, parts: impl Iterator<Item = (u64, u64)>, name: &str) {
         let (keys, bytes) = parts.fold((whole.keys, whole.bytes), |(keys, bytes), part| {
             (keys.saturating_sub(part.0), bytes.saturating_sub(part.1))
@@ -136,7 +137,8 @@ pub async fn run(args: DuArgs, globals: &Globals) -> Result<(), Failure> {
     }
     let (format, inspector) = open(globals).await?;
     enter_directory(&inspector, &mut level).await?;
-    // A leading delimiter is no level to a reader: the row `/` alone would hide most of the store.
+    // A leading delimiter does not count as a level, or the single row `/` would hide most of the
+    // store.
     let opens_root =
         level.prefix.is_empty() && format != Format::Json && (1..DEPTH_MAX).contains(&args.depth);
     let request = UsageRequest {

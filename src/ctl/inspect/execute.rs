@@ -1,4 +1,5 @@
-//! Shows a plan, asks, writes it and judges the result, for `revert`, `undo` and `import`.
+//! Prints a plan, asks for confirmation, applies the plan and sets the exit code, for `revert`,
+//! `undo` and `import`.
 
 use std::ffi::OsString;
 use std::io::{self, Write as _};
@@ -64,16 +65,16 @@ impl RestoreArgs {
 
 pub struct Execution<'a> {
     pub verb: Verb,
-    /// Begins the line that sums up the plan.
+    /// The start of the plan's summary line.
     pub title: String,
     pub args: &'a PlanArgs,
     pub format: Format,
     pub hex: bool,
     /// Whether an incomplete result ends with [`Exit::Incomplete`].
     pub strict: bool,
-    /// The `--at` with which the command aims at the same state again.
+    /// The value of `--at` that selects the same state when the command is run again.
     pub again_at: Option<String>,
-    /// The command that saves the wanted state, if a compaction would drop that.
+    /// The command that exports the target state, if a compaction would discard that state.
     pub export: Option<String>,
 }
 
@@ -81,7 +82,7 @@ async fn confirm(verb: Verb, keys: usize) -> Result<(), Failure> {
     let asking = async {
         let _unheard =
             write!(io::stderr(), "{} {}? [y/N] ", verb.question(), counted(keys as u64, "key"));
-        // On a thread, so that the connection stays alive.
+        // Reading on a blocking thread keeps the connection alive.
         tokio::task::spawn_blocking(|| io::stdin().lines().next()).await
     };
     let answer = tokio::select! {
@@ -100,7 +101,8 @@ async fn confirm(verb: Verb, keys: usize) -> Result<(), Failure> {
     }
 }
 
-/// A signal ends the writes after the transaction that is under way, so that the report is exact.
+/// Applies the plan. A signal stops the writes only after the transaction in flight, so that the
+/// report is exact.
 async fn apply(inspector: &Inspector, plan: &Plan) -> Result<(Outcome, Option<Signal>), Failure> {
     let (bar, is_interrupted) =
         (ProgressBar::new(plan.changes.len() as u64), AtomicBool::new(false));
@@ -109,7 +111,7 @@ async fn apply(inspector: &Inspector, plan: &Plan) -> Result<(Outcome, Option<Si
         !is_interrupted.load(Ordering::Relaxed)
     }));
     let done = tokio::select! {
-        // The handler has to be in place before the first write.
+        // The signal handler has to be installed before the first write.
         biased;
         signal = interrupted() => {
             let signal = signal?;
@@ -123,7 +125,8 @@ async fn apply(inspector: &Inspector, plan: &Plan) -> Result<(Outcome, Option<Si
 }
 
 impl Execution<'_> {
-    /// Prints the plan and its warnings. With JSON, the plan is text only before a question.
+    /// Prints the plan and its warnings. With JSON output, the plan is printed as text only ahead
+    /// of a confirmation prompt, on standard error.
     fn show<'p>(&self, plan: &'p Plan, asks: bool) -> Result<PlanText<'p>, Failure> {
         let is_json = self.format == Format::Json;
         let lists_all = self.args.dry_run;
@@ -143,7 +146,7 @@ impl Execution<'_> {
         Ok(text)
     }
 
-    /// Prints a plan that is not going to be written.
+    /// Prints a plan that will not be applied.
     pub fn show_only(&self, plan: &Plan) -> Result<(), Failure> {
         self.show(plan, false)?;
         if self.format == Format::Json { self.print_json(plan, None) } else { Ok(()) }
@@ -232,7 +235,7 @@ impl Execution<'_> {
     }
 }
 
-/// The command that exports `keys` as they were at `revision`.
+/// Returns the command line that exports `keys` as they were at `revision`.
 pub fn export_command(globals: &Globals, keys: &Keys, revision: i64) -> String {
     let (Keys::Key(prefix) | Keys::Prefix(prefix)) = keys;
     let spell = |byte: &u8| match byte {

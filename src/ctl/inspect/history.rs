@@ -41,11 +41,11 @@ struct JsonRow<'a> {
     time: Option<String>,
 }
 
-/// Prints the pages as text.
+/// Formats pages of history as a text table.
 struct Table<'a> {
     args: &'a HistoryArgs,
     hex: bool,
-    /// `None` until the heading is printed.
+    /// Whether the table has a time column. `None` until the heading is printed.
     has_times: Option<bool>,
     /// The value that was printed last.
     newer: Option<Value>,

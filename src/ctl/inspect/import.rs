@@ -112,7 +112,8 @@ impl ImportArgs {
         })
     }
 
-    /// A file that is cut off lacks keys, and pruning would delete them all.
+    /// Refuses a plan whose deletions look unintended. For example, `--prune` would delete all keys
+    /// that are missing from a truncated file.
     fn check_deletes(&self, plan: &Plan, found: &Imported) -> Result<(), Failure> {
         let refused = |why: String| Failure::new(Exit::Input, why);
         let is_unattended = self.prune && !self.plan.asks() && !self.plan.dry_run;
@@ -122,12 +123,12 @@ impl ImportArgs {
                 Err(refused(format!("the plan deletes {keys}, and --max-deletes is {max}"))
                     .hint("nothing was written; check that the file is whole"))
             }
-            // An unset variable makes an empty prefix.
+            // An empty prefix may come from an unset shell variable.
             None if is_unattended && found.pruned.as_ref().is_some_and(|it| it.is_empty()) => {
                 Err(refused("the prefix is empty, so --prune covers all keys of the store".into())
                     .hint("nothing was written; if that is meant, add --max-deletes N"))
             }
-            // A key with a mistyped prefix would be left out, and the real one deleted.
+            // A key with a mistyped prefix would be skipped, and the intended key would be pruned.
             None if is_unattended
                 && plan.summary.delete > 0
                 && let Some((key, line)) = &found.first_outside =>
@@ -148,7 +149,7 @@ impl ImportArgs {
     }
 }
 
-/// Says what the plan does not show.
+/// Prints notes and warnings about the file that the plan does not show.
 fn tell_of(found: &Imported, request: &ImportRequest) {
     if found.outside > 0 {
         tell(format_args!("The file also has {} outside --prefix.", counted(found.outside, "key")));
@@ -186,7 +187,8 @@ fn tell_of(found: &Imported, request: &ImportRequest) {
     }
 }
 
-/// The result of `--exit-code`.
+/// Implements `--exit-code`: fails if the store differs from the file, or if some keys could not be
+/// compared.
 fn compared(plan: &Plan) -> Result<(), Failure> {
     if !plan.changes.is_empty() || plan.summary.left_out() > 0 {
         return Err(Failure::silent(Exit::Differs as u8));

@@ -63,7 +63,8 @@ impl LsArgs {
     }
 }
 
-/// The columns have fixed widths, because a line is printed before the next is known.
+/// Formats a row of `--long`. The columns have fixed widths, because a row is printed before later
+/// rows are fetched.
 fn long_line([size, revision, version, lease, key]: [&str; 5]) -> String {
     format!("{size:>13}  {revision:>10}  {version:>7}  {lease:>16}  {key}\n")
 }

@@ -105,7 +105,7 @@ impl KeyArgs {
         }
     }
 
-    /// Says that there is nothing to show, and what may have been meant.
+    /// Reports that there is nothing to show, and suggests `--prefix` if it was not given.
     fn tell_nothing(&self, what: impl std::fmt::Display) {
         match self.prefix {
             true => tell(format_args!("{what}.")),
@@ -134,7 +134,7 @@ pub struct TreeArgs {
 }
 
 impl TreeArgs {
-    /// The first level, as it was typed.
+    /// Builds the list request for the prefix exactly as it was typed.
     fn level(&self, command: &str) -> Result<ListRequest, Failure> {
         let prefix = match &self.words[..] {
             [] => Bytes::new(),
@@ -149,7 +149,8 @@ impl TreeArgs {
     }
 }
 
-/// Takes `/registry` for `/registry/`, if no other key begins so.
+/// Appends the delimiter to the prefix (`/registry` becomes `/registry/`) if all matching keys are
+/// in that directory.
 async fn enter_directory(inspector: &Inspector, level: &mut ListRequest) -> Result<(), Failure> {
     if level.prefix.ends_with(&level.delimiter) {
         return Ok(());
@@ -164,7 +165,7 @@ async fn enter_directory(inspector: &Inspector, level: &mut ListRequest) -> Resu
     Ok(())
 }
 
-/// The format, which is text or JSON, and the cluster.
+/// Checks that the output format is text or JSON, and connects to the cluster.
 async fn open(globals: &Globals) -> Result<(Format, Inspector), Failure> {
     let (session, printer) = globals.open()?;
     if matches!(printer.format, Format::Fields | Format::Protobuf) {
@@ -185,7 +186,8 @@ fn tell_if_restricted(restricted: bool) {
     }
 }
 
-/// The `limit` of the next page, if `shown` of `limit` rows are printed. Limit 0 has no end.
+/// Returns the `limit` of the next page after `shown` of `limit` rows are printed. A `limit` of 0
+/// means unlimited.
 fn page_limit(limit: u64, shown: u64) -> u32 {
     if limit == 0 { u32::MAX } else { u32::try_from(limit - shown).unwrap_or(u32::MAX) }
 }
@@ -194,7 +196,7 @@ fn json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("results have only strings as the keys of maps")
 }
 
-/// Prints a JSON object whose list comes in pages, so that a long list needs no memory.
+/// Prints a JSON object with one array, page by page, so that a long array is never held in memory.
 struct JsonList {
     name: &'static str,
     has_items: bool,
@@ -217,7 +219,7 @@ impl JsonList {
         print(text.as_bytes())
     }
 
-    /// `rest` is an object with the other members.
+    /// Closes the array and prints the object's remaining members, which are those of `rest`.
     fn finish(self, rest: &serde_json::Value) -> Result<(), Failure> {
         print((self.end(rest) + "\n").as_bytes())
     }

@@ -6,7 +6,7 @@ use quorate_inspect::{Change, Outcome, Plan, Reason, Risk, Summary, Warning};
 use super::text::{DiffWriter, counted, escaped};
 use crate::failure::Failure;
 
-/// The keys that each list shows without `--dry-run`.
+/// The maximum number of keys that each list shows without `--dry-run`.
 const PREVIEW_KEYS: usize = 20;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -74,7 +74,8 @@ impl PlanText<'_> {
         if self.lists_all { usize::MAX } else { PREVIEW_KEYS }
     }
 
-    /// Returns the line that ends a list of `len` keys, if it is cut.
+    /// Returns the "... and N more" line for a list of `len` keys, or an empty string if the list
+    /// is not truncated.
     fn more(&self, len: usize, what: &str) -> String {
         match len.saturating_sub(self.limit()) {
             0 => String::new(),
@@ -114,7 +115,7 @@ impl PlanText<'_> {
         out(&self.more(changes.len(), what))
     }
 
-    /// Writes the plan in pieces, because that of an import need not fit in memory.
+    /// Writes the plan incrementally, because an import's plan may not fit in memory.
     pub fn write(&self, title: &str, out: &mut Out) -> Result<(), Failure> {
         let (plan, sum) = (self.plan, self.plan.summary);
         self.changes(plan.destructive().filter(|it| it.after.is_none()), "to delete", out)?;
@@ -168,7 +169,8 @@ impl PlanText<'_> {
         })
     }
 
-    /// Names every key that is not as planned, and is not simply the rest of the plan.
+    /// Returns the final report. It lists every conflicting or uncertain key, but may truncate the
+    /// list of keys that were not written.
     pub fn report(&self, outcome: &Outcome) -> String {
         let Outcome { applied, created, updated, deleted, remaining, .. } = outcome;
         let list =

@@ -35,7 +35,7 @@ pub struct RevertArgs {
 pub async fn run(args: RevertArgs, globals: &Globals) -> Result<(), Failure> {
     let RevertArgs { delete_newer, only_missing, strict, .. } = args;
     let (keys, selection) = (args.keys.keys("revert")?, args.plan.selection(&args.keys.spelling)?);
-    // A wrong endpoint or password shows before a long replay.
+    // Connect first, so that a wrong endpoint or password fails before a long replay of a backup.
     let (format, inspector) = open(globals).await?;
     let source = args.source.read(&inspector, &keys).await?;
     let options = PlanOptions { only_missing, ..args.restore.options() };

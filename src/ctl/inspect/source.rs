@@ -1,4 +1,4 @@
-//! The flags that name an earlier state: a revision or a time, of the cluster or of a backup.
+//! The flags that select an earlier state: a revision or a time, in the cluster or in a backup.
 
 use clap::Args;
 use quorate_backup::read::MomentArgs;
@@ -24,14 +24,15 @@ pub struct SourceArgs {
 
 /// An earlier state.
 pub struct Source {
-    /// 0 if the state is not one of the cluster.
+    /// The cluster revision, or 0 if the state comes from a backup.
     pub revision: i64,
     pub saved: Option<Saved>,
-    /// For messages.
+    /// Describes the state in messages.
     pub name: String,
 }
 
-/// Returns `revision`, or else the revision at `time`, which it also prints. `flags` names the two.
+/// Resolves `time`, if given, to a revision and prints it. Otherwise returns `revision`. `flags`
+/// names both flags in the error for giving both.
 pub async fn revision_or_time(
     inspector: &Inspector,
     revision: i64,
@@ -55,7 +56,8 @@ pub async fn interruption() -> Failure {
 }
 
 impl SourceArgs {
-    /// `--at` as an absolute time. "10m ago" is another state when the command is repeated.
+    /// Returns `--at` as an absolute time, because "10m ago" would select a different state when
+    /// the command is repeated.
     pub fn absolute_time(&self) -> Option<String> {
         self.at.map(rfc3339)
     }
@@ -88,7 +90,8 @@ impl SourceArgs {
 }
 
 impl Source {
-    /// Does `work` until a signal comes. After the replay of a backup, signals no longer end the process by themselves.
+    /// Runs `work`, and cancels it on a signal if the state came from a backup. The replay installs
+    /// signal handlers, so signals no longer terminate the process.
     pub async fn interruptible<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>>,

@@ -1,4 +1,5 @@
-//! Keys, values and their differences as text. No stored byte can steer a terminal or forge a line, also in a pipe.
+//! Formats keys, values and diffs as text. Stored bytes are escaped, even in a pipe, so that they
+//! cannot control a terminal or forge a line.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -17,21 +18,22 @@ use crate::failure::Failure;
 use crate::output::is_printable;
 use crate::values::binary_size;
 
-/// After this time, a comparison of lines settles for a longer result.
+/// The timeout after which the line diff falls back to a non-minimal result.
 const DIFF_TIME: Duration = Duration::from_secs(1);
-/// The letters of a line in a preview, and the lines of a value.
+/// The limits of a preview: characters per line, and lines per value.
 const BRIEF_LETTERS: usize = 100;
 const BRIEF_LINES: usize = 8;
-/// The letters that a shortened line keeps before its difference.
+/// The number of characters that a truncated line keeps before its first difference.
 const CONTEXT_LETTERS: usize = 40;
 
 pub const MASKED: &str = "Secret: --show-secrets prints it";
 
-/// Whether a reader can tell `letter` from its absence, and from another spelling.
+/// Whether `letter` is visible, and cannot be confused with another Unicode encoding of the same
+/// text.
 fn is_visible(previous: char, letter: char) -> bool {
     match letter {
         ' '..='~' => true,
-        // The blank of Braille.
+        // The blank Braille pattern.
         '\u{2800}' => false,
         _ => {
             is_printable(letter)
@@ -43,7 +45,7 @@ fn is_visible(previous: char, letter: char) -> bool {
 }
 
 /// Returns `bytes` with `\\` for a backslash, and `\xNN` for a space at either end and for each
-/// byte that is not part of a visible letter. With `hex`, all bytes are `\xNN`.
+/// byte that is not part of a visible character. With `hex`, all bytes are `\xNN`.
 pub fn escaped(bytes: &[u8], hex: bool) -> String {
     let text = with_visible_end(escaped_letters(bytes, hex));
     text.strip_prefix(' ').map(|rest| format!(r"\x20{rest}")).unwrap_or(text)
@@ -77,12 +79,12 @@ pub fn unescaped(text: &[u8]) -> Result<Bytes, Failure> {
     quorate_flags::value::unescaped(text).map(Bytes::from).map_err(Failure::arguments)
 }
 
-/// `1 key`, `2 keys`.
+/// Formats a count with its noun: `1 key`, `2 keys`.
 pub fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// Cuts a long line around its first difference from `other`.
+/// Truncates a long line to the part around its first difference from `other`.
 fn shortened(line: &str, other: Option<&str>) -> String {
     let shared = other
         .filter(|other| *other != line)
@@ -96,9 +98,9 @@ fn shortened(line: &str, other: Option<&str>) -> String {
     format!("{}{kept}{}", dots(is_far), dots(letters.next().is_some()))
 }
 
-/// Returns a value on one line, cut around its first difference from `other`.
+/// Returns a value on one line, truncated to the part around its first difference from `other`.
 pub fn preview(value: &Value, other: Option<&Value>, hex: bool) -> String {
-    // More bytes than a line can show. To escape megabytes for each row would be slow.
+    // This is more than a line can show. Escaping megabytes for each row would be slow.
     const REACH: usize = 8 * BRIEF_LETTERS;
     let other = other.filter(|other| other.value != value.value);
     let shared = other.map_or(0, |other| shared_length(&value.value, &other.value));
@@ -108,7 +110,7 @@ pub fn preview(value: &Value, other: Option<&Value>, hex: bool) -> String {
     shortened(&near(value), other.map(near).as_deref())
 }
 
-/// Returns the line that replaces line `at`, or that it replaces.
+/// Returns the added line that pairs with the removed line `at`, or vice versa.
 fn counterpart(lines: &[(char, String)], at: usize) -> Option<&str> {
     let start =
         lines[..=at].iter().rposition(|it| !matches!(it.0, '-' | '+')).map_or(0, |it| it + 1);
@@ -117,7 +119,7 @@ fn counterpart(lines: &[(char, String)], at: usize) -> Option<&str> {
     block.filter(|it| it.0 != lines[at].0).nth(place).map(|it| &*it.1)
 }
 
-/// Size and lease.
+/// Formats a value's size, and its lease if it has one.
 pub fn described(value_bytes: u64, lease: i64) -> String {
     match lease {
         0 => binary_size(value_bytes),
@@ -125,7 +127,7 @@ pub fn described(value_bytes: u64, lease: i64) -> String {
     }
 }
 
-/// How much of the values a difference shows.
+/// How much of the values a diff shows.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Detail {
     KeysOnly,
@@ -147,9 +149,10 @@ fn as_text(side: Option<&Value>) -> Option<&str> {
     str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'))
 }
 
-/// The lines that differ with two lines around them, each with its sign.
+/// Returns the changed lines with two lines of context, each with its diff sign.
 fn line_diff(before: &str, after: &str) -> Vec<(char, String)> {
-    // A text that ends with a line end has an empty last line, so that this difference shows.
+    // `split` yields an empty last line after a trailing newline, so that adding or removing one
+    // shows in the diff.
     let [before, after] = [before, after].map(|text| match text {
         "" => Vec::new(),
         text => text.split('\n').collect(),
@@ -214,7 +217,8 @@ impl DiffWriter {
         };
         self.line(to, sign, format!("{sign} {key}  ({about})"));
         let is_brief = self.detail == Detail::Brief;
-        // Removed lines must leave room for what replaces them.
+        // In a brief diff, long runs of removed lines are truncated to leave room for the added
+        // lines.
         let shares = is_brief && lines.len() > BRIEF_LINES && lines.iter().any(|it| it.0 == '+');
         let (mut shown, mut removed) = (0, 0);
         for (number, (sign, line)) in lines.iter().enumerate() {

@@ -10,7 +10,8 @@ use super::words::{quoted_len, unquote};
 use crate::failure::{Exit, Failure};
 use crate::values::{argument, signed};
 
-/// The bytes of the quoted text at the beginning of `text`, and the rest. Between backquotes, a text has no escapes.
+/// Parses the quoted string at the start of `text`. Returns its bytes and the remaining input. A
+/// backquoted string has no escapes.
 fn text(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     if let Some(raw) = text.strip_prefix(b"`") {
         let len = raw.iter().position(|&byte| byte == b'`')?;
@@ -20,7 +21,7 @@ fn text(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     Some((unquote(&text[..len]).ok()?, &text[len..]))
 }
 
-/// Target, key, operator and value of a comparison.
+/// Splits a comparison into its target, key, operator and value.
 fn parts(line: &[u8]) -> Option<(&[u8], Vec<u8>, &[u8], Vec<u8>)> {
     let open = line.iter().position(|&byte| byte == b'(')?;
     let (key, rest) = text(&line[open + 1..])?;
@@ -30,7 +31,7 @@ fn parts(line: &[u8]) -> Option<(&[u8], Vec<u8>, &[u8], Vec<u8>)> {
     Some((&line[..open], key, &rest[..end], value))
 }
 
-/// Reads a comparison.
+/// Parses a comparison.
 pub fn parse(line: &[u8]) -> Result<pb::Compare, Failure> {
     let shown = String::from_utf8_lossy(line);
     let wrong = |why: String| Failure::new(Exit::Input, why);

@@ -13,7 +13,7 @@ use crate::globals::Globals;
 use crate::output::{quoted, tell};
 use crate::values::bytes;
 
-/// The time to think again before a range is deleted.
+/// The delay before a range is deleted, during which the user can still interrupt the command.
 const GRACE: Duration = Duration::from_secs(2);
 
 #[derive(Args, Debug)]
@@ -59,7 +59,8 @@ impl DelArgs {
         Ok(pb::DeleteRangeRequest { key, range_end, prev_kv: self.prev_kv })
     }
 
-    /// Whether a typing error could delete much: a second key may have been meant as a key.
+    /// Whether the command may delete a range by accident: the second argument may have been meant
+    /// as another key.
     pub fn is_risky(&self) -> bool {
         self.range.len() > 1 && !self.whole_range
     }

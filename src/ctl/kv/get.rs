@@ -64,7 +64,7 @@ pub struct GetArgs {
     pub stream: bool,
 }
 
-/// Whether a member may answer from its own state, without the cluster.
+/// Parses `--consistency`. Returns `true` for a serializable read, `false` for a linearizable one.
 ///
 /// # Errors
 /// If `flag` is neither `l` nor `s`.
@@ -94,7 +94,7 @@ fn sort(order: &str, target: &str) -> Result<(SortOrder, SortTarget), Failure> {
         "VERSION" => SortTarget::Version,
         _ => return Err(Failure::new(Exit::Unsupported, format!("bad sort target {target}"))),
     };
-    // Keys come in ascending order anyway, and a member need not sort.
+    // Keys are returned in ascending order anyway, so the member does not need to sort.
     match (sort_order, sort_target) {
         (SortOrder::Ascend, SortTarget::Key) => Ok((SortOrder::None, SortTarget::Key)),
         sorted => Ok(sorted),
@@ -159,7 +159,7 @@ impl GetArgs {
     }
 }
 
-/// The whole result of a range that comes in parts.
+/// Reads a range with `RangeStream` and merges the chunks into one response.
 async fn streamed(
     session: &Session,
     request: &pb::RangeRequest,

@@ -1,4 +1,4 @@
-//! Commands for keys, and how their replies are printed.
+//! The key-value commands, and the formatting of their responses.
 
 pub mod compaction;
 pub mod compare;
@@ -15,10 +15,10 @@ use quorate_proto::etcdserverpb::response_op::Response;
 use crate::output::{Page, Reply, Unsupported, as_message};
 use crate::values::prefix_end;
 
-/// The first and the last end of the key space, in ranges.
+/// The start of the key space when used as `key`, and its end when used as `range_end`.
 const ZERO: Bytes = Bytes::from_static(b"\0");
 
-/// The range of all keys that begin with `key`.
+/// Returns the range of all keys with the prefix `key`.
 pub fn prefix_range(key: Bytes) -> (Bytes, Bytes) {
     match key.is_empty() {
         true => (ZERO, ZERO),
@@ -26,7 +26,7 @@ pub fn prefix_range(key: Bytes) -> (Bytes, Bytes) {
     }
 }
 
-/// The range of `key` and all keys behind it.
+/// Returns the range from `key` to the end of the key space.
 pub fn open_range(key: Bytes) -> (Bytes, Bytes) {
     (if key.is_empty() { ZERO } else { key }, ZERO)
 }
@@ -78,7 +78,7 @@ impl Reply for pb::DeleteRangeResponse {
     as_message!();
 }
 
-/// The answer to a request in a transaction.
+/// Returns the response to one operation of a transaction.
 fn part(response: &pb::ResponseOp) -> Option<&dyn Reply> {
     match response.response.as_ref()? {
         Response::ResponseRange(range) => Some(range),

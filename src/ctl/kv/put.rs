@@ -29,7 +29,7 @@ pub struct PutArgs {
     pub ignore_lease: bool,
 }
 
-/// Reads a value that the command line lacks from standard input.
+/// Reads the value from standard input. Returns `None` if the input is empty or unreadable.
 fn read_value() -> Option<Bytes> {
     let mut value = Vec::new();
     io::stdin().read_to_end(&mut value).ok()?;
@@ -37,7 +37,7 @@ fn read_value() -> Option<Bytes> {
 }
 
 impl PutArgs {
-    /// `missing` finds the value if there is no argument for it.
+    /// Builds the request. `missing` supplies the value if it is not given as an argument.
     pub fn request(&self, missing: fn() -> Option<Bytes>) -> Result<pb::PutRequest, Failure> {
         let few = || {
             let wanted = "put command needs 1 argument and input from stdin or 2 arguments";

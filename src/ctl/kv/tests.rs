@@ -1,4 +1,5 @@
-//! Replies about keys in every format. The texts are those of etcdctl 3.7.1 for the same replies.
+//! Tests the output of key-value responses in every format. The expected output is from etcdctl
+//! 3.7.1.
 
 use quorate_proto::KeyValue;
 
@@ -24,7 +25,7 @@ fn shown(reply: &dyn Reply, format: Format, hex: bool) -> String {
     let printer = Printer::new(format, hex);
     let page = Page::new(hex, false);
     let bytes = printer.render(reply, page).unwrap();
-    // Bytes that are no text are of interest in a single test.
+    // A lossy conversion is fine, because only one test checks non-UTF-8 output.
     String::from_utf8_lossy(&bytes).into_owned()
 }
 

@@ -1,4 +1,4 @@
-//! `txn`: a transaction from the lines of standard input.
+//! `txn`: reads a transaction from standard input and runs it.
 
 use std::io::BufRead;
 
@@ -39,7 +39,7 @@ enum LineRequest {
     Del(DelArgs),
 }
 
-/// Reads a request.
+/// Parses a line as a `get`, `put` or `del` operation.
 fn request(line: &[u8]) -> Result<pb::RequestOp, Failure> {
     let shown = String::from_utf8_lossy(line);
     let words = words::split(line)?;
@@ -63,7 +63,7 @@ fn request(line: &[u8]) -> Result<pb::RequestOp, Failure> {
     Ok(pb::RequestOp { request: Some(request) })
 }
 
-/// Reads lines until an empty line.
+/// Parses one section of the transaction, which ends at an empty line.
 fn part<T>(
     input: &mut impl BufRead,
     parse: fn(&[u8]) -> Result<T, Failure>,
@@ -84,7 +84,7 @@ fn part<T>(
     }
 }
 
-/// Reads a transaction. `ask` is called before each part.
+/// Reads a transaction. `ask` is called with a prompt before each section.
 fn read(
     input: &mut impl BufRead,
     ask: impl Fn(&str) -> Result<(), Failure>,

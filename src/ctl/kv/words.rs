@@ -5,11 +5,11 @@ use std::ffi::OsString;
 use crate::failure::{Exit, Failure};
 use crate::values::argument;
 
-/// Splits a line at white space. Text between single quotes is a word as it is. Text between double quotes may have Go's
-/// escapes.
+/// Splits a line at whitespace. Single-quoted text is taken literally, and double-quoted text may
+/// contain Go escapes.
 ///
 /// # Errors
-/// If an escape is wrong.
+/// If an escape is invalid.
 pub fn split(line: &[u8]) -> Result<Vec<OsString>, Failure> {
     let mut words = Vec::new();
     let mut at = 0;
@@ -25,7 +25,7 @@ pub fn split(line: &[u8]) -> Result<Vec<OsString>, Failure> {
                     words.push(argument(word));
                     at += len;
                 }
-                // A quote that nothing closes is skipped, as etcdctl does.
+                // An unclosed quote is skipped, as in etcdctl.
                 None => at += 1,
             },
             b'\'' => match rest[1..].iter().position(|&byte| byte == b'\'') {
@@ -46,7 +46,7 @@ pub fn split(line: &[u8]) -> Result<Vec<OsString>, Failure> {
     Ok(words)
 }
 
-/// The length of the text in double quotes at the beginning of `text`, with its quotes.
+/// Returns the length of the double-quoted string at the start of `text`, including its quotes.
 pub fn quoted_len(text: &[u8]) -> Option<usize> {
     let mut escaped = false;
     for (index, &byte) in text.iter().enumerate().skip(1) {
@@ -60,7 +60,7 @@ pub fn quoted_len(text: &[u8]) -> Option<usize> {
     None
 }
 
-/// The bytes that a text in double quotes stands for, by Go's rules.
+/// Unquotes a double-quoted string by Go's rules.
 pub fn unquote(quoted: &[u8]) -> Result<Vec<u8>, String> {
     let inner = quoted.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\""));
     let mut rest = inner.ok_or("not in double quotes")?;

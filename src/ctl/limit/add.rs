@@ -17,9 +17,9 @@ use crate::globals::Globals;
 use crate::output::tell;
 use crate::program::wants_json;
 
-/// The first attempt waits only this long, so that a member that hangs does not delay the others.
+/// The timeout of the first attempt. It is short so that a hung member does not delay the others.
 const QUICK: Duration = Duration::from_millis(300);
-/// A block of more than this share of all work needs --force.
+/// Blocking more than this share of the total load requires `--force`.
 const SHARE_MAX: f64 = 0.5;
 
 #[derive(Args, Debug)]
@@ -75,8 +75,9 @@ pub struct AddArgs {
     max_watches: Option<String>,
 }
 
-/// The value of a flag that selects requests. Unlike other flags, it keeps an empty value and takes
-/// no second one: an unset variable or a repetition must not change whom the rule hits.
+/// Returns the value of a flag that selects requests. Unlike other flags, it keeps an empty value
+/// and cannot be repeated, so that an unset variable or a repeated flag cannot silently change what
+/// the rule matches.
 fn selector(flag: &str, values: &[OsString]) -> Result<Option<String>, Failure> {
     match values {
         [] => Ok(None),
@@ -148,7 +149,7 @@ impl AddArgs {
     }
 }
 
-/// A duration of Go, which may begin with days.
+/// Parses a Go duration, which may additionally start with a number of days.
 fn duration(text: &str) -> Option<Duration> {
     let text = text.trim().to_ascii_lowercase().replace(' ', "");
     let go = |text: &str| quorate_flags::duration::parse(text).ok()?.to_std();
@@ -161,7 +162,8 @@ fn duration(text: &str) -> Option<Duration> {
     }
 }
 
-/// Equal for commands that differ only in their amounts, so that the later one replaces the earlier.
+/// Derives a rule name from the settings. The name ignores the amounts, so that a command which
+/// only changes an amount replaces the earlier rule.
 fn derived_name(settings: &[(&str, &str)]) -> String {
     let is_target = |key: &str| ["prefix", "user", "address"].contains(&key);
     let target = settings.iter().filter(|(key, _)| is_target(key));
@@ -181,7 +183,8 @@ fn derived_name(settings: &[(&str, &str)]) -> String {
     format!("{name}-{a:02x}{b:02x}{c:02x}")
 }
 
-/// The share of the members' recent work that a block would have refused, as far as `top` tells.
+/// Estimates from `top` the share of the members' recent load that blocking by `rule` would have
+/// refused.
 fn share(rule: &Rule, tops: &[&pb::TopResponse]) -> f64 {
     let cost = |rows: fn(&pb::TopResponse) -> &[pb::Usage], is_hit: &dyn Fn(&[u8]) -> bool| {
         tops.iter()
@@ -198,7 +201,8 @@ fn share(rule: &Rule, tops: &[&pb::TopResponse]) -> f64 {
         let address = |name: &[u8]| str::from_utf8(name).ok()?.parse::<std::net::IpAddr>().ok();
         cost(|top| &top.addresses, &|name| address(name).is_some_and(|it| network.contains(&it)))
     });
-    // The rows of `top` end at the second directory, so a longer prefix gets the cost of its row.
+    // `top` groups keys by their first two directories, so a longer prefix is charged the cost of
+    // the row that contains it.
     let of_prefix = rule.prefix.as_ref().map(|prefix| {
         let holds = |name: &[u8]| name == Name::prefix_of(prefix.as_bytes()).as_bytes();
         cost(|top| &top.prefixes, &|name| name.starts_with(prefix.as_bytes()) || holds(name))
@@ -208,7 +212,8 @@ fn share(rule: &Rule, tops: &[&pb::TopResponse]) -> f64 {
     least as f64 / total.max(1) as f64
 }
 
-/// Clients behind a proxy share an address, and all of Kubernetes is one user.
+/// Refuses, unless `force` is set, a block that would hit most of the load. That is easy to do by
+/// accident: clients behind a proxy share an address, and all of Kubernetes is one user.
 async fn check_share(members: &Members, rule: &Rule, force: bool) -> Result<(), Failure> {
     let has_answer = |answers: &Vec<Answer<_>>| answers.iter().any(|it| it.reply.is_ok());
     let request = pb::TopRequest { limit: 0 };

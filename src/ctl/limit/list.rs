@@ -18,7 +18,8 @@ use crate::output::{drawn, line, print};
 use crate::program::wants_json;
 use crate::values::binary_size;
 
-/// A member observes requests for at most this long, and then counts keys for at most this long.
+/// The limit for each of the two phases of a trial, in which a member observes requests and then
+/// counts keys.
 const TRIAL_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Args, Debug)]
@@ -80,14 +81,14 @@ fn measure(limit: &LimitRow) -> Option<Measure> {
 fn amount(limit: &LimitRow, amount: f64) -> String {
     match measure(limit) {
         Some(measure) if measure.is_bytes() => binary_size(amount as u64),
-        // 0 means that nothing is allowed, so a slow rate must not be rounded to it.
+        // 0 means that nothing is allowed, so a low rate must not be rounded to 0.
         _ if amount > 0.0 && amount < 0.01 => format!("{amount:.1e}"),
         _ if amount < 10.0 => ((amount * 1000.0).round() / 1000.0).to_string(),
         _ => amount.round().to_string(),
     }
 }
 
-/// What a rule applies to, such as `prefix /registry/, each directory`.
+/// Describes what a rule applies to, such as `prefix /registry/, each directory`.
 fn target(rule: &RuleRow) -> String {
     let part = |key| Some(format!("{key} {}", shown(rule.settings.get(key)?)));
     let parts = Vec::from_iter(["prefix", "user", "address", "each"].into_iter().filter_map(part));
@@ -112,7 +113,8 @@ fn source(rule: &RuleRow, members: usize) -> String {
     text
 }
 
-/// The cells of a limit: a row for its fullest name, and one for each other that is nearly full.
+/// Returns the table rows of a limit: one for the name with the highest usage, and one for each
+/// other name that is close to the limit.
 fn use_rows(rule: &RuleRow, limit: &LimitRow) -> Vec<[String; 3]> {
     let row = |(at, NameRow { name, used }): (usize, &NameRow)| {
         let share = share(*used, limit.max);
@@ -177,7 +179,7 @@ fn text(rules: &[RuleRow], members: usize, is_trial: bool) -> String {
     below.iter().fold(table, |text, line| text + line + "\n")
 }
 
-/// What a rule on trial would refuse.
+/// Describes what a rule that is tried with `--file` would refuse.
 fn verdicts(rule: &RuleRow) -> Vec<String> {
     let name = &rule.name;
     let mut lines = Vec::new();

@@ -19,7 +19,8 @@ use crate::output::{line, tell};
 use crate::program::wants_json;
 use crate::survey::{self, MetricsUrls};
 
-/// Each member knows its own quota, so a percentage is only checked here.
+/// A placeholder quota, used only to validate percentages. Each member resolves them against its
+/// own quota.
 const ANY_QUOTA: Option<u64> = Some(1 << 40);
 
 #[derive(Subcommand, Debug)]
@@ -60,14 +61,14 @@ struct Members {
 }
 
 impl Members {
-    /// No call may take more than `longest`.
+    /// `longest` is the upper bound for the timeout of any call.
     fn new(globals: &Globals, longest: Duration) -> Result<Self, Failure> {
         let target =
             survey::target(globals, MetricsUrls { metrics_urls: Vec::new() }, longest, None)?;
         Ok(Members { target, patience: globals.command_timeout })
     }
 
-    /// Makes a call at each member, which has `patience` for its answer.
+    /// Sends `request` to every member, and waits up to `patience` for each response.
     async fn ask<Q: prost::Message, R: FromMember>(
         &self,
         method: Method<Q, R>,
@@ -94,7 +95,8 @@ fn message(rule: &Rule) -> pb::LimitRule {
     pb::LimitRule { settings: rule.settings().iter().map(setting).collect() }
 }
 
-/// Prints which members have made a change, and fails if one of them has not, or has not saved it.
+/// Prints which members applied a change. Fails if any member did not apply it or did not persist
+/// it.
 fn report(
     name: &str,
     done: &str,

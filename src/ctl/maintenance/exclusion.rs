@@ -1,5 +1,5 @@
-//! Keeps a second `roll` or `replace` from running, by a lease with a fixed ID. It has no keys, so
-//! the revision does not rise.
+//! Mutual exclusion between runs of `roll` and `replace`, using a lease with a fixed ID. The lease
+//! has no keys, so the revision does not change.
 
 use std::time::Duration;
 
@@ -19,17 +19,19 @@ const LEASE: i64 = 0x0071_756f_7261_7465;
 const TTL: Duration = Duration::from_secs(10);
 const RENEW_EVERY: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(250);
-/// A new leader renews all leases too, so one renewal does not show a holder.
+/// The number of renewals that prove a live holder. One is not enough, because a new leader also
+/// renews all leases.
 const RENEWALS_OF_A_HOLDER: usize = 2;
 
 #[derive(Default)]
 pub struct Exclusion {
-    /// The task ends once the lease may be another command's.
+    /// The client and the keep-alive task, which exits once another command could have taken the
+    /// lease.
     held: Option<(Client, JoinHandle<()>)>,
 }
 
 impl Exclusion {
-    /// Takes the lease, unless this command still has it.
+    /// Acquires the lease, unless this command still holds it.
     ///
     /// # Errors
     /// If another command holds it, or the cluster has no quorum.
@@ -66,7 +68,7 @@ impl Exclusion {
         self.held.as_ref().is_some_and(|(_, renewing)| renewing.is_finished())
     }
 
-    /// A lease that cannot be revoked expires by itself.
+    /// Revokes the lease. A failure is ignored, because the lease then expires by itself.
     pub async fn release(self) {
         let Some((client, renewing)) = self.held.filter(|(_, it)| !it.is_finished()) else {
             return;
@@ -77,7 +79,7 @@ impl Exclusion {
     }
 }
 
-/// Waits for the lease of a command that was killed. Fails if its holder runs.
+/// Waits until the lease of a killed command expires. Fails if its holder is still running.
 async fn wait_for_expiry(client: &Client) -> Result<(), Failure> {
     tell("waiting: another roll or replace runs, or was killed a moment ago");
     let (mut last, mut renewals) = (i64::MAX, 0);
@@ -108,13 +110,13 @@ async fn keep_alive(client: Client) {
         match timeout(RENEW_EVERY, renew(&client)).await {
             Ok(Ok(0)) => return,
             Ok(Ok(_)) => renewed = asked,
-            // The member may be the one that restarts.
+            // The member may be the one that is being restarted, so keep trying.
             Ok(Err(_)) | Err(_) => {}
         }
     }
 }
 
-/// Returns the lease's new TTL, or 0 if it has ended.
+/// Renews the lease. Returns its new TTL, or 0 if it has expired.
 async fn renew(client: &Client) -> Result<i64, CallError> {
     let mut stream = client.stream(methods::LEASE_KEEP_ALIVE).await.map_err(|it| it.error)?;
     stream.send_message(&pb::LeaseKeepAliveRequest { id: LEASE })?;

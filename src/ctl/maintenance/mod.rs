@@ -1,5 +1,5 @@
-//! `ok-to-stop`, `member roll` and `member replace`. They use only etcd's calls and metrics, and
-//! one predicate: [`quorate_console::health::Window`].
+//! `ok-to-stop`, `member roll` and `member replace`. They use only etcd's RPCs and metrics, and
+//! share one health check: [`quorate_console::health::Window`].
 
 mod exclusion;
 mod observer;
@@ -19,12 +19,13 @@ fn refusal(message: impl Into<String>) -> Failure {
     Failure::new(Exit::Error, message)
 }
 
-/// Prints a step. It quotes the names of members, which must not steer the terminal.
+/// Prints a progress line. Control characters are removed, because the line may contain member
+/// names.
 fn say(text: String) -> Result<(), Failure> {
     print_lines(&[text])
 }
 
-/// Finds the member that `word` is the name or the ID of.
+/// Finds the member whose name or ID is `word`.
 ///
 /// # Errors
 /// If several members have that name.
@@ -53,17 +54,17 @@ fn find<'a>(cluster: &'a Cluster, word: &str) -> Result<&'a Member, Failure> {
     lookup(cluster.members.iter(), word)?.ok_or_else(|| unknown_member(cluster, word))
 }
 
-/// Where the voters have answered, but for the member `without`.
+/// Returns the endpoints at which voters responded to the survey, excluding the member `without`.
 fn voter_endpoints(cluster: &Cluster, without: Option<Id>) -> Result<Vec<Endpoint>, Failure> {
     let voters = cluster.voters().filter(|voter| Some(voter.id) != without);
     let endpoints = Vec::from_iter(voters.filter_map(|voter| voter.endpoint.clone()));
     if endpoints.is_empty() { Err(refusal("no voter answers")) } else { Ok(endpoints) }
 }
 
-/// Refuses a user who would be denied only after the first members have changed.
+/// Fails early if the user lacks the root role, rather than after some members have been changed.
 async fn check_root(observer: &Observer, cluster: &Cluster) -> Result<(), Failure> {
     let client = observer.target.client_of(&voter_endpoints(cluster, None)?);
-    // Only root may list the users. Any other failure shows in the surveys.
+    // Only root may list users. Other errors are ignored here, because the surveys report them.
     match client.call(methods::USER_LIST, &pb::AuthUserListRequest {}).await {
         Err(failed) if failed.error.message().contains("permission denied") => {
             Err(refusal("this command needs a user with the role root")
@@ -73,7 +74,7 @@ async fn check_root(observer: &Observer, cluster: &Cluster) -> Result<(), Failur
     }
 }
 
-/// Asks `leader` to hand over to `successor`. Both have answered the last survey.
+/// Transfers the leadership from `leader` to `successor`. Both have responded to the last survey.
 async fn move_leader(
     observer: &mut Observer,
     leader: &Member,
@@ -87,14 +88,14 @@ async fn move_leader(
     Ok(())
 }
 
-/// Whether `member` keeps the cluster version from rising.
+/// Whether `member` prevents the cluster version from being raised.
 fn keeps_version(cluster: &Cluster, member: &Member) -> bool {
     let runs_it =
         |version| member.api_version().is_some_and(|it| it.starts_with(&format!("{version}.")));
     member.holds_version() || !member.runs_quorate() && cluster.version().is_some_and(runs_it)
 }
 
-/// The cluster version, if a Quorate member could raise it.
+/// Returns the cluster version if Quorate members could raise it.
 fn older_version(cluster: &Cluster) -> Option<&str> {
     cluster.version().filter(|version| !crate::ETCD_VERSION.starts_with(&format!("{version}.")))
 }

@@ -1,4 +1,4 @@
-//! Surveys a cluster again and again, until the members that matter have been sound for long enough.
+//! Polls a cluster until the relevant members have been healthy for long enough.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::values::{GoDuration, duration};
 
 const PERIOD_MIN: Duration = Duration::from_millis(100);
 const PERIOD_MAX: Duration = Duration::from_secs(1);
-/// The least time between two lines about the same wait.
+/// The minimum interval between two progress messages during a wait.
 const TELL_EVERY: Duration = Duration::from_secs(5);
 
 #[derive(Args, Debug)]
@@ -67,7 +67,7 @@ impl Observer {
         })
     }
 
-    /// One survey, which is repeated for up to `limit` while no endpoint answers.
+    /// Surveys the cluster once. Retries for up to `limit` while no endpoint responds.
     pub async fn survey(&self, limit: Duration) -> Result<Cluster, Failure> {
         let began = Instant::now();
         loop {
@@ -86,13 +86,14 @@ impl Observer {
         }
     }
 
-    /// Forgets what was seen, because the caller changes the cluster.
+    /// Restarts the stability window. Called when the cluster is changed, which invalidates earlier
+    /// surveys.
     pub fn start_over(&mut self) {
         self.window = Window::new(self.stable_for);
     }
 
-    /// Waits until `goal` has held for the whole window, which has to begin within `limit`. A survey
-    /// counts only if `check` accepts it. Returns the last survey.
+    /// Waits until `goal` has held for a full stability window, which has to start within `limit`.
+    /// A survey counts only if `check` accepts it. Returns the last survey.
     pub async fn wait(
         &mut self,
         goal: &Goal,
@@ -132,9 +133,10 @@ impl Observer {
         }
     }
 
-    /// Returns what is not proved in a cluster that has reached its goal.
+    /// Returns the health claims that are not proved, for a cluster that has reached its goal.
     pub fn doubts(cluster: &Cluster) -> Vec<String> {
-        // A missing member leaves nearly every claim unknown, which need not be said of each.
+        // If a member is not up, nearly every claim is unknown, and listing each one would be
+        // noise.
         let is_whole = cluster.members.iter().all(|member| member.state == State::Up);
         let doubts = cluster.health.doubts().filter(|(proof, _)| {
             is_whole || proof.verdict == Verdict::Refuted || proof.claim == Claim::Answers
@@ -149,7 +151,7 @@ impl Observer {
     /// Prints a warning once.
     ///
     /// # Errors
-    /// With `--strict`.
+    /// With `--strict`, which turns warnings into errors.
     pub fn warn(&mut self, warning: String) -> Result<(), Failure> {
         if self.is_strict {
             return Err(refusal(warning).hint("without --strict, this is only a warning"));

@@ -1,4 +1,4 @@
-//! `member replace`. It keeps no state: the member list shows the next step.
+//! `member replace`. The command keeps no state: it derives the next step from the member list.
 
 use std::time::Duration;
 
@@ -21,7 +21,8 @@ use crate::output::{line, tell};
 use crate::signal::interrupted;
 use crate::values::duration;
 
-/// Servers refuse a change while a connection between members is younger than 5 s.
+/// How long a failed membership change is retried. Servers refuse a change while a peer connection
+/// is less than 5 s old.
 const RETRY_FOR: Duration = Duration::from_secs(30);
 
 #[derive(Args, Debug)]
@@ -40,9 +41,9 @@ pub struct ReplaceArgs {
     observer: ObserverArgs,
 }
 
-/// What is to be replaced by what.
+/// The member to replace, and its replacement.
 struct Plan<'a> {
-    /// `None` if it was removed before this run.
+    /// `None` if the old member was removed before this run.
     old: Option<Id>,
     new_name: &'a str,
     peer_urls: Vec<String>,
@@ -77,7 +78,8 @@ impl<'a> Plan<'a> {
     ) -> Result<Self, Failure> {
         let there = cluster.members.iter().find(|member| has_urls(member, &peer_urls));
         let elsewhere = cluster.members.iter().filter(|member| !has_urls(member, &peer_urls));
-        // A voter at the new address is the old member only if no other one has its name.
+        // A voter at the new peer URLs is taken for the old member only if no other member has that
+        // name.
         let old_there = lookup(there.filter(|it| !it.learner).into_iter(), old)?;
         let found = lookup(elsewhere, old)?.or(old_there);
         let is_lost_too =
@@ -98,13 +100,15 @@ impl<'a> Plan<'a> {
             (_, Some(new)) if !new.name.is_empty() && new.name != new_name => {
                 Err(refusal(format!("the member at these peer URLs is named {:?}", new.name)))
             }
-            // Between the promotion and the removal, a cluster of three or five has an even size.
+            // An even number of voters is an interrupted run between promotion and removal. With an
+            // odd number, the removal would only shrink the cluster.
             (Some(old), Some(new)) if !new.learner && cluster.voters().count() % 2 == 1 => {
                 let (new, old) = (new.called(), old.called());
                 Err(refusal(format!("{new} is a voter already, so only {old} would be removed"))
                     .hint("if that is what you want, use `member remove`"))
             }
-            // Between the removal and the addition, a cluster of three or five has an even size.
+            // With `--gone`, an even number of voters is an interrupted run between removal and
+            // addition. Otherwise the old member's name is wrong.
             (None, None) if !is_gone || cluster.voters().count() % 2 == 1 => Err(unknown_member(cluster, old)),
             _ => Ok(plan),
         }
@@ -114,7 +118,7 @@ impl<'a> Plan<'a> {
         cluster.members.iter().find(|it| Some(it.id) != self.old && has_urls(it, &self.peer_urls))
     }
 
-    /// Returns the next step, and who need not be sound for it.
+    /// Returns the next step, and the members that do not have to be healthy for it.
     fn next(&self, cluster: &Cluster) -> Result<(Step, Vec<Id>), Failure> {
         let (old, new) = (self.old.and_then(|id| cluster.member(id)), self.new_member(cluster));
         let is_third = |it: &&Member| Some(it.id) != self.old && !has_urls(it, &self.peer_urls);
@@ -151,7 +155,8 @@ impl<'a> Plan<'a> {
 
     fn print_settings(&self, cluster: &Cluster, new: Id) -> Result<(), Failure> {
         say(format!("Start {} on an empty data directory, with these settings:", self.new_name))?;
-        // Entries of one name are one member. The new member matches the others by their URLs.
+        // Entries with the same name would be merged into one member, so a namesake is renamed.
+        // That is safe, because the new member matches its peers by URL.
         let namesake = format!("{}-old", self.new_name);
         let members = cluster.members.iter().map(|member| {
             let own = if member.name == self.new_name { &namesake } else { &member.name };
@@ -170,7 +175,8 @@ impl<'a> Plan<'a> {
 /// Refuses a removal after which the cluster version would rise.
 fn check_hold(cluster: &Cluster, old: &Member) -> Result<(), Failure> {
     let rest = || cluster.members.iter().filter(|member| member.id != old.id);
-    // A member that is down cannot tell whether it holds the version, but an older version does.
+    // A member that is down cannot report that it holds the version, but an older cluster version
+    // implies a hold.
     let is_held = old.holds_version() || older_version(cluster).is_some();
     if is_held && rest().any(Member::runs_quorate) && !rest().any(|it| keeps_version(cluster, it)) {
         let name = old.called();
@@ -219,7 +225,8 @@ pub async fn run(args: ReplaceArgs, globals: &Globals) -> Result<(), Failure> {
     ))
 }
 
-/// Whether a change may succeed, or turn out to be done, after the next survey.
+/// Whether the error is transient: after the next survey, the change may succeed or turn out to
+/// have been applied.
 fn is_passing(failed: &ClientError) -> bool {
     let code = quorate_proto::CODES.get(failed.error.code() as usize).copied();
     !matches!(code, Some("InvalidArgument" | "PermissionDenied" | "Unauthenticated"))
@@ -235,7 +242,8 @@ impl Replace<'_> {
                 self.announce(step, &cluster)?;
             }
             cluster = self.wait_for(step, excused).await?;
-            // A learner with --auto-promote takes its step by itself.
+            // The next step can change during the wait: a learner with `--auto-promote` promotes
+            // itself.
             if self.plan.next(&cluster)?.0 != step || self.exclusion.has_lapsed() {
                 continue;
             }
@@ -243,7 +251,8 @@ impl Replace<'_> {
                 return Ok(());
             }
             match self.take(step, &cluster).await? {
-                // The removed member may have been the only endpoint.
+                // Stop without another survey, because the removed member may have been the only
+                // endpoint.
                 Ok(true) if matches!(step, Step::Remove(_)) && !self.plan.is_gone => return Ok(()),
                 Ok(_) => failing_since = None,
                 Err(failed) => {
@@ -280,14 +289,14 @@ impl Replace<'_> {
         let sound = self.observer.wait(&Goal::AllBut(excused), self.wait, stays_down).await;
         let cluster =
             sound.map_err(|it| it.into_failure("not all members are sound", self.wait))?;
-        // The absence of a lost member is what this step is for.
+        // Do not warn about the lost member in the step that removes it.
         if !(self.plan.is_gone && matches!(step, Step::Remove(_))) {
             self.observer.warn_of_doubts(&cluster)?;
         }
         Ok(cluster)
     }
 
-    /// The inner result is the server's answer, with whether the step is done.
+    /// Performs `step`. The inner result is the server's error, or whether the step is complete.
     async fn take(
         &mut self,
         step: Step,

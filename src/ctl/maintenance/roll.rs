@@ -42,7 +42,7 @@ struct Roll<'a> {
     allows_downtime: bool,
     observer: Observer,
     exclusion: Exclusion,
-    /// The members that are not done yet, the next one first.
+    /// The members that remain to be restarted, in order.
     left: Vec<Id>,
 }
 
@@ -85,7 +85,8 @@ pub async fn run(args: RollArgs, globals: &Globals) -> Result<(), Failure> {
     };
     roll.exclusion.release().await;
     done.map_err(|failure| {
-        // The order depends on the leader, which may be another one at the next run.
+        // The order depends on the leader, which may differ in the next run, so the hint also names
+        // the last member.
         let word = |id: Option<&Id>| id.map(|id| argument(&cluster, *id)).unwrap_or_default();
         let (from, last) = (word(roll.left.first()), word(roll.left.last()));
         let resume = format!("to go on, run the command again with --from {from} --last {last}");
@@ -103,7 +104,7 @@ fn check_size(cluster: &Cluster, allows_downtime: bool) -> Result<(), Failure> {
         .hint("to roll it anyway, give --allow-downtime"))
 }
 
-/// The member's name if that can be typed and is unique, and else its ID.
+/// Returns the member's name if it is unique and needs no shell quoting, otherwise its ID.
 fn argument(cluster: &Cluster, id: Id) -> String {
     let name = cluster.member(id).map_or("", |member| &member.name);
     let is_plain = name.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it));
@@ -160,7 +161,7 @@ impl Roll<'_> {
         sound.map_err(|unmet| unmet.into_failure("not all members are sound", self.wait))
     }
 
-    /// Returns once member `id` may be restarted.
+    /// Waits until member `id` can be restarted safely, and moves the leadership away from it.
     async fn prepare(&mut self, id: Id) -> Result<Cluster, Failure> {
         let mut cluster = self.wait_for_all().await?;
         self.exclusion.hold(&mut self.observer, &cluster).await?;
@@ -169,20 +170,23 @@ impl Roll<'_> {
             let (name, note) = (blind.called(), blind.note.as_deref().unwrap_or_default());
             return Err(refusal(format!("no restart of {name} could be seen: {note}")));
         }
-        // A successor that is done already spares a second handover.
+        // Prefer a successor that has already been restarted, which avoids a second leadership
+        // transfer.
         let others = cluster.voters().filter(|voter| voter.id != id);
         let successor = others.min_by_key(|voter| self.left.contains(&voter.id));
         if let Some(successor) = successor.filter(|_| cluster.leader == Some(id)) {
             move_leader(&mut self.observer, listed(&cluster, id)?, successor).await?;
         }
-        // This takes one survey, unless the lease or the handover has interrupted the window.
+        // This returns after one survey, unless acquiring the lease or moving the leader has
+        // restarted the stability window.
         cluster = self.wait_for_all().await?;
         check_size(&cluster, self.allows_downtime)?;
         Ok(cluster)
     }
 
     async fn wait_for_restart(&mut self, before: &Member) -> Result<Cluster, Failure> {
-        // The old process has lived through a whole window. etcd's start time moves with the clock.
+        // The margin is needed because etcd's reported start time shifts with the clock. A real
+        // restart exceeds it, since the old process ran for a full stability window.
         let margin = self.observer.stable_for.as_secs_f64().min(4.0) / 2.0;
         let (name, old) = (before.called(), before.start_time().unwrap_or(f64::MAX));
         let has_restarted = |cluster: &Cluster| {

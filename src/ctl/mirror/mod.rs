@@ -1,4 +1,4 @@
-//! `make-mirror`: copies the keys of a cluster to another, and then each change.
+//! `make-mirror`: copies the keys of one cluster to another, and then replicates every change.
 
 mod prune;
 
@@ -24,11 +24,11 @@ use crate::session::{Session, Wait};
 use crate::values::{bytes, warn_of_separators};
 use crate::watch::stream::{Watch, WatchMessage};
 
-/// Keys in a part of the first copy.
+/// The number of keys per page in the initial copy.
 const PAGE: i64 = 1000;
-/// Requests of this size together go into a transaction. By default, servers take up to 1.5 MiB.
+/// The maximum size of a transaction's operations. By default, servers accept up to 1.5 MiB.
 const TXN_BYTES: usize = 1 << 20;
-/// Pause between two reports.
+/// The interval between progress reports.
 const REPORT: Duration = Duration::from_secs(30);
 
 #[derive(Args, Debug)]
@@ -109,7 +109,7 @@ struct Batch {
     requests: Vec<pb::RequestOp>,
     size: usize,
     max: usize,
-    /// All keys that have been copied.
+    /// The total number of keys that have been copied.
     total: Arc<AtomicU64>,
 }
 
@@ -143,7 +143,7 @@ fn put(renaming: &PrefixRewrite, pair: KeyValue) -> Request {
     Request::RequestPut(pb::PutRequest { key, value, ..Default::default() })
 }
 
-/// Copies all keys as they are now; returns their revision.
+/// Copies a consistent snapshot of the current keys, and returns its revision.
 async fn copy(
     source: &Session,
     renaming: &PrefixRewrite,
@@ -177,7 +177,8 @@ async fn copy(
     }
 }
 
-/// Copies each change from `revision` on. The changes of a revision are a single transaction there as well.
+/// Replicates every change from `revision` on. The changes of one revision are written in one
+/// transaction, unless they exceed the batch limits.
 async fn follow(
     source: &Session,
     renaming: &PrefixRewrite,

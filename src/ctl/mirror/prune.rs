@@ -1,4 +1,5 @@
-//! `make-mirror --prune`: deletes at the destination what the source has deleted while no mirror ran.
+//! `make-mirror --prune`: deletes the destination's keys that were deleted at the source while no
+//! mirror was running.
 
 use std::collections::HashSet;
 
@@ -22,7 +23,7 @@ async fn count(session: &Session, prefix: &Bytes) -> Result<(i64, u64), Failure>
     Ok((reply.count, reply.header.map_or(0, |header| header.cluster_id)))
 }
 
-/// Refuses what is likely a mistake, before anything is written.
+/// Refuses a prune that is probably a mistake. Runs before anything is written.
 pub async fn check(
     source: &Session,
     PrefixRewrite { prefix, replacement }: &PrefixRewrite,
@@ -54,8 +55,9 @@ async fn page(
     Ok((pairs.collect::<Result<_, _>>()?, reply.more))
 }
 
-/// The destination has all keys of the source at `revision`, so a page of its keys bounds those to
-/// compare with.
+/// Deletes the destination's keys that the source lacks at `revision`. All source keys have been
+/// copied by then, so each page of destination keys also bounds the number of source keys to
+/// compare.
 pub async fn run(
     source: &Session,
     renaming: &PrefixRewrite,
@@ -69,12 +71,13 @@ pub async fn run(
     let after = |key: &[u8]| Bytes::from([key, b"\0"].concat());
     let ((mut key, end), mut deleted) = (prefix_range(renaming.replacement.clone()), 0);
     loop {
-        // With values, because a read of only the keys may leave the leases out.
+        // Values are fetched too, because a keys-only read may omit the leases.
         let request =
             pb::RangeRequest { key, range_end: end.clone(), limit: PAGE, ..Default::default() };
         let (present, has_more) = page(&batch.session, request).await?;
         let Some((first, last)) = present.first().zip(present.last()) else { break };
-        // No key is empty, so the first possible one stands for the bare prefix.
+        // Keys cannot be empty, so if removing the prefix leaves nothing, start at the smallest
+        // possible key.
         let from = back.key(&first.key).max(after(b""));
         let range_end = after(&back.key(&last.key));
         let request = pb::RangeRequest {

@@ -1,7 +1,8 @@
-//! JSON as Go writes its structs, byte for byte. Zero values are left out, 64-bit integers and enums are bare numbers,
-//! bytes are base64, and the characters that HTML knows are escaped.
+//! Writes JSON byte for byte as Go marshals its structs. Zero values are omitted, 64-bit integers
+//! and enums are bare numbers, bytes are base64, and HTML's special characters are escaped.
 //!
-//! `quorate_proto::json` has the other form: the mapping of Protocol Buffers, which the gateway speaks.
+//! `quorate_proto::json` implements the other form, the Protocol Buffers JSON mapping, which the
+//! gateway uses.
 
 use std::fmt::Display;
 use std::io::Write;
@@ -12,7 +13,7 @@ use quorate_proto::KeyValueBytes;
 
 use super::Page;
 
-/// A value that is an object in JSON.
+/// A value that is written as a JSON object.
 pub trait Members {
     fn members(&self, object: &mut Object<'_>);
 }
@@ -37,7 +38,7 @@ impl Object<'_> {
         Object::write(page, |object| value.members(object));
     }
 
-    /// A field whose value `write` appends.
+    /// Writes a field whose value is appended by `write`.
     pub fn field(&mut self, name: &str, write: impl FnOnce(&mut Page)) {
         if !std::mem::take(&mut self.empty) {
             self.page.bytes.push(b',');
@@ -47,7 +48,7 @@ impl Object<'_> {
         write(self.page);
     }
 
-    /// A number or truth value, also if it is zero.
+    /// Writes a number or a boolean, even if it is zero or false.
     pub fn always(&mut self, name: &str, value: impl Display) {
         self.field(name, |page| write!(page.bytes, "{value}").expect("a Vec grows"));
     }
@@ -94,7 +95,7 @@ impl Object<'_> {
         }
     }
 
-    /// The fields of a key and value.
+    /// Writes the fields of a key-value pair.
     pub fn pair(&mut self, pair: &KeyValueBytes) {
         match pair.parse() {
             Ok(pair) => {

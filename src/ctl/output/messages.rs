@@ -64,7 +64,7 @@ impl Members for pb::TxnResponse {
     }
 }
 
-/// Go has an object `Response` around the answer to each request.
+/// Go wraps the response to each operation in a `Response` object.
 impl Members for pb::ResponseOp {
     fn members(&self, object: &mut Object<'_>) {
         object.field("Response", |page| {
@@ -192,7 +192,7 @@ impl Members for pb::AuthUserListResponse {
     }
 }
 
-/// A message that has nothing but a header: the request has been executed.
+/// A response that has only a header, and so just confirms that the request was executed.
 pub trait Acknowledgement: Members + Message {
     fn header(&self) -> Option<&pb::ResponseHeader>;
 }

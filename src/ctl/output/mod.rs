@@ -1,4 +1,4 @@
-//! The output of commands: every reply in the formats of `--write-out`. docs/etcd/cli.md has their rules.
+//! Prints responses in the formats of `--write-out`. docs/etcd/cli.md specifies the formats.
 
 mod json;
 mod messages;
@@ -34,7 +34,7 @@ pub const FORMATS: [(&str, Format); 5] = [
 ];
 
 impl Format {
-    /// The format of that name.
+    /// Looks up a format by name.
     ///
     /// # Errors
     /// If there is no such format.
@@ -107,7 +107,7 @@ impl<M: Acknowledgement> Reply for Confirmation<M> {
     }
 }
 
-/// The formats `json` and `protobuf` of a reply that is a message.
+/// Implements `Reply::json` and `Reply::protobuf` for a protobuf message.
 macro_rules! as_message {
     () => {
         fn json(&self, page: &mut $crate::output::Page) {
@@ -121,7 +121,7 @@ macro_rules! as_message {
 }
 pub(crate) use as_message;
 
-/// Prints replies as the flags ask for it.
+/// Prints replies in the format that the flags select.
 #[derive(Clone, Copy, Debug)]
 pub struct Printer {
     pub format: Format,
@@ -136,10 +136,11 @@ impl Printer {
         Printer { format, hex, values_only: false }
     }
 
-    /// The bytes of a reply.
+    /// Renders a reply to bytes.
     ///
     /// # Errors
-    /// If the reply has no such form, or carries a key and value that do not decode.
+    /// If the reply does not support the format, or contains a key-value pair that cannot be
+    /// decoded.
     pub fn render(&self, reply: &dyn Reply, page: Page) -> Result<Vec<u8>, Failure> {
         let mut page = page;
         let done = match self.format {
@@ -181,7 +182,7 @@ impl Printer {
     }
 }
 
-/// Writes to standard output at once.
+/// Writes to standard output and flushes it.
 pub fn print(bytes: &[u8]) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     out.write_all(bytes)?;

@@ -1,4 +1,4 @@
-//! A page of text: the lines of the formats `simple` and `fields`.
+//! The output buffer, with helpers for the `simple` and `fields` formats.
 
 use std::fmt::{Display, Write as _};
 use std::io::Write as _;
@@ -15,19 +15,20 @@ pub struct Page {
     pub hex: bool,
     /// Whether pairs are printed without their keys.
     pub values_only: bool,
-    /// Why a key and value in the reply do not decode.
+    /// The first error from decoding a key-value pair of the reply.
     pub damage: Option<DecodeError>,
-    /// Whether a person reads it: keys stand out, and control characters do not reach the terminal.
+    /// Whether the output goes to a terminal. If so, keys are coloured and control characters are
+    /// escaped.
     terminal: bool,
 }
 
 impl Page {
-    /// A page for a program.
+    /// Creates a page without colours or escaping, for output that a program reads.
     pub fn new(hex: bool, values_only: bool) -> Self {
         Page { hex, values_only, ..Page::default() }
     }
 
-    /// A page for standard output.
+    /// Creates a page for standard output, which may be a terminal.
     pub fn for_stdout(hex: bool, values_only: bool) -> Self {
         Page { terminal: console::user_attended(), ..Page::new(hex, values_only) }
     }
@@ -36,7 +37,7 @@ impl Page {
         writeln!(self.bytes, "{text}").expect("a Vec grows");
     }
 
-    /// Bytes that need not be text.
+    /// Appends arbitrary bytes, escaped if the output is a terminal.
     pub fn raw(&mut self, bytes: &[u8]) {
         if self.terminal {
             visible(&mut self.bytes, bytes);
@@ -52,7 +53,7 @@ impl Page {
         })
     }
 
-    /// A key and its value, a line each.
+    /// Appends a key and its value, each on its own line.
     pub fn pair(&mut self, pair: &KeyValueBytes) {
         let KeyValue { key, value, .. } = self.parsed(pair);
         if !self.values_only {
@@ -80,12 +81,12 @@ impl Page {
         }
     }
 
-    /// A line of the format `fields`.
+    /// Appends a line in the `fields` format.
     pub fn field(&mut self, name: &str, value: impl Display) {
         self.line(format_args!("\"{name}\" : {value}"));
     }
 
-    /// An id of a cluster or member.
+    /// Appends a field with a cluster or member ID.
     pub fn id(&mut self, name: &str, id: u64) {
         match self.hex {
             true => self.field(name, format_args!("{id:x}")),
@@ -104,14 +105,14 @@ impl Page {
         let header = header.copied().unwrap_or_default();
         self.id("ClusterID", header.cluster_id);
         self.id("MemberID", header.member_id);
-        // Only replies about keys have a revision.
+        // Only key-value responses have a revision.
         if header.revision > 0 {
             self.field("Revision", header.revision);
         }
         self.field("RaftTerm", header.raft_term);
     }
 
-    /// All fields of a pair, their names behind `prefix`.
+    /// Appends all fields of a key-value pair, with `prefix` before each field name.
     pub fn pair_fields(&mut self, prefix: &str, pair: &KeyValueBytes) {
         let pair = self.parsed(pair);
         self.field(&format!("{prefix}Key"), quoted(&pair.key));
@@ -123,8 +124,8 @@ impl Page {
     }
 }
 
-/// Appends `bytes` with escapes in place of control characters, but for tabs and line ends: a value must not steer the
-/// terminal of its reader.
+/// Appends `bytes` with control characters escaped, except tabs and newlines, so that a value
+/// cannot control the terminal.
 fn visible(to: &mut Vec<u8>, bytes: &[u8]) {
     for chunk in bytes.utf8_chunks() {
         for letter in chunk.valid().chars() {
@@ -142,7 +143,7 @@ fn visible(to: &mut Vec<u8>, bytes: &[u8]) {
     }
 }
 
-/// Bytes as Go quotes a string.
+/// Quotes `bytes` as Go quotes a string.
 pub fn quoted(bytes: &[u8]) -> String {
     let mut text = String::from("\"");
     for chunk in bytes.utf8_chunks() {
@@ -176,8 +177,9 @@ pub fn quoted(bytes: &[u8]) -> String {
     text
 }
 
-/// Letters, marks, numbers, punctuation, symbols and the space: the same set for Go and for Rust's `escape_debug`, which
-/// also escapes marks at the beginning of a text.
+/// Whether Go considers `letter` printable: letters, marks, numbers, punctuation, symbols and the
+/// space. Rust's `escape_debug` uses the same set, except that it also escapes a mark at the start
+/// of a string.
 pub fn is_printable(letter: char) -> bool {
     let mut buffer = *b"a\0\0\0\0";
     let len = letter.encode_utf8(&mut buffer[1..]).len();

@@ -10,7 +10,7 @@ pub struct Table {
 }
 
 impl Table {
-    /// The cells of each row, joined: the table in the format `simple`.
+    /// Returns the table in the `simple` format: each row's cells joined by commas.
     pub fn lines(&self) -> impl Iterator<Item = String> {
         self.rows.iter().map(|row| row.join(", "))
     }
@@ -20,7 +20,7 @@ impl Table {
     }
 }
 
-/// The text of a table. All `rows` have as many cells as the `heading`. Spaces around a cell are left out.
+/// Renders a table. Every row must have as many cells as `heading`. Cells are trimmed.
 pub fn drawn(heading: &[&str], rows: &[Vec<String>]) -> String {
     let widest = |column: usize| {
         let cells = rows.iter().map(|row| measure_text_width(row[column].trim()));

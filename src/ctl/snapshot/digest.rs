@@ -1,11 +1,11 @@
-//! The end of a snapshot: the SHA-256 of everything before it.
+//! Verifies a snapshot's trailer, which is the SHA-256 of everything before it.
 
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 
-/// Reads a snapshot in pieces, and tells whether it is whole.
+/// Hashes a snapshot chunk by chunk, and checks it against the trailer.
 pub struct DigestVerifier {
     hash: Context,
-    /// The last bytes, which may be the end.
+    /// The last bytes received, which may be the trailer.
     tail: Vec<u8>,
 }
 
@@ -17,7 +17,7 @@ impl Default for DigestVerifier {
 
 impl DigestVerifier {
     pub fn add(&mut self, piece: &[u8]) {
-        // All but the last 32 bytes of what has come is certainly not the end.
+        // Only the last 32 bytes received can be the trailer, so everything before them is hashed.
         let certain = (self.tail.len() + piece.len()).saturating_sub(SHA256_OUTPUT_LEN);
         let from_tail = certain.min(self.tail.len());
         self.hash.update(&self.tail[..from_tail]);

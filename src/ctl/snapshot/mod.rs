@@ -48,8 +48,8 @@ pub struct OfflineArgs {
     args: Vec<OsString>,
 }
 
-/// Moves etcdctl's own flags in front of the [`OfflineArgs`], which would take them to a program that lacks them.
-/// `args` begin with the names of the subcommands in `path`.
+/// Moves etcdctl's global flags in front of the [`OfflineArgs`], which would otherwise pass them to
+/// `utl`, where they are unknown. `args` start with the names of the subcommands in `path`.
 pub fn global_flags_first(path: &[&clap::Command], mut args: Vec<OsString>) -> Vec<OsString> {
     let names: Vec<&str> = path.iter().map(|command| command.get_name()).collect();
     if let [_, "snapshot", "restore" | "status"] = names[..] {
@@ -61,7 +61,7 @@ pub fn global_flags_first(path: &[&clap::Command], mut args: Vec<OsString>) -> V
     args
 }
 
-/// Runs the command `name` for files on this machine.
+/// Runs the offline command `snapshot <name>` through `utl`.
 pub fn offline(name: &str, args: OfflineArgs, globals: &Globals, utl: Utl) -> ExitCode {
     let texts = args.args.iter().map(|arg| arg.to_string_lossy().into_owned());
     let mut words = vec!["snapshot".to_owned(), name.to_owned()];
@@ -74,14 +74,14 @@ pub fn offline(name: &str, args: OfflineArgs, globals: &Globals, utl: Utl) -> Ex
 
 type Parts = Stream<pb::SnapshotRequest, pb::SnapshotResponse>;
 
-/// Asks the servers in their order. Returns the stream of the first that sends something, and its
-/// first part.
+/// Requests a snapshot from each server in turn. Returns the first stream that delivers a chunk,
+/// and that chunk.
 async fn begin(
     globals: &Globals,
     access: &Access,
     servers: &[Server],
 ) -> Result<(Parts, pb::SnapshotResponse), Failure> {
-    // A single server is waited for. Of several, the next is asked.
+    // Wait for an unreachable server only if it is the only one. Otherwise move on to the next.
     let patience = if servers.len() == 1 { globals.command_timeout } else { Duration::ZERO };
     let mut last = None;
     for server in servers {
@@ -111,14 +111,14 @@ fn incomplete(why: &str) -> Failure {
     Failure::new(Exit::Interrupted, format!("the snapshot is not complete: {why}"))
 }
 
-/// The progress on a terminal.
+/// Creates the progress bar, which is drawn only on a terminal.
 fn bar(size: u64) -> ProgressBar {
     let template = "{wide_bar} {decimal_bytes}/{decimal_total_bytes} {decimal_bytes_per_sec}";
     let style = ProgressStyle::with_template(template).expect("the template is a constant");
     ProgressBar::new(size).with_style(style)
 }
 
-/// Saves a snapshot; returns the server's version of the storage.
+/// Saves a snapshot, and returns the server's storage version.
 async fn save(globals: &Globals, path: &Path) -> Result<String, Failure> {
     let access = globals.access()?;
     let servers = globals.endpoints()?;
@@ -154,7 +154,7 @@ pub async fn run(command: SnapshotCommand, globals: &Globals) -> Result<(), Fail
     let version = tokio::select! {
         saved = tokio::time::timeout(limit, save(globals, Path::new(file))) => match saved {
             Ok(saved) => saved.map_err(|failure| match failure.code {
-                // Wrong flags are told apart from a failed backup.
+                // Usage errors keep their exit code, to distinguish them from a failed backup.
                 128 | 4 => failure,
                 _ => failure.exit(Exit::Interrupted),
             })?,

@@ -1,4 +1,4 @@
-//! A file that appears under its name only when it is whole.
+//! Writes a file atomically: it appears under its name only when it is complete.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
@@ -9,8 +9,9 @@ use engine_shared::replace::{beside, dir_of, follow_links, own_like};
 
 use crate::failure::{Exit, Failure};
 
-/// `FILE.part`, which becomes `FILE`. It is removed if it is dropped before. It is locked meanwhile: two processes that
-/// write to it would both spoil the backup that one of them has finished.
+/// The temporary file `FILE.part`, which is renamed to `FILE` when finished, or removed if dropped
+/// earlier. It is locked, because a second writer would corrupt the backup that the first one
+/// finishes.
 pub struct PartFile {
     path: PathBuf,
     part: PathBuf,
@@ -22,7 +23,7 @@ fn failed(what: &str, path: &Path, error: &io::Error) -> Failure {
     Failure::new(Exit::Interrupted, format!("could not {what} {} ({error})", path.display()))
 }
 
-/// The file that a backup under this name replaces.
+/// Follows symlinks to the file that the backup will replace. Fails if that is not a regular file.
 fn destination(path: &Path) -> io::Result<PathBuf> {
     refuse_special(fs::metadata(path))?;
     follow_links(path)
@@ -40,16 +41,16 @@ fn refuse_special(found: io::Result<fs::Metadata>) -> io::Result<()> {
 /// Opens a file, locks it and empties it.
 fn open(part: &Path) -> io::Result<File> {
     loop {
-        // The target of a symlink is no file that the user has named.
+        // Refuse a symlink, because the user did not name its target.
         refuse_special(fs::symlink_metadata(part))?;
         // Backups hold secrets.
         let mut options = OpenOptions::new();
         let file = options.write(true).create(true).truncate(false).mode(0o600).open(part)?;
-        // Any other error is that of a file system without locks.
+        // Any other error means that the file system does not support locks.
         if let Err(TryLockError::WouldBlock) = file.try_lock() {
             return Err(io::Error::other("another process is saving a snapshot there"));
         }
-        // The process that had the lock before may have given the file its final name.
+        // The previous holder of the lock may have renamed the file to its final name.
         let locked = file.metadata()?;
         match fs::metadata(part) {
             Ok(named) if (named.dev(), named.ino()) == (locked.dev(), locked.ino()) => {
@@ -78,10 +79,11 @@ impl PartFile {
         self.file.write_all(bytes).map_err(|error| failed("write", &self.part, &error))
     }
 
-    /// Brings the file to the disk, and gives it its name in place of an older file.
+    /// Fsyncs the file and renames it over any existing file.
     ///
     /// # Errors
-    /// If this fails. The older file is then as it was, unless it is a mount point.
+    /// If a step fails. A failure before the rename leaves the existing file unchanged, unless it
+    /// is a mount point.
     pub fn finish(mut self) -> Result<(), Failure> {
         own_like(&self.file, &self.path);
         self.file.sync_all().map_err(|error| failed("sync", &self.part, &error))?;
@@ -91,12 +93,13 @@ impl PartFile {
         }
         self.is_finished = true;
         let folder = dir_of(&self.path);
-        // Only then the new name survives a loss of power.
+        // The rename survives a power loss only once the directory is fsynced.
         let synced = File::open(folder).and_then(|folder| folder.sync_all());
         synced.map_err(|error| failed("sync", folder, &error))
     }
 
-    /// Copies the backup into a file that is a mount point, as in a container. No rename can replace it.
+    /// Copies the backup into a destination that is a mount point, as in a container, and so cannot
+    /// be replaced by a rename.
     fn overwrite(mut self) -> Result<(), Failure> {
         let copied = File::open(&self.part).and_then(|mut part| {
             let mut file = File::create(&self.path)?;

@@ -51,7 +51,7 @@ fn refused(text: impl std::fmt::Display) -> CommandExit {
     CommandExit::with(BAD_ARGS, text)
 }
 
-/// The only argument.
+/// Returns the only argument. `what` names it in the error.
 pub fn single<'a>(args: &'a ParsedArgs, what: &str) -> Result<&'a str, CommandExit> {
     match &args.words[..] {
         [name] => Ok(name),
@@ -64,7 +64,7 @@ pub fn nothing(args: &ParsedArgs) -> Result<(), CommandExit> {
     if args.words.is_empty() { Ok(()) } else { Err(refused("No arguments accepted")) }
 }
 
-/// Sends a request, and takes any success.
+/// Sends a request, and accepts any success status.
 async fn ask(session: &Session, request: Request) -> Result<(), CommandExit> {
     let asking = async { session.client.send(&request).await?.accepted() };
     session.manage(asking).await.map(|_| ())
@@ -77,7 +77,7 @@ pub async fn switch(session: &Session, is_on: bool) -> Result<(), CommandExit> {
     Ok(())
 }
 
-/// The names of all users or roles. `field` is where an entry has its name.
+/// Prints the names of all users or roles. `field` is the JSON field that holds an entry's name.
 pub async fn list(session: &Session, path: &str, field: &str) -> Result<(), CommandExit> {
     let request = Request::new(Method::GET, &format!("/v2/auth/{path}"));
     let listed: Value = session.manage(session.client.call(&request)).await?;
@@ -99,7 +99,7 @@ async fn change_user(session: &Session, change: UserChange<'_>) -> Result<(), Co
     ask(session, Request::new(Method::PUT, &path).json(&change)).await
 }
 
-/// Adds a user; `user` may have the password behind a colon.
+/// Adds a user. `user` may be `name:password`.
 pub async fn add_user(session: &Session, user: &str) -> Result<(), CommandExit> {
     let (user, password) = match user.split_once(':') {
         Some((user, password)) => (user, password.to_owned()),
@@ -131,12 +131,12 @@ pub async fn user(session: &Session, name: &str) -> Result<(), CommandExit> {
         .flatten()
         .filter_map(|role| role["role"].as_str().or(role.as_str()))
         .collect();
-    // etcdctl puts a space for each role in front of them all.
+    // etcdctl prints one leading space per role.
     line(format_args!("User: {name}\nRoles: {}{}", " ".repeat(roles.len()), roles.join(" ")))?;
     Ok(())
 }
 
-/// The roles of `--roles`, which may be given several times.
+/// Returns the values of `--roles`, which may be repeated.
 pub fn roles(args: &ParsedArgs) -> Result<Vec<&str>, CommandExit> {
     let roles: Vec<&str> = args.all("roles").collect();
     if roles.is_empty() {
@@ -223,7 +223,7 @@ impl Access {
     }
 }
 
-/// A path with a slash at its begin, and without empty parts, `.` and `..`.
+/// Normalises a path: adds a leading slash, and resolves `.`, `..` and empty components.
 fn canonical(path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/') {

@@ -21,7 +21,7 @@ struct Urls<'a> {
     peer_urls: Vec<&'a str>,
 }
 
-/// Prints an error's text alone.
+/// Returns a failure that prints `text` without the `Error:` prefix.
 fn refused(text: impl std::fmt::Display) -> CommandExit {
     CommandExit::with(BAD_ARGS, text)
 }
@@ -83,7 +83,7 @@ pub async fn remove(session: &Session, id: &str) -> Result<(), CommandExit> {
     let request = Request::new(Method::DELETE, &format!("/v2/members/{id}"));
     let removing = async {
         let reply = session.client.send(&request).await?;
-        // Somebody else has removed it.
+        // 410 Gone means that the member has already been removed.
         if reply.status.as_u16() == 410 { Ok(()) } else { reply.accepted().map(|_| ()) }
     };
     session.manage(removing).await.map_err(|ended| {
@@ -105,7 +105,7 @@ pub async fn update(session: &Session, id: &str, urls: &str) -> Result<(), Comma
     Ok(())
 }
 
-/// Asks each member for its health, with `--forever` every 10 s.
+/// Checks the health of each member. With `--forever`, repeats the check every 10 s.
 pub async fn health(session: &Session, args: &ParsedArgs) -> Result<(), CommandExit> {
     let members = match session.list().await {
         Ok(members) => members,
@@ -135,7 +135,7 @@ pub async fn health(session: &Session, args: &ParsedArgs) -> Result<(), CommandE
     }
 }
 
-/// Asks the first client URL that answers, and prints the health of the member.
+/// Prints the member's health, as reported by the first of its client URLs that responds.
 async fn is_healthy(session: &Session, member: &Member) -> Result<bool, CommandExit> {
     let Member { id, client_urls, .. } = member;
     if client_urls.is_empty() {
@@ -170,13 +170,13 @@ async fn ask(session: &Session, url: &str) -> Result<bool, String> {
     let client = session.client.with_endpoints(vec![endpoint]);
     let reply = match client.send(&Request::new(Method::GET, "/health")).await {
         Ok(reply) => reply,
-        // A member that is not well answers 503.
+        // An unhealthy member responds with 503.
         Err(Error::Unavailable(failures)) if failures.iter().all(|it| !it.is_of_connection()) => {
             return Ok(false);
         }
         Err(error) => return Err(error.to_string().trim_end().to_owned()),
     };
     let health: Value = serde_json::from_slice(&reply.body).map_err(|error| error.to_string())?;
-    // Old servers answer a boolean.
+    // Old servers return a boolean instead of a string.
     Ok(health["health"] == "true" || health["health"] == true)
 }

@@ -4,18 +4,18 @@ use std::fmt::Write as _;
 
 use super::flags::{Flag, Value};
 
-/// The release whose commands these are.
+/// The etcdctl version whose v2 commands we reproduce.
 pub const VERSION: &str = "3.4.23";
 
 /// A command, or a group of commands.
 pub struct Command {
     pub name: &'static str,
     pub usage: &'static str,
-    /// The arguments in the help.
+    /// The arguments as shown in the usage line.
     pub args: &'static str,
     pub about: &'static str,
     pub flags: &'static [Flag],
-    /// Empty for a command that does something.
+    /// The subcommands of a group. Empty for a leaf command.
     pub below: &'static [Command],
 }
 
@@ -42,7 +42,7 @@ const QUORUM: Flag = flag(&["quorum", "q"], Value::Bool, "require quorum for get
 const AFTER: Flag = flag(&["after-index"], Value::Number, "watch after the given index");
 const ROLES: Flag = flag(&["roles"], Value::Text, "List of roles to grant or revoke");
 
-/// The flags before the command.
+/// The global flags, which come before the command.
 #[rustfmt::skip] // one line a flag
 pub const GLOBALS: &[Flag] = &[
     flag(&["debug"], Value::Bool, "output cURL commands which can be used to reproduce the request"),
@@ -156,7 +156,7 @@ pub const COMMANDS: &[Command] = &[
 
 const HELP: Flag = flag(&["help", "h"], Value::Bool, "show help");
 
-/// The help of the program.
+/// Returns the top-level help.
 pub fn overview() -> String {
     let mut text = format!(
         "NAME:\n   etcdctl - A simple command line client for etcd.\n\nUSAGE:\n   etcdctl [global options] command \
@@ -172,7 +172,7 @@ pub fn overview() -> String {
     text
 }
 
-/// The help of a command. `path` is its name, with its group's name in front.
+/// Returns the help of a command. `path` is its name, preceded by its group's name.
 pub fn explain(path: &str, command: &Command) -> String {
     let Command { usage, args, about, flags, below, .. } = command;
     let mut text = format!("NAME:\n   etcdctl {path} - {usage}\n\nUSAGE:\n   etcdctl {path}");
@@ -197,7 +197,7 @@ pub fn explain(path: &str, command: &Command) -> String {
     text
 }
 
-/// A flag with its names and its help.
+/// Returns the two columns of a flag's help line: its names and its description.
 fn described(flag: &Flag) -> (String, String) {
     let value = match flag.value {
         Value::Bool => "",

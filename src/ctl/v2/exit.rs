@@ -1,4 +1,4 @@
-//! The ends of commands without success, with the exit codes of the old etcdctl.
+//! The errors of the v2 commands, with the exit codes of the v2 etcdctl.
 
 use quorate_client::v2::{Error, Failure};
 
@@ -8,7 +8,7 @@ pub const NO_TOPIC: u8 = 3;
 pub const SERVER_ERROR: u8 = 4;
 pub const UNHEALTHY: u8 = 5;
 
-/// The end of a command: the exit code, and a text for standard error.
+/// A failed command's exit code, and its message for standard error.
 #[derive(Debug)]
 pub struct CommandExit {
     pub code: u8,
@@ -16,17 +16,18 @@ pub struct CommandExit {
 }
 
 impl CommandExit {
-    /// `text` is a whole line.
+    /// Creates a failure that prints `text` as a line.
     pub fn with(code: u8, text: impl std::fmt::Display) -> Self {
         CommandExit { code, said: format!("{text}\n") }
     }
 
-    /// An error, with the word in front of it.
+    /// Creates a failure that prints `error` with the prefix `Error:`.
     pub fn error(code: u8, error: impl std::fmt::Display) -> Self {
         CommandExit::with(code, format_args!("Error:  {error}"))
     }
 
-    /// The error of a call. The failures of all servers follow once more, a line each.
+    /// Creates the failure for a failed call. If no server was available, each server's error is
+    /// repeated on its own line.
     pub fn call(code: u8, error: &Error) -> Self {
         let mut ended = CommandExit::error(code, error);
         if let Error::Unavailable(failures) = error {
@@ -38,7 +39,7 @@ impl CommandExit {
     }
 }
 
-/// Standard output cannot be written, or a password cannot be read.
+/// Converts an error from writing to standard output or from reading a password.
 impl From<crate::failure::Failure> for CommandExit {
     fn from(failure: crate::failure::Failure) -> Self {
         let said = if failure.message.is_empty() { String::new() } else { format!("{failure}\n") };

@@ -1,10 +1,11 @@
-//! Flags as the old etcdctl takes them: with one dash or two, before or behind the other arguments.
+//! Parses flags as the v2 etcdctl does: with one dash or two, before or after the positional
+//! arguments.
 
 use quorate_flags::value::{boolean, duration, parse_int};
 
 /// A flag, and its help.
 pub struct Flag {
-    /// The first name is the name by which commands ask for it.
+    /// The flag's names. Commands look the flag up by the first one.
     pub names: &'static [&'static str],
     pub value: Value,
     pub help: &'static str,
@@ -13,12 +14,12 @@ pub struct Flag {
 /// The value that a flag takes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Value {
-    /// `true`, if it is not said.
+    /// A boolean, which is `true` if the flag is given without a value.
     Bool,
     Text,
-    /// A text with this default.
+    /// A string with this default.
     Preset(&'static str),
-    /// A whole number; the default is 0.
+    /// An integer that defaults to 0.
     Number,
     /// A duration such as `2s`.
     Duration(&'static str),
@@ -29,7 +30,7 @@ pub enum Value {
 pub struct ParsedArgs {
     flags: Vec<(&'static str, String)>,
     pub words: Vec<String>,
-    /// How many of the words stand before `--`, if it is there.
+    /// The number of words before `--`, if it is present.
     pub separator: Option<usize>,
 }
 
@@ -39,7 +40,7 @@ impl ParsedArgs {
         self.flags.iter().filter(move |(flag, _)| *flag == name).map(|(_, value)| value.as_str())
     }
 
-    /// The last value of a flag; empty without a value.
+    /// Returns the last value of a flag, or an empty string if the flag was not given.
     pub fn text(&self, name: &str) -> &str {
         self.flags.iter().rfind(|(flag, _)| *flag == name).map_or("", |(_, value)| value)
     }
@@ -48,13 +49,14 @@ impl ParsedArgs {
         boolean(self.text(name)) == Ok(true)
     }
 
-    /// A number, or 0. A negative number counts as in Go, where it becomes a large index.
+    /// Returns a flag's integer value, or 0. As in Go, a negative number wraps around when it is
+    /// used as an index.
     pub fn number(&self, name: &str) -> i64 {
         number(self.text(name)).unwrap_or_default()
     }
 }
 
-/// Reads the flags before the command. The other arguments begin with the first argument that is no flag.
+/// Parses the flags before the command. Parsing stops at the first argument that is not a flag.
 pub fn parse(flags: &[Flag], args: &[String]) -> Result<ParsedArgs, String> {
     let mut parsed = ParsedArgs::default();
     let mut rest = args.iter();
@@ -72,8 +74,8 @@ pub fn parse(flags: &[Flag], args: &[String]) -> Result<ParsedArgs, String> {
     Ok(parsed)
 }
 
-/// Reads the flags of a command, which may also stand behind other arguments. Behind `--` there are none. An unknown flag
-/// behind another argument is an argument: `set /a -5` sets the value -5.
+/// Parses a command's flags, which may follow positional arguments but not `--`. An unknown flag
+/// after a positional argument is positional too: `set /a -5` sets the value -5.
 pub fn parse_anywhere(flags: &[Flag], args: &[String]) -> Result<ParsedArgs, String> {
     let mut parsed = ParsedArgs::default();
     let mut rest = args.iter();
@@ -93,7 +95,7 @@ pub fn parse_anywhere(flags: &[Flag], args: &[String]) -> Result<ParsedArgs, Str
     Ok(parsed)
 }
 
-/// `08` is no octal number, so it can only be decimal.
+/// Parses a Go integer, and falls back to decimal for input such as `08`, which is not valid octal.
 fn number(text: &str) -> Option<i64> {
     parse_int(text).ok().or_else(|| text.parse().ok())
 }
@@ -107,7 +109,8 @@ fn undefined(arg: &str) -> String {
     format!("flag provided but not defined: -{name}")
 }
 
-/// Reads `arg`, and the next argument if the value is there. `None`: no such flag is known.
+/// Parses the flag `arg`, taking its value from `rest` if needed. Returns `None` if the flag is
+/// unknown.
 fn read(
     flags: &[Flag],
     arg: &str,

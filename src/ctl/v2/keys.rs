@@ -10,7 +10,7 @@ use super::flags::ParsedArgs;
 use super::session::Session;
 use crate::output::{print, tell};
 
-/// The first argument.
+/// Returns the key, which is the first argument.
 pub fn key(args: &ParsedArgs) -> Result<&str, CommandExit> {
     match args.words.first() {
         Some(key) => Ok(key),
@@ -18,7 +18,7 @@ pub fn key(args: &ParsedArgs) -> Result<&str, CommandExit> {
     }
 }
 
-/// The second argument, or all of standard input.
+/// Returns the value: the second argument, or else all of standard input.
 fn value(args: &ParsedArgs) -> Result<String, CommandExit> {
     if let Some(value) = args.words.get(1) {
         return Ok(value.clone());
@@ -44,7 +44,7 @@ pub fn show(response: &Response, format: &str) -> Result<(), CommandExit> {
     Ok(())
 }
 
-/// A response as etcdctl prints it; `None` if there is no such format.
+/// Formats a response as etcdctl does. Returns `None` if `format` is unknown.
 fn rendered(response: &Response, format: &str) -> Option<String> {
     let none = Node::default();
     let node = response.node.as_ref().unwrap_or(&none);
@@ -68,7 +68,7 @@ fn rendered(response: &Response, format: &str) -> Option<String> {
         }
         "json" => {
             let json = serde_json::to_string(response).expect("a response is JSON");
-            // As Go writes texts in JSON.
+            // Go escapes these characters in JSON strings.
             let escaped =
                 json.replace('<', "\\u003c").replace('>', "\\u003e").replace('&', "\\u0026");
             escaped + "\n"

@@ -86,7 +86,7 @@ fn start(args: &[OsString]) -> Result<(), CommandExit> {
     let done = runtime.block_on(async {
         tokio::select! {
             done = dispatch(&path, &globals, &args) => done,
-            // A watch ends so, and that is no failure.
+            // Ctrl-C is the normal way to end a watch, so it is not a failure.
             _ = tokio::signal::ctrl_c() => Ok(()),
         }
     });
@@ -189,11 +189,11 @@ async fn dispatch(path: &str, globals: &ParsedArgs, args: &ParsedArgs) -> Result
 mod tests {
     use super::*;
 
-    /// `unreachable!` above never speaks: a command without a function would, as it needs no server to be found out.
+    /// Checks that no command reaches the `unreachable!` in `dispatch`. This needs no server.
     #[test]
     fn every_command_has_a_function() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        // A wrong endpoint ends commands before they call a server.
+        // An invalid endpoint makes each command fail before it contacts a server.
         let args = ["--endpoints", "ftp://x"].map(str::to_owned);
         let globals = flags::parse(GLOBALS, &args).unwrap();
         let leaves = COMMANDS.iter().flat_map(|command| match command.below {

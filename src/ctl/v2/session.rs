@@ -1,4 +1,4 @@
-//! The servers that flags and variables name.
+//! Connects to the servers that the flags and environment variables name.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::password;
 use crate::values::duration;
 
 const DEFAULT: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";
-/// How long an expired time limit is called. Scripts match it.
+/// etcdctl's message for a timeout. Scripts match on it.
 const DEADLINE: &str = "context deadline exceeded";
 
 /// A member as `/v2/members` shows it.
@@ -36,15 +36,15 @@ struct Members {
     members: Vec<Member>,
 }
 
-/// The cluster, and the flags for all commands.
+/// A v2 client, together with the global flags.
 pub struct Session {
     pub client: Client,
-    /// Longest time for a command; 0: any.
+    /// The value of `--total-timeout`. Zero means no timeout.
     limit: Duration,
     pub format: String,
 }
 
-/// A flag, or the first variable that has a value.
+/// Returns the value of `flag`, or else that of the first non-empty variable in `variables`.
 fn setting(globals: &ParsedArgs, flag: &str, variables: &[&str]) -> String {
     let given = globals.text(flag);
     let named = || variables.iter().filter_map(|name| std::env::var(name).ok());
@@ -64,7 +64,7 @@ pub fn endpoint(text: &str) -> Result<Endpoint, CommandExit> {
     })
 }
 
-/// The endpoints of the flags, or of the domain that they name.
+/// Returns the endpoints from the SRV records of `domain`, or else from the flags.
 async fn endpoints(
     globals: &ParsedArgs,
     domain: &str,
@@ -101,7 +101,7 @@ async fn endpoints(
     Ok(endpoints)
 }
 
-/// Shows a request as a command that repeats it.
+/// Prints a request as an equivalent curl command.
 fn show(sent: &SentRequest<'_>) {
     let body = match sent.body {
         [] => String::new(),
@@ -110,7 +110,8 @@ fn show(sent: &SentRequest<'_>) {
     tell(format_args!("cURL Command: curl -X {} {}{body}", sent.method, sent.url));
 }
 
-/// A time limit; 0 stands for none.
+/// Returns the value of a timeout flag, or `default` seconds if it is not given. Zero means no
+/// timeout.
 fn limit(globals: &ParsedArgs, flag: &str, default: u64) -> Duration {
     let given = globals.text(flag);
     if given.is_empty() {
@@ -121,11 +122,11 @@ fn limit(globals: &ParsedArgs, flag: &str, default: u64) -> Duration {
 }
 
 impl Session {
-    /// Asks for the password if the user is given without a password. `syncs` replaces the endpoints by the client URLs
-    /// of the members, unless `--no-sync` is given.
+    /// Creates a session, and prompts for the password if only a user name is given. With `syncs`,
+    /// replaces the endpoints with the members' client URLs, unless `--no-sync` is given.
     ///
     /// # Errors
-    /// If a flag is wrong, or no server can be reached.
+    /// If a flag is invalid, or no server can be reached.
     pub async fn open(globals: &ParsedArgs, syncs: bool) -> Result<Self, CommandExit> {
         let insecure = globals.is("insecure-discovery")
             || std::env::var("ETCDCTL_INSECURE_DISCOVERY").is_ok_and(|value| !value.is_empty());
@@ -164,7 +165,8 @@ impl Session {
         Ok(session)
     }
 
-    /// Goes on with the servers that the members publish. If they cannot be asked, the endpoints stay.
+    /// Switches to the client URLs that the members advertise. Keeps the current endpoints if the
+    /// member list times out or is refused.
     async fn sync(&mut self, is_verbose: bool) -> Result<(), CommandExit> {
         let urls = self.client.urls().join(",");
         if is_verbose {
@@ -205,13 +207,13 @@ impl Session {
         Keys::new(self.client.clone())
     }
 
-    /// The members.
+    /// Fetches the member list.
     pub async fn list(&self) -> Result<Vec<Member>, Error> {
         let request = Request::new(http::Method::GET, "/v2/members");
         self.client.call::<Members>(&request).await.map(|list| list.members)
     }
 
-    /// The outcome of a call, if it comes within `--total-timeout`.
+    /// Applies `--total-timeout` to `call`.
     pub async fn in_time<T>(&self, call: impl Future<Output = T>) -> Result<T, CommandExit> {
         if self.limit.is_zero() {
             return Ok(call.await);
@@ -220,10 +222,10 @@ impl Session {
         done.map_err(|_| CommandExit::error(SERVER_ERROR, DEADLINE))
     }
 
-    /// Makes a call about keys.
+    /// Runs a call to the keys API.
     ///
     /// # Errors
-    /// With the exit code of a server's error, whatever the error is.
+    /// Every error is reported with the exit code `SERVER_ERROR`.
     pub async fn call<T>(
         &self,
         call: impl Future<Output = Result<T, Error>>,
@@ -231,7 +233,7 @@ impl Session {
         self.in_time(call).await?.map_err(|error| CommandExit::call(SERVER_ERROR, &error))
     }
 
-    /// Makes a call about members, users or roles.
+    /// Runs a call to the members, users or roles API.
     pub async fn manage<T>(
         &self,
         call: impl Future<Output = Result<T, Error>>,

@@ -17,7 +17,7 @@ fn watcher(session: &Session, args: &ParsedArgs, key: &str) -> Watcher {
     session.keys().watch(key, args.is("recursive"), after)
 }
 
-/// The next change of a key; changes of directories are passed to `skip`.
+/// Returns the next change of a key. Changes of directories are passed to `skip` instead.
 async fn next(watch: &mut Watcher, skip: fn(&str)) -> Result<Response, CommandExit> {
     loop {
         let response =
@@ -44,8 +44,9 @@ pub async fn watch(session: &Session, args: &ParsedArgs) -> Result<(), CommandEx
     }
 }
 
-/// The key of `exec-watch` stands first or last. Without `--` behind it, the place of the program decides. If both
-/// places name a program, or neither does, leading slashes do.
+/// Splits the arguments of `exec-watch` into the key, which may come first or last, and the
+/// command. Unless `--` follows the key, the position of an executable decides. If both or neither
+/// of the first two words are executables, leading slashes decide.
 fn key_and_command(
     args: &ParsedArgs,
     is_program: fn(&str) -> bool,
@@ -74,7 +75,7 @@ fn is_program(name: &str) -> bool {
     std::env::split_paths(&path).any(|dir| is_executable(&dir.join(name)))
 }
 
-/// Runs a program for each change, without waiting for it.
+/// Spawns a program for each change, without waiting for it to exit.
 pub async fn exec(session: &Session, args: &ParsedArgs) -> Result<(), CommandExit> {
     let Some((key, [program, arguments @ ..])) = key_and_command(args, is_program) else {
         return Err(CommandExit::error(BAD_ARGS, "key and command to exec required"));
@@ -96,7 +97,7 @@ pub async fn exec(session: &Session, args: &ParsedArgs) -> Result<(), CommandExi
         let mut child = started.map_err(|error| {
             CommandExit::with(BAD_ARGS, format_args!("exec: {program:?}: {error}"))
         })?;
-        // Somebody has to take the exit code, or the ended program stays in the list of processes.
+        // The child has to be reaped, or it remains a zombie.
         std::thread::spawn(move || child.wait());
     }
 }

@@ -1,4 +1,5 @@
-//! `watch -i`: each line of standard input begins another watch, or asks all of them how far they have come.
+//! `watch -i`: each line of standard input starts another watch, or requests a progress
+//! notification on all watches.
 
 use std::io::BufRead;
 
@@ -20,7 +21,7 @@ struct Line {
     watch: WatchArgs,
 }
 
-/// The lines of standard input, read by a thread of their own.
+/// Reads standard input on a separate thread, and returns a channel of its lines.
 fn lines() -> mpsc::UnboundedReceiver<Vec<u8>> {
     let (sender, lines) = mpsc::unbounded_channel();
     std::thread::spawn(move || {
@@ -72,7 +73,8 @@ pub async fn run(session: Session, printer: Printer, preset: &Preset) -> Result<
                 let args = parse(&words)?.with_words(&words);
                 let request = match args.request(preset) {
                     Ok(request) => request,
-                    // As in etcdctl, a line without its words ends the command, and other wrong lines do not.
+                    // As in etcdctl, a wrong number of arguments is fatal, while other invalid
+                    // lines are only reported.
                     Err(failure)
                         if args.command.is_empty() && failure.message != END_AND_PREFIX =>
                     {
@@ -100,7 +102,7 @@ pub async fn run(session: Session, printer: Printer, preset: &Preset) -> Result<
                     }
                 });
             }
-            // Without a watch, the request goes nowhere.
+            // Sending fails if there is no watch, and the request is then dropped.
             Some("progress") => drop(ask.send(())),
             Some(_) => tell(format_args!("Invalid command {shown} (only support watch)")),
             None => tell(format_args!("Invalid command: {shown} (watch and progress supported)")),

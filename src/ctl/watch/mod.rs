@@ -48,7 +48,7 @@ pub struct WatchArgs {
     progress_notify: bool,
 }
 
-/// The range that the environment names in place of arguments.
+/// The range from `ETCDCTL_WATCH_KEY` and `ETCDCTL_WATCH_RANGE_END`, which replaces the arguments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Preset(Vec<OsString>);
 
@@ -66,13 +66,14 @@ impl Preset {
 }
 
 impl WatchArgs {
-    /// Has to see the words that the arguments were read from: the parser forgets a `--` that separates nothing.
+    /// Detects a trailing `--` in the original `words`, because the parser drops a `--` that has
+    /// nothing after it.
     pub fn with_words(self, words: &[OsString]) -> Self {
         let is_bare = self.command.is_empty() && words.last().is_some_and(|last| last == "--");
         WatchArgs { is_bare, ..self }
     }
 
-    /// The watch that the arguments ask for.
+    /// Builds the watch request from the arguments.
     fn request(&self, preset: &Preset) -> Result<pb::WatchCreateRequest, Failure> {
         if self.is_bare {
             let why = "bad number of arguments (found separator --, but no commands)";
@@ -107,7 +108,8 @@ impl WatchArgs {
     }
 }
 
-/// A session for watches: a member without a leader must not keep them.
+/// Opens a session for watches. It requires a leader, so that a member without one cancels the
+/// watches.
 pub fn open(globals: &Globals) -> Result<(Session, Printer), Failure> {
     let printer = globals.printer()?;
     let mut access = globals.access()?;
@@ -128,8 +130,8 @@ pub async fn run(args: WatchArgs, globals: &Globals) -> Result<(), Failure> {
     Err(Failure::new(Exit::Interrupted, "watch is canceled by the server"))
 }
 
-/// Prints a response of a watch, and runs the command for each event. Returns whether the watch
-/// goes on.
+/// Prints a watch response, and runs the command for each event. Returns `false` if the watch has
+/// ended.
 async fn print(
     heard: Result<WatchMessage, Failure>,
     printer: Printer,

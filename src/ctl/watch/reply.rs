@@ -1,4 +1,4 @@
-//! How the responses of a watch are printed.
+//! Formats watch responses.
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::event::EventType;
@@ -17,7 +17,7 @@ impl Reply for pb::WatchResponse {
         }
     }
 
-    /// The names are those of Go's struct.
+    /// Uses the field names of the Go client's struct.
     fn json(&self, page: &mut Page) {
         Object::write(page, |object| {
             object.field("Header", |page| match &self.header {

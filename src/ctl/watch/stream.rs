@@ -1,4 +1,4 @@
-//! A watch that goes on where it was when its server is lost.
+//! A watch that reconnects, and resumes where it left off, if its server is lost.
 
 use quorate_client::{CallError, Stream, methods};
 use quorate_proto::etcdserverpb as pb;
@@ -7,10 +7,10 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use crate::failure::Failure;
 use crate::session::{Session, breathe};
 
-/// The id in responses that are about the stream.
+/// The watch ID in responses that concern the stream rather than one watch.
 const NO_WATCH: i64 = -1;
 
-/// gRPC's codes after which a server is likely to come back.
+/// The gRPC codes that are transient: `Internal` and `Unavailable`.
 const PASSING: [u32; 2] = [13, 14];
 
 /// A message of a watch.
@@ -18,14 +18,14 @@ const PASSING: [u32; 2] = [13, 14];
 pub enum WatchMessage {
     /// Events or a progress notification.
     News(pb::WatchResponse),
-    /// The end, and its reason.
+    /// The final response, and the reason why the watch was cancelled.
     End(pb::WatchResponse, String),
 }
 
 /// A watch.
 pub struct Watch {
     session: Session,
-    /// Its start revision follows the received events.
+    /// The create request. Its start revision advances as events are received.
     request: pb::WatchCreateRequest,
     stream: Option<Stream<pb::WatchRequest, pb::WatchResponse>>,
 }
@@ -35,16 +35,16 @@ fn wrap(request: RequestUnion) -> pb::WatchRequest {
 }
 
 impl Watch {
-    /// `session` has to wait for its servers for ever.
+    /// `session` must wait for its servers indefinitely.
     pub fn new(session: Session, request: pb::WatchCreateRequest) -> Self {
         Watch { session, request, stream: None }
     }
 
-    /// Asks how far the watch has come. The answer is a progress notification.
+    /// Requests a progress notification.
     pub fn ask_progress(&mut self) {
         if let Some(stream) = &mut self.stream {
             let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-            // On a lost stream the question is lost with it, and `next` opens another.
+            // If the stream is broken, the request is lost with it, and `next` opens a new stream.
             let _lost = stream.send_message(&wrap(request));
         }
     }
@@ -74,7 +74,8 @@ impl Watch {
         }
     }
 
-    /// Waits for the next response that has something to say. After the end, the watch must not be asked again.
+    /// Waits for the next events, progress notification or cancellation. Must not be called again
+    /// after a cancellation.
     ///
     /// # Errors
     /// If the server refuses the stream.
@@ -96,7 +97,8 @@ impl Watch {
                     let pair = pair.parse().map_err(Failure::malformed)?;
                     self.request.start_revision = pair.mod_revision + 1;
                 }
-                // A notification promises all events up to its revision.
+                // A progress notification guarantees that all events up to its revision have been
+                // sent.
                 None => self.request.start_revision = self.request.start_revision.max(revision + 1),
             }
             return Ok(WatchMessage::News(response));
@@ -108,7 +110,7 @@ fn is_passing(error: &CallError) -> bool {
     PASSING.contains(&error.code())
 }
 
-/// The last response of a watch, as etcd's client hands it on.
+/// Converts the final response of a watch to the form in which etcd's client reports it.
 fn ended(response: pb::WatchResponse) -> WatchMessage {
     if response.compact_revision != 0 {
         let reason = "etcdserver: mvcc: required revision has been compacted".to_owned();
@@ -121,7 +123,7 @@ fn ended(response: pb::WatchResponse) -> WatchMessage {
         "" => "etcdserver: mvcc: required revision is a future revision".to_owned(),
         reason => reason.to_owned(),
     };
-    // Of a watch that was refused, the client keeps only the reason.
+    // For a rejected watch, etcd's client keeps only the reason.
     let refused = response.watch_id == NO_WATCH || !response.cancel_reason.is_empty();
     let response = match refused {
         true => pb::WatchResponse { canceled: true, ..Default::default() },

@@ -17,12 +17,13 @@ use super::text::Text;
 struct Row {
     #[serde(alias = "Key")]
     key: String,
-    /// Only this field shows that the row is Consul's, and so that its value is base64.
+    /// Required, because only this field identifies the row as Consul's, and thus its value as
+    /// base64.
     #[serde(alias = "Flags")]
     flags: Option<u64>,
     #[serde(alias = "Value", deserialize_with = "Option::deserialize")]
     value: Option<Base64>,
-    /// The session that holds the key as a lock, which is Consul's lease.
+    /// The session that holds the key as a lock. A session is Consul's equivalent of a lease.
     #[serde(default, rename = "Session")]
     session: String,
     #[serde(default, rename = "namespace", alias = "Namespace")]

@@ -1,4 +1,4 @@
-//! Writes one revision of a prefix as a file.
+//! Exports a prefix at one revision to a file.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
@@ -14,12 +14,14 @@ const CHUNK_BYTES: usize = 64 << 10;
 pub struct Exported {
     pub revision: i64,
     pub keys: u64,
-    /// The keys that a map leaves out, because it has no place for their leases.
+    /// The number of leased keys that were omitted, because the map formats cannot represent
+    /// leases.
     pub leased: u64,
     pub restricted: bool,
 }
 
-/// Whether editors and terminals leave `letter` alone. JSON escapes tabs and ASCII's line ends.
+/// Whether `letter` passes through editors and terminals unchanged. Tabs and ASCII line endings are
+/// allowed because JSON escapes them.
 fn is_text(letter: char) -> bool {
     matches!(letter, '\t' | '\n' | '\r')
         || !(letter.is_control() || matches!(letter, '\u{2028}' | '\u{2029}' | '\u{feff}'))
@@ -43,7 +45,7 @@ fn line(pair: &KeyValue) -> String {
 }
 
 impl Format {
-    /// `header` is a JSON object.
+    /// Returns the start of a file. `header` is a JSON object.
     pub(super) fn beginning(self, header: &str) -> String {
         match self {
             Format::Lines => format!("{{\"export\":{header}}}\n"),
@@ -70,8 +72,8 @@ impl Format {
 }
 
 impl Inspector {
-    /// Passes the file to `write` in pieces. After an error it lacks its last line, by which an
-    /// import notices that it is incomplete.
+    /// Passes the file to `write` in chunks. After an error the end marker is missing, so an import
+    /// detects that the file is incomplete.
     pub async fn export<E: From<Error>>(
         &self,
         prefix: &Bytes,

@@ -1,4 +1,4 @@
-//! Plans to write the keys of a file, and to delete those that it lacks.
+//! Plans an import: writes the keys of a file, and optionally deletes the keys that it lacks.
 
 use std::collections::HashSet;
 use std::io::Read;
@@ -18,14 +18,14 @@ use crate::{Change, Error, Inspector, Keys, Plan, PlanOptions, Reason, Value};
 
 #[derive(Clone, Default, Debug)]
 pub struct ImportRequest {
-    /// `None` tells it from the beginning of the file.
+    /// If `None`, the format is detected from the start of the file.
     pub format: Option<Format>,
     /// Takes only the keys with this prefix.
     pub prefix: Option<Bytes>,
     /// Replaces `prefix`, or else the prefix that an export names.
     pub dest_prefix: Option<Bytes>,
     pub only_missing: bool,
-    /// Writes the keys that had a lease without one. Otherwise they are left out.
+    /// Also imports the keys that had a lease, but without a lease. Otherwise they are skipped.
     pub drop_leases: bool,
     /// Accepts output of etcdctl in which no key has a value.
     pub empty_values: bool,
@@ -45,7 +45,8 @@ struct Import<'a> {
 }
 
 impl Import<'_> {
-    /// Those of the sorted `keys` that existed at `revision`, as far as the store still knows.
+    /// Returns which of the sorted `keys` existed at `revision`. The result is incomplete if that
+    /// revision can no longer be read.
     async fn existing(&mut self, keys: &[Bytes], revision: i64) -> Result<HashSet<Bytes>, Error> {
         let mut then = Lookup::new(self.inspector, self.scope, keys, revision);
         let mut found = HashSet::new();
@@ -63,7 +64,7 @@ impl Import<'_> {
 
     async fn add(&mut self, Batch { mut pairs, exported_at }: Batch) -> Result<(), Error> {
         let (scope, request) = (self.scope, self.request);
-        // The guard of a write reads its key.
+        // A guarded write also reads its key, so a key that cannot be read cannot be written.
         for hidden in pairs.extract_if(.., |pair| !scope.readable.contains(&pair.key)) {
             self.planner.skip(hidden.key, Reason::ReadOnly)?;
         }
@@ -107,7 +108,8 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Returns whether the caller may read only a part of `prefix`.
+    /// Plans to delete the unleased keys of `prefix` that the file lacks. Returns whether the
+    /// caller may read only part of `prefix`.
     async fn prune(&mut self, prefix: &Bytes, file: &Content) -> Result<bool, Error> {
         let (scope, span) = (self.scope, Span::prefix(prefix));
         let readable = Spans::union(scope.readable.0.iter().cloned(), &span).0;
@@ -122,7 +124,8 @@ impl Import<'_> {
                 continue;
             }
             let is_conflict = file.exported_at.is_some_and(|at| pair.mod_revision > at);
-            // The key is a slice of its page, which the plan must not hold on to.
+            // Copy the key, because it is a slice of a response that the plan must not keep in
+            // memory.
             let (key, before) = (Bytes::copy_from_slice(&pair.key), Some(Value::whole(&pair)));
             self.planner.add(Change { key, before, after: None }, is_conflict).await?;
         }
@@ -131,8 +134,8 @@ impl Import<'_> {
 }
 
 impl Inspector {
-    /// Reads the whole file, and returns the writes that it asks for. It changes nothing. A key that
-    /// has changed in this cluster since its export is a conflict.
+    /// Reads the entire file and returns the plan to import it, without writing anything. A key
+    /// that has changed in this cluster since it was exported is a conflict.
     pub async fn plan_import(
         &self,
         input: Box<dyn Read + Send>,

@@ -1,4 +1,4 @@
-//! What the reader of each format finds in a file.
+//! The items that the parsers of all file formats produce.
 
 use std::fmt;
 
@@ -10,18 +10,18 @@ use super::VERSION;
 use crate::json::{base64, base64_option};
 
 pub enum Item {
-    /// An export begins.
+    /// The header of an export.
     Start(Export),
     /// The end marker of an export, or of a file that is written like one.
     End,
-    /// The end of a JSON text that holds all its keys, and so cannot be cut off unnoticed.
+    /// The end of a JSON document that contains all its keys, and so cannot be truncated unnoticed.
     Closed,
     Pair(KeyValue),
-    /// All keys of a reply of etcdctl lack values, as with `--keys-only`.
+    /// No key in a response from etcdctl has a value, as with `--keys-only`.
     NoValues,
-    /// A reply of etcdctl ends at its `--limit`.
+    /// A response from etcdctl was truncated by `--limit`.
     More,
-    /// A key of Consul has flags, for which there is no place.
+    /// A Consul key has flags, which etcd cannot store.
     Flags,
 }
 
@@ -31,7 +31,7 @@ impl Item {
     }
 }
 
-/// Takes an item with its line, or says what is wrong with it.
+/// Receives each item with its line number, and returns an error message if the item is invalid.
 pub type Sink<'a> = dyn FnMut(Item, u64) -> Result<(), String> + 'a;
 
 #[derive(Deserialize)]
@@ -81,11 +81,12 @@ impl TryFrom<Header> for Export {
     }
 }
 
-/// Returns a parser's message without its position, which may count from the start of an object.
+/// Returns a parser's error message without its position, which may be relative to the start of an
+/// object.
 pub fn message(error: &impl fmt::Display) -> String {
     let text = error.to_string();
     let text = text.rsplit_once(" at line ").map_or(&*text, |(text, _)| text);
-    // It may quote the file, whose bytes must not steer a terminal.
+    // The message may quote the file, so control characters are replaced to protect the terminal.
     let text: String =
         text.chars().take(400).map(|it| if it.is_control() { '?' } else { it }).collect();
     text.replace("invalid unicode code point", NOT_UTF8)
@@ -94,7 +95,7 @@ pub fn message(error: &impl fmt::Display) -> String {
 
 pub const NOT_UTF8: &str = "the text is not UTF-8: save the file as UTF-8";
 
-/// Why a map or a list is no value.
+/// Returns the error message for a value that is a map or a list.
 pub fn nested(key: &[u8]) -> String {
     format!(
         "the value of \"{}\" is a map or a list, and has to be text: quote it, or give each part \
@@ -103,7 +104,8 @@ pub fn nested(key: &[u8]) -> String {
     )
 }
 
-/// Refuses a key that suggests a mistyped line of an export, in a file that only seems to be a map.
+/// Checks a key of a file that was guessed to be a map. Rejects the field names of an export, which
+/// suggest that the file is a mistyped export instead.
 pub fn check_guess(key: &[u8], format: &str) -> Result<(), String> {
     let fields = ["key", "key_base64", "value", "value_base64", "kvs"];
     match fields.into_iter().find(|field| key.trim_ascii().eq_ignore_ascii_case(field.as_bytes())) {

@@ -1,7 +1,7 @@
 //! One JSON object that maps keys to values.
 //!
-//! The header of an export has the empty name, which no key has. An entry with bytes that are no
-//! text has an object as its value.
+//! The header of an export is stored under the empty name, which is never a valid key. An entry
+//! whose key or value is not text has an object as its value.
 
 use std::cell::Cell;
 use std::fmt;
@@ -59,7 +59,7 @@ fn decoded(name: String, json: &str) -> Result<(Bytes, Bytes), String> {
     }
 }
 
-/// Numbers, `true`, `false` and `null` stay the text that was typed.
+/// Converts an entry to an item. Numbers, `true`, `false` and `null` keep their literal text.
 fn pair(name: String, json: &str) -> Result<Item, String> {
     let (key, value) = match json.as_bytes()[0] {
         b'"' => {
@@ -77,7 +77,8 @@ struct Entries<'a, 'b> {
     sink: &'a mut Sink<'b>,
     line: &'a Cell<u64>,
     is_guess: bool,
-    /// The error about an entry, with the line of its name. The parser reads on before it fails.
+    /// The error for an invalid entry, with the line of its name. It is kept here because the
+    /// parser reads further before it fails.
     refused: &'a mut Option<String>,
 }
 
@@ -108,7 +109,8 @@ impl<'de> Visitor<'de> for Entries<'_, '_> {
     }
 }
 
-/// `is_guess`: the user has not named the format.
+/// Passes the items of the file to `sink`. `is_guess` is set if the format was detected rather than
+/// given by the user.
 pub fn parse(text: Text<'_>, is_guess: bool, sink: &mut Sink<'_>) -> Result<(), String> {
     let (line, mut refused) = (text.line, None);
     let entries = Entries { sink, line, is_guess, refused: &mut refused };

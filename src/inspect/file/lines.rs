@@ -1,7 +1,7 @@
-//! Reads the keys of JSON Lines, or of the output of `etcdctl get -w json`, one by one.
+//! A streaming parser for JSON Lines and for the output of `etcdctl get -w json`.
 //!
 //! Unknown fields are errors. Both formats have `key` and `value`, but only etcdctl's are base64,
-//! so a lenient reader would take a row of one for a row of the other.
+//! so a lenient parser could confuse the two.
 
 use std::cell::Cell;
 use std::collections::HashSet;
@@ -31,7 +31,8 @@ pub const FIELDS: [&str; 11] = [
     "count",
 ];
 
-/// Whether a key had a lease. Tools write its ID as a number, or as decimal or hexadecimal text.
+/// A lease ID, which only serves to show that a key had a lease. Tools write it as a number, or as
+/// a decimal or hexadecimal string.
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "want the ID of a lease")]
 enum Lease {
@@ -41,7 +42,8 @@ enum Lease {
 }
 
 impl Lease {
-    /// An ID is only compared and never attached, so -1 can stand for one that is not exact.
+    /// Returns the ID, or -1 if it is not known exactly. That is safe, because the ID is only
+    /// compared and never attached.
     fn id(self) -> i64 {
         match self {
             Lease::Exact(id) => id,
@@ -51,7 +53,7 @@ impl Lease {
     }
 }
 
-/// An element of etcdctl's `kvs`. It leaves out empty fields.
+/// An element of etcdctl's `kvs`. etcdctl omits empty fields.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Row {
@@ -82,7 +84,7 @@ impl Output<'_, '_> {
     }
 }
 
-/// etcdctl's `kvs`. The whole list is one line, so it is passed on element by element.
+/// etcdctl's `kvs`. The entire list is on one line, so its elements are streamed one by one.
 struct Rows<'a, 'b, 'c>(&'a mut Output<'b, 'c>);
 
 impl<'de> DeserializeSeed<'de> for Rows<'_, '_, '_> {
@@ -165,7 +167,7 @@ impl<'de> Visitor<'de> for Output<'_, '_> {
     }
 }
 
-/// Passes the items of a file to `sink`. An error names its line.
+/// Passes the items of a file to `sink`. Errors include the line number.
 pub fn parse(mut text: Text<'_>, sink: &mut Sink<'_>) -> Result<(), String> {
     let line = text.line;
     while let Some(byte) =

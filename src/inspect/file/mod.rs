@@ -1,4 +1,4 @@
-//! A prefix as a file. docs/files.md describes the formats.
+//! Exports and imports the keys of a prefix as a file. docs/files.md describes the formats.
 
 mod consul;
 mod export;

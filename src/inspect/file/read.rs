@@ -1,4 +1,4 @@
-//! Tells the format of a file, checks its items, and gives its keys their new names.
+//! Detects the format of a file, validates its items, and rewrites the prefix of its keys.
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -15,46 +15,48 @@ use super::{Format, ImportRequest, consul, json_map, lines, yaml};
 /// About this many bytes of the file are compared with the cluster at a time.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// What a file holds, and what the plan has found out about it.
+/// A summary of the imported file, and of what planning found out about it.
 #[derive(Default, PartialEq, Eq, Debug)]
 pub struct Imported {
     pub keys: u64,
-    /// Further keys, which lack [`ImportRequest::prefix`].
+    /// The number of keys that were skipped because they lack [`ImportRequest::prefix`].
     pub outside: u64,
-    /// The first of them, with its line.
+    /// The first skipped key, with its line number.
     pub first_outside: Option<(Bytes, u64)>,
     /// Whether etcdctl has left out keys because of its `--limit`.
     pub is_limited: bool,
-    /// Whether the user who exported it could read only a part of the prefix.
+    /// Whether the exporting user could read only part of the prefix.
     pub is_restricted: bool,
-    /// Whether it is no export, and all keys and values look like base64 that was not decoded.
+    /// Whether the file has no export header, and all its keys and values look like undecoded
+    /// base64.
     pub looks_encoded: bool,
-    /// Whether its end shows that it is not cut off.
+    /// Whether the file ends in a way that proves it is not truncated.
     pub has_end: bool,
-    /// The keys of Consul whose flags are dropped.
+    /// The number of Consul keys whose flags are dropped.
     pub flagged: u64,
     /// The prefix that [`ImportRequest::dest_prefix`] replaces.
     pub replaced: Option<Bytes>,
     /// The prefix that is pruned.
     pub pruned: Option<Bytes>,
-    /// The leased keys that pruning leaves alone.
+    /// The number of leased keys that pruning does not touch.
     pub leased: u64,
-    /// The revision of an export of this cluster, if it cannot be read any more and was needed to
-    /// tell which keys have changed since.
+    /// The export's revision, if it is from this cluster and was needed to detect conflicts, but
+    /// can no longer be read.
     pub lost_revision: Option<i64>,
 }
 
-/// Some keys to write.
+/// A batch of keys to write.
 pub(super) struct Batch {
     pub pairs: Vec<KeyValue>,
-    /// The revision at which these very keys were exported from this cluster.
+    /// The revision of the export, if the keys were exported from this cluster under the same
+    /// names.
     pub exported_at: Option<i64>,
 }
 
-/// What is known at the end of a file.
+/// The result of reading the entire file.
 pub(super) struct Content {
     pub found: Imported,
-    /// The line of each key, by its new name.
+    /// The line number of each key, by its name after prefix rewriting.
     pub lines: HashMap<Bytes, u64>,
     /// The earliest [`Batch::exported_at`].
     pub exported_at: Option<i64>,
@@ -69,9 +71,9 @@ struct Checker<'a> {
     request: &'a ImportRequest,
     format: Format,
     cluster: u64,
-    /// The first line of the export that has not ended yet.
+    /// The line on which the current export began, until its end marker is read.
     open: Option<u64>,
-    /// The prefix of the last export. It also holds for lines that were appended to the file.
+    /// The prefix of the last export. It also applies to lines that were appended to the file.
     exported: Option<Bytes>,
     has_several_prefixes: bool,
     /// See [`Batch::exported_at`].
@@ -158,7 +160,8 @@ impl Checker<'_> {
         Ok(None)
     }
 
-    /// The prefix of which the file has all keys, by its new name.
+    /// Returns the prefix to prune, after prefix rewriting. Fails unless the file covers that
+    /// prefix completely.
     fn pruned(&self) -> Result<Bytes, String> {
         let found = &self.content.found;
         if found.is_limited || found.is_restricted {
@@ -171,7 +174,8 @@ impl Checker<'_> {
             return Err("the file has exports of several prefixes, and --prune takes one".into());
         }
         let prefix = match (&self.request.prefix, &self.exported) {
-            // The export says nothing about the keys outside it.
+            // Prune only the export's prefix, because the file has no information about keys
+            // outside it.
             (Some(given), Some(exported)) if exported.starts_with(given) => exported,
             (Some(given), Some(exported)) if !given.starts_with(exported) => {
                 return Err(
@@ -202,7 +206,8 @@ impl Checker<'_> {
     }
 }
 
-/// The name of a file does not count: earlier releases wrote JSON Lines into files of any name.
+/// Detects the format from the first bytes. The file name is ignored, because earlier releases
+/// wrote JSON Lines whatever the name.
 fn guessed(head: &[u8]) -> Format {
     match head {
         [] | [b'[', ..] => Format::Lines,
@@ -234,7 +239,8 @@ fn parse(
     }
 }
 
-/// Passes the keys to write to `send`. `cluster` is the ID of the cluster that gets them.
+/// Parses the file and passes the keys to write to `send`, in batches. `cluster` is the ID of the
+/// destination cluster.
 pub(super) fn read(
     input: impl Read,
     request: &ImportRequest,

@@ -1,4 +1,4 @@
-//! Reads a text file as UTF-8, however it was saved, and counts its lines.
+//! Decodes a text file from UTF-8 or UTF-16, and counts its lines.
 
 use std::cell::Cell;
 use std::fmt;
@@ -13,14 +13,14 @@ type JsonReader<'t, 'a> = serde_json::Deserializer<IoRead<Chain<&'t [u8], &'t mu
 
 type Source<'a> = Box<dyn Iterator<Item = io::Result<u8>> + 'a>;
 
-/// This many bytes are looked at to tell the format.
+/// The number of bytes that are used to detect the format.
 const HEAD_BYTES: usize = 64 << 10;
 
 pub struct Text<'a> {
     bytes: Peekable<Source<'a>>,
     /// The line of the byte that was read last.
     pub line: &'a Cell<u64>,
-    /// The first bytes, which are still to be read.
+    /// A copy of the first bytes, for format detection. They are still to be read from `bytes`.
     head: Vec<u8>,
     last: u8,
 }
@@ -68,7 +68,7 @@ impl<'a> Text<'a> {
             [0xfe, 0xff, ..] | [0, ..] => from_utf16(bytes, u16::from_be_bytes),
             _ => bytes,
         };
-        // An error is kept for its place, so that it gets its line.
+        // An error is deferred until the reader reaches it, so that it gets the right line number.
         let (mut head, mut failure) = (Vec::new(), None);
         for byte in bytes.by_ref().take(HEAD_BYTES) {
             match byte {
@@ -80,13 +80,13 @@ impl<'a> Text<'a> {
             }
         }
         let is_whole = head.len() < HEAD_BYTES;
-        // A terminal would wait for a second end of its input.
+        // Do not read again after EOF, because a terminal would wait for a second EOF.
         let rest = (!is_whole).then_some(bytes).into_iter().flatten();
         let bytes: Source = Box::new(head.clone().into_iter().map(Ok).chain(failure).chain(rest));
         Ok(Text { bytes: bytes.peekable(), line, head, last: 0 })
     }
 
-    /// The beginning of the file, without white space and byte-order marks.
+    /// Returns the start of the file, without leading whitespace and byte-order marks.
     pub fn head(&self) -> &[u8] {
         let mut head = self.head.trim_ascii_start();
         while let Some(rest) = head.strip_prefix("\u{feff}".as_bytes()) {
@@ -99,7 +99,8 @@ impl<'a> Text<'a> {
         let Some(first) = self.next_byte()? else { return Ok(None) };
         let (mut bytes, len) = ([first, 0, 0, 0], first.leading_ones().clamp(1, 4) as usize);
         for byte in &mut bytes[1..len] {
-            // Only a continuation byte is taken, so that a line end behind a bad byte is not counted.
+            // Only continuation bytes are consumed, so that a newline after an invalid byte does
+            // not advance the line number.
             let next = self.bytes.next_if(|it| it.as_ref().is_ok_and(|it| it.leading_ones() == 1));
             *byte = next.transpose()?.unwrap_or(0);
         }
@@ -107,7 +108,7 @@ impl<'a> Text<'a> {
         Ok(text.chars().next())
     }
 
-    /// Reads a file that is one JSON text, which begins with `opening`.
+    /// Reads a file that is a single JSON document, which must start with `opening`.
     pub fn whole_json(
         mut self,
         opening: u8,
@@ -140,7 +141,7 @@ impl<'a> Text<'a> {
         Ok(byte)
     }
 
-    /// Returns the next byte that is neither white space nor part of a byte-order mark. Joined
+    /// Returns the next byte that is neither whitespace nor part of a byte-order mark. Concatenated
     /// files have such marks in the middle.
     pub fn next_visible(&mut self) -> io::Result<Option<u8>> {
         loop {
@@ -155,7 +156,7 @@ impl<'a> Text<'a> {
     }
 }
 
-/// One byte at a time, so that the line is exact.
+/// Reads one byte at a time, so that the line number is exact.
 impl Read for Text<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let Some(first) = buffer.first_mut() else { return Ok(0) };

@@ -1,7 +1,7 @@
-//! One YAML map of keys to values. Every scalar is the text that was typed, whatever type YAML
+//! One YAML map of keys to values. Every scalar is taken as its literal text, whatever type YAML
 //! would give it.
 //!
-//! The header of an export is a comment, and its end marker is YAML's end of a document.
+//! The header of an export is a comment, and its end marker is YAML's document end, `...`.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
@@ -17,12 +17,12 @@ use super::item::{Item, Sink, check_guess, message, nested};
 use super::text::Text;
 
 pub const HEADER: &str = "# quorate export: ";
-/// All aliases of a file together may repeat this many bytes.
+/// The limit for the total number of bytes that a file's aliases expand to.
 const ALIASED_BYTES_MAX: usize = 64 << 20;
 /// YAML needs a `?` before a key of more than 1,024 characters.
 const SIMPLE_KEY_BYTES_MAX: usize = 1000;
 
-/// Whether other programs read `text` as this text too, without quotes.
+/// Whether `text` needs no quotes, because other YAML parsers also read it as this string.
 fn is_plain(text: &str) -> bool {
     let typed = ["y", "n", "yes", "no", "on", "off", "true", "false", "null"];
     text.starts_with(|it: char| it.is_ascii_alphabetic() || it == '/')
@@ -38,8 +38,8 @@ fn scalar(bytes: &[u8]) -> String {
     }
 }
 
-/// Several lines as a block, which a diff shows line by line. It must not have white space that
-/// YAML or an editor would drop.
+/// Formats multi-line text as a block scalar, which diffs line by line. Returns `None` if the text
+/// has whitespace that YAML or an editor would drop.
 fn block(bytes: &[u8]) -> Option<String> {
     let text = as_text(bytes).filter(|it| !it.contains(['\r', '\u{fffe}', '\u{ffff}']))?;
     let (body, start) = text.strip_suffix('\n').map_or((text, "|-"), |body| (body, "|"));
@@ -50,7 +50,7 @@ fn block(bytes: &[u8]) -> Option<String> {
     is_safe.then(|| start.to_owned() + &String::from_iter(body.split('\n').map(indented)))
 }
 
-/// Returns the lines of a key.
+/// Returns the map entry for a key.
 pub fn entry(pair: &KeyValue) -> String {
     let (key, value) =
         (scalar(&pair.key), block(&pair.value).unwrap_or_else(|| scalar(&pair.value)));
@@ -75,7 +75,7 @@ fn decoded(text: &str, tag: Option<&Tag>) -> Result<Bytes, String> {
     }
 }
 
-/// Turns the events of the parser into items. It keeps only the scalars that have an anchor.
+/// Converts parser events to items. Only scalars that have an anchor are retained.
 #[derive(Default)]
 struct Entries {
     is_guess: bool,
@@ -120,7 +120,7 @@ impl Entries {
                 self.is_in_map = !self.is_in_map;
                 return Ok(());
             }
-            // Only a written `...` has a length.
+            // Only an explicit `...` has a non-empty span.
             Event::DocumentEnd { .. } if !span.is_empty() => return sink(Item::End, line),
             _ => return Ok(()),
         };
@@ -147,13 +147,13 @@ impl Entries {
     }
 }
 
-/// Finds the headers among the lines of a file, since the parser drops comments.
+/// Scans the raw lines for export headers, because the parser drops comments.
 #[derive(Default)]
 struct Headers {
-    /// The current line, as far as it may be a header.
+    /// The current line, buffered for as long as it could be a header.
     text: String,
     is_other: bool,
-    /// The JSON of each, with its line.
+    /// The line number and JSON text of each header found.
     found: VecDeque<(u64, String)>,
 }
 
@@ -170,7 +170,8 @@ impl Headers {
     }
 }
 
-/// `is_guess`: the user has not named the format.
+/// Passes the items of the file to `sink`. `is_guess` is set if the format was detected rather than
+/// given by the user.
 pub fn parse(mut text: Text<'_>, is_guess: bool, sink: &mut Sink<'_>) -> Result<(), String> {
     let mut entries = Entries { is_guess, ..Entries::default() };
     let (failure, headers) = (RefCell::new(None), RefCell::new(Headers::default()));
@@ -188,11 +189,11 @@ pub fn parse(mut text: Text<'_>, is_guess: bool, sink: &mut Sink<'_>) -> Result<
         None
     });
     for event in Parser::new_from_iter(letters.fuse()) {
-        // The parser takes that for the end of the file.
+        // A read error looks like EOF to the parser, so it has to be checked first.
         failure.take().map_or(Ok(()), Err)?;
         let (event, span) =
             event.map_err(|it| format!("line {}: {}", it.marker().line(), message(&it.info())))?;
-        // The parser reads ahead, so a header waits for the first event behind it.
+        // The parser reads ahead, so a header is held back until the first event after its line.
         let is_passed = |(line, _): &mut (u64, String)| {
             *line < span.start.line() as u64 || matches!(event, Event::StreamEnd { .. })
         };

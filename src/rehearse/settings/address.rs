@@ -1,4 +1,4 @@
-//! Finds the way to the member in its settings.
+//! Derives the member's endpoints and the credentials for them from its settings.
 
 use std::ffi::OsString;
 
@@ -8,7 +8,7 @@ use quorate_ctl::program::Globals;
 
 use super::Settings;
 
-/// The URL by which this machine reaches a listener.
+/// Returns the URL at which this machine can reach a listener.
 fn local(url: &Url) -> String {
     match url.ip().filter(std::net::IpAddr::is_unspecified) {
         Some(_) => Url::new(url.scheme(), "127.0.0.1", url.port()).as_str().to_owned(),
@@ -16,8 +16,9 @@ fn local(url: &Url) -> String {
     }
 }
 
-/// Fills what the user has left out from the `ETCDCTL_` variables of the settings, and else from the
-/// member's client URLs. Returns whether the endpoints are those URLs, of which one is enough.
+/// Fills in the connection flags that the user omitted, from the `ETCDCTL_` variables in the
+/// settings or else from the member's client URLs. Returns whether the endpoints are those URLs, in
+/// which case only one has to work.
 pub fn complete(globals: &mut Globals, has_endpoints: bool, settings: &Settings) -> bool {
     let variable = |name: &str| {
         settings
@@ -45,14 +46,14 @@ pub fn complete(globals: &mut Globals, has_endpoints: bool, settings: &Settings)
         globals.endpoints = endpoints.split(',').map(str::to_owned).collect();
         return false;
     }
-    // An advertised URL has a name that the certificate has too.
+    // Advertised URLs come first, because their host names match the certificate.
     let config = &settings.config;
     let urls = config.cluster.advertise_client_urls.iter().chain(&config.listen.client_urls);
     globals.endpoints = urls.map(local).collect();
     true
 }
 
-/// The member's other addresses for HTTP.
+/// Returns the member's other HTTP addresses.
 pub fn pages(settings: &Settings) -> impl Iterator<Item = Endpoint> {
     let listen = &settings.config.listen;
     listen

@@ -1,7 +1,8 @@
 //! Reads an environment file by the rules of systemd's `EnvironmentFile=`, in systemd.exec(5).
 //!
-//! It is no shell script: nothing is expanded, `export` is no keyword, and `#` begins a comment only
-//! at the start of a line. Where that surprises, the result is systemd's, and a warning says so.
+//! The file is not a shell script: nothing is expanded, `export` is not a keyword, and `#` starts a
+//! comment only at the start of a line. Where that is surprising, the parser follows systemd and
+//! adds a warning.
 
 use std::iter::Peekable;
 use std::str::Chars;
@@ -33,7 +34,8 @@ impl Reader<'_> {
         std::iter::from_fn(|| self.next_if(&accept)).collect()
     }
 
-    /// Reads quoted parts, and then an unquoted rest. Returns the value, and what is odd about it.
+    /// Parses a value: any quoted parts, then an unquoted remainder. Returns the value, and a
+    /// warning if it looks unintended.
     fn value(&mut self) -> (String, Option<&'static str>) {
         let (mut value, mut oddity, mut has_quotes) = (String::new(), None, false);
         loop {
@@ -79,7 +81,7 @@ pub fn add(text: &str, invocation: &mut Invocation) -> Result<(), Stop> {
     loop {
         reader.take_while(|it| is_blank(it) || is_line_end(it));
         let number = reader.line;
-        // The line itself may hold a secret.
+        // Warnings give only the line number, because the line may contain a secret.
         let mut warn =
             |what: &str| invocation.warnings.push(format!("line {number} of --env-file {what}"));
         match reader.chars.peek() {
@@ -115,13 +117,14 @@ pub fn add(text: &str, invocation: &mut Invocation) -> Result<(), Stop> {
             warn("has no valid name before its `=`, so systemd skips it");
         }
     }
-    // Debian's unit passes it as flags.
+    // Debian's unit passes `DAEMON_ARGS` to etcd as flags.
     let flags = invocation.env.remove("DAEMON_ARGS").unwrap_or_default();
     invocation.flags.extend(split(&flags));
     Ok(())
 }
 
-/// Splits a variable into words, as `$NAME` in `ExecStart=` does. Quotes group, and are dropped.
+/// Splits a variable into words, as `$NAME` in `ExecStart=` does. Quotes group words and are
+/// removed.
 fn split(text: &str) -> Vec<String> {
     let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
     let mut chars = text.chars();

@@ -1,4 +1,4 @@
-//! Compares the settings with the running member that they should be those of, and dials its peers.
+//! Checks that the settings match the running member, and dials its peers.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,7 +11,7 @@ use crate::Handshake;
 use crate::context::Context;
 use crate::report::{Stop, failed, not_made};
 
-/// A dial has a shorter limit of its own.
+/// Only a backstop: the dial itself has a shorter timeout.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn parsed(urls: &[String]) -> Vec<Url> {
@@ -22,10 +22,12 @@ fn listed(urls: &[Url]) -> String {
     Vec::from_iter(BTreeSet::from_iter(urls.iter().map(Url::as_str))).join(",")
 }
 
-/// Fails unless `config` is that of `member`. Returns it with the peer URLs that the others dial.
+/// Fails unless `config` matches `member`. Returns `config` with the peer URLs that the other
+/// members dial.
 ///
-/// A unit file may set the name, and a restart needs no peer URLs, so these may be left out. But a
-/// member publishes its client URLs at each start. Those are unknown if it `looks_up_host`.
+/// The name and the peer URLs may be omitted, because a unit file may set the name and a restart
+/// needs no peer URLs. The client URLs are compared even if omitted, because a member publishes
+/// them at each start, unless `looks_up_host` makes their default unknown.
 pub fn compare(config: &Config, looks_up_host: bool, member: &Member) -> Result<Config, Stop> {
     let (own, default) = (&config.cluster, Config::default());
     let (peer_urls, client_urls) = (parsed(&member.peer_urls), parsed(&member.client_urls));
@@ -61,7 +63,8 @@ pub fn compare(config: &Config, looks_up_host: bool, member: &Member) -> Result<
     Ok(config)
 }
 
-/// Makes a TLS handshake with each peer URL, the member's own too. Returns their number.
+/// Performs a TLS handshake with each peer URL, including the member's own. Returns the number of
+/// handshakes.
 pub fn dial_peers(
     config: &Config,
     cluster: &Cluster,

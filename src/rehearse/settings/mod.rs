@@ -23,7 +23,7 @@ use crate::report::{Stop, failed, not_made};
 pub struct Invocation {
     pub flags: Vec<String>,
     pub env: BTreeMap<String, String>,
-    /// About the files that they were read from.
+    /// Warnings about the files that the settings were read from.
     warnings: Vec<String>,
 }
 
@@ -69,7 +69,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// The environment of this process plays no part.
+    /// Loads the member's settings. The environment of this process is ignored.
     pub fn load(cli: &Cli) -> Result<Self, Stop> {
         let mut invocation = Invocation::default();
         if let Some(path) = &cli.manifest {
@@ -81,7 +81,8 @@ impl Settings {
         invocation.add_flags(&cli.member_flags);
         let config_file = cli.config_file.iter();
         invocation.flags.extend(config_file.map(|it| format!("--config-file={}", it.display())));
-        // A file with only comments, as Debian ships it, stands for the defaults.
+        // An environment file with only comments, as Debian ships it, is valid and means the
+        // defaults.
         if invocation.flags.is_empty() && cli.env_file.is_none() && cli.manifest.is_none() {
             return Err(not_made(
                 "no settings: give the member's flags after --, or --config-file, --env-file or --manifest",
@@ -90,7 +91,8 @@ impl Settings {
         let default_host = &|| Err("not looked up in a rehearsal".to_owned());
         let surroundings = Surroundings { env: invocation.env.clone(), default_host };
         let mut notices = Vec::new();
-        // As at the swap, so that no warning advises what the former etcd would refuse.
+        // Add the flag that the real swap uses, so that no warning recommends a setting that the
+        // old etcd would reject.
         let flags = [&["--hold-cluster-version".to_owned()], &invocation.flags[..]].concat();
         let asked = quorate_config::load(&flags, &surroundings, &mut notices);
         let Asked::Serve(config) = asked.map_err(|error| refused(error.into()))? else {
@@ -103,7 +105,8 @@ impl Settings {
         Ok(Settings { invocation, config, warnings, looks_up_host })
     }
 
-    /// `running` is the member that the settings should be those of, with its cluster.
+    /// Checks that Quorate would start with these settings. `running` is the member that they
+    /// should belong to, with its cluster.
     pub fn check(
         &self,
         running: Option<(&Member, &Cluster)>,
@@ -148,7 +151,8 @@ impl Settings {
     }
 }
 
-/// A relative path depends on the member's working directory, which is unknown.
+/// Checks that the directories of log files exist. Relative paths are skipped, because the member's
+/// working directory is unknown.
 fn check_log_outputs(config: &Config) -> Result<(), Stop> {
     for output in &config.log.outputs {
         if let LogOutput::File(path) = output
@@ -164,7 +168,7 @@ fn check_log_outputs(config: &Config) -> Result<(), Stop> {
     Ok(())
 }
 
-/// Names a TLS file that the member may be able to read, although this process cannot.
+/// Reports a TLS file that this process cannot read, but that the member may be able to.
 fn unreadable(config: &Config) -> Option<Stop> {
     let mut files = [&config.client_tls, &config.peer_tls].into_iter().flat_map(|tls| {
         [
@@ -189,7 +193,8 @@ fn refused(stop: Stop) -> Stop {
     stop.within("Quorate would not start")
 }
 
-/// In a log line, the name is a field of its own.
+/// Formats a notice, adding the key or variable name that a log line would carry in a separate
+/// field.
 fn describe(notice: &Notice) -> String {
     use Notice::{KeyUnknown, VariableUnknown};
     match notice {

@@ -1,4 +1,4 @@
-//! A line of an audit log, of any release.
+//! Parses a line of an audit log, as written by any release.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -47,35 +47,37 @@ impl Entry {
         self.result.as_deref() == Some("unknown")
     }
 
-    /// Whether the puts and deletes in this line may have been applied. Those of locks and
-    /// elections have lines of their own, with their true revisions.
+    /// Whether the puts and deletes in this line may have been applied. Lock and election requests
+    /// are excluded, because their writes are logged on separate lines with the actual revisions.
     pub fn may_have_written(&self) -> bool {
         (self.is_in_doubt() || self.result.as_deref() == Some("ok"))
             && !self.op.starts_with("Lock.")
             && !self.op.starts_with("Election.")
     }
 
-    /// Whether the request may have unlisted changes of the kind `op` within `wanted`.
+    /// Whether the request may have made changes of the kind `op` within `wanted` that the line
+    /// does not list.
     pub fn omits_changes(&self, op: Option<&str>, wanted: Option<&Span>) -> bool {
         let is_lease = matches!(&*self.op, "Lease.LeaseRevoke" | "Lease.Expire");
-        // Release 0.3.0 listed no keys of a lease.
+        // Release 0.3.0 did not list the keys of a revoked or expired lease.
         let is_unlisted = is_lease && self.deleted.is_none() && self.keys.is_empty();
-        // Writes are listed before reads.
+        // Writes are listed before reads, so no write was omitted if the list ends with a read.
         let is_cut = self.keys_omitted > 0 && self.keys.last().is_none_or(KeyOp::is_write);
-        // A lease lists its keys in order.
+        // A lease's keys are listed in order, so omitted keys sort after the last listed one.
         let end = wanted.and_then(|wanted| wanted.to.as_deref());
         let is_passed = end.zip(self.keys.last()).is_some_and(|(end, last)| end <= last.key());
         (is_unlisted || is_cut) && !(is_lease && (is_passed || op == Some("put")))
     }
 
-    /// Replaces the path of a v2 request, which is logged as it was sent, by the store's key.
+    /// Replaces the path of a v2 request, which is logged as it was sent, with the normalised key
+    /// in the store.
     pub fn with_stored_keys(mut self) -> Self {
         if self.op.starts_with("v2.")
             && let [op] = &mut self.keys[..]
             && !op.is_cut()
         {
             let mut key = quorate_core::v2::Path::new(op.key()).to_bytes();
-            // A POST creates a key in that directory, and names it by its index.
+            // A POST creates a key in that directory, named after its index.
             if self.op == "v2.POST" {
                 if !key.ends_with(b"/") {
                     key.push(b'/');
@@ -119,12 +121,12 @@ impl KeyOp {
         matches!(&*self.op, "put" | "delete")
     }
 
-    /// Whether the line has only the start of the key, or of the range's end.
+    /// Whether the key or the range end is truncated in the log.
     pub fn is_cut(&self) -> bool {
         self.key_length.or(self.range_end_length).is_some()
     }
 
-    /// All keys that the operation may cover.
+    /// Returns all keys that the operation may cover, allowing for truncation.
     pub fn span(&self) -> Span {
         let [key, end] = [self.key(), self.range_end()].map(Bytes::copy_from_slice);
         if self.range_end_length.is_some() {
@@ -136,7 +138,7 @@ impl KeyOp {
         }
     }
 
-    /// The keys below a directory of the v2 API.
+    /// Returns the keys under the v2 directory that this operation names.
     pub fn children(&self) -> Span {
         let key = self.key();
         Span::prefix(&[key.strip_suffix(b"/").unwrap_or(key), b"/"].concat())

@@ -1,4 +1,4 @@
-//! Decides whether a line answers the question.
+//! Decides whether an audit line matches the search flags.
 
 use std::ffi::OsString;
 use std::ops::RangeInclusive;
@@ -19,11 +19,12 @@ pub struct Filter<'a> {
 
 pub enum Match<'e> {
     No,
-    /// It would match with `--all`.
+    /// The request changed nothing, so it matches only with `--all`.
     WithoutEffect,
-    /// It names no matching key, but does not list all of its keys.
+    /// No listed key matches, but the line does not list all of its keys.
     Unlisted,
-    /// With the operations that match, and the reason if the line cannot prove it.
+    /// The line matches. `keys` are the matching operations, and `doubt` is the reason if the match
+    /// is uncertain.
     Yes {
         keys: Vec<&'e KeyOp>,
         doubt: Option<&'static str>,
@@ -76,7 +77,8 @@ impl<'a> Filter<'a> {
         if is_about_keys && keys.is_empty() && !may_be_omitted {
             return Match::No;
         }
-        // A request that changed nothing bears the revision of the last one that did.
+        // A request that changed nothing is logged with the revision of the last write, so it could
+        // match by mistake.
         if !all && (is_about_keys || rev.is_some()) {
             keys.retain(|key| entry.may_have_written() && key.is_write() && key.deleted != Some(0));
             if keys.is_empty() && !may_be_omitted {

@@ -1,4 +1,4 @@
-//! What the given files cover, and where they lack lines.
+//! Tracks which periods the given audit logs cover, and where they have gaps.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use super::entry::Entry;
 use super::filter::Filter;
 use super::text::{counted, time, word};
 
-/// By member. Files may come in any order.
+/// The coverage of each member's log. Files may be added in any order.
 #[derive(Default)]
 pub struct Coverage(BTreeMap<String, MemberLog>);
 
@@ -33,7 +33,8 @@ impl Coverage {
         (log.first, log.last) = (log.first.min(time), log.last.max(time));
         let event = match (&*entry.op, entry.revision) {
             ("audit.Start", Some(revision)) => Event::Start { revision },
-            // A failure loses the lines of in-flight requests, as a crash does.
+            // A stop with an error counts as a crash, because it also loses the lines of in-flight
+            // requests.
             ("audit.Stop", Some(revision)) if entry.error.is_none() => Event::Stop { revision },
             ("audit.Gap", _) if dropped > 0 => Event::Gap { since, dropped },
             _ => return,
@@ -41,7 +42,7 @@ impl Coverage {
         log.events.insert((time, event));
     }
 
-    /// A line for each member, and one for each hole that could hide a match.
+    /// Returns a line for each member, and a warning for each gap that could hide a match.
     pub fn report(&self, filter: &Filter<'_>) -> Vec<String> {
         let mut lines = Vec::new();
         for (member, log) in &self.0 {
@@ -55,7 +56,8 @@ impl Coverage {
 }
 
 impl MemberLog {
-    /// The member may be running without the log now.
+    /// Warns if the log ends with a stop, because the member may since have been running without an
+    /// audit log.
     fn last_stop(&self, filter: &Filter<'_>) -> Option<String> {
         let last = self.events.iter().rfind(|(_, event)| !matches!(event, Event::Gap { .. }));
         let (at, Event::Stop { revision }) = *last? else { return None };
@@ -67,7 +69,8 @@ impl MemberLog {
     }
 
     fn holes(&self, filter: &Filter<'_>) -> impl Iterator<Item = String> {
-        // The last start or stop. The files may begin within a run.
+        // The previous start or stop. It is initially a start, because the files may begin while
+        // the member is running.
         let mut last = (self.first, Event::Start { revision: 0 });
         self.events.iter().filter_map(move |&(at, event)| {
             if let Event::Gap { since, dropped } = event {

@@ -62,14 +62,16 @@ pub struct AuditArgs {
     limit: usize,
 }
 
-/// Texts by time, part and line, so a file beside its compressed copy is shown once.
+/// The formatted rows, keyed by time, part and raw line, so that a line in both a file and its
+/// compressed copy is shown once.
 type Rows = BTreeMap<(Timestamp, u32, String), String>;
 
 /// What a search has found so far.
 #[derive(Default)]
 struct Found {
     rows: Rows,
-    /// Kept apart, so that they cannot push a certain match beyond the limit.
+    /// Uncertain matches are kept separately, so that they cannot push a definite match out of
+    /// `--limit`.
     uncertain: Rows,
     unlisted: u64,
     beyond_limit: u64,
@@ -121,7 +123,8 @@ impl Found {
     }
 }
 
-/// A file that cannot be read fails the command, but only after the others have been searched.
+/// Runs the search. An unreadable file fails the command, but only after the other files have been
+/// searched.
 pub fn run(args: &AuditArgs, json: bool) -> Result<ExitCode, UtlError> {
     let filter = Filter::new(args)?;
     let (mut found, mut coverage) = (Found::default(), Coverage::default());
@@ -145,7 +148,8 @@ pub fn run(args: &AuditArgs, json: bool) -> Result<ExitCode, UtlError> {
             }
         }
     }
-    // Only one request has made a revision, so its line rules out all that only may have.
+    // Each revision is made by exactly one request, so a definite match rules out all uncertain
+    // ones.
     let is_one_request = args.rev.is_some() && args.to_rev.is_none() && !args.all;
     if !is_one_request || found.rows.is_empty() {
         found.rows.append(&mut found.uncertain);

@@ -1,4 +1,4 @@
-//! Reads the lines of a file, plain or gzipped, and passes over those that are torn.
+//! Reads the lines of an audit log, plain or gzipped, and skips torn lines.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
@@ -8,12 +8,14 @@ use flate2::bufread::MultiGzDecoder;
 
 use super::entry::Entry;
 
-/// Far above the longest line that a member writes.
+/// A line length limit far above the longest line that a member writes.
 const LINE_MAX: u64 = 1 << 20;
-/// It cannot occur within a line, where the quotes of a text are escaped.
+/// The start of every audit line. It cannot occur inside a line, because quotes in strings are
+/// escaped.
 const LINE_START: &str = r#"{"time":"#;
 const GZIP: &[u8] = b"\x1f\x8b";
-/// The first bytes of files that need another program first.
+/// The magic bytes of formats that have to be converted first, each with a description and the
+/// command that converts it.
 const UNREADABLE: [(&[u8], &str, &str); 5] = [
     (b"\x28\xb5\x2f\xfd", "compressed with zstd", "zstdcat"),
     (b"\xfd7zXZ", "compressed with xz", "xzcat"),
@@ -22,10 +24,10 @@ const UNREADABLE: [(&[u8], &str, &str); 5] = [
     (b"\xfe\xff", "UTF-16", "iconv -f UTF-16 -t UTF-8"),
 ];
 
-/// Lines that are not whole audit lines.
+/// The lines that were skipped because they are not complete audit lines.
 pub struct Skipped {
     pub count: u64,
-    /// The number of the first, from 1.
+    /// The line number of the first one, counted from 1.
     pub first: u64,
 }
 
@@ -47,8 +49,8 @@ fn open(path: &Path) -> io::Result<Box<dyn BufRead>> {
     }
 }
 
-/// Returns the audit line at the end of `bytes`, and whether a torn line is before it. Other bytes
-/// before it lose nothing: a BOM, zeros from a truncation, or the prefix of a journal.
+/// Parses the audit line at the end of `bytes`, and also returns whether a torn line precedes it.
+/// Other leading bytes are harmless: a BOM, zeros from a truncation, or a journal's prefix.
 fn parse(bytes: &[u8]) -> Option<(Entry, &str, bool)> {
     let text = bytes.utf8_chunks().last()?.valid();
     let line = &text[text.rfind(LINE_START).or_else(|| text.find('{'))?..];
@@ -60,7 +62,7 @@ fn parse(bytes: &[u8]) -> Option<(Entry, &str, bool)> {
     ))
 }
 
-/// Calls `each` with every line of the file at `path`, parsed and as it is.
+/// Calls `each` with every audit line of the file at `path`, both parsed and raw.
 pub fn entries(path: &Path, mut each: impl FnMut(&Entry, &str)) -> io::Result<Option<Skipped>> {
     let (mut input, mut buffer) = (open(path)?, Vec::new());
     let (mut number, mut skipped, mut has_entries, mut has_foreign) = (1, None, false, false);

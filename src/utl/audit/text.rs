@@ -1,4 +1,5 @@
-//! Matches as people read them. Clients choose keys and names, so all of them are escaped.
+//! Formats matches as human-readable text. Keys and names come from clients, so they are all
+//! escaped.
 
 use jiff::Timestamp;
 use quorate_inspect::span::prefix_end;
@@ -6,7 +7,7 @@ use quorate_inspect::span::prefix_end;
 use super::entry::{Entry, KeyOp};
 use crate::quote::{Escapes, quoted};
 
-/// The operations that are shown for a line.
+/// The maximum number of operations shown per line.
 const KEYS_MAX: usize = 10;
 
 pub fn time(time: Timestamp) -> String {
@@ -17,13 +18,13 @@ pub fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// `text`, in quotes unless it is a plain word.
+/// Returns `text`, quoted unless it is a plain word.
 pub fn word(text: &str) -> String {
     let is_plain = text.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"\\=".contains(&byte));
     if is_plain { text.to_owned() } else { quoted(text.as_bytes(), Escapes::Go) }
 }
 
-/// A line about the request, and an indented one for each of `keys`.
+/// Formats a line for the request, and an indented line for each of `keys`.
 pub fn row(entry: &Entry, keys: &[&KeyOp], doubt: Option<&str>) -> String {
     let mut text = format!("{}  {}", time(entry.time), word(&entry.op));
     for (name, value) in [

@@ -73,7 +73,7 @@ impl Selection {
         found.map(|kv| Ok(kv?))
     }
 
-    /// With the names and the base64 of etcdctl.
+    /// Formats a key-value pair with etcdctl's field names and base64 encoding.
     fn json(&self, kv: &KeyValue) -> Value {
         let KeyValue { key, create_revision, mod_revision, version, value, lease } = kv;
         let mut json = json!({
@@ -90,7 +90,8 @@ impl Selection {
     }
 }
 
-/// Bytes as they are if that is safe in a line at a terminal, or else between quotes.
+/// Returns `bytes` unchanged if they are safe to print on one terminal line, and otherwise quoted
+/// and escaped.
 fn shown(bytes: &[u8]) -> String {
     let is_plain = |text: &&str| {
         let is_printed = |char: char| char.escape_debug().len() == 1 || "\"'\\".contains(char);
@@ -100,7 +101,7 @@ fn shown(bytes: &[u8]) -> String {
     plain.map_or_else(|| quoted(bytes, Escapes::Go), str::to_owned)
 }
 
-/// Replays to `moment`, and tells which state that is.
+/// Replays the backup to `moment`. Returns the state and a description of the point reached.
 fn past(
     backup: &Backup,
     args: &BackupArgs,
@@ -139,7 +140,8 @@ pub fn show(
     }
     out.flush().map_err(UtlError::Output)?;
     match (count, args.keys.exact) {
-        // A pipe would put an empty value back.
+        // A missing key is an error, because piping the empty output into `put` would restore an
+        // empty value.
         (0, true) => Err(UtlError::Refused("the key did not exist at that moment".to_owned())),
         _ => {
             tell(format_args!("keys: {count}"));

@@ -20,7 +20,7 @@ use crate::output::Format;
 use crate::progress::TerminalProgress;
 use crate::signals::note_signals;
 
-// A process has a single value of it.
+// A process has only one value of this type, so its size does not matter.
 #[allow(clippy::large_enum_variant)]
 #[derive(Subcommand, Debug)]
 pub enum BackupTask {
@@ -50,7 +50,7 @@ pub fn run(
     job: &Job<'_>,
     progress: &TerminalProgress,
 ) -> Result<ExitCode, UtlError> {
-    // A list is a table anyway.
+    // `list` prints a table by default, so it also accepts `-w table`.
     let is_table = write_out == "table" && matches!(task, BackupTask::List(_));
     let json = !is_table && Format::is_json(write_out)?;
     note_signals();

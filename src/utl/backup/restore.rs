@@ -78,7 +78,8 @@ pub fn run(
     let bump = args.bump_revision.map_or(safe, Bump::By);
     let named = args.new_history.clone();
     let new_history = named.unwrap_or_else(|| HistoryId::new(time::now(), random() as u32));
-    // With these, a restore makes the same state, however the backup has grown meanwhile.
+    // These flags make another restore produce the same state, even if the backup has grown in the
+    // meantime.
     let pinned = |done: Restoration| {
         let flags = flag_words([
             ("history", history.span.id.to_string()),
@@ -169,22 +170,23 @@ pub fn run(
         );
     }
     for (name, words) in names.iter().zip(&commands) {
-        // Standard output has only commands, for scripts.
+        // The heading goes to standard error, so that scripts get only commands on standard output.
         tell(format_args!("\non {name}:"));
         print(&(shell::line(words) + "\n"))?;
     }
     Ok(())
 }
 
-/// Where `--initial-cluster` first has this name.
+/// Returns the position of the first entry for `name` in `--initial-cluster`.
 fn position(initial_cluster: &str, name: &str) -> Option<usize> {
     initial_cluster
         .split(',')
         .position(|entry| entry.split('=').next().map(str::trim) == Some(name))
 }
 
-/// With the old token, the new members would have the old IDs. A new token also keeps out the members of an
-/// earlier restore of the same state, which have the same identity.
+/// Replaces the default cluster token with the new history's ID. With the old token, the new
+/// members would get the old member IDs. A new token also keeps out members of an earlier restore
+/// of the same state, which would have the same identity.
 fn apart_from_the_old_cluster(given: &MemberArgs, history: &HistoryId) -> MemberArgs {
     let mut member = given.clone();
     if member.initial_cluster_token == DEFAULT_TOKEN {
@@ -193,7 +195,7 @@ fn apart_from_the_old_cluster(given: &MemberArgs, history: &HistoryId) -> Member
     member
 }
 
-/// What the operator may not expect.
+/// Returns notes about results that may surprise the operator.
 fn notes(args: &RestoreArgs, done: Restoration) -> impl Iterator<Item = &'static str> {
     let notes = [
         (
@@ -208,7 +210,7 @@ fn notes(args: &RestoreArgs, done: Restoration) -> impl Iterator<Item = &'static
     notes.into_iter().filter_map(|(applies, note)| applies.then_some(note))
 }
 
-/// The words that restore `member` to the state that `pinned` names.
+/// Builds the command line that restores `member` to the state that the flags in `pinned` select.
 fn command(
     args: &RestoreArgs,
     plan: &Plan,
@@ -235,13 +237,15 @@ fn command(
     [program, flag_words([("name", member.name.clone())]), pinned, flag_words(flags)].concat()
 }
 
-/// Without its flag, a directory is the default of each member.
+/// Returns the directory flags that were given explicitly. For the others, each member uses its own
+/// default.
 fn given_dirs(member: &MemberArgs) -> impl Iterator<Item = (&'static str, &Path)> {
     let dirs = [("data-dir", &member.data_dir), ("wal-dir", &member.wal_dir)];
     dirs.into_iter().filter_map(|(flag, dir)| Some((flag, dir.as_deref()?)))
 }
 
-/// The path for the member `other`. A path often has its member's name as a word. Otherwise each machine has the same.
+/// Adapts `path` for the member `other`, by replacing the name `own` where it appears as a word. A
+/// path without the name is assumed to be the same on every machine.
 fn renamed(path: &Path, own: &str, other: &str) -> String {
     let part = |part: &str| {
         let mut places =
@@ -254,7 +258,8 @@ fn renamed(path: &Path, own: &str, other: &str) -> String {
     path.to_string_lossy().split('/').map(part).collect::<Vec<_>>().join("/")
 }
 
-/// What [`renamed`] has guessed.
+/// Returns a note for the operator if [`renamed`] has replaced the member's name in `path`, or may
+/// have missed it.
 fn doubt_about(path: &Path, own: &str) -> Option<&'static str> {
     let (rest, host) = (renamed(path, own, ""), own.split('.').next().unwrap_or(own));
     if rest.contains(host) {

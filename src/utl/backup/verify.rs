@@ -49,7 +49,8 @@ pub fn run(
     }
     let mut all = Vec::new();
     for history in histories {
-        // A running cluster deletes the record before a long replay ends.
+        // Read the record of the last check first, because a running cluster would delete it during
+        // a long replay.
         let check = backup.last_check(history, job)?.filter(|_| wants_newest);
         let mut verified = backup.verify(history, moment, job)?;
         if lost.iter().any(|span| span.id == history.span.id) {

@@ -60,7 +60,7 @@ pub struct ScanArgs {
     revision: i64,
 }
 
-/// Runs a command. Waits for a member that uses the files.
+/// Runs a command, waiting for the lock if a member is using the files.
 pub fn run(command: &DbCommand, job: &Job<'_>) -> Result<(), UtlError> {
     match command {
         DbCommand::ListBucket(args) => list(&Backend::open(&args.path, job)?),
@@ -69,7 +69,7 @@ pub fn run(command: &DbCommand, job: &Job<'_>) -> Result<(), UtlError> {
         DbCommand::Hash(args) => {
             let backend = Backend::open(&args.path, job)?;
             let hash = match &backend {
-                // Buckets that are not etcd's count too.
+                // Buckets that etcd does not define are hashed too.
                 Backend::File(database) => hash_file(database)?,
                 Backend::Directory(_) => {
                     hash_all(&*backend.view()?).map_err(|error| backend.unreadable(error.into()))?
@@ -80,7 +80,7 @@ pub fn run(command: &DbCommand, job: &Job<'_>) -> Result<(), UtlError> {
     }
 }
 
-/// The database file that a path leads to.
+/// Resolves a data directory to its database file. A file path is returned unchanged.
 fn file_of(path: &Path) -> PathBuf {
     match path.is_dir() {
         true => path.join("member").join("snap").join("db"),
@@ -99,7 +99,7 @@ fn list(backend: &Backend) -> Result<(), UtlError> {
     print(&names.concat())
 }
 
-/// Rows that are not hashed: they differ between members.
+/// Whether a row is member-specific, and therefore not hashed.
 fn is_own(bucket: &[u8], key: &[u8]) -> bool {
     bucket == b"meta" && matches!(key, b"consistent_index" | b"term" | b"storageVersion")
 }
@@ -161,12 +161,12 @@ fn iterate(args: &BucketArgs, backend: &Backend) -> Result<(), UtlError> {
     print(&text)
 }
 
-/// Rows, and bytes of them, that are held to be shown in reverse.
+/// The limits, in rows and bytes, of a block that is buffered to be shown in reverse.
 const BLOCK_ROWS: usize = 1024;
 const BLOCK_BYTES: usize = 8 << 20;
 
-/// Shows rows in descending order, though they can only be read in ascending order: first the beginnings of blocks are
-/// found, then the blocks are read from the last to the first.
+/// Shows rows in descending order, although they can only be scanned in ascending order. A first
+/// pass finds the block boundaries, and then the blocks are read from last to first.
 fn backwards(
     scan: &Scan<'_>,
     limit: u64,

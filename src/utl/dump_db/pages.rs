@@ -1,4 +1,5 @@
-//! `scan-keys`: goes through a database file page by page, and not from the root, so that a damaged page hides no other.
+//! `scan-keys`: scans a database file page by page instead of walking the tree, so that a damaged
+//! page does not hide other pages.
 
 use std::path::Path;
 
@@ -16,10 +17,11 @@ use quorate_storage::offline::job::Job;
 
 use super::row;
 
-/// Bytes of the largest page that is read: no value is larger.
+/// The size limit for a page including its overflow. No value is larger.
 const PAGE_BYTES_MAX: u64 = 1 << 31;
 
-/// Page size and number of pages. They are guessed if the first page is damaged.
+/// Returns the page size and the number of pages. Assumes the default page size if the first page
+/// is damaged.
 fn shape(file: &LockedFile, path: &Path) -> Result<(u64, u64), UtlError> {
     let bytes = file.size().map_err(FileError::at("examine", path))?;
     let mut first = [0; HEADER_BYTES + META_BYTES];
@@ -29,10 +31,11 @@ fn shape(file: &LockedFile, path: &Path) -> Result<(u64, u64), UtlError> {
     Ok((page_bytes, bytes / page_bytes))
 }
 
-/// Shows every revision from `from` on that is in a page of the file, whether a tree still leads to the page or not.
+/// Prints every revision from `from` on that is in any page of the file, whether or not the page is
+/// still reachable.
 ///
 /// # Errors
-/// `File`, `Refused`, `Output`. Damaged pages are named on standard error.
+/// `File`, `Refused` or `Output`. Damaged pages are only reported on standard error.
 pub fn scan(path: &Path, from: i64, job: &Job<'_>) -> Result<(), UtlError> {
     let file = open_locked(path, job)?;
     let (page_bytes, pages) = shape(&file, path)?;
@@ -51,7 +54,8 @@ pub fn scan(path: &Path, from: i64, job: &Job<'_>) -> Result<(), UtlError> {
         }
         let length = 1 + u64::from(overflow);
         if found != id || length > pages - id || length * page_bytes > PAGE_BYTES_MAX {
-            // A page that was never used, or a part of a larger page that is no longer used.
+            // An ID of 0 is not reported: the page was never used, or is part of a freed overflow
+            // page.
             if found != 0 {
                 tell(format_args!(
                     "Reading page {id} failed: it says that it is page {found}. Continuing..."

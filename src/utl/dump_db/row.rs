@@ -1,4 +1,4 @@
-//! A row as a line, in the forms of `etcd-dump-db`.
+//! Formats rows as `etcd-dump-db` does.
 
 use prost::Message;
 use quorate_proto::{authpb, leasepb, mvccpb};
@@ -10,12 +10,13 @@ fn go(bytes: &[u8]) -> String {
     quoted(bytes, Escapes::Go)
 }
 
-/// The bytes of key and value.
+/// Formats a row as its raw key and value.
 pub fn plain(key: &[u8], value: &[u8]) -> String {
     format!("key={}, value={}\n", go(key), go(value))
 }
 
-/// The fields of a row of this bucket; the bytes, if it has no fields or is damaged.
+/// Formats a row with its decoded fields. Falls back to the raw bytes if the bucket has no known
+/// format or the row is damaged.
 pub fn decoded(bucket: &str, key: &[u8], value: &[u8]) -> String {
     let fields = match bucket {
         "key" => revision(key, value),
@@ -29,7 +30,7 @@ pub fn decoded(bucket: &str, key: &[u8], value: &[u8]) -> String {
     fields.unwrap_or_else(|| plain(key, value))
 }
 
-/// A revision of a key.
+/// Formats a row of the `key` bucket. Returns `None` if it does not decode.
 pub fn revision(key: &[u8], value: &[u8]) -> Option<String> {
     let (revision, tombstone) = parse_revision_key(key)?;
     let kv = mvccpb::KeyValue::decode(value).ok()?;

@@ -1,5 +1,5 @@
-//! An external program that explains the data of entries: it reads a line of hexadecimal digits for each entry, and
-//! answers with a line `STATUS|TEXT`.
+//! Runs an external program that decodes entry data. For each entry, the program reads a line of
+//! hex digits and responds with a line `STATUS|TEXT`.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
@@ -14,7 +14,7 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// Starts the program. `command` may have arguments behind the program's name.
+    /// Starts the program. `command` may include arguments after the program's name.
     pub fn start(command: &str) -> Result<Self, UtlError> {
         let mut words = command.split_whitespace();
         let program = words.next().unwrap_or_default();
@@ -27,10 +27,10 @@ impl Decoder {
         Ok(Decoder { child, input, output, name: command.to_owned() })
     }
 
-    /// The program's status and text for the data of an entry.
+    /// Sends an entry's data to the program, and returns its status and text.
     ///
     /// # Errors
-    /// `Refused` if it has ended.
+    /// `Refused` if the program has exited.
     pub fn decode(&mut self, data: &[u8]) -> Result<(String, String), UtlError> {
         let digits: String = data.iter().map(|byte| format!("{byte:02x}")).collect();
         let mut line = String::new();
@@ -50,7 +50,7 @@ impl Decoder {
 
 impl Drop for Decoder {
     fn drop(&mut self) {
-        // It ends when its input does; a program that does not is ended.
+        // Kill the program, because it may not exit by itself when its input closes.
         self.child.kill().ok();
         self.child.wait().ok();
     }

@@ -1,4 +1,4 @@
-//! The entries of a log directory, without changing anything in it, and also of a damaged log.
+//! Reads the entries of a WAL directory without modifying it, even if the WAL is damaged.
 
 use std::path::Path;
 
@@ -9,16 +9,16 @@ use quorate_core::wal::RecordKind;
 use quorate_storage::disk::OsDisk;
 use quorate_storage::wal::{self, TornWrite, WalError};
 
-/// The content of a log, up to its end or to the first damage.
+/// The contents of a WAL, up to its end or to the first damage.
 #[derive(Default, Debug)]
 pub struct Content {
     pub metadata: walpb::Metadata,
     pub state: raftpb::HardState,
     /// The entries that no later entry has replaced.
     pub entries: Vec<raftpb::Entry>,
-    /// The last record, if a crash has cut it short.
+    /// The last record, if it was torn by a crash.
     pub torn: Option<TornWrite>,
-    /// Why the WAL ends here.
+    /// The damage that stopped the read, if any.
     pub damage: Option<WalError>,
 }
 
@@ -47,8 +47,8 @@ impl Content {
         content
     }
 
-    /// An entry replaces all entries from its index on. Behind a snapshot that a leader sent, the
-    /// WAL begins anew.
+    /// Appends an entry, which overwrites all entries from its index on. A gap in the indexes, as
+    /// after a snapshot from the leader, discards all earlier entries.
     fn take(&mut self, entry: raftpb::Entry) {
         let first = self.entries.first().map_or(entry.index, |first| first.index);
         let place =

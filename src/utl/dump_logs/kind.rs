@@ -20,7 +20,8 @@ pub enum Content {
     },
 }
 
-/// A `--entry-type`: a name of `etcd-dump-logs`, or `IRR` and the name of any request.
+/// Whether `name` is a valid `--entry-type`: one of `etcd-dump-logs`'s names, or `IRR` followed by
+/// the name of any request.
 pub fn is_filter(name: &str, messages: &Messages) -> bool {
     matches!(name, "Normal" | "ConfigChange" | "Request" | "InternalRaftRequest")
         || name.strip_prefix("IRR").is_some_and(|request| {
@@ -28,7 +29,7 @@ pub fn is_filter(name: &str, messages: &Messages) -> bool {
         })
 }
 
-/// `LeaseGrant` of `lease_grant`.
+/// Converts `lease_grant` to `LeaseGrant`.
 fn camel_case(name: &str) -> String {
     let words = name.split('_').map(|word| {
         let (first, rest) = word.split_at(word.len().min(1));
@@ -64,7 +65,7 @@ impl Content {
         }
     }
 
-    /// Whether a filter lets it through.
+    /// Whether the entry matches the `--entry-type` value `filter`.
     pub fn is(&self, filter: &str) -> bool {
         match (filter, self) {
             ("ConfigChange", _) => self.name() == "conf",
@@ -77,7 +78,7 @@ impl Content {
         }
     }
 
-    /// A line for people.
+    /// Formats the entry as a human-readable line.
     pub fn text(&self) -> String {
         match self {
             Content::Request(request) => request.text(),
@@ -96,7 +97,7 @@ impl Content {
         }
     }
 
-    /// The same for programs.
+    /// Formats the entry as JSON.
     pub fn json(&self) -> Value {
         match self {
             Content::Request(request) => request.json(),

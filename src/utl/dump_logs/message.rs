@@ -1,4 +1,5 @@
-//! Shows any message of etcd's .proto files, as text or JSON, by the descriptors that the server has for gRPC reflection.
+//! Formats any message of etcd's .proto files as text or JSON, using the descriptors that the
+//! server embeds for gRPC reflection.
 
 use std::collections::HashMap;
 
@@ -10,19 +11,19 @@ use serde_json::{Map, Value};
 
 use crate::quote::{Escapes, quoted};
 
-/// Stands for passwords and tokens, which people would paste into reports.
+/// Replaces passwords and tokens, because people paste this output into bug reports.
 const REMOVED: &str = "<value removed>";
 const SECRET: [&str; 3] = ["password", "hashedPassword", "simple_token"];
-/// Messages in messages: a transaction holds transactions.
+/// The nesting limit for messages, needed because transactions can contain transactions.
 const DEPTH_MAX: usize = 100;
 
-/// The messages that can be shown, by their full names.
+/// The message and enum descriptors, by their full names.
 pub struct Messages {
     messages: HashMap<String, DescriptorProto>,
     enums: HashMap<String, EnumDescriptorProto>,
 }
 
-/// A message whose fields have their names.
+/// A decoded message with named fields.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Shown(Vec<Named>);
 
@@ -35,7 +36,7 @@ struct Named {
 
 #[derive(Clone, PartialEq, Debug)]
 enum Field {
-    /// A number, a truth value or the name of an enum's value.
+    /// A number, a boolean or the name of an enum value.
     Word(Value),
     Bytes(Vec<u8>),
     Text(String),
@@ -43,7 +44,7 @@ enum Field {
 }
 
 impl Messages {
-    /// All messages of etcd.
+    /// Loads the descriptors of all of etcd's messages.
     ///
     /// # Panics
     /// If the descriptors, which are a constant, do not decode.
@@ -82,7 +83,8 @@ impl Messages {
             .map(|field| field.name())
     }
 
-    /// Reads a message of this type, such as `.etcdserverpb.InternalRaftRequest`; `None` if the bytes are no such message.
+    /// Decodes a message of the type `name`, such as `.etcdserverpb.InternalRaftRequest`. Returns
+    /// `None` if `bytes` are not a valid message of that type.
     pub fn read(&self, name: &str, bytes: &[u8]) -> Option<Shown> {
         self.read_below(name, bytes, 0)
     }
@@ -101,7 +103,7 @@ impl Messages {
                     bytes = rest;
                     Ok(value)
                 }
-                // etcd has no other.
+                // etcd's messages use no other wire type.
                 _ => return None,
             };
             let Some(place) = known else { continue };
@@ -112,7 +114,7 @@ impl Messages {
                 Err(number) => fields.push((place, Field::Word(self.number(field, number)?))),
             }
         }
-        // In the order in which the message declares them, which may not be that of their numbers.
+        // Fields are shown in declaration order, which may differ from the order of their numbers.
         fields.sort_by_key(|(place, _)| *place);
         let named = fields.into_iter().map(|(place, field)| {
             let described = &described.field[place];
@@ -132,7 +134,7 @@ impl Messages {
             }
             Type::String => Field::Text(std::str::from_utf8(bytes).ok()?.to_owned()),
             Type::Bytes => Field::Bytes(bytes.to_vec()),
-            // Several numbers in a row.
+            // A packed repeated field of numbers.
             _ => {
                 let mut rest = bytes;
                 let mut numbers = Vec::new();
@@ -168,7 +170,7 @@ impl Shown {
         self.0.iter().map(|named| &*named.name)
     }
 
-    /// `ID:5 put:{key:"a" value:"b"}`
+    /// Formats the message as text, such as `ID:5 put:{key:"a" value:"b"}`.
     pub fn text(&self) -> String {
         let fields = self.0.iter().map(|Named { name, field, .. }| match field {
             Field::Word(Value::String(word)) => format!("{name}:{word}"),
@@ -180,7 +182,7 @@ impl Shown {
         fields.collect::<Vec<_>>().join(" ")
     }
 
-    /// An object. Bytes are in base64.
+    /// Formats the message as a JSON object, with bytes in base64.
     pub fn json(&self) -> Value {
         use base64::Engine;
         let mut object = Map::new();

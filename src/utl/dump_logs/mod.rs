@@ -1,4 +1,5 @@
-//! `dump-logs`: shows the write-ahead log of a data directory. It only reads, also while a member writes.
+//! `dump-logs`: shows the write-ahead log of a data directory. It is read-only, and works while the
+//! member is running.
 
 mod decoder;
 mod entries;
@@ -57,7 +58,8 @@ pub struct LogsArgs {
     raw: bool,
 }
 
-/// The newest snapshot file that is whole, or the file of that name. Damaged files are named on standard error.
+/// Reads the snapshot file `name`, or else the newest intact one. Damaged files are reported on
+/// standard error.
 fn snapshot(dir: &Path, name: Option<&str>) -> Result<Option<raftpb::Snapshot>, UtlError> {
     let read = |name: &str| -> Result<Result<raftpb::Snapshot, SnapDamage>, UtlError> {
         let path = dir.join(name);
@@ -85,10 +87,11 @@ fn snapshot(dir: &Path, name: Option<&str>) -> Result<Option<raftpb::Snapshot>, 
     Ok(None)
 }
 
-/// Shows the WAL, as lines for people or as JSON lines.
+/// Prints the WAL as text or as JSON lines.
 ///
 /// # Errors
-/// The damage, after all entries before it were shown; `File`, `Refused`, `Output`.
+/// If the WAL is damaged, after all entries before the damage have been printed. Also `File`,
+/// `Refused` and `Output`.
 pub fn run(args: &LogsArgs, json: bool) -> Result<(), UtlError> {
     let member = args.dir.join("member");
     let wal = args.wal_dir.clone().unwrap_or_else(|| member.join("wal"));

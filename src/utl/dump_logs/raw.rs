@@ -12,7 +12,7 @@ use quorate_core::wal::RecordKind;
 use quorate_storage::disk::OsDisk;
 use quorate_storage::wal::{Record, dump};
 
-/// Bytes that are gathered before they are written.
+/// The size of the output buffer.
 const GATHERED_BYTES: usize = 1 << 20;
 
 fn line(record: &Record<'_>, from: u64) -> Option<String> {
@@ -57,8 +57,7 @@ fn line(record: &Record<'_>, from: u64) -> Option<String> {
     })
 }
 
-/// Shows the records of the WAL in `dir`, and leaves out those that are about an index below
-/// `from`.
+/// Prints the records of the WAL in `dir`, omitting those for an index below `from`.
 pub fn run(dir: &Path, from: u64) -> Result<(), UtlError> {
     let mut text = String::new();
     let mut printed = Ok(());

@@ -1,4 +1,4 @@
-//! `snapshot restore`: turns the flags into a plan, and tells the result.
+//! `snapshot restore`: turns the flags into a plan, and reports the result.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -35,7 +35,7 @@ pub fn plan(args: RestoreArgs) -> Result<Plan, UtlError> {
     Ok(Plan { skip_hash_check: args.skip_hash_check, bump_revision: args.bump_revision, ..plan })
 }
 
-/// The plan for a member, whatever it is restored from.
+/// Builds the restore plan for a member, independently of the kind of source.
 pub fn member_plan(
     from: PathBuf,
     args: &MemberArgs,
@@ -55,7 +55,7 @@ pub fn member_plan(
     })
 }
 
-/// The founders of the new cluster, checked as at a first start.
+/// Returns the initial members of the new cluster, validated as at bootstrap.
 fn members(args: &MemberArgs) -> Result<BTreeMap<MemberId, MemberRecord>, Box<dyn Error>> {
     let mut config = Config::default();
     config.member.name.clone_from(&args.name);
@@ -66,7 +66,7 @@ fn members(args: &MemberArgs) -> Result<BTreeMap<MemberId, MemberRecord>, Box<dy
     Ok(founders(&config.cluster.initial, &config.cluster.token)?)
 }
 
-/// The lines about a restored directory, for people.
+/// Returns a human-readable summary of the restore.
 pub fn summary(restored: &Restored, seconds: f64, plan: &Plan) -> String {
     let mut text = match std::fs::metadata(&plan.from) {
         Ok(found) if found.is_file() => {

@@ -1,4 +1,4 @@
-//! `snapshot status`: reads a whole backup, checks it, and sums up its content.
+//! `snapshot status`: reads an entire backup, verifies it, and summarises its contents.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -16,23 +16,23 @@ use serde::Serialize;
 use crate::error::UtlError;
 use crate::output::Cell;
 
-/// The content of a backup.
+/// A summary of a backup's contents.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Debug)]
 #[serde(rename_all = "camelCase")]
 pub struct Status {
     /// CRC-32C of the names of all buckets, their keys and their values.
     pub hash: u32,
     pub revision: i64,
-    /// Keys that are not deleted.
+    /// The number of live keys.
     pub total_key: u64,
-    /// Bytes of the database.
+    /// The size of the database in bytes.
     pub total_size: u64,
     /// The storage version; empty in a file of a release before 3.6.
     pub version: String,
 }
 
 impl Status {
-    /// The values with their names.
+    /// Returns the values with their labels, for output.
     pub fn cells(&self) -> [Cell; 5] {
         let cell = |heading, field, text, exact| Cell { heading, field, text, exact };
         let number = |heading, field, number: String| cell(heading, field, number.clone(), number);
@@ -46,7 +46,7 @@ impl Status {
     }
 }
 
-/// Reads the backup or database at `path`. Waits for a server that writes to the file.
+/// Reads the backup or database at `path`. Waits for the lock if a server is writing to the file.
 ///
 /// # Errors
 /// `File`, `Refused`; `Database`, which names the damaged page.
@@ -60,7 +60,7 @@ pub fn status(path: &Path, job: &Job<'_>) -> Result<Status, UtlError> {
     let mut bucket = Vec::new();
     let mut foreign = None;
     let checked = reader.check(&mut |name, key, value| {
-        // Buckets without rows count too.
+        // The names of empty buckets are hashed too.
         while bucket != name {
             bucket = buckets.next().expect("the bucket was listed");
             status.hash = crc32c::crc32c_append(status.hash, &bucket);
