@@ -1,4 +1,4 @@
-//! Finds out what a store holds, from names and headers. It needs no private key.
+//! Lists what a backup store holds, from object names and headers. This needs no private key.
 
 use bytes::Bytes;
 use quorate_core::backup::choice::Span;
@@ -13,7 +13,7 @@ use crate::error::{BackupError, BadObject, Flaw};
 use crate::frame::{Content, Frame, Manifest, Segment};
 use crate::store::{Failure, Store, StoreError, UNREADABLE};
 
-/// The histories of a store, the oldest first.
+/// Returns the histories in a store, oldest first.
 pub async fn histories(store: &dyn Store) -> Result<Vec<HistoryId>, StoreError> {
     let folders = store.list("").await?.folders;
     let mut ids: Vec<HistoryId> = folders.iter().filter_map(|name| name.parse().ok()).collect();
@@ -21,7 +21,7 @@ pub async fn histories(store: &dyn Store) -> Result<Vec<HistoryId>, StoreError> 
     Ok(ids)
 }
 
-/// A bad object as `None`, for callers that can do without it.
+/// Maps a bad-object error to `None`, for callers that can do without the object.
 pub fn if_sound<T>(read: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
     match read {
         Err(BackupError::Object(_)) => Ok(None),
@@ -29,7 +29,8 @@ pub fn if_sound<T>(read: Result<T, BackupError>) -> Result<Option<T>, BackupErro
     }
 }
 
-/// The segments of the log object `name`. They follow each other, and are those that the name promises.
+/// Parses the log object `name` into segments. Fails unless they are contiguous and cover the
+/// entries that the name promises.
 pub fn segments(
     history: &HistoryId,
     name: LogName,
@@ -61,7 +62,7 @@ pub(crate) fn misnamed(name: &str) -> BadObject {
     Flaw::Foreign("it holds something else than its name says".to_owned()).of(name)
 }
 
-/// The names that listings of a history have shown.
+/// The object names collected from the listings of a history.
 #[derive(Default)]
 struct Found {
     own: Vec<(Name, u64)>,
@@ -92,7 +93,7 @@ pub struct History<'a> {
     pub id: &'a HistoryId,
 }
 
-/// All methods fail with the store's errors, and with the flaws of the objects that they read.
+/// All methods fail if a store request fails, or if an object that they read is flawed.
 impl History<'_> {
     pub async fn get(self, name: Name) -> Result<Bytes, BackupError> {
         let name = name.of(self.id);
@@ -102,7 +103,7 @@ impl History<'_> {
         }
     }
 
-    /// The objects in these folders, and the names there that are not Quorate's.
+    /// Lists `folders`. Returns Quorate's objects, and the names of all other objects.
     pub async fn list(self, folders: &[&str]) -> Result<(Inventory, Vec<String>), StoreError> {
         let mut found = Found::default();
         for folder in folders {
@@ -119,8 +120,8 @@ impl History<'_> {
         Ok(())
     }
 
-    /// As [`History::list_all`], but without the segments that a restore finds in merged objects. In a versioned
-    /// bucket, their delete markers make a listing slow.
+    /// Like [`History::list_all`], but skips the segments that a restore reads from merged objects.
+    /// In a versioned bucket, their delete markers make a listing slow.
     pub async fn list_for_reading(self) -> Result<(Inventory, Vec<String>), StoreError> {
         let mut found = Found::default();
         for folder in ["", CHECKS, SNAPSHOTS, PARTS] {
@@ -128,7 +129,7 @@ impl History<'_> {
         }
         let oldest =
             Inventory::new(found.own.clone()).snapshots.first().map_or(0, |it| it.point.index);
-        // Around a damaged segment, others stay unmerged.
+        // Segments around a damaged one stay unmerged, so the merged objects can have holes.
         let mut merged = 0;
         for (name, _) in self.list(&[MERGED]).await?.0.log {
             if name.first - 1 <= oldest.max(merged) {
@@ -144,8 +145,9 @@ impl History<'_> {
         Ok((Inventory::new(found.own), found.unknown))
     }
 
-    /// All objects. The order of the listings misses nothing that a member moves or adds meanwhile: a snapshot follows
-    /// its parts and its log, and a merged object comes before its segments go.
+    /// Lists all objects. The folders are listed in an order that misses nothing that a member
+    /// moves or adds concurrently: a snapshot is written after its parts and its log, and a merged
+    /// object is written before its segments are deleted.
     pub async fn list_all(self) -> Result<(Inventory, Vec<String>), StoreError> {
         self.list(&["", CHECKS, CLOCKS, SNAPSHOTS, PARTS, LOG, MERGED]).await
     }
@@ -180,7 +182,7 @@ impl History<'_> {
         Ok(all.last().expect("an object has a frame").0)
     }
 
-    /// The segments that begin after entry `index`, in order and with their sizes.
+    /// Lists the segments that begin after entry `index`, in order and with their sizes.
     pub async fn segments_after(self, index: u64) -> Result<Vec<(LogName, u64)>, StoreError> {
         let (folder, after) = (format!("{}/{LOG}", self.id), format!("{index:020}"));
         let listed = self.store.list_after(&folder, &after).await?;
@@ -188,7 +190,7 @@ impl History<'_> {
         Ok(Inventory::new(listed.into_iter().filter_map(own)).log)
     }
 
-    /// The name of the newest segment. Merges and retention leave it.
+    /// Returns the name of the newest segment, which merges and retention never delete.
     pub async fn newest_segment(self) -> Result<Option<LogName>, StoreError> {
         let merged = self.list(&[MERGED]).await?.0.log.last().map_or(0, |(name, _)| name.last);
         Ok(self.segments_after(merged).await?.last().map(|(name, _)| *name))
@@ -199,7 +201,7 @@ impl History<'_> {
         while let Some(name) = newest {
             let read = self.last_segment(name).await;
             if matches!(&read, Err(BackupError::Object(bad)) if bad.flaw == Flaw::Missing) {
-                // Others may have followed it since the listing, and it was merged.
+                // The segment may have been merged since the listing, if newer ones were written.
                 newest = self.newest_segment().await?;
                 if newest > Some(name) {
                     continue;
@@ -210,7 +212,8 @@ impl History<'_> {
         Ok(origin.start)
     }
 
-    /// What the history holds, as far as its objects are sound. `None` if nothing tells.
+    /// Returns the span of the history, skipping flawed objects. `None` if there is no snapshot,
+    /// and neither the origin nor any segment is readable.
     pub async fn span(self, inventory: &Inventory) -> Result<Option<Span>, BackupError> {
         let origin = if_sound(self.origin().await)?;
         let mut shipped = None;

@@ -1,5 +1,5 @@
-//! Checks all that a restore of a history's newest state reads: presence, sizes, chain and checksums. It needs no
-//! private key.
+//! Checks the objects that a restore of a history's newest state would read: their presence, sizes,
+//! continuity and checksums. This needs no private key.
 
 use quorate_core::backup::check::{Budget, CheckRecord, Reading, Readings};
 use quorate_core::backup::layout::{LogName, MERGED, Name, PARTS, SnapshotName};
@@ -10,7 +10,7 @@ use crate::catalog::{self, History, misnamed};
 use crate::error::{BackupError, BadObject, Flaw};
 use crate::frame::{Content, Frame, Manifest};
 
-/// The record with this number.
+/// Downloads the check record with this number.
 pub(crate) async fn record(history: History<'_>, number: u64) -> Result<CheckRecord, BackupError> {
     let name = Name::Check(number);
     let shown = name.of(history.id);
@@ -20,10 +20,10 @@ pub(crate) async fn record(history: History<'_>, number: u64) -> Result<CheckRec
     }
 }
 
-/// The merged objects, and the segments that begin after entry `floor`. Merges have deleted those before, and a
-/// versioned bucket is slow to list their markers.
+/// Lists the merged objects, and the segments that begin after entry `floor`. Merges have deleted
+/// the earlier segments, and a versioned bucket is slow to list their delete markers.
 pub(crate) async fn list_log(history: History<'_>, floor: u64) -> Result<Inventory, BackupError> {
-    // In this order, a merge between the two listings hides nothing.
+    // Segments are listed first, so that a merge between the two listings hides nothing.
     let segments = history.segments_after(floor).await?;
     let (merged, _) = history.list(&[MERGED]).await?;
     let superseded = merged.superseded.into_iter().map(|name| (name, 0));
@@ -35,7 +35,7 @@ pub(crate) fn wrong_size(found: u64, written: u64) -> Flaw {
     Flaw::Damaged(format!("it has {found} bytes instead of {written}"))
 }
 
-/// The first part of a snapshot that `inventory` lacks, or has with a wrong size.
+/// Returns the first part of a snapshot that is missing from `inventory` or has the wrong size.
 pub(crate) fn bad_part(manifest: &Manifest, inventory: &Inventory) -> Option<(Name, Flaw)> {
     (0..manifest.parts).find_map(|number| {
         let name = manifest.name().part(number);
@@ -83,7 +83,8 @@ impl Pass<'_> {
         self.readings.get(&name.to_string()).copied()
     }
 
-    /// A time in the future stems from a wrong clock, and must not keep its object out of the rotation.
+    /// Returns when the object was last read. A future time comes from a wrong clock and is
+    /// ignored, or it would keep the object out of the checksum rotation.
     fn read_at(&self, name: Name) -> Option<UnixMs> {
         self.known(name).map(|reading| reading.time).filter(|time| *time <= self.now)
     }
@@ -102,7 +103,7 @@ impl Pass<'_> {
             let name = self.snapshot.part(number);
             let written = manifest.part_bytes.get(number as usize).copied();
             let written = written.or(self.known(name).map(|reading| reading.bytes));
-            // Some stores list late, so only the object itself proves a flaw.
+            // Listings can be stale on some stores, so only a download proves a flaw.
             if listed.part_bytes(name).is_none_or(|found| written.is_some_and(|it| it != found)) {
                 let found = self.history.get(name).await?.len() as u64;
                 if let Some(written) = written.filter(|written| *written != found) {
@@ -114,7 +115,8 @@ impl Pass<'_> {
         Ok(names)
     }
 
-    /// Follows the log as a replay does. No name tells where a segment ends, so each is read once, outside the budget.
+    /// Checks that the log is contiguous, as a replay does. A segment's name does not include its
+    /// last entry, so each segment is downloaded once, outside the budget.
     async fn chain(
         &mut self,
         manifest: &Manifest,

@@ -16,7 +16,7 @@ pub enum BackupError {
     Store(#[from] StoreError),
     #[error(transparent)]
     Object(#[from] BadObject),
-    /// A bad object has ended a replay.
+    /// A replay stopped at a bad object.
     #[error(
         "{cause}. The last moment before it that can be restored is {}: --history {history} --index {}",
         Shown(*last), last.index
@@ -38,7 +38,7 @@ impl From<FileError> for BackupError {
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 #[error("object {name} {flaw}")]
 pub struct BadObject {
-    /// Its name within the store.
+    /// The object's name within the store.
     pub name: String,
     pub flaw: Flaw,
 }
@@ -46,12 +46,12 @@ pub struct BadObject {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Flaw {
     Missing,
-    /// A rule of the bucket has moved it to a class that cannot be read at once.
+    /// A lifecycle rule moved the object to a storage class that cannot be read immediately.
     Archived,
     Damaged(String),
-    /// It is sound, but belongs elsewhere or to another program.
+    /// The object is intact, but belongs elsewhere or to another program.
     Foreign(String),
-    /// Its replay has another result than the cluster had.
+    /// Replaying the object gives a different result from the one that the cluster recorded.
     Differs(String),
 }
 

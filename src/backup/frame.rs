@@ -1,11 +1,12 @@
-//! The bytes of objects (docs/formats.md, "Continuous backup"). An object is one or more frames:
+//! The binary format of objects (docs/formats.md, "Continuous backup"). An object is one or more
+//! frames:
 //!
 //! ```text
 //! magic | version u32 | header length u32 | payload length u32 | header (JSON) | payload | CRC-32C u32
 //! ```
 //!
-//! Headers are in clear, and frames can be joined as they are. So members continue, merge and expire a backup that they
-//! cannot decrypt.
+//! Headers are not encrypted, and frames can be concatenated unchanged. So members can continue,
+//! merge and expire a backup that they cannot decrypt.
 
 use bytes::{Buf, Bytes};
 use quorate_core::backup::check::CheckRecord;
@@ -21,7 +22,8 @@ const MAGIC: &[u8; 8] = b"QUORATEB";
 const VERSION: u32 = 1;
 const PREFIX_BYTES: usize = MAGIC.len() + 12;
 const CHECKSUM_BYTES: usize = 4;
-/// The most bytes of an object, and of a payload before compression. Raft carries no entry of half this size.
+/// The maximum size of an object, and of an uncompressed payload. A raft entry never reaches half
+/// this size.
 pub const BYTES_MAX: usize = 1 << 30;
 /// Higher levels cost a member more CPU than they save.
 const ZSTD_LEVEL: i32 = 1;
@@ -46,7 +48,7 @@ pub enum Content {
 /// The entries after `after`, up to `head`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Segment {
-    /// The member that has shipped it.
+    /// The member that shipped the segment.
     pub member: u64,
     pub after: EntryId,
     pub head: Head,
@@ -66,10 +68,10 @@ pub struct Manifest {
     pub bytes: u64,
     /// [`Head::log_bytes`] when the snapshot was taken.
     pub log_bytes: u64,
-    /// The engine and the shortest lease TTL of the member that took it.
+    /// The engine and the minimum lease TTL of the member that took the snapshot.
     pub engine: String,
     pub ttl_min: i64,
-    /// The public key of the parts.
+    /// The public key that the parts are encrypted to.
     pub key: Option<String>,
 }
 
@@ -90,7 +92,7 @@ struct Header {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Encoding {
     codec: Codec,
-    /// Before compression.
+    /// The size before compression.
     bytes: usize,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     key: Option<String>,
@@ -102,7 +104,7 @@ enum Codec {
     Zstd,
 }
 
-/// Makes the frames of a history.
+/// Encodes the frames of a history.
 #[derive(Clone)]
 pub struct Encoder {
     pub history: HistoryId,
@@ -110,7 +112,7 @@ pub struct Encoder {
 }
 
 impl Encoder {
-    /// A frame without a payload.
+    /// Encodes a frame without a payload.
     pub fn header(&self, content: Content) -> Vec<u8> {
         self.join(content, None, |_| Vec::new())
     }
@@ -143,7 +145,7 @@ impl Encoder {
     }
 }
 
-/// A frame whose checksum holds.
+/// A frame whose checksum has been verified.
 pub struct Frame {
     pub content: Content,
     encoding: Option<Encoding>,
@@ -152,7 +154,7 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// The frames of the object `name`, which has to belong to `history`. There is at least one.
+    /// Parses the object `name`, which must belong to `history`. Returns at least one frame.
     pub fn all(history: &HistoryId, name: &str, mut object: Bytes) -> Result<Vec<Self>, BadObject> {
         let (mut frames, size) = (Vec::new(), object.len());
         while frames.is_empty() || !object.is_empty() {
@@ -203,10 +205,10 @@ impl Frame {
         PREFIX_BYTES + self.header.len() + self.stored.len() + CHECKSUM_BYTES
     }
 
-    /// The payload, decrypted and decompressed. `name` is that of the object.
+    /// Returns the payload, decrypted and decompressed. `name` is the object's name, for errors.
     ///
     /// # Errors
-    /// `Damaged`; `Refused` if none of `keys` fits.
+    /// `Damaged` if the payload cannot be decoded; `Refused` if none of `keys` matches.
     pub fn payload(&self, name: &str, keys: &[PrivateKey]) -> Result<Bytes, BackupError> {
         let damaged = |what: &str| Flaw::Damaged(format!("a payload {what}")).of(name);
         let Some(Encoding { codec: Codec::Zstd, bytes, key }) = &self.encoding else {

@@ -1,4 +1,5 @@
-//! Encrypts to a public key with HPKE (RFC 9180), so that no member holds what decrypts its backup.
+//! Encrypts to a public key with HPKE (RFC 9180), so that no member holds the key that decrypts its
+//! backup.
 
 use std::fmt;
 use std::path::Path;
@@ -15,10 +16,11 @@ const PRIVATE: &str = "QUORATE-PRIVATE-";
 const KEY_BYTES: usize = 32;
 /// HPKE's `info`.
 const CONTEXT: &[u8] = b"quorate backup 1";
-/// A larger file holds no keys or credentials.
+/// The maximum size of a key or credentials file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// The text of a key. It has a checksum: with a mistyped public key, nobody could read the backup.
+/// Encodes a key as text with a checksum, because a mistyped public key would make the backup
+/// unreadable.
 fn encode(prefix: &str, key: &[u8]) -> String {
     let checked = [key, &crc32c::crc32c(key).to_be_bytes()].concat();
     format!("{prefix}{}", URL_SAFE_NO_PAD.encode(checked))
@@ -32,7 +34,7 @@ fn decode(text: &str) -> Result<Vec<u8>, String> {
     }
 }
 
-/// The text of a small file, however an editor has saved it.
+/// Reads a small text file, in whichever Unicode encoding an editor saved it.
 pub(crate) fn read_text(path: &Path) -> Result<String, String> {
     use std::io::Read;
     let failed = |what: &dyn fmt::Display| format!("cannot read {}: {what}", path.display());
@@ -45,15 +47,15 @@ pub(crate) fn read_text(path: &Path) -> Result<String, String> {
     Ok(quorate_config::yaml::decode(&bytes).map_err(|error| failed(&error))?.into_owned())
 }
 
-/// What a member encrypts to.
+/// The key that a member encrypts to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PublicKey(Vec<u8>);
 
 impl PublicKey {
-    /// The key that a setting holds, or the file that it names.
+    /// Parses a setting that is either a key or the path of a key file.
     ///
     /// # Errors
-    /// What is wrong. It repeats no key.
+    /// A message that never quotes a key.
     pub fn of_setting(setting: &str) -> Result<Self, String> {
         let setting = setting.trim();
         match setting.contains(PRIVATE) || setting.starts_with(PUBLIC) {
@@ -62,7 +64,8 @@ impl PublicKey {
         }
     }
 
-    /// The encapsulated secret, and then the ciphertext. `header` cannot be changed unnoticed.
+    /// Encrypts `clear`, and returns the encapsulated secret followed by the ciphertext. `header`
+    /// is authenticated as associated data.
     pub fn seal(&self, header: &[u8], clear: &[u8]) -> Vec<u8> {
         let sealed = SUITE.seal(CONTEXT, header, clear, &HpkePublicKey(self.0.clone()));
         let (EncapsulatedSecret(mut bytes), ciphertext) = sealed.expect("the key was tried");
@@ -94,7 +97,7 @@ impl fmt::Display for PublicKey {
     }
 }
 
-/// What a reader decrypts with.
+/// The key that a reader decrypts with.
 pub struct PrivateKey {
     secret: HpkePrivateKey,
     pub public: PublicKey,
@@ -106,15 +109,15 @@ impl PrivateKey {
         PrivateKey { secret, public: PublicKey(public.0) }
     }
 
-    /// The content of a file for [`PrivateKey::read`].
+    /// Returns the content of a key file for [`PrivateKey::read`].
     pub fn to_file(&self) -> String {
         format!("# public key: {}\n{}\n", self.public, encode(PRIVATE, self.secret.secret_bytes()))
     }
 
-    /// All keys in a file.
+    /// Reads all private keys in a file.
     ///
     /// # Errors
-    /// What is wrong. It repeats no key.
+    /// A message that never quotes a key.
     pub fn read(path: &Path) -> Result<Vec<Self>, String> {
         if path.to_string_lossy().contains(PRIVATE) {
             return Err("want the name of a file: other users can read a command line".to_owned());
@@ -138,7 +141,7 @@ impl PrivateKey {
         }
     }
 
-    /// The reverse of [`PublicKey::seal`]. `None` if anything was changed.
+    /// Decrypts the output of [`PublicKey::seal`]. Returns `None` if authentication fails.
     pub fn open(&self, header: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         let (secret, ciphertext) = sealed.split_at_checked(KEY_BYTES)?;
         let secret = EncapsulatedSecret(secret.to_vec());

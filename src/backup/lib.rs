@@ -10,18 +10,19 @@
 //! | [`read`] | replays, verifies and restores them |
 //! | [`time`] | reads and prints moments |
 //!
-//! The policies are pure, and lie in `quorate_core::backup`.
+//! The policies are pure functions in `quorate_core::backup`.
 //!
-//! **Invariant**: objects are created, never changed. A segment is named by its first entry and written by a
-//! conditional put. So of all who continue a history from one head, one wins, whatever each believes about who leads.
+//! **Invariant**: objects are immutable. A segment is named after its first entry and written with
+//! a conditional put. So if several members continue a history from the same head, exactly one
+//! succeeds, whoever they believe the leader to be.
 //!
-//! Applied entries are shipped from memory, not from WAL files. So the store never holds up a purge
-//! or fills the disk, and each entry carries its revision, its time and a digest of its changes.
-//! The price: an outage beyond the backlog is a gap. A gap begins a new history, so that replay,
-//! merges and retention know only unbroken chains.
+//! Applied entries are shipped from memory, not from WAL files. So a slow store never delays a WAL
+//! purge or fills the disk, and each entry carries its revision, its time and a digest of its
+//! changes. In return, an outage that overflows the in-memory backlog leaves a gap. A gap starts a
+//! new history, so replay, merges and retention only deal with contiguous logs.
 //!
-//! A restore replays with the members' own state machine. So every later release has to apply old
-//! entries alike, as it does for old WALs.
+//! A restore replays entries with the state machine that members use. So every later release must
+//! apply old entries identically, as it must for old WALs.
 
 #![forbid(unsafe_code)]
 

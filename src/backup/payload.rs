@@ -16,10 +16,12 @@ pub const V2_TABLE: &str = "v2";
 pub struct Entries {
     #[prost(message, repeated, tag = "1")]
     pub entries: Vec<Entry>,
-    /// Of the state after the last entry. Not every segment of a large state has them.
+    /// Digests of the state after the last entry. If the state is large, only some segments have
+    /// them.
     #[prost(btree_map = "string, uint32", tag = "2")]
     pub digests: StateDigests,
-    /// The setting of the member that has shipped the entries. It decides whether a learner is added.
+    /// The learner limit of the member that shipped the entries. It decides whether adding a
+    /// learner succeeds.
     #[prost(uint64, tag = "3")]
     pub learners_max: u64,
 }
@@ -38,7 +40,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// The only way of an entry into a backup.
+    /// Converts and redacts an applied entry. Every entry in a backup passes through here.
     pub fn of(applied: &AppliedEntry) -> Self {
         let AppliedEntry { entry, revision, time, changes, .. } = applied;
         let entry = raftpb::Entry { data: redacted(entry), ..*entry };
@@ -50,7 +52,7 @@ impl Entry {
     }
 }
 
-/// The payload of a snapshot's frame with rows of a table: key and value in turn.
+/// The payload of a snapshot frame: rows of a table, as alternating keys and values.
 #[derive(Clone, PartialEq, Message)]
 pub struct Rows {
     #[prost(bytes = "bytes", repeated, tag = "1")]
@@ -58,7 +60,7 @@ pub struct Rows {
 }
 
 impl Rows {
-    /// Adds a row to an encoded message, without a copy in between.
+    /// Appends a row to an encoded message, without an intermediate copy.
     pub fn append(encoded: &mut Vec<u8>, key: &[u8], value: &[u8]) {
         use prost::encoding::{WireType, encode_key, encode_varint};
         for field in [key, value] {

@@ -1,11 +1,11 @@
-//! The times of a backup, as people read them.
+//! Parses and formats the times of a backup.
 
 use std::fmt;
 
 use quorate_core::backup::Point;
 pub use quorate_flags::time::{AHEAD_MS, local, now, parse, parse_past, rfc3339};
 
-/// A point with its time, zone and revision.
+/// Displays a point as its local time, zone and revision.
 pub struct Shown(pub Point);
 
 impl fmt::Display for Shown {

@@ -20,7 +20,8 @@ pub struct Access {
     #[arg(long, value_name = "FILE", requires = "key_file")]
     pub cert: Option<PathBuf>,
     /// Private key of --cert
-    // `range` has an argument `key`, and clap wants different names.
+    // The field is not called `key`, because `range` has an argument of that name and clap needs
+    // unique names.
     #[arg(long = "key", value_name = "FILE", requires = "cert")]
     pub key_file: Option<PathBuf>,
     /// Believe every server, for TLS
@@ -32,7 +33,7 @@ pub struct Access {
 }
 
 impl Access {
-    /// These settings for `quorate-client`.
+    /// Converts these flags to options for `quorate-client`.
     pub fn options(&self, dial_timeout: Duration) -> Options {
         let path = |path: &Option<PathBuf>| path.clone().unwrap_or_default();
         let security = Security {

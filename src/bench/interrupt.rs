@@ -1,4 +1,4 @@
-//! Turns Ctrl-C and SIGTERM into a flag, so that a run ends in order and removes its files.
+//! Turns Ctrl-C and SIGTERM into a flag, so that a run stops cleanly and removes its files.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,12 +6,13 @@ use std::sync::{Arc, OnceLock};
 
 use quorate_signals::StopSignals;
 
-/// Set once the process has been asked to end.
+/// A flag that is set once the process has received a stop signal.
 #[derive(Clone, Debug)]
 pub struct Interrupt(Arc<AtomicBool>);
 
 impl Interrupt {
-    /// From now on the signals only set the flag, until the process ends.
+    /// Installs the signal handlers. For the rest of the process's life, the signals only set the
+    /// flag.
     pub fn watch() -> io::Result<Interrupt> {
         static WATCHED: OnceLock<Interrupt> = OnceLock::new();
         if let Some(interrupt) = WATCHED.get() {

@@ -9,10 +9,11 @@
 //! | `engines`, `servers` | compare storage engines, alone or under a whole server |
 //! | `report` | the report that both share |
 //!
-//! The client underneath (`quorate-client`, `wire`) costs little, because it shares the machine with the server. Its
-//! own CPU time is part of each report.
+//! The client (`quorate-client`, `wire`) has to be cheap, because it shares the machine with the
+//! server. Each report includes the client's CPU time.
 //!
-//! Two servers are measured in the same run and by turns, A B B A..., so that other work of the machine affects both.
+//! Two servers are measured in alternating turns of one run (A B B A...), so that other load on the
+//! machine affects both.
 
 mod access;
 mod cli;
@@ -56,7 +57,7 @@ use servers::ServerError;
 use session::{Budget, Session};
 use workload::{Load, Work};
 
-/// Why there is no result.
+/// An error that prevents a result.
 #[derive(thiserror::Error, Debug)]
 enum BenchError {
     #[error(transparent)]
@@ -110,19 +111,19 @@ impl BenchError {
     }
 }
 
-/// The commands and their flags.
+/// Returns the definition of the subcommands and their flags.
 pub fn command() -> clap::Command {
     quorate_flags::command::with_rules(Cli::command())
 }
 
-/// Runs the benchmark that `args`, the words behind `bench`, ask for. Exit code 0: there is a result, even if single
-/// requests have failed. 1: there is no result, or an engine or a server has failed. 2: the command line is wrong.
-/// 130: interrupted.
+/// Runs the benchmark that `args`, the arguments after `bench`, select. The exit code is 0 if there
+/// is a result, even with failed requests; 1 if there is no result, or an engine or server failed;
+/// 2 for a usage error; and 130 if interrupted.
 pub fn run(args: impl Iterator<Item = OsString>) -> ExitCode {
     ExitCode::from(run_to(args, &mut io::stdout(), &mut io::stderr()))
 }
 
-/// [`run`] with its output directed elsewhere; returns the exit code.
+/// Like [`run`], but writes to `out` and `err`. Returns the exit code.
 pub fn run_to(
     args: impl Iterator<Item = OsString>,
     out: &mut dyn Write,
@@ -159,8 +160,8 @@ pub fn run_to(
 
 type OnMeasure<'a> = &'a mut dyn FnMut(&str);
 
-/// Measures with children that run this program, and writes the report everywhere it is wanted. Runs that failed
-/// are in it.
+/// Calls `measure` with this executable for its child processes, and writes the report to all
+/// requested outputs. The report includes failed runs.
 fn compare(
     output: &engines::Output,
     out: &mut dyn Write,
@@ -170,7 +171,7 @@ fn compare(
     let program = std::env::current_exe()
         .map_err(|source| EnginesError::System { what: "find the program itself", source })?;
     let mut say = |line: &str| {
-        // The run goes on even if this line cannot be written.
+        // The run continues even if this line cannot be written.
         let _unwritable = writeln!(err, "{line}");
     };
     let report = measure(&program, &mut say)?;
@@ -195,7 +196,7 @@ fn compare(
     }
 }
 
-/// Shows reports that were written before.
+/// Renders previously saved reports.
 fn again(args: &ReportArgs, out: &mut dyn Write) -> Result<(), BenchError> {
     let reports =
         args.files.iter().map(|path| json::read(path)).collect::<Result<Vec<_>, ReadError>>()?;
@@ -233,14 +234,15 @@ fn bench(command: &Command, out: &mut dyn Write) -> Result<(), BenchError> {
     if idle { Err(BenchError::NothingSucceeded) } else { Ok(()) }
 }
 
-/// The load of a plan. Its mark tells its values from the values of other runs.
+/// Builds the load for a plan, with a unique mark that distinguishes its values from those of other
+/// runs.
 fn load(plan: &Plan, seed: u64) -> Arc<Load> {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let mark = since.as_nanos() as u64 ^ (u64::from(std::process::id()) << 32);
     Arc::new(Load::new(plan.work.clone(), plan.keys.clone(), plan.value_size, seed, mark))
 }
 
-/// A server, its session and its figures.
+/// A server, its session and its results.
 struct Contender<'a> {
     session: Session,
     column: ServerTotals,
@@ -248,7 +250,7 @@ struct Contender<'a> {
 }
 
 impl Contender<'_> {
-    /// Notes what the server's processes have used so far, if they are known.
+    /// Samples the resource usage of the server's processes, if their PIDs are known.
     fn look(&mut self) -> Result<(), ProcessError> {
         if !self.pids.is_empty() {
             self.column.usages.push(process::usage(self.pids)?);
@@ -257,8 +259,9 @@ impl Contender<'_> {
     }
 }
 
-/// The pause before each slice of a comparison under maintenance. Removed files are being freed and dirty pages
-/// written long after a defragmentation has been answered, the other server's too.
+/// The pause before each slice of a comparison under maintenance. Long after either server has
+/// completed a defragmentation, the kernel is still freeing deleted files and writing back dirty
+/// pages.
 const REST: Duration = Duration::from_secs(10);
 
 /// Runs the plan; returns each server's outcome.
@@ -296,7 +299,7 @@ fn measure(plan: &Plan, common: &CommonOptions) -> Result<Vec<Outcome>, BenchErr
     let rests = sides.len() == 2 && plan.work == Work::PutDuring;
     for round in 0..rounds {
         let budget = share(plan.budget, round, rounds);
-        // A B, B A, A B...: neither always goes first.
+        // The order is A B, B A, A B..., so that neither server always goes first.
         let mut turn: Vec<&mut Contender<'_>> = sides.iter_mut().collect();
         if round % 2 == 1 {
             turn.reverse();
@@ -320,7 +323,7 @@ fn measure(plan: &Plan, common: &CommonOptions) -> Result<Vec<Outcome>, BenchErr
     Ok(outcomes)
 }
 
-/// The part of `budget` for a single round of `rounds`. The parts add up to the whole budget.
+/// Returns the share of `budget` for one of `rounds` rounds. The shares add up to the full budget.
 fn share(budget: Budget, round: u32, rounds: u32) -> Budget {
     match budget {
         Budget::Requests(total) => {

@@ -1,4 +1,4 @@
-//! Describes the machine in general terms, with the free space on its disk. No name of the machine is part of it.
+//! Describes the machine and its free disk space, without anything that identifies the host.
 
 use std::fs;
 use std::io;
@@ -8,12 +8,12 @@ use nix::sys::statvfs::statvfs;
 
 use super::report::model::Machine;
 
-/// The machine, with the file system that `dir` is on.
+/// Describes the machine, and the file system that `dir` is on.
 pub fn describe(dir: &Path) -> Machine {
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
     let (kernel, architecture) = match nix::sys::utsname::uname() {
         Ok(name) => {
-            // The text behind the numbers names the builder of the kernel.
+            // Only the version number is kept, because the suffix names whoever built the kernel.
             let release = name.release().to_string_lossy();
             let numbers: String =
                 release.chars().take_while(|c| c.is_ascii_digit() || *c == '.').collect();
@@ -31,7 +31,7 @@ pub fn describe(dir: &Path) -> Machine {
     }
 }
 
-/// Bytes of memory that processes can still have.
+/// Returns the bytes of memory that are still available to processes.
 pub fn memory_available() -> Option<u64> {
     meminfo("MemAvailable:")
 }
@@ -51,8 +51,8 @@ pub fn disk_free(dir: &Path) -> io::Result<u64> {
     Ok(stat.blocks_available() as u64 * stat.fragment_size() as u64)
 }
 
-/// The kind of the file system that `dir` is on. Of all mounts above `dir`, the mount with the longest path decides,
-/// and of two mounts with the same path the later mount.
+/// Returns the type of the file system that `dir` is on. The longest mount point that contains
+/// `dir` wins, and of two identical ones the later.
 fn file_system(dir: &Path) -> Option<String> {
     let dir = dir.canonicalize().ok()?;
     kind_of(&fs::read_to_string("/proc/self/mounts").ok()?, &dir)
@@ -63,7 +63,7 @@ fn kind_of(mounts: &str, dir: &Path) -> Option<String> {
         .lines()
         .filter_map(|line| {
             let mut fields = line.split(' ').skip(1);
-            // A blank in a path is written as \040.
+            // A space in a path is written as \040.
             let point = fields.next()?.replace("\\040", " ");
             Some((point, fields.next()?))
         })

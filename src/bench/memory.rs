@@ -1,4 +1,4 @@
-//! Measures memory and space of a process over time.
+//! Samples the memory and disk usage of a process over time.
 
 use std::io;
 use std::path::Path;
@@ -8,10 +8,11 @@ use super::engines::files;
 use super::process::{self, ProcessError};
 use super::report::model::{Figure, Group, Measure, Sample};
 
-/// The interval between two samples, at first.
+/// The initial interval between samples.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// Most samples that are kept. If there are more, every second sample is dropped and the interval doubles.
+/// The maximum number of samples. Beyond it, every second sample is dropped and the interval
+/// doubles.
 const SAMPLES_MAX: usize = 400;
 
 /// Collects samples.
@@ -21,7 +22,7 @@ pub struct Sampler {
     interval: Duration,
     phase: String,
     samples: Vec<Sample>,
-    /// The greatest values of all samples, kept or not.
+    /// The peak values over all samples, including dropped ones.
     most: PeakUsage,
 }
 
@@ -46,13 +47,13 @@ impl Sampler {
         }
     }
 
-    /// Begins another workload, with a sample.
+    /// Starts the next workload, and makes a sample due at once.
     pub fn phase(&mut self, name: &str) {
         name.clone_into(&mut self.phase);
         self.next = Instant::now();
     }
 
-    /// Takes a sample if it is due. A process that has ended gives no sample.
+    /// Takes a sample if one is due, unless the process has exited.
     pub fn look(&mut self, pid: u32, dir: &Path) -> io::Result<()> {
         let now = Instant::now();
         if now < self.next {
@@ -90,12 +91,12 @@ impl Sampler {
         Ok(())
     }
 
-    /// The most space that the files have taken so far.
+    /// Returns the peak disk usage so far.
     pub fn disk_most(&self) -> u64 {
         self.most.disk
     }
 
-    /// The samples, and the greatest values as figures.
+    /// Returns the samples, and the peak values as measures.
     pub fn finish(self) -> (Vec<Sample>, Vec<Measure>) {
         let measure = |workload: &str, title: &str, group, bytes| Measure {
             workload: workload.to_owned(),
@@ -118,7 +119,7 @@ impl Sampler {
                 ),
             ]);
         }
-        // An engine in memory has no files.
+        // An in-memory engine has no files.
         if most.disk > 0 {
             measures.push(measure(
                 "memory-cached",
@@ -148,7 +149,7 @@ mod tests {
             sampler.look(std::process::id(), dir.path()).unwrap();
         }
         assert_eq!((sampler.samples.len(), sampler.interval), (201, INTERVAL * 2));
-        // No sample is taken before its time.
+        // No sample is taken before it is due.
         sampler.look(std::process::id(), dir.path()).unwrap();
         assert_eq!(sampler.samples.len(), 201);
         assert!(sampler.disk_most() >= 10_000);

@@ -299,7 +299,7 @@ pub struct Mixed {
     pub compact: CompactOptions,
 }
 
-/// Options that do not fit together, or do not fit the workload.
+/// Options that conflict with each other or with the workload.
 #[derive(thiserror::Error, Debug, PartialEq, Eq)]
 pub enum OptionsError {
     #[error("--key-space-size {space}: keys of {size} bytes can only be {max} different ones")]
@@ -320,7 +320,7 @@ pub enum OptionsError {
     Zero(&'static str),
 }
 
-/// The load for a server.
+/// The validated settings of a benchmark run against a server.
 #[derive(Debug, Clone)]
 pub struct Plan {
     pub name: &'static str,
@@ -329,7 +329,7 @@ pub struct Plan {
     pub value_size: usize,
     pub populate: bool,
     pub shape: LoadProfile,
-    /// The budget of a server for all rounds.
+    /// Each server's budget, over all rounds.
     pub budget: Budget,
 }
 
@@ -447,7 +447,7 @@ impl Watch {
 
 impl Plan {
     fn populate(mut self, populate: bool, keys: &KeyOptions) -> Result<Plan, OptionsError> {
-        // Without a size, sequential keys have no end.
+        // Without a size, the sequential key space is practically unbounded.
         if populate && keys.sequential_keys && keys.key_space_size.is_none() {
             return Err(OptionsError::Populate);
         }
@@ -463,7 +463,7 @@ impl Plan {
     }
 }
 
-/// The key space of a workload that writes no keys of it.
+/// A placeholder key space for workloads that use no keys.
 const NO_KEYS: Keys = Keys { size: 1, space: 1, sequential: false };
 
 fn nonzero(time: Duration, name: &'static str) -> Result<Duration, OptionsError> {
@@ -521,7 +521,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| format!("{text} is not between 0 and a day"))
 }
 
-/// A report gives times in seconds.
+/// Serialises a duration as seconds, the unit that reports use.
 fn in_seconds<S: Serializer>(
     time: &(impl Into<Option<Duration>> + Copy),
     serializer: S,

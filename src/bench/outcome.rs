@@ -14,7 +14,7 @@ use super::steal::Ticks;
 use super::tally::Tally;
 use super::workload::Work;
 
-/// All slices of a server.
+/// The totals over all slices of a server.
 #[derive(Debug)]
 pub struct ServerTotals {
     /// The endpoints as given on the command line.
@@ -26,7 +26,8 @@ pub struct ServerTotals {
     ticks: Ticks,
     slices: Vec<Slice>,
     pub created: Histogram<u64>,
-    /// What the server's processes have used before the first round and after each. Empty if they are not known.
+    /// The cumulative usage of the server's processes, before the first round and after each round.
+    /// Empty if their PIDs are unknown.
     pub usages: Vec<Usage>,
 }
 
@@ -71,11 +72,11 @@ impl ServerTotals {
     }
 }
 
-/// The figures of a server in a round.
+/// A server's results in one round.
 #[derive(Debug, Clone, Copy)]
 pub struct Round {
     pub per_second: f64,
-    /// For each request. `None` if it is not known, or no request succeeded.
+    /// The server's CPU time per request. `None` if it is unknown, or no request succeeded.
     pub server_cpu_us: Option<f64>,
 }
 
@@ -83,7 +84,7 @@ fn us(time: Duration) -> f64 {
     time.as_secs_f64() * 1e6
 }
 
-/// The part of a single request. `None` if there was none.
+/// Returns `sum` per request, or `None` if there were no requests.
 fn each(sum: f64, requests: u64) -> Option<f64> {
     (requests > 0).then(|| sum / requests as f64)
 }
@@ -121,7 +122,7 @@ impl Latency {
     }
 }
 
-/// A kind of operation.
+/// The results for one kind of operation.
 #[derive(Serialize, Debug)]
 pub struct Kind {
     pub name: &'static str,
@@ -138,15 +139,17 @@ pub struct WatchCreation {
     pub latency_us: Latency,
 }
 
-/// The use of the server's processes.
+/// The resource usage of the server's processes.
 #[derive(Serialize, Debug)]
 pub struct Server {
-    /// The CPU time from the first measured slice to the last, the other server's turns included, so that
-    /// postponed work counts too. `null` if no request succeeded. So are the next three.
+    /// The CPU time from the first measured slice to the last. The other server's turns are
+    /// included, so that deferred work counts too. This field and the next three are `null` if no
+    /// request succeeded.
     pub cpu_us_per_request: Option<f64>,
     /// Context switches of all threads.
     pub switches_per_request: Option<f64>,
-    /// `write_bytes` of `/proc/PID/io`, which can be more than the disk gets. `null` also if it cannot be read.
+    /// `write_bytes` of `/proc/PID/io`, which can exceed what reaches the disk. Also `null` if the
+    /// file cannot be read.
     pub write_bytes_per_request: Option<f64>,
     /// `cancelled_write_bytes` of the same file.
     pub cancelled_write_bytes_per_request: Option<f64>,
@@ -156,7 +159,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// `None` if the processes are not known.
+    /// Computes the usage between the first and the last sample. `None` if there are no samples.
     fn over(usages: &[Usage], requests: u64) -> Option<Self> {
         let (before, after) = (usages.first()?, usages.last()?);
         let since = |before: u64, after: u64| each(after.saturating_sub(before) as f64, requests);
@@ -182,14 +185,14 @@ pub struct Outcome {
     /// Requests that succeeded.
     pub requests: u64,
     pub error_count: u64,
-    /// The number of times that each error came.
+    /// The number of occurrences of each error message.
     pub errors: BTreeMap<String, u64>,
-    /// Requests that were due by the rate and not sent before the time was over.
+    /// Requests that were due at the target rate, but were not sent before the time ran out.
     pub unsent: u64,
     pub elapsed_s: f64,
     pub requests_per_second: f64,
     pub kinds: Vec<Kind>,
-    /// The index of the kind that the workload is about.
+    /// The index in `kinds` of the workload's main operation.
     #[serde(skip)]
     main_kind: usize,
     #[serde(skip)]
@@ -198,7 +201,8 @@ pub struct Outcome {
     pub watchers_created: Option<WatchCreation>,
     /// CPU time of this program, all threads. `null` if no request succeeded.
     pub client_cpu_us_per_request: Option<f64>,
-    /// The share of this machine's CPU time that its host took in the server's turns. `null` if it is not known.
+    /// The steal time during this server's turns, as a share of the machine's CPU time. `null` if
+    /// it is unknown.
     pub steal_percent: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server_usage: Option<Server>,
@@ -241,11 +245,12 @@ impl Outcome {
     }
 }
 
-/// The second server in proportion to the first; a ratio with 0 below it is `null`.
+/// The second server's results divided by the first's. A ratio is `null` if its denominator is 0.
 #[derive(Serialize, Debug)]
 pub struct Ratio {
     pub requests_per_second: Option<f64>,
-    /// Least, median and greatest ratio of the rounds: how far the ratio can be trusted.
+    /// The minimum, median and maximum of the per-round ratios, which show how far the overall
+    /// ratio can be trusted.
     pub rounds_min: Option<f64>,
     pub rounds_median: Option<f64>,
     pub rounds_max: Option<f64>,
@@ -253,7 +258,8 @@ pub struct Ratio {
     pub latency_p50: Option<f64>,
     pub latency_p99: Option<f64>,
     pub server_cpu_per_request: Option<f64>,
-    /// The same for the rounds. Both servers' turns of a round count, so that postponed work does too.
+    /// The same spread for CPU time. Each round includes both servers' turns, so that deferred work
+    /// counts too.
     pub server_cpu_rounds_min: Option<f64>,
     pub server_cpu_rounds_median: Option<f64>,
     pub server_cpu_rounds_max: Option<f64>,
@@ -265,7 +271,7 @@ fn ratio(a: f64, b: f64) -> Option<f64> {
     (a > 0.0).then(|| b / a)
 }
 
-/// The least, median and greatest ratio of the rounds.
+/// Returns the minimum, median and maximum of the per-round ratios.
 fn spread(a: &Outcome, b: &Outcome, pick: fn(&Round) -> Option<f64>) -> [Option<f64>; 3] {
     let rounds = a.rounds.iter().zip(&b.rounds);
     let mut each: Vec<f64> = rounds.filter_map(|(a, b)| ratio(pick(a)?, pick(b)?)).collect();
@@ -274,7 +280,7 @@ fn spread(a: &Outcome, b: &Outcome, pick: fn(&Round) -> Option<f64>) -> [Option<
 }
 
 impl Ratio {
-    /// The latencies are those of the main kind of operation.
+    /// Compares `b` with `a`. Latencies are compared for the workload's main operation.
     pub fn new(a: &Outcome, b: &Outcome) -> Self {
         let [rounds_min, rounds_median, rounds_max] = spread(a, b, |round| Some(round.per_second));
         let [server_cpu_rounds_min, server_cpu_rounds_median, server_cpu_rounds_max] =
@@ -318,7 +324,7 @@ pub struct Report<O: Serialize> {
     pub ratio: Option<Ratio>,
 }
 
-/// A line of the table: a name, a value a server, and whether their ratio means something.
+/// A row of the table: a name, one value per server, and whether their ratio is meaningful.
 struct Row {
     name: String,
     values: Vec<Option<f64>>,
@@ -340,7 +346,7 @@ impl Row {
     }
 }
 
-/// The lines of the table that have figures.
+/// Builds the table rows that hold numbers.
 fn rows(servers: &[Outcome]) -> Vec<Row> {
     let row = |name: &str, show, compare, pick: &dyn Fn(&Outcome) -> Option<f64>| Row {
         name: name.to_owned(),
@@ -420,7 +426,7 @@ fn rows(servers: &[Outcome]) -> Vec<Row> {
     rows
 }
 
-/// The result for a reader: a column for each server, and their ratio.
+/// Formats the report as a table with a column for each server and one for their ratio.
 pub fn table<O: Serialize>(report: &Report<O>) -> String {
     let servers = &report.servers;
     let mut lines: Vec<Vec<String>> = vec![

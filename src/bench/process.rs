@@ -1,4 +1,4 @@
-//! What a process has used so far: CPU time, context switches, writes and memory.
+//! Reads a process's resource usage: CPU time, context switches, writes and memory.
 
 use std::time::Duration;
 use std::{fs, io};
@@ -16,14 +16,14 @@ pub enum ProcessError {
     Format { path: String, what: &'static str },
 }
 
-/// The total cost of several processes.
+/// The combined resource usage of several processes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// User and system time since the process began.
     pub cpu: Duration,
-    /// Context switches of its threads. A thread that ends takes its count along.
+    /// The context switches of all live threads. The count of a thread that has exited is lost.
     pub switches: u64,
-    /// `None` if the system does not tell, as for a process of another user.
+    /// `None` if `/proc` does not reveal them, as for another user's process.
     pub writes: Option<Writes>,
     /// Resident set now.
     pub rss_bytes: u64,
@@ -31,13 +31,14 @@ pub struct Usage {
     pub rss_max_bytes: u64,
 }
 
-/// Bytes that a process has written to files, counted when they change in the page cache.
+/// The bytes that a process has written to files, counted when pages become dirty in the page
+/// cache.
 ///
-/// Linux counts a whole folio for each change, which can be much more than the disk gets.
+/// Linux counts an entire folio for each change, which can be much more than reaches the disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Writes {
     pub bytes: u64,
-    /// Bytes that were counted and then never written, because their file was cut or removed.
+    /// Bytes that were counted but never written, because their file was truncated or deleted.
     pub cancelled_bytes: u64,
 }
 
@@ -67,13 +68,13 @@ pub fn usage(pids: &[u32]) -> Result<Usage, ProcessError> {
     Ok(sum)
 }
 
-/// Context switches of all threads that run now.
+/// Sums the context switches of all live threads.
 fn switches(pid: u32) -> Result<u64, ProcessError> {
     let path = format!("/proc/{pid}/task");
     let threads = fs::read_dir(&path).map_err(|source| ProcessError::Read { path, source })?;
     let mut sum = 0;
     for thread in threads.flatten() {
-        // A thread may end meanwhile.
+        // A thread may exit in the meantime.
         let status = fs::read(thread.path().join("status")).unwrap_or_default();
         let status = String::from_utf8_lossy(&status);
         for name in ["voluntary_ctxt_switches:", "nonvoluntary_ctxt_switches:"] {
@@ -83,7 +84,7 @@ fn switches(pid: u32) -> Result<u64, ProcessError> {
     Ok(sum)
 }
 
-/// `process` is a number or `self`.
+/// Reads the write counters of `process`, which is a PID or `self`.
 fn writes(process: &str) -> Option<Writes> {
     let io = fs::read_to_string(format!("/proc/{process}/io")).ok()?;
     Some(Writes {
@@ -118,16 +119,16 @@ pub fn own_disk_writes() -> Option<u64> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Memory {
     pub rss_bytes: u64,
-    /// The resident set, in which shared memory counts in part. 0 if the system does not show it.
+    /// The proportional set size, which counts shared memory pro rata. 0 if it is unavailable.
     pub pss_bytes: u64,
-    /// The part of the resident set that belongs to no file.
+    /// The part of the resident set that is not backed by a file.
     pub anonymous_bytes: u64,
 }
 
-/// The memory of a process.
+/// Returns the memory usage of a process.
 ///
 /// # Errors
-/// If it does not exist or the system has no /proc.
+/// If the process does not exist, or the system has no /proc.
 pub fn memory(pid: u32) -> Result<Memory, ProcessError> {
     let path = format!("/proc/{pid}/status");
     let status = read(&path)?;
@@ -144,7 +145,7 @@ pub fn memory(pid: u32) -> Result<Memory, ProcessError> {
 fn read(path: &str) -> Result<String, ProcessError> {
     let bytes =
         fs::read(path).map_err(|source| ProcessError::Read { path: path.into(), source })?;
-    // A process names itself, in any encoding.
+    // The process name in the file can be in any encoding.
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
@@ -183,7 +184,7 @@ mod tests {
         );
         let held = memory(std::process::id()).unwrap();
         assert!(held.anonymous_bytes > 0 && held.anonymous_bytes <= held.rss_bytes, "{held:?}");
-        // Process numbers end at 2^22.
+        // PIDs are at most 2^22.
         let error = usage(&[u32::MAX]).unwrap_err().to_string();
         assert!(error.starts_with("cannot read /proc/4294967295/stat"), "{error}");
     }

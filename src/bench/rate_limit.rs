@@ -1,11 +1,13 @@
 //! Decides when a client may send its next request.
 //!
-//! Closed loop: a client sends when it has its previous reply. So a slow server gets fewer requests. A stall, which
-//! would delay many users, is measured by a single request for each client.
+//! In a closed loop, a client sends a request when it has the previous response. So a slow server
+//! gets fewer requests, and a stall that would delay many users is measured by only one request per
+//! client.
 //!
-//! Open loop (a rate): every request has a time at which it is due, whatever the server does. Its latency counts from
-//! this time, even if no client was free to send it. That avoids coordinated omission. A server that cannot keep up
-//! shows higher latencies, and requests that are unsent at the end.
+//! In an open loop (a fixed rate), every request is due at a set time, whatever the server does.
+//! Its latency counts from that time, even if no client was free to send it, which avoids
+//! coordinated omission. A server that cannot keep up shows higher latencies, and unsent requests
+//! at the end.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -19,25 +21,26 @@ use tokio::sync::Semaphore;
 pub struct Ticket {
     /// Position in the run's sequence of requests, from 0.
     pub number: u64,
-    /// Latency counts from here: now, or when the request was due.
+    /// The time from which latency counts: when the ticket was taken, or in an open loop when the
+    /// request was due.
     pub start: Instant,
 }
 
 /// The settings that all threads of a slice share.
 #[derive(Clone, Debug)]
 pub struct Slice {
-    /// Numbers below it were given out in earlier slices.
+    /// The first request number of this slice. Earlier slices used the lower numbers.
     pub base: u64,
-    /// Requests of this slice; `u64::MAX` if only the time limits it.
+    /// The number of requests in this slice, or `u64::MAX` if only time limits it.
     pub count: u64,
     pub start: Instant,
     /// No request is sent after this time.
     pub deadline: Option<Instant>,
     /// Requests per second over all threads. `None` for a closed loop.
     pub rate: Option<f64>,
-    /// Numbers given out so far; only used in closed loop.
+    /// The number of tickets issued so far. Only used in a closed loop.
     pub taken: Arc<AtomicU64>,
-    /// Set when the run has failed. Then no client sends any more.
+    /// Set when the run has failed, which stops all clients.
     pub stop: Arc<AtomicBool>,
 }
 
@@ -52,7 +55,7 @@ impl Slice {
     }
 }
 
-/// The tickets of a thread in a slice.
+/// Issues the tickets for one thread during one slice.
 pub struct TicketSource {
     slice: Slice,
     paced: Option<RateSchedule>,
@@ -61,7 +64,7 @@ pub struct TicketSource {
 
 struct RateSchedule {
     rate: f64,
-    /// This thread has every `threads`-th request, from `thread` on.
+    /// This thread sends every `threads`-th request, starting with request `thread`.
     thread: u64,
     threads: u64,
     next: Cell<u64>,
@@ -76,7 +79,7 @@ impl RateSchedule {
 }
 
 impl TicketSource {
-    /// The supply of thread `thread` of `threads`.
+    /// Creates the ticket source for thread number `thread` out of `threads`.
     pub fn new(slice: Slice, thread: usize, threads: usize) -> Self {
         let paced = slice.rate.map(|rate| RateSchedule {
             rate,
@@ -88,7 +91,7 @@ impl TicketSource {
         TicketSource { slice, paced, given: Cell::new(0) }
     }
 
-    /// The next ticket. `None` when the slice is over.
+    /// Waits for the next ticket. Returns `None` when the slice is over.
     pub async fn take(&self) -> Option<Ticket> {
         let ticket = match &self.paced {
             None => {
@@ -114,11 +117,12 @@ impl TicketSource {
         Some(Ticket { number: self.slice.base + ticket.number, ..ticket })
     }
 
-    /// Releases requests as they become due, then lets all `clients` of the thread go. Must run beside
-    /// the clients; returns at once in closed loop.
+    /// Releases tickets as they become due, and at the end wakes all `clients` of the thread so
+    /// that they can finish. Must run concurrently with the clients. Returns at once in a closed
+    /// loop.
     ///
     /// # Errors
-    /// If the system has no timer left.
+    /// If the timer cannot be created or set.
     pub async fn feed(&self, clients: usize) -> std::io::Result<()> {
         let Some(paced) = &self.paced else { return Ok(()) };
         let result = self.feed_due(paced).await;
@@ -146,7 +150,7 @@ impl TicketSource {
         Ok(())
     }
 
-    /// Requests of an open loop that fell due in this thread and were not sent; 0 in closed loop.
+    /// Returns how many of this thread's requests were due but not sent. Always 0 in a closed loop.
     pub fn unsent(&self) -> u64 {
         let Some(paced) = &self.paced else { return 0 };
         let due = self.slice.count.saturating_sub(paced.thread).div_ceil(paced.threads);
@@ -154,7 +158,7 @@ impl TicketSource {
     }
 }
 
-/// Wakes a task at a point in time, to some 50 us where the runtime's own timer has steps of 1 ms.
+/// A timer that is accurate to about 50 us, whereas the runtime's timer has a resolution of 1 ms.
 struct PreciseTimer {
     timer: tokio::io::unix::AsyncFd<timer::Timer>,
 }
@@ -164,7 +168,7 @@ mod timer {
 
     use nix::sys::timerfd::TimerFd;
 
-    /// A file that becomes readable when the time has come.
+    /// A timerfd, which becomes readable when it expires.
     pub struct Timer(pub TimerFd);
 
     impl AsRawFd for Timer {
@@ -194,8 +198,8 @@ impl PreciseTimer {
             let once = Expiration::OneShot(wait.into());
             self.timer.get_ref().0.set(once, TimerSetTimeFlags::empty())?;
             let mut guard = self.timer.readable().await?;
-            // `wait` reads the count of expirations. After a wake-up left over from the last setting, the count is
-            // zero, and the loop sets the timer again.
+            // `wait` reads the number of expirations. After a stale wake-up from the previous
+            // setting there are none, and the loop sets the timer again.
             if let Ok(read) = guard.try_io(|timer| Ok(timer.get_ref().0.wait()?)) {
                 read?;
             }

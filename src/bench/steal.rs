@@ -1,6 +1,7 @@
-//! Steal time: a CPU of a virtual machine has work, but its host runs something else.
+//! Measures steal time, during which a virtual CPU is runnable but the host runs something else.
 //!
-//! Each wake-up of a thread may then wait for milliseconds, in any server. So a report shows it beside the latencies.
+//! Steal time can delay each thread wake-up by milliseconds, in any server. So reports show it next
+//! to the latencies.
 
 use std::fs;
 use std::ops::AddAssign;
@@ -13,20 +14,21 @@ pub struct Ticks {
 }
 
 impl Ticks {
-    /// The time since the machine started. `None` if the system does not tell.
+    /// Returns the ticks since boot, or `None` if `/proc/stat` is unavailable.
     pub fn now() -> Option<Self> {
         Self::parse(&fs::read_to_string("/proc/stat").ok()?)
     }
 
     fn parse(stat: &str) -> Option<Self> {
         let fields = stat.lines().next()?.strip_prefix("cpu ")?.split_ascii_whitespace();
-        // Later fields have the time of this machine's own guests, which the first two include.
+        // The later fields are guest time, which the first two fields already include.
         let times: Vec<u64> =
             fields.take(8).map(|time| time.parse().ok()).collect::<Option<_>>()?;
         Some(Ticks { stolen: *times.get(7)?, all: times.iter().sum() })
     }
 
-    /// No time at all if an end is unknown, or if the counts have gone back, as after a move to another host.
+    /// Returns the ticks between two readings. The result is zero if either is unknown, or if the
+    /// counters went backwards, as after a migration to another host.
     pub fn between(before: Option<Self>, after: Option<Self>) -> Self {
         let passed = before.zip(after).and_then(|(before, after)| {
             let stolen = after.stolen.checked_sub(before.stolen)?;

@@ -1,14 +1,15 @@
-//! The measurements: latencies by kind of operation, and errors by text.
+//! Collects latencies by kind of operation, and error counts by message.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
-/// Latencies beyond it are recorded as this.
+/// Longer latencies are recorded as this value.
 const LATENCY_MAX: Duration = Duration::from_secs(3600);
 
-/// Different error texts kept apart; a text that holds a number could otherwise fill the memory.
+/// The maximum number of distinct error messages. Without a limit, messages that contain a number
+/// could fill the memory.
 const ERROR_TEXTS_MAX: usize = 100;
 
 /// Counts and latencies of a thread, or of several threads merged.
@@ -42,7 +43,8 @@ impl Tally {
         self.last = self.last.max(Some(end));
     }
 
-    /// As [`Tally::record`], for an operation beside the load, which may end after the load.
+    /// Like [`Tally::record`], but for a background operation, which must not extend the measured
+    /// time.
     pub fn record_beside(&mut self, kind: usize, start: Instant, end: Instant) {
         let last = self.last;
         self.record(kind, start, end);
@@ -60,7 +62,7 @@ impl Tally {
     /// Adds the results of another thread or slice.
     ///
     /// # Panics
-    /// If `other` has other kinds.
+    /// If `other` has a different number of kinds.
     pub fn merge(&mut self, other: &Tally) {
         assert_eq!(self.kinds.len(), other.kinds.len(), "tallies of one workload");
         for (mine, theirs) in self.kinds.iter_mut().zip(&other.kinds) {

@@ -1,4 +1,4 @@
-//! Watchers that know their expected events, and notice an event that is lost, repeated or out of order.
+//! Watchers that know which events to expect, and detect lost, duplicated and reordered events.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::slim;
 use super::tally::Tally;
 use super::workload::Load;
 
-/// The kind of [`super::workload::Work::kinds`] under which events are recorded.
+/// The index in [`super::workload::Work::kinds`] under which events are recorded.
 const EVENT: usize = 1;
 
 /// The number of events that all watchers of a server have received, and the number that the session waits for.
@@ -36,20 +36,20 @@ impl Delivery {
         self.received.load(Ordering::SeqCst)
     }
 
-    /// Sets the awaited number of events. Returns true if it has been reached already. Otherwise
-    /// [`Delivery::add`] returns true to the watcher that reaches it. One of both calls always sees
-    /// the other's write, so the number is never missed.
+    /// Sets the number of events to wait for, and returns true if it has already been reached.
+    /// Otherwise [`Delivery::add`] returns true to the watcher that reaches it. At least one of the
+    /// two calls sees the other's write, so the target is never missed.
     pub fn reached(&self, target: u64) -> bool {
         self.target.store(target, Ordering::SeqCst);
         self.received() >= target
     }
 
-    /// Ends the wait. No watcher reports any more.
+    /// Clears the target, so that watchers stop reporting it.
     pub fn forget(&self) {
         self.target.store(u64::MAX, Ordering::SeqCst);
     }
 
-    /// Adds events. Returns true if the awaited number has been reached, now or before.
+    /// Counts received events. Returns true if the target has been reached, now or earlier.
     fn add(&self, events: u64) -> bool {
         let received = self.received.fetch_add(events, Ordering::SeqCst) + events;
         received >= self.target.load(Ordering::SeqCst)
@@ -106,7 +106,8 @@ impl WatchStream {
             if reply.canceled {
                 return Err(Malformed("a watcher was refused or canceled").into());
             }
-            // Until then, other clients may write to keys that are already watched. These events do not count.
+            // Events that arrive before the confirmation come from other clients' writes to already
+            // watched keys, and are ignored.
             if reply.created {
                 created.saturating_record(start.elapsed().as_nanos() as u64);
                 self.watchers.insert(reply.watch_id, Watcher { key, last_revision: 0 });
@@ -115,8 +116,8 @@ impl WatchStream {
         }
     }
 
-    /// Receives until the stream breaks, and returns the error. `reached` is called when the
-    /// awaited number of events has come.
+    /// Receives events until the stream breaks, and returns the error. Calls `reached` when the
+    /// expected number of events has arrived.
     pub async fn follow(
         mut self,
         load: Arc<Load>,
@@ -138,7 +139,7 @@ impl WatchStream {
         }
     }
 
-    /// Counts the run's own events in a response.
+    /// Checks and counts the events in a response that this run caused.
     fn receive(
         &mut self,
         message: Bytes,

@@ -16,44 +16,46 @@ use quorate_proto::{etcdserverpb as pb, v3lockpb};
 use super::rate_limit::Ticket;
 use super::slim;
 
-/// Time to live of leases, in seconds: longer than a pause between two slices. A run that was killed leaves its leases
-/// for this time.
+/// The TTL of leases, which has to exceed the pause between two slices. A killed run leaves its
+/// leases behind for this long.
 const LEASE_TTL_S: i64 = 600;
 
-/// The same for the leases of locks. Nobody renews them, so they have to outlive the longest run.
+/// The TTL of the locks' leases. They are never renewed, so they have to outlive the longest run.
 const LOCK_TTL_S: i64 = 86_400;
 
-/// gRPC's code of a server that does not know a lease.
+/// The gRPC status code for an unknown lease.
 const NOT_FOUND: u32 = 5;
 
-/// Random bytes beyond a value's size, so that values differ by where in the pool they begin.
+/// How much longer the random pool is than a value. Values differ by their offset in the pool.
 const POOL_EXTRA: usize = 4096;
 
-/// The memory in which a thread encodes its requests. A new buffer is taken when it is used up.
+/// The size of a thread's buffer for encoding requests. A new buffer is allocated when it is used
+/// up.
 const SCRATCH: usize = 256 << 10;
 
-/// First bytes of a watched value: the run's mark, then nanoseconds since the run's epoch (both
-/// little-endian). A watcher knows its own events by the first and their age by the second.
+/// The length of the stamp at the start of a watched value: the run's mark, then nanoseconds since
+/// the run's epoch, both little-endian. The mark identifies this run's events, and the time gives
+/// their latency.
 pub const STAMP: usize = 16;
 
-/// Random numbers that follow from a seed. Each client has its own `stream`, so clients get different numbers from
-/// the same seed.
+/// Returns a deterministic random number generator. Each client passes its own `stream`, so clients
+/// get different numbers from the same seed.
 pub fn random(seed: u64, stream: u64) -> Rng {
     Rng::with_seed(seed ^ stream.wrapping_mul(0xd1b5_4a32_d192_ed03))
 }
 
-/// The keys of a workload: numbers in hexadecimal digits, filled with zeros to `size` bytes.
+/// The keys of a workload: hexadecimal numbers, zero-padded to `size` bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keys {
     pub size: usize,
     /// Keys are numbers in `[0, space)`.
     pub space: u64,
-    /// Whether the tickets take the keys in order, again and again. Otherwise keys are chosen at random.
+    /// Whether requests cycle through the keys in order. Otherwise keys are chosen at random.
     pub sequential: bool,
 }
 
 impl Keys {
-    /// The most different keys of `size` bytes.
+    /// Returns the number of distinct keys of `size` bytes.
     pub fn space_max(size: usize) -> u64 {
         if size >= 16 { u64::MAX } else { 1 << (4 * size) }
     }
@@ -62,7 +64,7 @@ impl Keys {
         if self.sequential { number % self.space } else { random.u64(..self.space) }
     }
 
-    /// Writes key `index` over `key`, which holds `size` bytes.
+    /// Formats key number `index` into `key`, which is `size` bytes long.
     pub fn write(&self, mut index: u64, key: &mut [u8]) {
         for digit in key.iter_mut().rev() {
             *digit = b"0123456789abcdef"[(index & 15) as usize];
@@ -77,25 +79,25 @@ impl Keys {
     }
 }
 
-/// The work of every client.
+/// The operations that each client performs.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Work {
     Put {
         /// Whether users log in meanwhile: see [`LoadProfile::logins`](super::session::LoadProfile::logins).
         logins: bool,
     },
-    /// Puts. In the first half of each slice they run alone, in the second half beside a disturbance: see
-    /// [`LoadProfile::during`](super::session::LoadProfile::during).
+    /// Puts that run alone in the first half of each slice, and during maintenance in the second
+    /// half: see [`LoadProfile::during`](super::session::LoadProfile::during).
     PutDuring,
     Range {
         reads: Reads,
         shape: RangeShape,
     },
     TxnPut {
-        /// Puts a transaction.
+        /// The number of puts per transaction.
         ops: u64,
     },
-    /// Reads and puts at random. A read is about a single key.
+    /// A random mix of single-key reads and puts.
     Mixed {
         /// The share of reads among all operations, in `[0, 1]`.
         reads: f64,
@@ -106,7 +108,7 @@ pub enum Work {
         stream_each: bool,
     },
     LeaseGrant,
-    /// Each client has a lock, which it takes and gives back in turn.
+    /// Each client repeatedly acquires and releases its own lock.
     Lock,
     /// Puts to watched keys.
     Watched(WatchLayout),
@@ -117,14 +119,14 @@ pub enum Work {
 pub enum Reads {
     /// The same range each time. Without an `end`, the key alone.
     Same { key: Vec<u8>, end: Vec<u8> },
-    /// This many neighbours of the key space.
+    /// This many adjacent keys of the key space.
     Neighbours(u64),
 }
 
 /// The fields of a range request, except for its keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RangeShape {
-    /// Most keys in a reply; 0 for no limit.
+    /// The maximum number of keys in a response, or 0 for no limit.
     pub limit: u64,
     pub serializable: bool,
     pub keys_only: bool,
@@ -132,7 +134,7 @@ pub struct RangeShape {
 }
 
 impl RangeShape {
-    /// With an empty `end`, the request asks for `key` alone.
+    /// Builds a range request. With an empty `end`, it reads only `key`.
     fn request(&self, key: &[u8], end: &[u8]) -> pb::RangeRequest {
         pb::RangeRequest {
             key: Bytes::copy_from_slice(key),
@@ -152,7 +154,7 @@ pub struct WatchLayout {
     pub watchers: u64,
     pub streams: u64,
     pub keys: u64,
-    /// Ask for the previous value with each event.
+    /// Whether each event includes the previous value.
     pub prev_kv: bool,
 }
 
@@ -164,7 +166,7 @@ impl WatchLayout {
 }
 
 impl Work {
-    /// Names of the operations that are measured apart.
+    /// Returns the names of the operations that are measured separately.
     pub fn kinds(&self) -> &'static [&'static str] {
         match self {
             Work::Put { logins: false } => &["put"],
@@ -180,8 +182,8 @@ impl Work {
         }
     }
 
-    /// The number of kinds that are requests. They come first in [`Work::kinds`]. The other kinds are events, or run
-    /// beside the load.
+    /// Returns how many kinds are client requests. They come first in [`Work::kinds`]. The
+    /// remaining kinds are events or background operations.
     pub fn request_kinds(&self) -> usize {
         match self {
             Work::Watched(_) | Work::Put { .. } => 1,
@@ -190,7 +192,7 @@ impl Work {
         }
     }
 
-    /// The index in [`Work::kinds`] of the kind that the workload is about.
+    /// Returns the index in [`Work::kinds`] of the workload's main operation.
     pub fn main_kind(&self) -> usize {
         match self {
             Work::Put { .. } | Work::Lock => 0,
@@ -206,10 +208,10 @@ pub struct Load {
     pub work: Work,
     pub keys: Keys,
     pub value_size: usize,
-    /// Random bytes, `value_size` and some more.
+    /// The random bytes that values are sliced from.
     pool: Bytes,
     pub seed: u64,
-    /// Watched values begin with this number, which tells them from the values of other runs.
+    /// Watched values start with this number, which distinguishes them from those of other runs.
     pub mark: u64,
     pub epoch: Instant,
 }
@@ -231,7 +233,8 @@ impl Load {
         (0..POOL_EXTRA).map(|at| &self.pool[at..at + self.value_size])
     }
 
-    /// The time in a watched value of this run. `None` for a value that another run or program has written.
+    /// Returns the send time in a watched value, or `None` if another run or program wrote the
+    /// value.
     pub fn stamp(&self, value: &[u8]) -> Option<Instant> {
         let (mark, rest) = value.split_first_chunk::<8>()?;
         let since = u64::from_le_bytes(*rest.first_chunk::<8>()?);
@@ -240,7 +243,7 @@ impl Load {
     }
 }
 
-/// Why a ticket's work failed.
+/// Why an operation failed.
 #[derive(thiserror::Error, Debug)]
 pub enum WorkError {
     #[error(transparent)]
@@ -255,7 +258,7 @@ pub enum WorkError {
     OtherLease,
 }
 
-/// The counts for the tally after a completed ticket.
+/// The result of a successful operation, for the tally.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpResult {
     pub kind: usize,
@@ -263,7 +266,7 @@ pub struct OpResult {
     pub events: u64,
 }
 
-/// A client: a channel, its generator of random numbers, and for leases its stream.
+/// A client, with its channel, its random number generator and its keep-alive stream.
 pub struct Client {
     load: Arc<Load>,
     channel: Channel,
@@ -271,12 +274,12 @@ pub struct Client {
     scratch: Rc<RefCell<BytesMut>>,
     /// The key of the current request, or the name of the client's lock.
     key: Vec<u8>,
-    /// The leases to give back at the end.
+    /// The leases to revoke at the end.
     leases: Vec<i64>,
     stream: Option<Stream<pb::LeaseKeepAliveRequest, pb::LeaseKeepAliveResponse>>,
-    /// The key that stands for the lock while this client has it.
+    /// The lock's ownership key while this client holds the lock.
     locked: Option<Bytes>,
-    /// Watchers of the key last written.
+    /// The number of watchers of the key that was written last.
     events: u64,
 }
 
@@ -286,7 +289,7 @@ pub fn scratch() -> Rc<RefCell<BytesMut>> {
 }
 
 impl Client {
-    /// `number` is the client's own among all, from 0.
+    /// Creates a client. `number` is its index among all clients, from 0.
     pub fn new(
         load: Arc<Load>,
         number: u64,
@@ -295,7 +298,7 @@ impl Client {
     ) -> Self {
         let random = random(load.seed, number);
         let key = match load.work {
-            // With the run's mark, nobody else waits for this lock.
+            // The run's mark makes the name unique, so nobody else waits for this lock.
             Work::Lock => format!("quorate-bench-{:016x}-{number}", load.mark).into_bytes(),
             _ => vec![0; load.keys.size],
         };
@@ -303,7 +306,8 @@ impl Client {
         Client { load, channel, random, scratch, key, leases, stream, locked, events: 0 }
     }
 
-    /// Makes the lease that the client renews, or that its lock depends on. Other workloads need no preparation.
+    /// Grants the lease that the client renews or holds its lock with. Other workloads need no
+    /// preparation.
     ///
     /// # Errors
     /// If the server grants no lease.
@@ -319,7 +323,7 @@ impl Client {
         Ok(())
     }
 
-    /// Revokes all leases, and with them the client's lock. Counts each in `revoked`.
+    /// Revokes all leases, which also releases the client's lock. Increments `revoked` for each.
     ///
     /// # Errors
     /// If the server does not revoke a lease.
@@ -328,7 +332,7 @@ impl Client {
         for id in std::mem::take(&mut self.leases) {
             let request = pb::LeaseRevokeRequest { id };
             let reply = self.channel.call(methods::LEASE_REVOKE, &request).await;
-            // A lease that has run out is gone too.
+            // A lease that has already expired is not an error.
             if let Err(error) = reply
                 && error.code() != NOT_FOUND
             {
@@ -339,7 +343,7 @@ impl Client {
         Ok(())
     }
 
-    /// The number of watchers that get an event if the last operation, which has failed, was executed after all.
+    /// Returns how many events the last operation causes if it was applied despite its error.
     pub fn possible_events(&self) -> u64 {
         self.events
     }
@@ -347,7 +351,7 @@ impl Client {
     /// Makes the channel usable after a transport error.
     ///
     /// # Errors
-    /// If the server stays out of reach.
+    /// If the server remains unreachable.
     pub async fn recover(&mut self) -> Result<(), CallError> {
         self.stream = None;
         Ok(self.channel.reconnect().await?)
@@ -439,15 +443,15 @@ impl Client {
         Ok(())
     }
 
-    /// Reads `count` neighbours, which is at most the size of the key space.
+    /// Reads `count` adjacent keys. `count` is at most the size of the key space.
     async fn read(&mut self, number: u64, count: u64, shape: &RangeShape) -> Result<(), WorkError> {
         let keys = &self.load.keys;
-        // Near the end of the key space, a range begins earlier.
+        // Near the end of the key space, the range is moved back so that it fits.
         let first = keys.pick(number, &mut self.random).min(keys.space - count);
         keys.write(first, &mut self.key);
         let end = match count {
             1 => Vec::new(),
-            // The least key behind the last one.
+            // The exclusive end is the smallest key after the last one.
             _ => [&keys.key(first + count - 1)[..], &[0]].concat(),
         };
         self.range(shape.request(&self.key, &end)).await
@@ -460,7 +464,7 @@ impl Client {
 
     async fn txn(&mut self, number: u64, ops: u64) -> Result<(), WorkError> {
         let keys = &self.load.keys;
-        // Neighbours, because a transaction may write a key only once.
+        // The keys are consecutive, because a transaction may write a key only once.
         let first = keys.pick(number.wrapping_mul(ops), &mut self.random);
         let put = |op| {
             let index = (u128::from(first) + u128::from(op)) % u128::from(keys.space);
@@ -482,7 +486,7 @@ impl Client {
         Ok(decoded(self.channel.unary(method, framed(&self.scratch, request)).await?)?)
     }
 
-    /// The lease of [`Client::prepare`].
+    /// Returns the lease that [`Client::prepare`] granted.
     fn lease(&self) -> i64 {
         *self.leases.first().expect("prepare() granted a lease")
     }
@@ -491,7 +495,7 @@ impl Client {
         let lease = self.lease();
         let frame = framed(&self.scratch, pb::LeaseKeepAliveRequest { id: lease });
         let reply = if stream_each {
-            // A stream with a single request is sent like a plain call.
+            // A stream with a single request is sent like a unary call.
             self.channel.unary(methods::LEASE_KEEP_ALIVE, frame).await?
         } else {
             let stream = match &mut self.stream {
@@ -516,7 +520,7 @@ impl Client {
         Ok(())
     }
 
-    /// Takes the client's lock, or gives it back. Returns the kind of the call.
+    /// Acquires the client's lock, or releases it if it is held. Returns the kind of operation.
     async fn lock_or_unlock(&mut self) -> Result<usize, WorkError> {
         if let Some(key) = self.locked.take() {
             let frame = framed(&self.scratch, v3lockpb::UnlockRequest { key });

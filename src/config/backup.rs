@@ -1,4 +1,4 @@
-//! The settings of continuous backup. The crate `quorate-backup` reads the URL and the key.
+//! The settings of continuous backup. The crate `quorate-backup` parses the URL and the key.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use super::flags::FLAGS;
 #[doc(hidden)]
 pub struct Backup {
     pub to: String,
-    /// Texts, so that a file can have `7d` instead of nanoseconds.
+    /// The durations are strings, so that a configuration file can say `7d` instead of nanoseconds.
     pub interval_text: String,
     pub retention_text: String,
     pub public_key: String,
-    /// 0: the member chooses.
+    /// 0 lets the member choose.
     pub backlog_bytes: u64,
     pub interval: Duration,
-    /// `None`: for ever.
+    /// `None` keeps the backup for ever.
     pub retention: Option<Duration>,
 }
 
@@ -62,7 +62,7 @@ impl Extra {
         let kept = with_days(retention).filter(|it| it.is_zero() || it.as_secs() > 0);
         let kept = kept.ok_or_else(|| refused("backup-retention", retention, what))?;
         self.backup.retention = Some(kept).filter(|kept| !kept.is_zero());
-        // Release 0.3.0 has started with such a value, so it is no error.
+        // This is a warning rather than an error, because release 0.3.0 accepted such a value.
         if self.backup.retention.take_if(|_| may_mean_months(retention)).is_some() {
             self.warnings.push(format!("--backup-retention {retention} may mean minutes or months, so nothing expires: give it in s, h, d, w or y, such as 180d"));
         }
@@ -70,7 +70,8 @@ impl Extra {
     }
 }
 
-/// A warning for each of the backup's flags and variables that the configuration file `path` overrules.
+/// Returns a warning for each backup flag or environment variable that is ignored because of the
+/// configuration file `path`.
 pub(super) fn ignored(
     flags: &BTreeSet<&str>,
     is_in_env: impl Fn(&str) -> bool,
@@ -90,13 +91,13 @@ pub(super) fn ignored(
     warnings
 }
 
-/// Whether a duration has the unit `M`, or `m` after years.
+/// Whether a duration has the unit `M`, or has `m` together with years.
 fn may_mean_months(text: &str) -> bool {
     let mut units = text.split(|char: char| !char.is_alphabetic());
     units.any(|unit| unit == "M" || (unit == "m" && text.contains(['y', 'Y'])))
 }
 
-/// One of Go's durations, which may begin with years of 365 days, weeks and days.
+/// Parses a Go duration that may also start with years (of 365 days), weeks and days.
 fn with_days(text: &str) -> Option<Duration> {
     let text = text.trim().to_lowercase();
     let go = |text: &str| quorate_flags::value::duration(text).ok();

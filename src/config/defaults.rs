@@ -1,4 +1,4 @@
-//! The settings of a start without flags. Those of [`Extra`] are beside that struct.
+//! The default settings. The defaults of [`Extra`] are defined next to that struct.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

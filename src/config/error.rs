@@ -1,4 +1,4 @@
-//! The reasons for refusing a configuration, with the text and the exit code of the process.
+//! Configuration errors, with their messages and exit codes.
 
 use std::path::PathBuf;
 
@@ -6,10 +6,11 @@ use super::duration::GoDuration;
 use super::notice;
 use super::yaml::YamlError;
 
-/// An error in flags, variables or the configuration file. If etcd has a text for a rule, the error has this text.
+/// An error in flags, environment variables or the configuration file. Where etcd has the same
+/// check, the message is etcd's.
 #[derive(thiserror::Error, Debug)]
 pub enum ConfigError {
-    // The form of the command line.
+    // Command-line syntax.
     #[error("flag provided but not defined: -{0}{now}", now = notice::now(.0))]
     UnknownFlag(String),
     #[error("flag needs an argument: -{0}")]
@@ -50,7 +51,7 @@ pub enum ConfigError {
     #[error("unexpected error setting up {key}: {what}")]
     FileUrls { key: &'static str, what: String },
 
-    // Rules, in the order in which they are looked at.
+    // Validation, in the order of the checks.
     #[error("--{flag} must not be negative (set to {value})")]
     Negative { flag: String, value: GoDuration },
     /// No longer returned. The variant stays for programs that name it.
@@ -160,7 +161,7 @@ pub enum ConfigError {
     #[error("cipher suites cannot be configured when only TLS1.3 is enabled")]
     CiphersWithTls13,
 
-    // Errors that etcd finds only later in its start.
+    // Errors that etcd detects only later during startup.
     #[error("error setting up initial cluster: {0}")]
     InitialCluster(super::url::UrlError),
     #[error(
@@ -179,7 +180,7 @@ pub enum ConfigError {
     Engine { name: String },
     #[error("quorate: engine-options: {0}")]
     EngineOption(#[from] engine_api::OptionError),
-    /// Only release 0.1 gives this error. Later releases follow every setting.
+    /// Only release 0.1 returns this error. Later releases support every setting.
     #[error("not supported yet: {0}")]
     Unsupported(String),
 
@@ -206,15 +207,15 @@ pub enum ConfigError {
     Resolve { url: String, cluster: String, source: std::io::Error },
 }
 
-/// A member's name that its initial cluster does not have.
+/// A member name that is missing from the initial cluster.
 #[derive(Debug)]
 pub struct Unlisted {
     pub name: String,
-    /// The names that the cluster has.
+    /// The names in the initial cluster.
     pub entered: Vec<String>,
 }
 
-/// The name alone, as earlier releases gave it.
+/// Dereferences to the name, for compatibility with earlier releases.
 impl std::ops::Deref for Unlisted {
     type Target = String;
 
@@ -223,7 +224,7 @@ impl std::ops::Deref for Unlisted {
     }
 }
 
-/// Names in quotes, so that a space or a quote in a name is seen.
+/// Quotes each name, so that a space or a quote within it is visible.
 fn quoted(names: &[String]) -> String {
     match names {
         [] => "no members".to_owned(),
@@ -262,7 +263,7 @@ impl ConfigError {
         }
     }
 
-    /// The exit code that it ends the process with.
+    /// Returns the exit code of the process for this error.
     pub fn exit_code(&self) -> u8 {
         match self.telling() {
             Telling::Usage | Telling::Panic => 2,

@@ -1,4 +1,4 @@
-//! The home of new settings.
+//! The struct to which new settings are added.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -6,38 +6,39 @@ use std::time::Duration;
 use crate::Audit;
 use crate::backup::Backup;
 
-/// Settings that the released structs have no field for. Other programs cannot construct this
-/// struct, so it can grow without breaking them.
+/// Settings that the structs of the released API have no field for. Other crates cannot construct
+/// this struct with a literal, so fields can be added without breaking them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Extra {
-    /// Whether a member without a WAL may found a cluster.
+    /// Whether a member without a WAL may bootstrap a new cluster.
     pub allow_new_cluster: bool,
     /// Whether a member with an empty directory copies the data of a peer.
     pub auto_repair_empty: bool,
-    /// Whether a repair goes ahead although a volume of the member seems not to be mounted.
+    /// Whether a repair proceeds even if the member's volume appears not to be mounted.
     pub auto_repair_unmounted: bool,
     /// Whether a member without a public key continues an encrypted backup.
     pub backup_allow_unencrypted: bool,
     /// The time between two checks of the backup.
     pub backup_check_interval: Duration,
-    /// A text, so that a file can have `1h`, as for the backup's other times.
+    /// A string like the backup's other durations, so that a configuration file can say `1h`.
     pub(crate) backup_check_interval_text: String,
-    /// What the checks may download in a day to verify checksums.
+    /// The bytes per day that the checks may download to verify checksums.
     pub backup_check_bytes: u64,
     /// How far `--force-new-cluster` raises the revision.
     pub force_new_cluster_bump_amount: u64,
-    /// Whether the cluster version stays as it is, so that etcd can take the data back.
+    /// Whether to keep the current cluster version, so that a rollback to etcd stays possible.
     pub hold_cluster_version: bool,
     /// The file with the limits by prefix, user and address. Empty for none.
     pub limits_file: PathBuf,
-    /// Whether a watch needs its user's permission for as long as it lasts.
+    /// Whether a watch's permissions are rechecked while it is open, not only when it is created.
     pub recheck_watches: bool,
     /// Log lines for which [`Notice`](crate::Notice) has no variant.
     #[doc(hidden)]
     pub warnings: Vec<String>,
 
-    // Other programs read the following through the methods of `Config`, which interpret them.
+    // Other programs read the remaining fields through the methods of `Config`, which interpret
+    // them.
     pub(crate) audit: Audit,
     pub(crate) wal_direct_io: bool,
     pub(crate) enable_console: bool,
@@ -63,7 +64,7 @@ pub struct Extra {
     #[doc(hidden)]
     pub backup: Backup,
     pub(crate) memory_budget_bytes: u64,
-    /// The memory of the cgroup or the machine. The daemon sets it.
+    /// The memory limit of the cgroup, or the machine's RAM. The daemon sets this field.
     #[doc(hidden)]
     pub memory_limit: u64,
 }

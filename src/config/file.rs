@@ -1,7 +1,8 @@
-//! The configuration file: YAML (so also JSON), read as loosely as etcd reads it.
+//! Parses the YAML (or JSON) configuration file, as leniently as etcd does.
 //!
-//! Unknown keys are reported and skipped, because the file may be for another release. Quorate's own settings stand at
-//! the top level or in a section `quorate`. An unknown key in this section is an error.
+//! Unknown keys are logged and skipped, because the file may be for another release. Quorate's own
+//! settings go at the top level or in a `quorate` section. In that section, an unknown key is an
+//! error.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,16 +19,16 @@ use super::renamed::{self, Form};
 use super::slot::{Refusal, Slot};
 use super::{Config, DEFAULT_NAME, DEFAULT_PEER_URL, ProxyMode, yaml};
 
-/// The section in which only our own keys may stand.
+/// The section that may only contain Quorate's own keys.
 const OWN_SECTION: &str = "quorate";
 
-/// A key with a value. The key has the names of its sections before it, with dots.
+/// A key and its value. The key is a dotted path that includes its sections.
 struct Entry<'a> {
     key: String,
     value: &'a Value,
 }
 
-/// Reads the file at `path` over `config`.
+/// Reads the file at `path`, and applies its settings to `config`.
 pub(super) fn read(
     path: &Path,
     config: &mut Config,
@@ -40,7 +41,7 @@ pub(super) fn read(
     parse(path, &text, config, sources)
 }
 
-/// Takes the file's text; `path` is for messages.
+/// Applies the settings in `text` to `config`. `path` is only used in messages.
 pub(super) fn parse(
     path: &Path,
     text: &str,
@@ -82,7 +83,8 @@ pub(super) fn parse(
         let is_urls = matches!(slot, Slot::Urls(_));
         slot.set_value(value).map_err(|refusal| match refusal {
             Refusal::Form(what) if is_urls && value.is_string() => ConfigError::FileUrls {
-                // etcd names the wrong key here. Its name stays, because people search for etcd's text.
+                // etcd's message names the wrong key here. It is kept, because people search for
+                // etcd's text.
                 key: match setting.key {
                     "advertise-client-urls" => "advertise-peer-urls",
                     key => key,
@@ -106,7 +108,7 @@ pub(super) fn parse(
     Ok(())
 }
 
-/// Gives the file's values the meaning that they have in a file, where the same values of flags mean something else.
+/// Normalises the values that mean something different in a file than on the command line.
 fn settle(config: &mut Config) {
     let discovered = !config.discovery.srv.is_empty()
         || !config.discovery.endpoints.is_empty()
@@ -126,7 +128,7 @@ fn settle(config: &mut Config) {
     }
 }
 
-/// The document as a map. An empty document has no keys.
+/// Parses the document as a map. An empty document is an empty map.
 fn document(path: &Path, text: &str) -> Result<Map<String, Value>, ConfigError> {
     let document = yaml::parse(text)
         .map_err(|source| ConfigError::Yaml { path: path.to_owned(), source: Box::new(source) })?;
@@ -137,8 +139,8 @@ fn document(path: &Path, text: &str) -> Result<Map<String, Value>, ConfigError> 
     }
 }
 
-/// Lists the keys of `map` that are settings, and the keys of its sections. A key that differs from the setting's
-/// name only in case comes before the exact key, so that the exact key wins.
+/// Appends the keys of `map` and of its nested sections to `entries`. A key that differs from a
+/// setting's name only in case is skipped if the exact key is present too.
 fn flatten<'a>(
     path: &Path,
     prefix: &str,
@@ -173,7 +175,7 @@ fn flatten<'a>(
     Ok(())
 }
 
-/// A setting that a key stands for.
+/// The setting that a key refers to.
 struct Setting {
     /// The key in its exact spelling.
     key: &'static str,
@@ -181,7 +183,7 @@ struct Setting {
     slot: fn(&mut Config) -> Slot<'_>,
 }
 
-/// The setting that `key` stands for, whatever its case.
+/// Looks up the setting for `key`, ignoring case.
 fn find(key: &str) -> Option<Setting> {
     let own = own_key(key);
     if own.is_some_and(|own| !own_keys().any(|known| known.eq_ignore_ascii_case(own))) {
@@ -196,13 +198,13 @@ fn find(key: &str) -> Option<Setting> {
     FLAGS.iter().filter_map(of_flag).chain(of_file).find(|s| s.key.eq_ignore_ascii_case(key))
 }
 
-/// The part of `key` behind the name of our own section, if it stands in that.
+/// Strips the `quorate` section from `key`. Returns `None` if the key is not in that section.
 fn own_key(key: &str) -> Option<&str> {
     let (section, own) = key.split_once('.')?;
     section.eq_ignore_ascii_case(OWN_SECTION).then_some(own)
 }
 
-/// The keys that may stand in our own section.
+/// Returns the keys that are allowed in the `quorate` section.
 fn own_keys() -> impl Iterator<Item = &'static str> {
     FLAGS.iter().filter(|flag| flag.group == Group::Own).filter_map(Flag::key)
 }
@@ -219,7 +221,7 @@ fn is_section(key: &str) -> bool {
         || FILE_ONLY.iter().any(|only| begins(only.key))
 }
 
-/// The keys of a file's text, with dots between sections and key, in the spelling of the file.
+/// Returns the keys in a file's text as dotted paths, spelled as in the file.
 ///
 /// # Errors
 /// If the text is not a map in YAML, or the value of a section is not a map.

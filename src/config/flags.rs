@@ -1,5 +1,6 @@
-//! The table of all flags: names, forms, places, help. Parsing, `--help`, the variables, the keys of the
-//! configuration file and docs/reference/flags.md follow from it.
+//! The table of all flags, with their names, types, destination fields and help texts. Parsing,
+//! `--help`, the environment variables, the keys of the configuration file and
+//! docs/reference/flags.md are all derived from it.
 //!
 //! CONTRIBUTING.md, "A flag", lists the files to change for a new flag.
 
@@ -8,30 +9,30 @@ use super::renamed::{self, Form};
 use super::slot::Slot;
 use super::types::words;
 
-/// One flag, with the variable and the file's key that stand for the same setting.
+/// A flag, together with the environment variable and the file key for the same setting.
 pub struct Flag {
-    /// Without dashes.
+    /// The name without leading dashes.
     pub name: &'static str,
     pub group: Group,
     key: Key,
-    /// Where the value goes.
+    /// Returns the field that stores the value.
     pub slot: fn(&mut Config) -> Slot<'_>,
-    /// For `--help`: unit, what 0 or empty means, risk.
+    /// The `--help` text. It gives the unit, the meaning of 0 or empty, and any risk.
     pub help: &'static str,
 }
 
 /// The key of a setting in a configuration file.
 enum Key {
-    /// As the flag.
+    /// The same as the flag's name.
     Same,
-    /// Sections and key, with dots between them.
+    /// A dotted path of sections and key.
     At(&'static str),
-    /// It cannot be set in a file.
+    /// The setting is not available in a file.
     None,
 }
 
 words! {
-    /// The parts of `--help`.
+    /// The sections of `--help`.
     Group {
         Member = "Member and storage",
         Clustering = "Clustering",
@@ -57,12 +58,13 @@ impl Flag {
         format!("{prefix}{}", self.name.to_ascii_uppercase().replace('-', "_"))
     }
 
-    /// The variable that older releases of etcd have for a setting that etcd has given up.
+    /// Returns the environment variable from older etcd releases, for a setting that etcd has since
+    /// removed.
     pub fn old_env(&self) -> Option<&'static str> {
         (self.name == "enable-v2").then_some("ETCD_ENABLE_V2")
     }
 
-    /// Sections and key in a configuration file, with dots between them.
+    /// Returns the dotted key in a configuration file, if there is one.
     pub fn key(&self) -> Option<&'static str> {
         match self.key {
             Key::Same => Some(self.name),
@@ -71,7 +73,7 @@ impl Flag {
         }
     }
 
-    /// The unit of the flag's number, if its name does not say it in full.
+    /// Returns the unit of the flag's number as a suffix for error messages, such as " of bytes".
     pub fn unit(&self) -> &'static str {
         match self.name {
             "heartbeat-interval" | "election-timeout" => " of milliseconds",
@@ -86,7 +88,8 @@ impl Flag {
 
     /// Whether the value must not be shown.
     pub fn is_secret(&self) -> bool {
-        // The last two are refused if they hold a secret, but only after they were logged.
+        // The backup flags are rejected if they contain a secret, but their values are logged
+        // before that check.
         matches!(self.name, "discovery-password" | "backup-to" | "backup-public-key")
     }
 }
@@ -101,7 +104,7 @@ pub fn find(name: &str) -> Option<&'static Flag> {
     FLAGS.iter().find(|flag| flag.name == name)
 }
 
-/// Old flags that are accepted and do nothing. They have no value, or a value behind `=`.
+/// Old flags that are accepted and ignored. They take no value, or a value after `=`.
 pub const IGNORED: &[&str] = &[
     "cluster-active-size",
     "cluster-remove-delay",
@@ -136,8 +139,8 @@ pub const DROPS_V2: &str = "--v2-deprecation is deprecated and scheduled for rem
                             ignoring user input, with one exception: if the snapshot file with the keys of the v2 API is \
                             lost, this member starts without these keys. Remove the flag after this start.";
 
-/// The replacement for the flag `name` of an older release, as it is written on the command line. `None` if no release
-/// had the flag, or if it has no replacement.
+/// Returns the command-line replacement for the flag `name` of an older release. `None` if no
+/// release had the flag, or if it has no replacement.
 pub fn successor(name: &str) -> Option<String> {
     if let Some(old) = renamed::find(name) {
         return Some(old.replacement(Form::Flag, true));
@@ -147,9 +150,9 @@ pub fn successor(name: &str) -> Option<String> {
 
 /// A setting that only a configuration file can hold.
 pub struct FileOnly {
-    /// Sections and key, with dots between them.
+    /// A dotted path of sections and key.
     pub key: &'static str,
-    /// Where the value goes.
+    /// Returns the field that stores the value.
     pub slot: fn(&mut Config) -> Slot<'_>,
 }
 
@@ -182,7 +185,8 @@ const FALLBACKS: &[&str] = &["exit", "proxy"];
 const PROXY_MODES: &[&str] = &["off", "readonly", "on"];
 const V2_STAGES: &[&str] = &["not-yet", "write-only", "write-only-skip-check", DROP_V2, "gone"];
 
-/// The value of `--v2-deprecation` that gives up keys of the v2 API whose file is lost. Other values have no effect.
+/// The value of `--v2-deprecation` that discards the v2 API's keys if their snapshot file is lost.
+/// Other values have no effect.
 pub const DROP_V2: &str = "write-only-drop-data";
 
 const fn flag(
@@ -376,7 +380,7 @@ mod tests {
         let old = ["discovery", "discovery-proxy"];
         let is_old = |flag: &Flag| flag.group == Group::Proxy || old.contains(&flag.name);
         let etcd = FLAGS.iter().filter(|flag| flag.group != Group::Own && !is_old(flag));
-        // One more is that of OpenShift's etcd.
+        // The extra flag is from OpenShift's etcd.
         assert_eq!(etcd.count(), 113 + 1);
         let names: BTreeSet<_> = FLAGS.iter().map(|flag| flag.name).collect();
         assert_eq!(names.len(), FLAGS.len());

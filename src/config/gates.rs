@@ -1,4 +1,4 @@
-//! Feature gates: features that are switched on or off by name before they are settled.
+//! Feature gates, which switch experimental features on or off by name.
 
 use std::fmt;
 
@@ -40,7 +40,7 @@ macro_rules! gates {
     };
 }
 
-/// How settled a feature is.
+/// The maturity of a feature.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stage {
     Alpha,
@@ -48,7 +48,7 @@ pub enum Stage {
 }
 
 impl Stage {
-    /// The label that `etcd_server_feature_enabled` gives it.
+    /// Returns the stage's label in the metric `etcd_server_feature_enabled`.
     pub const fn label(self) -> &'static str {
         match self {
             Stage::Alpha => "ALPHA",
@@ -68,13 +68,13 @@ gates! {
     FastLeaseKeepAlive = Beta, true;
     /// Hashes are compared with peers before serving.
     InitialCorruptCheck = Alpha, false;
-    /// The leader replicates leases' remaining times.
+    /// The leader replicates the remaining TTLs of leases.
     LeaseCheckpoint = Alpha, false;
-    /// Remaining times survive a restart; needs `LeaseCheckpoint`.
+    /// Remaining TTLs survive a restart. Requires `LeaseCheckpoint`.
     LeaseCheckpointPersist = Alpha, false;
     /// A lease may be revoked while the apply backlog is full.
     PriorityRequest = Alpha, false;
-    /// Peers are dialed from the first own address that is no loopback.
+    /// Peers are dialled from the member's first non-loopback address.
     SetMemberLocalAddr = Alpha, false;
     /// The health service says NOT_SERVING while space is reclaimed.
     StopGRPCServiceOnDefrag = Alpha, false;
@@ -97,7 +97,7 @@ impl Gate {
 /// The gates that are on.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct FeatureGates {
-    /// A bit for each gate, by its place in [`Gate::ALL`].
+    /// One bit per gate, indexed by its position in [`Gate::ALL`].
     on: u32,
 }
 
@@ -116,7 +116,7 @@ impl FeatureGates {
         self.on & 1 << gate as u32 != 0
     }
 
-    /// Switches `gate` alone.
+    /// Sets only `gate`, even if it stands for a group of gates.
     pub fn set(&mut self, gate: Gate, on: bool) {
         let bit = 1 << gate as u32;
         self.on = if on { self.on | bit } else { self.on & !bit };
@@ -124,11 +124,11 @@ impl FeatureGates {
 }
 
 impl FeatureGates {
-    /// Reads `A=true,B=false`. `AllAlpha` and `AllBeta` set the gates of their stage that the same text does not set
-    /// by name, wherever in the text they stand.
+    /// Parses and applies `A=true,B=false`. `AllAlpha` and `AllBeta` set the gates of their stage,
+    /// but a gate that is named explicitly wins, regardless of order.
     ///
     /// # Errors
-    /// A text that says in etcd's words what is wrong. No gate is set then.
+    /// etcd's error message. No gate is changed on error.
     pub fn set_text(&mut self, text: &str) -> Result<(), String> {
         let mut named = Vec::new();
         for item in list(text) {
@@ -164,7 +164,7 @@ impl FeatureGates {
 }
 
 impl fmt::Display for FeatureGates {
-    /// The gates that are not at their default, as `--feature-gates` takes them.
+    /// Writes the gates that differ from their defaults, in the syntax of `--feature-gates`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let changed = Gate::ALL.iter().filter(|&&g| self.enabled(g) != g.default());
         for (n, &gate) in changed.enumerate() {

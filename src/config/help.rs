@@ -5,7 +5,7 @@ use std::fmt::Write;
 use super::Config;
 use super::flags::{FLAGS, Group};
 
-/// Printed on stderr behind a wrong flag, and before the full help.
+/// Printed on stderr after an invalid flag, and before the full help.
 pub const USAGE: &str = "\
 Usage:
   quorate [serve] [flags]         serve a member of a cluster
@@ -51,7 +51,7 @@ pub fn help() -> String {
     text
 }
 
-/// `text` in lines of at most `width` characters, cut between words.
+/// Wraps `text` at word boundaries into lines of at most `width` characters.
 fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for word in text.split(' ') {

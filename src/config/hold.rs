@@ -1,5 +1,5 @@
-//! Other spellings of `--hold-cluster-version`. They count, because a start without the hold closes
-//! the way back to etcd within seconds, and for good.
+//! Accepts misspellings of `--hold-cluster-version`, because starting without the hold makes a
+//! rollback to etcd permanently impossible within seconds.
 
 use std::collections::BTreeMap;
 
@@ -10,16 +10,17 @@ use super::{Config, flags};
 
 pub(super) const FLAG: &str = "hold-cluster-version";
 
-/// A setting that differs from the hold only in prefix, case or separators.
+/// A setting whose name differs from `--hold-cluster-version` only in prefix, case or separators.
 pub(super) struct Misspelling {
     form: Form,
     name: String,
-    /// A value that is no boolean holds, because that can be undone.
+    /// Whether the hold is on. A non-boolean value turns it on, because that is the reversible
+    /// choice.
     holds: bool,
 }
 
 impl Misspelling {
-    /// `None` if `name` does not resemble the hold.
+    /// Returns `None` if `name` does not resemble the flag.
     pub fn of(form: Form, name: &str, value: &str) -> Option<Self> {
         let holds = !value.is_empty() && parse_bool(value) != Some(false);
         resembles(name).then(|| Misspelling { form, name: name.to_owned(), holds })
@@ -49,7 +50,7 @@ pub(super) fn variable() -> String {
 
 pub(super) fn resembles(name: &str) -> bool {
     let letters = |text: &str| text.to_lowercase().replace(|it: char| !it.is_alphanumeric(), "");
-    // A key may have slipped into a section.
+    // A file key may have been put in a section by mistake.
     [name, name.rsplit('.').next().unwrap_or(name)].into_iter().any(|name| {
         let name = letters(name);
         let prefix =

@@ -1,16 +1,16 @@
 //! The settings of a member: etcd's flags, `ETCD_*` variables and configuration file, and a few settings of Quorate
 //! under the same rules.
 //!
-//! [`flags`] is the table of all flags. Parsing, `--help`, the variables' names and the file's keys come from it. A
-//! setting takes this way:
+//! [`flags`] is the table of all flags. Parsing, `--help`, the names of the variables and the
+//! file's keys are derived from it. A setting passes through two steps:
 //!
 //! 1. Text is parsed into [`Config`], by [`load()`] from the command line and the environment, or by [`mod@file`] from
 //!    YAML.
 //! 2. [`validate`] checks the rules between fields, and derives values that depend on several fields.
 //!
-//! A `Config` from [`load()`] has passed both steps. Zeros that stand for a default are replaced, so users of a `Config`
-//! take every field as it is. Only the engine and its options may still depend on the data directory, which is not read
-//! here.
+//! A `Config` from [`load()`] has passed both steps. Zeros that stand for a default have been
+//! replaced, so every field can be used as it is. Only the engine and its options may still depend
+//! on the data directory, which this crate does not read.
 
 #![forbid(unsafe_code)]
 
@@ -70,7 +70,7 @@ pub struct Config {
     pub proxy: Proxy,
     /// Certificates of the client listeners.
     pub client_tls: Tls,
-    /// Certificates between members.
+    /// Certificates of peer connections.
     pub peer_tls: Tls,
     pub tls: TlsPolicy,
     pub auth: Auth,
@@ -84,19 +84,19 @@ pub struct Config {
     /// The pause between two checkpoints of a lease (needs [`Gate::LeaseCheckpoint`]). As in etcd, no flag sets it, but
     /// tests shorten it. At least 1 ms.
     pub lease_checkpoint_interval: Duration,
-    /// Texts whose form is judged by [`validate`], in etcd's order, and then held typed above.
-    /// Only for the crates of Quorate: it may change in any release.
+    /// Raw strings that [`validate`] checks in etcd's order and converts into the typed fields
+    /// above. Internal to Quorate's crates: this may change in any release.
     #[doc(hidden)]
     pub given: Given,
 }
 
 impl Config {
-    /// The settings without a field or a method of their own.
+    /// Returns the settings that have no field or method in `Config`.
     pub fn extra(&self) -> &Extra {
         &self.given.extra
     }
 
-    /// The same, to be changed.
+    /// Returns those settings for modification.
     pub fn extra_mut(&mut self) -> &mut Extra {
         &mut self.given.extra
     }
@@ -133,7 +133,7 @@ impl Config {
         Some(&self.extra().audit).filter(|audit| !audit.path.as_os_str().is_empty())
     }
 
-    /// The shares of the memory budget.
+    /// Returns how the memory budget is divided.
     #[doc(hidden)]
     pub fn memory_plan(&self) -> MemoryPlan {
         match self.extra().memory_budget_bytes {
@@ -142,7 +142,7 @@ impl Config {
         }
     }
 
-    /// `--apply-ahead-bytes`, within the raft log's share of the memory budget.
+    /// Returns `--apply-ahead-bytes`, capped at the raft log's share of the memory budget.
     #[doc(hidden)]
     pub fn apply_ahead_bytes(&self) -> usize {
         self.extra().apply_ahead_bytes.min(self.memory_plan().raft_log as u64) as usize
@@ -164,20 +164,21 @@ impl Config {
         Some(&self.extra().backup).filter(|backup| !backup.to.is_empty())
     }
 
-    /// Whether this member, if it is a learner, asks for its promotion once it has caught up.
+    /// Whether this member, as a learner, requests its own promotion once it has caught up.
     pub fn auto_promote(&self) -> bool {
         self.extra().auto_promote
     }
 }
 
-/// The name of this member, and the place of its state.
+/// This member's name and directories.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemberSettings {
-    /// The name, for people; `default` unless set.
+    /// The human-readable name. Defaults to `default`.
     pub name: String,
-    /// Everything this member keeps; `<name>.etcd` in the working directory unless set.
+    /// The directory for all of this member's state. Defaults to `<name>.etcd` in the working
+    /// directory.
     pub data_dir: PathBuf,
-    /// A directory for the WAL alone; `None`: below `data_dir`.
+    /// A separate directory for the WAL. If `None`, the WAL is inside `data_dir`.
     pub wal_dir: Option<PathBuf>,
 }
 
@@ -196,7 +197,7 @@ impl MemberSettings {
 /// The name of [`MemberSettings`] in release 0.1.
 pub type Member = MemberSettings;
 
-/// Raft's clock, and the limits of its snapshots and its raft log.
+/// Raft's timing, and the limits of its snapshots and log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Raft {
     /// One raft tick and one heartbeat, in milliseconds; > 0.
@@ -210,9 +211,9 @@ pub struct Raft {
     pub snapshot_count: u64,
     /// Raft log entries kept in memory behind the applied index; > 0.
     pub snapshot_catchup_entries: u64,
-    /// `.snap` files the purger leaves; 0: all.
+    /// The number of `.snap` files to retain, or 0 to keep all.
     pub max_snapshots: u64,
-    /// WAL segments the purger leaves; 0: all.
+    /// The number of WAL segments to retain, or 0 to keep all.
     pub max_wals: u64,
     /// Deadline of a read from a peer's connection; at least 5 s.
     pub read_timeout: Duration,
@@ -232,13 +233,13 @@ impl Raft {
     }
 }
 
-/// The most threads that may be asked to serve clients.
+/// The maximum of `--transport-threads`.
 pub const TRANSPORT_THREADS_MAX: u64 = 256;
 
 /// The addresses of listeners, and the limits of a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Listen {
-    /// In the order of their text, without duplicates, as every URL list here.
+    /// Like every URL list here, sorted as strings and without duplicates.
     pub peer_urls: Vec<Url>,
     pub client_urls: Vec<Url>,
     /// If not empty, HTTP is served here and `client_urls` serve gRPC alone.
@@ -251,27 +252,29 @@ pub struct Listen {
     pub reuse_address: bool,
     /// HTTP/2 streams per connection.
     pub max_concurrent_streams: u32,
-    /// A client that pings more often is sent away; 0: no limit.
+    /// A client that pings more often than this is disconnected. 0 means no limit.
     pub keepalive_min_time: Duration,
     /// Idle time after which a client is pinged; 0: never.
     pub keepalive_interval: Duration,
-    /// How long the answer to a ping may take; 0: never closed for it.
+    /// The timeout for a ping's response, after which the connection is closed. 0 means no timeout.
     pub keepalive_timeout: Duration,
-    /// After which a client's connection is asked to end; 0: never.
+    /// The age at which a client connection is asked to close. 0 means never.
     pub connection_age: Duration,
-    /// How long its calls may take after that; 0: as long as they do.
+    /// The time that open calls have to finish after `connection_age`. 0 means no limit.
     pub connection_age_grace: Duration,
-    /// JSON below `/v3/`.
+    /// Whether the JSON gateway is served at `/v3/`.
     pub grpc_gateway: bool,
-    /// The v2 API below `/v2/`.
+    /// Whether the v2 API is served at `/v2/`.
     pub v2: bool,
-    /// Browser origins allowed.
+    /// The origins that CORS allows.
     pub cors: Origins,
-    /// `Host` names accepted on plain HTTP; holding `*` means any.
+    /// The `Host` names accepted over plain HTTP. `*` accepts any.
     pub host_whitelist: BTreeSet<String>,
-    /// The URL at which other clusters reach the discovery service of this member. Empty: no service.
+    /// The URL at which other clusters reach this member's discovery service. Empty disables the
+    /// service.
     pub discovery_service: String,
-    /// The threads that serve the connections of clients; 0: the member chooses. At most [`TRANSPORT_THREADS_MAX`].
+    /// The number of threads that serve client connections, at most [`TRANSPORT_THREADS_MAX`]. 0
+    /// lets the member choose.
     pub transport_threads: u64,
 }
 
@@ -284,19 +287,20 @@ pub struct Limits {
     pub max_request_bytes: u64,
 }
 
-/// The engine and how it is written.
+/// The storage engine, its quotas and its batching.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Storage {
-    /// The default if the configuration names no engine. The data directory may then hold another.
+    /// The configured engine. If none is configured, this is the default, and the data directory
+    /// may hold a different one.
     pub engine: &'static BuiltIn,
-    /// Options for the engine alone, by name. They are judged with the configuration if it names an engine, or else
-    /// when the member starts.
+    /// Engine-specific options by name. They are validated with the configuration if it names an
+    /// engine, and otherwise when the member starts.
     pub engine_options: BTreeMap<String, String>,
-    /// Live bytes of the backend that raise the NOSPACE alarm; `None`: no limit.
+    /// The backend's live size at which the NOSPACE alarm is raised. `None` means no limit.
     pub quota_bytes: Option<u64>,
-    /// Physical bytes that raise this alarm.
+    /// The physical size at which the NOSPACE alarm is raised.
     pub quota_physical: PhysicalQuota,
-    /// A member lifts its own NOSPACE alarm when its space is back.
+    /// Whether a member disarms its own NOSPACE alarm once it has space again.
     pub auto_disarm_nospace: bool,
     /// The longest a batch waits for its commit; > 0.
     pub batch_interval: Duration,
@@ -312,18 +316,18 @@ pub struct Storage {
     pub unsafe_no_fsync: bool,
 }
 
-/// The bound on the bytes that the engine's files take from the disk.
+/// The limit on the disk space that the engine's files use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PhysicalQuota {
-    /// Follows from the bound on live bytes. Without that bound there is no limit, nor for an engine that cannot give
-    /// space back, because it could not get below the limit again.
+    /// Derived from the quota on live bytes. There is no limit without that quota, or for an engine
+    /// that cannot reclaim space, which could never get below the limit again.
     Derived,
     Bytes(u64),
     Off,
 }
 
 impl Storage {
-    /// Both bounds, for the engine that is configured.
+    /// Returns the live and the physical quota for the configured engine.
     pub fn quota(&self) -> Quota {
         let gives_back = self.engine.about.reclaim != engine_api::Reclaim::Never;
         let physical = match self.quota_physical {
@@ -344,40 +348,41 @@ pub struct Cluster {
     pub advertise_peer_urls: Vec<Url>,
     /// This member's client URLs, as published.
     pub advertise_client_urls: Vec<Url>,
-    /// Members at the first start, by name; empty if discovery finds them.
+    /// The initial members by name. Empty if they come from discovery.
     pub initial: BTreeMap<String, Vec<Url>>,
     pub state: ClusterState,
     /// Salt of member and cluster IDs.
     pub token: String,
     /// Refuse membership changes that endanger the quorum.
     pub strict_reconfig_check: bool,
-    /// Learners at one time.
+    /// The maximum number of learners.
     pub max_learners: i64,
     /// Rewrite the membership to this member only. Unsafe.
     pub force_new: bool,
-    /// How often the leader looks whether a downgrade is complete; 0: never.
+    /// How often the leader checks whether a downgrade is complete. 0 means never.
     pub downgrade_check_time: Duration,
 }
 
 impl Cluster {
-    /// The first advertised peer address that others could reach: no name, no loopback. With [`Gate::SetMemberLocalAddr`]
-    /// members are dialled from it, so that on a machine with several addresses its certificate suits.
+    /// Returns the first advertised peer address that is a routable IP, not a host name or
+    /// loopback. With [`Gate::SetMemberLocalAddr`], peers are dialled from this address, so that it
+    /// matches the certificate on a machine with several addresses.
     pub fn local_address(&self) -> Option<IpAddr> {
         let addresses = self.advertise_peer_urls.iter().filter_map(Url::ip);
         addresses.into_iter().find(|address| !address.is_loopback() && !address.is_unspecified())
     }
 }
 
-/// Finding the first members through another etcd or through DNS.
+/// The settings for discovering the initial members through another etcd or through DNS.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Discovery {
-    /// A token's directory in a v2 API.
+    /// The URL of a v2 discovery token.
     pub url: String,
-    /// An HTTP proxy on the way there. Empty: no proxy.
+    /// The HTTP proxy for requests to `url`. Empty means none.
     pub proxy: String,
     /// A machine that finds the cluster full at its first start becomes a proxy for it.
     pub becomes_proxy: bool,
-    /// A token in a v3 API.
+    /// The v3 discovery token.
     pub token: String,
     pub endpoints: Vec<String>,
     pub dial_timeout: Duration,
@@ -391,11 +396,13 @@ pub struct Discovery {
     pub cacert: PathBuf,
     pub user: String,
     pub password: String,
-    /// Only in a file: bytes a request may have; 0: the client's own limit.
+    /// The maximum request size, or 0 for the client's default. Only settable in a configuration
+    /// file.
     pub max_request_bytes: i64,
-    /// Only in a file: bytes an answer may have; 0: the client's own limit.
+    /// The maximum response size, or 0 for the client's default. Only settable in a configuration
+    /// file.
     pub max_recv_bytes: i64,
-    /// Only in a file: a token instead of user and password.
+    /// An auth token to use instead of user and password. Only settable in a configuration file.
     pub auth_token: String,
     /// The DNS domain whose SRV records name the peers.
     pub srv: String,
@@ -403,7 +410,7 @@ pub struct Discovery {
     pub srv_name: String,
 }
 
-/// The process as a proxy: `--proxy`.
+/// The settings of `--proxy` mode.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Proxy {
     pub mode: ProxyMode,
@@ -412,13 +419,13 @@ pub struct Proxy {
     /// How often the members are looked up.
     pub refresh_interval_ms: u64,
     pub dial_timeout_ms: u64,
-    /// For each write to a member; 0: any.
+    /// The timeout of each write to a member. 0 means none.
     pub write_timeout_ms: u64,
-    /// For each read from a member; 0: any.
+    /// The timeout of each read from a member. 0 means none.
     pub read_timeout_ms: u64,
 }
 
-/// Certificates of one side; an empty path means not given.
+/// The certificates for either client or peer connections. An empty path means not set.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Tls {
     pub cert_file: PathBuf,
@@ -434,14 +441,14 @@ pub struct Tls {
     pub auto: bool,
 }
 
-/// The settings of TLS for clients and for members.
+/// The TLS settings that client and peer connections share.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TlsPolicy {
     /// `TLS1.2` or `TLS1.3`.
     pub min_version: String,
-    /// As `min_version`; empty: the newest.
+    /// Same values as `min_version`. Empty means the newest.
     pub max_version: String,
-    /// Go's names of TLS 1.2 suites; empty: a safe choice.
+    /// TLS 1.2 cipher suites, by their Go names. Empty selects safe defaults.
     pub cipher_suites: Vec<String>,
     /// Years a generated certificate is valid.
     pub self_signed_validity_years: u64,
@@ -451,16 +458,16 @@ pub struct TlsPolicy {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Auth {
     pub token: AuthToken,
-    /// Seconds a simple token lives unused; > 0.
+    /// The seconds after which an unused simple token expires; > 0.
     pub token_ttl_s: u64,
     /// 4..=31.
     pub bcrypt_cost: u32,
 }
 
-/// Dropping old revisions.
+/// The settings of MVCC compaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Compaction {
-    /// The history that the leader keeps when it compacts by itself.
+    /// The history that automatic compaction keeps.
     pub auto: Retention,
     /// Revisions dropped in one batch; > 0.
     pub batch_limit: u64,
@@ -471,12 +478,12 @@ pub struct Compaction {
 /// Watchers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Watch {
-    /// The pause between progress notices to an idle watch that asked for them, plus up to a tenth of jitter. At least
-    /// 100 ms.
+    /// The interval of progress notifications to an idle watch that requested them, before up to
+    /// 10% jitter. At least 100 ms.
     pub progress_notify_interval: Duration,
 }
 
-/// Comparing members' data.
+/// The settings of corruption checks between members.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Checks {
     /// Period of the comparison of key-value hashes; 0: never.
@@ -485,7 +492,7 @@ pub struct Checks {
     pub compact_hash_check_time: Duration,
 }
 
-/// The information about requests in logs and metrics.
+/// The settings of profiling, metrics and slow-request logging.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Observe {
     pub pprof: bool,
@@ -503,21 +510,21 @@ pub struct Log {
     pub outputs: Vec<LogOutput>,
     pub level: LogLevel,
     pub format: LogFormat,
-    /// Rotation of the file among the outputs. Only a single file can be rotated.
+    /// The rotation of the log file in `outputs`. Only a single file can be rotated.
     pub rotation: Option<Rotation>,
 }
 
-/// The log of who did what.
+/// The settings of the audit log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Audit {
     /// A file, a FIFO, or the word `stdout`.
     pub path: PathBuf,
-    /// Whether reads that succeed get a line.
+    /// Whether successful reads are logged.
     pub reads: bool,
     /// Whether requests are refused while their lines cannot be written.
     pub strict: bool,
-    /// Whether the member rotates the file, and deletes old ones, by `rotation`.
+    /// Whether the member rotates the file and deletes old ones, according to `rotation`.
     pub rotate: bool,
     pub rotation: Rotation,
 }
@@ -537,7 +544,7 @@ pub struct Tracing {
     pub address: String,
     pub service_name: String,
     pub instance_id: String,
-    /// Root spans taken per million.
+    /// The number of root spans sampled per million.
     pub sampling_rate: i64,
 }
 
@@ -564,7 +571,7 @@ pub struct Given {
     pub logger: String,
     pub log_outputs: Vec<String>,
     pub log_level: String,
-    /// Empty: json, but lines for people at a terminal.
+    /// Empty means JSON, or human-readable lines on a terminal.
     pub log_format: String,
     pub log_rotation: bool,
     pub log_rotation_json: String,
@@ -572,18 +579,18 @@ pub struct Given {
     pub discovery_fallback: String,
     pub proxy: String,
     pub v2_deprecation: String,
-    /// Empty: the engine whose data lies in the data directory, or the default.
+    /// Empty means the engine found in the data directory, or else the default.
     pub engine: String,
-    /// Not raw input. It is here because a new field in [`Config`] would break struct literals in
-    /// other programs. Use [`Config::extra`].
+    /// This field is not raw input. It is here because a new field in [`Config`] would break struct
+    /// literals in other programs. Use [`Config::extra`].
     extra: Extra,
 }
 
-/// Host and port that peers are served on unless set.
+/// The default peer URL.
 pub const DEFAULT_PEER_URL: &str = "http://localhost:2380";
-/// Host and port that clients are served on unless set.
+/// The default client URL.
 pub const DEFAULT_CLIENT_URL: &str = "http://localhost:2379";
 /// The name of a member whose configuration has no name.
 pub const DEFAULT_NAME: &str = "default";
-/// etcd's quota unless set: 2 GiB.
+/// etcd's default backend quota of 2 GiB.
 pub const DEFAULT_QUOTA_BYTES: u64 = 2 * 1024 * 1024 * 1024;

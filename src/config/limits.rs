@@ -1,7 +1,8 @@
 //! The limits file: a YAML list of rules (docs/limits.md).
 //!
-//! It is read more strictly than the configuration file, which has to be as loose as etcd's. Every
-//! value stays text, so `user: no` and `user: 007` are names, and no key or document is dropped.
+//! It is parsed more strictly than the configuration file, which has to be as lenient as etcd's.
+//! Every value stays a string, so `user: no` and `user: 007` are names, and no key or document is
+//! silently dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -16,7 +17,7 @@ use crate::yaml;
 const FILE_BYTES_MAX: usize = 1 << 20;
 const FORM: &str = "the file has to be a list of rules, each of which begins with `- name:`";
 
-/// Why a text is no limits file.
+/// An error in a limits file.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 pub enum LimitsError {
     #[error("{0}")]
@@ -27,14 +28,14 @@ pub enum LimitsError {
     Rule { line: usize, rule: String, what: String },
 }
 
-/// Reads as much of a file as [`parse`] needs to judge it.
+/// Reads a file up to one byte past the size limit, so that [`parse`] can reject an oversized one.
 pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     File::open(path)?.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 
-/// The rules in the bytes of a file. `quota` is what a percentage refers to.
+/// Parses the rules in a file's bytes. Percentages are relative to `quota`.
 pub fn parse(bytes: &[u8], quota: Option<u64>) -> Result<Vec<Rule>, LimitsError> {
     if bytes.len() > FILE_BYTES_MAX {
         return Err(LimitsError::File("it is larger than 1 MiB".to_owned()));
@@ -44,7 +45,7 @@ pub fn parse(bytes: &[u8], quota: Option<u64>) -> Result<Vec<Rule>, LimitsError>
         let what = "it is binary, or UTF-16 without a byte-order mark: save it as UTF-8";
         return Err(LimitsError::File(what.to_owned()));
     }
-    // Files that were joined with `cat` have marks in the middle.
+    // Files that were joined with `cat` have byte-order marks in the middle.
     let text = text.replace("\n\u{feff}", "\n");
     if let Some(index) = text.lines().position(has_no_break_space) {
         let what = "it has a no-break space (U+00A0); type a plain space".to_owned();
@@ -54,7 +55,7 @@ pub fn parse(bytes: &[u8], quota: Option<u64>) -> Result<Vec<Rule>, LimitsError>
     for event in Parser::new_from_str(&text) {
         let (event, span) = event.map_err(|error| {
             let (line, what) = (error.marker().line(), format!("it is not YAML: {}", error.info()));
-            // For a tab, the parser names the line of the value before it.
+            // For a tab, the parser reports the line of the preceding value.
             let mut later = text.lines().skip(line.saturating_sub(1));
             let tab = later.position(|it| it.contains('\t')).filter(|_| what.ends_with("a tab"));
             LimitsError::Line { line: line + tab.unwrap_or(0), what }
@@ -64,8 +65,8 @@ pub fn parse(bytes: &[u8], quota: Option<u64>) -> Result<Vec<Rule>, LimitsError>
     Ok(reader.rules)
 }
 
-/// Text from web pages has no-break spaces, which YAML takes for letters. Those inside of a value,
-/// as in `1.5 GB`, do no harm.
+/// Whether a line has a no-break space where YAML needs a plain one, as in text copied from a web
+/// page. Inside a value, as in `1.5 GB`, such spaces are harmless.
 fn has_no_break_space(line: &str) -> bool {
     let line = line.split('#').next().unwrap_or_default().trim_start_matches([' ', '-']);
     line.starts_with('\u{a0}') || line.contains(":\u{a0}")
@@ -78,7 +79,7 @@ enum Place {
     Top,
     /// In a map around the list, before its key.
     Wrapper,
-    /// Behind the key `rules` or `limits` of that map.
+    /// After the key `rules` or `limits` of that map.
     WrapperValue,
     List,
     Rule,
@@ -91,7 +92,8 @@ struct Reader {
     place: Place,
     is_wrapped: bool,
     anchors: BTreeMap<usize, String>,
-    /// The first line, the settings and their lines, and the last key of the rule at hand.
+    /// The state of the current rule: its first line, its settings and their lines, and the key
+    /// that awaits a value.
     first_line: usize,
     settings: Vec<(String, String)>,
     lines: Vec<usize>,

@@ -12,7 +12,7 @@ use super::renamed::{self, Form, Old, Renamed};
 use super::slot::{OUT_OF_RANGE, Refusal, Slot};
 use super::{Config, file, validate};
 
-/// The parts of the process's surroundings that can decide a setting.
+/// The inputs from the process's environment that can affect a setting.
 pub struct Surroundings<'a> {
     pub env: BTreeMap<String, String>,
     /// Returns the address of the default route, or says why there is none. Called only if a
@@ -20,7 +20,7 @@ pub struct Surroundings<'a> {
     pub default_host: &'a dyn Fn() -> Result<String, String>,
 }
 
-/// The request of the command line.
+/// The action that the command line selects.
 #[derive(PartialEq, Debug)]
 pub enum Asked {
     Help,
@@ -28,7 +28,7 @@ pub enum Asked {
     Serve(Box<Config>),
 }
 
-/// The settings that do not have their default, and the way in which they were set.
+/// Records which settings were given explicitly, and how.
 #[derive(Default)]
 pub(super) struct Sources {
     /// Names of flags that were set by flag, variable or key.
@@ -38,11 +38,12 @@ pub(super) struct Sources {
     pub misspelled_holds: Vec<Misspelling>,
 }
 
-/// Reads the arguments behind the program's name, the environment and, if it is named, the configuration file. Checks
-/// all settings. Facts that are worth a log line go to `notices`, even if an error ends the call.
+/// Parses and validates the arguments after the program name, the environment and any configuration
+/// file. Messages for the log are stored in `notices`, even if the call fails.
 ///
 /// # Errors
-/// [`ConfigError`]. Its [`telling`](ConfigError::telling) says how the process ends.
+/// [`ConfigError`]. Its [`telling`](ConfigError::telling) determines how the process reports it and
+/// exits.
 pub fn load(
     args: &[String],
     surroundings: &Surroundings<'_>,
@@ -85,7 +86,8 @@ fn load_with(
         let misspelled_holds = std::mem::take(&mut sources.misspelled_holds);
         *sources = Sources { misspelled_holds, ..Sources::default() };
         file::read(Path::new(&path), &mut config, sources)?;
-        // etcd drops all flags beside a file. Dropping this one would raise the version for good.
+        // etcd ignores all flags when a file is given. Ignoring this one would raise the cluster
+        // version irreversibly.
         config.extra_mut().hold_cluster_version |= holds;
         sources.notices.push(Notice::FileUsed { path: path.into() });
     }
@@ -106,13 +108,13 @@ fn load_with(
     validate::validate(&mut config, sources)?;
     validate::resolve(&mut config, sources, surroundings.default_host)?;
     if config.extra().hold_cluster_version {
-        // It recommends a flag that the former etcd may lack.
+        // This notice recommends a flag that the etcd being replaced may not have.
         sources.notices.retain(|notice| *notice != Notice::OnePort);
     }
     Ok(Asked::Serve(Box::new(config)))
 }
 
-/// Reads the variable of `--hold-cluster-version`, and no other.
+/// Reads only the environment variable for `--hold-cluster-version`.
 fn env_holds_version(env: &BTreeMap<String, String>) -> Result<bool, ConfigError> {
     let variable = hold::variable();
     let only = env.get(&variable).map(|value| (variable.clone(), value.clone()));
@@ -124,13 +126,13 @@ fn env_holds_version(env: &BTreeMap<String, String>) -> Result<bool, ConfigError
 #[derive(PartialEq)]
 enum Parsed {
     All,
-    /// Help was asked for. The arguments behind the flag were not read.
+    /// Help was requested. The remaining arguments were not parsed.
     Help,
 }
 
-/// Takes the flags, in Go's syntax: one or two dashes, then the name. The value is behind `=` or in the next
-/// argument. The value of a boolean flag can only be behind `=`. The flags end at the first argument that is no flag,
-/// or at `--`.
+/// Parses the flags in Go's syntax: one or two dashes, then the name. The value follows `=` or is
+/// the next argument, but a boolean flag takes a value only after `=`. The flags end at the first
+/// non-flag argument, or at `--`.
 fn parse_args(
     args: &[String],
     config: &mut Config,
@@ -138,7 +140,7 @@ fn parse_args(
 ) -> Result<Parsed, ConfigError> {
     let mut args = args.iter();
     let mut negative = None;
-    // The value of an old flag is only checked here.
+    // The value of a renamed flag is only validated here, so it is parsed into scratch variables.
     let (mut scratch, mut switch) = (Config::default(), false);
     while let Some(arg) = args.next() {
         if arg == "--" {
@@ -186,7 +188,7 @@ fn parse_args(
                     false => ConfigError::FlagValue { flag: name, value, what },
                 });
             }
-            // The value breaks a rule, not the syntax. Errors of syntax are reported first.
+            // This is a validation error, and syntax errors are reported first.
             Err(Refusal::Negative(value)) => {
                 negative.get_or_insert(negative_duration(name, value));
             }
@@ -204,7 +206,7 @@ fn parse_args(
     negative.map_or(Ok(Parsed::All), Err)
 }
 
-/// Go's words for an error in a text, with the form that the value must have.
+/// Extends Go's parse error with the expected format of the value.
 fn explain(flag: &Flag, slot: &Slot<'_>, what: String) -> String {
     match slot.wanted() {
         Some(wanted) if what != OUT_OF_RANGE => format!("{what}: want {wanted}{}", flag.unit()),
@@ -219,7 +221,7 @@ pub(super) fn negative_duration(flag: &str, value: GoDuration) -> ConfigError {
     }
 }
 
-/// Takes the variables of flags that were not given.
+/// Applies the environment variables of the flags that were not on the command line.
 fn parse_env(
     env: &BTreeMap<String, String>,
     config: &mut Config,
@@ -263,7 +265,7 @@ fn parse_env(
                     .notices
                     .push(Notice::VariableUsed { name: variable.clone(), value: value.to_owned() });
             }
-            // etcd reports the last wrong variable.
+            // etcd reports the last invalid variable.
             Err(Refusal::Form(what)) => {
                 let value = if flag.is_secret() { "(hidden)" } else { value };
                 wrong = Some(ConfigError::VariableValue {
@@ -313,9 +315,10 @@ fn raise_timeouts(config: &mut Config, notices: &mut Vec<Notice>) {
     }
 }
 
-/// Drops defaults that other flags make wrong. A file keeps the first of them.
+/// Clears the default advertised client URLs and initial cluster if other flags invalidate them.
+/// With a configuration file, the default client URLs are kept.
 fn adjust_command_line(config: &mut Config, set: &BTreeSet<&'static str>) {
-    // A machine that may become a proxy needs no address.
+    // A machine that may become a proxy needs no advertised client URL.
     let may_be_proxy = !config.discovery.url.is_empty()
         && (config.given.discovery_fallback == "proxy" || !set.contains("discovery-fallback"));
     if set.contains("listen-client-urls") && !set.contains("advertise-client-urls") && !may_be_proxy

@@ -1,4 +1,4 @@
-//! Log lines about an accepted configuration. They wait until the log is ready.
+//! Log messages about a valid configuration, which are held back until logging is set up.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -8,11 +8,11 @@ use super::flags;
 /// A line for the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Notice {
-    /// Flags and variables were not looked at.
+    /// A configuration file was used, so flags and variables were ignored.
     FileUsed {
         path: PathBuf,
     },
-    /// `ETCD_VERSION` is set; it means nothing.
+    /// `ETCD_VERSION` is set, but has no effect.
     VersionVariable {
         value: String,
     },
@@ -20,7 +20,7 @@ pub enum Notice {
         name: String,
         value: String,
     },
-    /// One of Quorate's own variables is set, but empty.
+    /// A recognised variable is set, but empty.
     VariableEmpty {
         name: String,
     },
@@ -129,7 +129,7 @@ impl Notice {
     }
 }
 
-/// The end of a sentence that names the replacement for `flag` of an older release.
+/// Returns a message suffix that names the replacement for the old `flag`, or an empty string.
 pub(super) fn now(flag: &str) -> String {
     flags::successor(flag).map_or_else(String::new, |flag| format!("; it is {flag} now"))
 }
@@ -150,7 +150,8 @@ impl fmt::Display for Notice {
                 return write!(f, "unrecognized environment variable{now}");
             }
             Notice::KeyUnknown { key } => {
-                // People write a flag's name, or put a key into the wrong section.
+                // Common mistakes are using a flag's name as the key, or putting a key in the wrong
+                // section.
                 let name = key.rsplit('.').next().unwrap_or(key);
                 let right = flags::find(name).and_then(flags::Flag::key);
                 let right = right.map_or_else(|| now(key), |key| format!("; the key is {key}"));

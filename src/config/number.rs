@@ -1,9 +1,9 @@
-//! Fractions as Go writes them: `0.5`, `1e+06`.
+//! Formats floating-point numbers as Go does: `0.5`, `1e+06`.
 
 use std::fmt::Write;
 
-/// Writes `value` as Go's `%g` of shortest precision does: an exponent below 1e-4 and from 1e+06
-/// (1e21 for whole numbers of few digits is Go's rule for JSON, not for this format).
+/// Writes `value` like Go's `%g` with the shortest precision, which uses an exponent below 1e-4 and
+/// from 1e+06 upwards. Go's threshold of 1e21 applies to JSON, not to this format.
 pub fn write_number(out: &mut String, value: f64) {
     if value.is_nan() {
         return out.push_str("NaN");

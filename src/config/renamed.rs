@@ -1,7 +1,7 @@
-//! Settings under their names of etcd 3.4 to 3.6.
+//! Supports the old names that settings had in etcd 3.4 to 3.6.
 //!
-//! They are collected while flags, variables and keys are read, and applied afterwards, so that the new name wins
-//! wherever it stands.
+//! Old names are collected while flags, variables and file keys are parsed, and applied afterwards,
+//! so that the new name wins regardless of order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,16 +21,16 @@ pub(super) struct Old {
     now: Now,
 }
 
-/// What has become of a setting.
+/// What replaces an old setting.
 #[derive(Clone, Copy)]
 enum Now {
     /// The flag without `experimental-`.
     Stable,
     Flag(&'static str),
     Gate(Gate),
-    /// `true` is `--log-level=debug`.
+    /// The value `true` maps to `--log-level=debug`.
     Debug,
-    /// The log has one level for all packages.
+    /// Has no effect, because the log has one level for all packages.
     PackageLevels,
 }
 
@@ -78,7 +78,7 @@ pub(super) fn find(name: &str) -> Option<Old> {
     all().find(|old| old.name == name)
 }
 
-/// How the user has given a setting.
+/// How a setting was given.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
     Flag,
@@ -87,7 +87,7 @@ pub(super) enum Form {
 }
 
 impl Old {
-    /// The flag that replaces it.
+    /// Returns the flag that replaces this setting.
     pub fn flag(self) -> &'static Flag {
         let name = match self.now {
             Now::Stable => self.name.trim_start_matches("experimental-"),
@@ -98,7 +98,8 @@ impl Old {
         flags::find(name).expect("the table names only current flags")
     }
 
-    /// Where its value goes: to `switch`, if the old setting is a boolean and the new one is not.
+    /// Returns the slot for this setting's value. That is `switch` if the old setting is a boolean
+    /// and the new one is not.
     pub fn slot<'a>(self, config: &'a mut Config, switch: &'a mut bool) -> Slot<'a> {
         match self.now {
             Now::Gate(_) | Now::Debug => Slot::Bool(switch),
@@ -116,7 +117,7 @@ impl Old {
         }
     }
 
-    /// What to write instead. `switch` is the value of a boolean setting.
+    /// Returns the text to use instead of the old name. `switch` is the value of a boolean setting.
     pub fn replacement(self, form: Form, switch: bool) -> String {
         let flag = self.flag();
         let (name, separator) = match form {
@@ -131,7 +132,7 @@ impl Old {
         }
     }
 
-    /// Sets the new setting. Returns the value of a boolean setting.
+    /// Applies `value` to the replacement setting. Returns the value of a boolean setting.
     fn set(self, config: &mut Config, value: &Value) -> Result<bool, Refusal> {
         let mut switch = false;
         let mut slot = self.slot(config, &mut switch);
@@ -165,7 +166,7 @@ fn is_empty(value: &Value) -> bool {
 }
 
 impl Renamed {
-    /// Records a setting under its old name. The last flag counts, and a variable only without a flag.
+    /// Records a setting under its old name. The last flag wins, and a flag wins over a variable.
     pub fn record_old(&mut self, old: Old, form: Form, value: Value) {
         if form != Form::Variable || !self.old.contains_key(old.name) {
             self.old.insert(old.name, (old, form, value));
@@ -190,7 +191,7 @@ impl Renamed {
                 Now::Gate(gate) => gate.name(),
                 _ => old.flag().name,
             };
-            // The former etcd would refuse the new name.
+            // During a hold, a rollback is possible, and the old etcd would reject the new name.
             let until = match config.extra().hold_cluster_version {
                 true => "keep it until the move from etcd is complete, and then ",
                 false => "",
@@ -207,13 +208,15 @@ impl Renamed {
                         *config = changed;
                         format!("; {}", instead(switch))
                     }
-                    // No error: etcd 3.7 starts with any value of such a variable or key.
+                    // This is not an error, because etcd 3.7 starts whatever the value of such a
+                    // variable or key.
                     _ => {
                         format!(" and ignored, because {value} is invalid; {}", instead(true))
                     }
                 }
             };
-            // The notice takes a static text, and a process loads its configuration once.
+            // The notice needs a `'static` string. Leaking is fine, because a process loads its
+            // configuration once.
             let text = format!("{} is deprecated{advice}", old.written(form)).leak();
             notices.push(Notice::Deprecated { flag: old.name, text });
         }

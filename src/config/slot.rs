@@ -1,4 +1,4 @@
-//! The place of a setting's value, and the conversion of text or YAML into the value.
+//! Typed references to the fields of the configuration, and the parsing of text or YAML into them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -14,39 +14,39 @@ use super::number::write_number;
 use super::types::Origins;
 use super::url::{self, Url};
 
-/// A place in [`Config`](super::Config) with the form its text has.
+/// A reference to a field of [`Config`](super::Config), tagged with the syntax of its value.
 pub enum Slot<'a> {
     Bool(&'a mut bool),
     Uint(&'a mut u64),
     Uint32(&'a mut u32),
     Int(&'a mut i64),
-    /// A duration, never negative. Its text has Go's form. In a file it is a number of nanoseconds.
+    /// A non-negative duration. Flags use Go's syntax, and a file uses a number of nanoseconds.
     Duration(&'a mut Duration),
     Text(&'a mut String),
     Path(&'a mut PathBuf),
-    /// A word of a list, on the command line. A word in a file is checked later.
+    /// One of the listed words. A value from a file is validated later.
     Choice(&'a mut String, &'static [&'static str]),
-    /// Several words of a list.
+    /// One or more of the listed words, separated by commas.
     Choices(&'a mut String, &'static [&'static str]),
     Urls(&'a mut Vec<Url>),
     Origins(&'a mut Origins),
     /// A sorted list without duplicates. In a file, it is a single string with commas.
     Set(&'a mut BTreeSet<String>),
-    /// A sorted list without duplicates. In a file, it is an array that is taken as it is.
+    /// A sorted list without duplicates. In a file, it is an array that is used unchanged.
     UniqueList(&'a mut Vec<String>),
     /// A list in the given order. In a file, it is an array.
     List(&'a mut Vec<String>),
     Gates(&'a mut FeatureGates),
-    /// `name=value` with commas; in a file also a map.
+    /// Comma-separated `name=value` pairs. A file may also use a map.
     Options(&'a mut BTreeMap<String, String>),
 }
 
 /// Why a value was refused.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Refusal {
-    /// The text or value has not the form it must have.
+    /// The value is malformed.
     Form(String),
-    /// The form is right, but a duration may not be negative.
+    /// The value is a well-formed but negative duration.
     Negative(GoDuration),
 }
 
@@ -57,7 +57,7 @@ impl From<String> for Refusal {
 }
 
 impl Slot<'_> {
-    /// Whether the flag may stand alone and takes a value only with `=`.
+    /// Whether the flag may be given without a value, and takes one only after `=`.
     pub fn is_bool(&self) -> bool {
         matches!(self, Slot::Bool(_))
     }
@@ -78,7 +78,8 @@ impl Slot<'_> {
         }
     }
 
-    /// The form that a text must have, for the message about a wrong text. `None` if the refusal says it already.
+    /// Describes the expected format, for an error message. `None` if the error already includes
+    /// it.
     pub fn wanted(&self) -> Option<String> {
         match self {
             Slot::Bool(_) => Some("true or false".to_owned()),
@@ -89,7 +90,7 @@ impl Slot<'_> {
         }
     }
 
-    /// The value as the flag would be given it.
+    /// Formats the value in the flag's syntax.
     pub fn print(&self) -> String {
         match self {
             Slot::Bool(value) => value.to_string(),
@@ -111,10 +112,10 @@ impl Slot<'_> {
         }
     }
 
-    /// Takes the text of a flag or a variable.
+    /// Sets the field from the value of a flag or an environment variable.
     ///
     /// # Errors
-    /// [`Refusal`], with Go's words where Go judges the form.
+    /// [`Refusal`], with Go's message where etcd uses Go's parser.
     pub fn set_text(&mut self, text: &str) -> Result<(), Refusal> {
         match self {
             Slot::Bool(value) => **value = parse_bool(text).ok_or("parse error".to_owned())?,
@@ -153,11 +154,13 @@ impl Slot<'_> {
                     }
                 };
             }
-            // Sets and lists name who is admitted. An empty entry stays, or an unset variable would admit everybody.
+            // These are allowlists. An empty entry is kept, or an unset variable would admit
+            // everybody.
             Slot::Set(values) => **values = text.split(',').map(str::to_owned).collect(),
             Slot::UniqueList(values) => {
                 let unique: BTreeSet<String> = list(text).map(str::to_owned).collect();
-                // An unset variable must not turn discovery off: each member would found a cluster of its own.
+                // An unset variable must not turn discovery off, or each member would bootstrap its
+                // own cluster.
                 **values = match unique.is_empty() {
                     true => vec![String::new()],
                     false => unique.into_iter().collect(),
@@ -170,11 +173,12 @@ impl Slot<'_> {
         Ok(())
     }
 
-    /// Takes a value of a configuration file, as loosely as etcd does. Null leaves the setting unchanged. A number or
-    /// a boolean can stand for a text. A whole number may be written as a fraction.
+    /// Sets the field from a value in a configuration file, as leniently as etcd does. Null leaves
+    /// the field unchanged. A number or a boolean is accepted as a string, and an integer may be
+    /// written as a float.
     ///
     /// # Errors
-    /// [`Refusal`], with the form that the value must have and the value that was found.
+    /// [`Refusal`], with the expected format and the actual value.
     pub fn set_value(&mut self, value: &Value) -> Result<(), Refusal> {
         if value.is_null() {
             return Ok(());
@@ -252,7 +256,7 @@ fn wanted(what: &str, found: &Value) -> Refusal {
 fn text(value: &Value) -> Result<String, Refusal> {
     match value {
         Value::String(text) => Ok(text.clone()),
-        // etcd's members have to read the same name or token: `3.0` is `3`.
+        // A name or token must come out the same as on etcd members, where `3.0` becomes `3`.
         Value::Number(number) if number.is_f64() => {
             let mut text = String::new();
             write_number(&mut text, number.as_f64().unwrap_or_default());
@@ -263,7 +267,7 @@ fn text(value: &Value) -> Result<String, Refusal> {
     }
 }
 
-/// The whole number that a JSON number is.
+/// Returns a JSON number as an integer, or `None` if it is not one.
 fn whole(value: &Value) -> Option<i128> {
     let number = match value {
         Value::Number(number) => number,
@@ -276,7 +280,7 @@ fn whole(value: &Value) -> Option<i128> {
         return Some(number.into());
     }
     let float = number.as_f64()?;
-    // Beyond 2^53 a fraction no longer tells neighbouring numbers apart.
+    // Beyond 2^53, a float cannot distinguish adjacent integers.
     (float.fract() == 0.0 && float.abs() < 9_007_199_254_740_992.0).then_some(float as i128)
 }
 

@@ -1,4 +1,5 @@
-//! Tells other programs whether this release follows a setting of etcd. It follows all of them.
+//! Lets other programs check whether this release supports an etcd setting. It supports all of
+//! them.
 
 /// Whether this release refuses every value of this flag but the default.
 pub fn refuses(_flag: &str) -> bool {

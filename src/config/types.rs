@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::duration::{self, GoDuration};
 
-/// Rotation of the log file unless set, as the JSON text the flag takes.
+/// The default of `--log-rotation-config-json`.
 pub const DEFAULT_ROTATION: &str =
     r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#;
 
@@ -23,14 +23,14 @@ macro_rules! words {
             /// Every value, in the order of the declaration.
             pub const ALL: &[$name] = &[$($name::$variant),+];
 
-            /// The word that stands for it in a flag, a variable or a file.
+            /// Returns the value's name in a flag, a variable or a file.
             pub const fn name(self) -> &'static str {
                 match self {
                     $($name::$variant => $word),+
                 }
             }
 
-            /// The value that `word` stands for.
+            /// Parses a value from its name.
             pub fn from_name(word: &str) -> Option<Self> {
                 match word {
                     $($word => Some($name::$variant),)+
@@ -50,7 +50,7 @@ macro_rules! words {
 pub(super) use words;
 
 words! {
-    /// Whether the first start founds a cluster or joins a cluster.
+    /// Whether the first start bootstraps a new cluster or joins an existing one.
     ClusterState { New = "new", Existing = "existing" }
 }
 
@@ -58,19 +58,19 @@ words! {
     /// Whether the process forwards requests to members, instead of being a member.
     ProxyMode {
         Off = "off",
-        /// It forwards requests that change nothing.
+        /// Only read requests are forwarded.
         Readonly = "readonly",
         On = "on",
     }
 }
 
 words! {
-    /// How the retention of automatic compaction is read.
+    /// How to interpret the retention of automatic compaction.
     CompactionMode { Periodic = "periodic", Revision = "revision" }
 }
 
 words! {
-    /// How many metrics there are.
+    /// The level of detail of the metrics.
     MetricsDetail {
         Basic = "basic",
         /// Also measures the time of each gRPC call, by method.
@@ -84,7 +84,7 @@ words! {
 }
 
 words! {
-    /// The least severe line that is written.
+    /// The minimum severity that is logged.
     LogLevel {
         Debug = "debug",
         Info = "info",
@@ -100,15 +100,16 @@ words! {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Retention {
     Off,
-    /// The history of this long; > 0.
+    /// Keeps the history of this period; > 0.
     Period(Duration),
     /// This many revisions. At least 1.
     Revisions(i64),
 }
 
 impl Retention {
-    /// Reads a retention. A whole number means hours or revisions, by `mode`. Any other text is a duration. In
-    /// revision mode, the duration's nanoseconds are the number of revisions, as in etcd. 0 switches compaction off.
+    /// Parses a retention. An integer means hours or revisions, depending on `mode`. Anything else
+    /// is a duration, whose nanoseconds are the number of revisions in revision mode, as in etcd. 0
+    /// disables compaction.
     pub fn parse(mode: CompactionMode, text: &str) -> Result<Self, String> {
         let number = match text.parse::<i64>() {
             Ok(number @ 0..) => match mode {
@@ -140,7 +141,7 @@ impl fmt::Display for Retention {
     }
 }
 
-/// Browser origins that may call.
+/// The origins that CORS allows.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub enum Origins {
     #[default]
@@ -150,7 +151,7 @@ pub enum Origins {
 }
 
 impl Origins {
-    /// Whether a page from `origin` may call.
+    /// Whether CORS allows requests from `origin`.
     pub fn allows(&self, origin: &str) -> bool {
         match self {
             Origins::Any => true,
@@ -172,11 +173,11 @@ pub enum LogOutput {
     File(PathBuf),
 }
 
-/// The rules for putting a log file aside and beginning a new file.
+/// The settings of log rotation.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Deserialize)]
 #[serde(default)]
 pub struct Rotation {
-    /// The greatest size of a file in MiB. 0 means 100.
+    /// The maximum size of a file in MiB. 0 means 100.
     pub maxsize: u64,
     /// Days after which an old file is deleted; 0: never.
     pub maxage: u64,
@@ -194,7 +195,7 @@ impl Default for Rotation {
     }
 }
 
-/// The source of users' tokens.
+/// The provider of auth tokens.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AuthToken {
     /// No provider: every token is refused.
@@ -215,7 +216,7 @@ pub struct JwtOptions {
 }
 
 impl AuthToken {
-    /// The unknown names of options in a text for [`AuthToken::parse`].
+    /// Returns the names of the unknown options in a string for [`AuthToken::parse`].
     pub fn unknown_options(text: &str) -> Vec<&str> {
         let mut parts = text.split(',');
         if parts.next() != Some("jwt") {
@@ -225,10 +226,11 @@ impl AuthToken {
         names.filter(|name| !JWT_OPTIONS.contains(name)).collect()
     }
 
-    /// Reads the option: empty, `simple`, or `jwt` with options behind commas.
+    /// Parses `--auth-token`, which is empty, `simple`, or `jwt` followed by comma-separated
+    /// options.
     ///
     /// # Errors
-    /// A text of our own that says what is wrong. etcd says only that the options are invalid.
+    /// A message that names the problem. etcd only reports that the options are invalid.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut parts = text.split(',');
         let kind = parts.next().unwrap_or_default();

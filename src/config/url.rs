@@ -9,7 +9,7 @@ use quorate_flags::value::list;
 use super::types::words;
 
 words! {
-    /// The protocol of a URL's other end.
+    /// The scheme of a URL.
     Scheme {
         Http = "http",
         Https = "https",
@@ -32,19 +32,19 @@ impl Scheme {
     }
 }
 
-/// A URL in the forms that etcd takes. URLs are ordered and compared by their text.
+/// A URL in one of the forms that etcd accepts. URLs are ordered and compared as strings.
 #[derive(Clone, Eq)]
 pub struct Url {
     scheme: Scheme,
     text: String,
     /// The range of host and port in `text`.
     host: std::ops::Range<usize>,
-    /// The address in parts; for a unix URL an empty host and port 0.
+    /// The host name and the port. For a unix URL they are empty and 0.
     name: String,
     port: u16,
 }
 
-/// Why etcd does not take a URL: etcd's words, and a piece of advice if the text shows a known mistake.
+/// Why a URL is invalid. The message is etcd's, plus a hint if the URL shows a common mistake.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 pub enum UrlError {
     #[error("parse {url:?}: {what}{}", advice(url))]
@@ -76,7 +76,7 @@ fn advice(url: &str) -> &'static str {
 }
 
 impl Url {
-    /// Reads a URL. Spaces around it are dropped, and its scheme is put in lower case.
+    /// Parses a URL. Surrounding spaces are trimmed, and the scheme is converted to lower case.
     ///
     /// # Errors
     /// [`UrlError`], with etcd's text.
@@ -132,7 +132,7 @@ impl Url {
         })
     }
 
-    /// Reads URLs with commas between them. The result is sorted and has no duplicates.
+    /// Parses comma-separated URLs. The result is sorted and has no duplicates.
     ///
     /// # Errors
     /// The error of the first bad URL, or of a list without URLs.
@@ -170,13 +170,13 @@ impl Url {
         self.port
     }
 
-    /// The host if it is an address and not a name.
+    /// Returns the host if it is an IP address rather than a name.
     pub fn ip(&self) -> Option<IpAddr> {
         self.name.parse().ok()
     }
 
-    /// The file of a client's unix URL: host and path, so that `unix://name:0` is a file in the
-    /// working directory. `None` for other schemes.
+    /// Returns the socket path of a client's unix URL, or `None` for other schemes. Host and path
+    /// are joined, so `unix://name:0` is a file in the working directory.
     pub fn socket_path(&self) -> Option<PathBuf> {
         self.scheme.is_unix().then(|| {
             let tail = &self.text[self.host.end..];
@@ -188,14 +188,14 @@ impl Url {
     /// The URL of a host, by name or address, and a port.
     ///
     /// # Panics
-    /// If `host` cannot stand in a URL.
+    /// If `host` is not valid in a URL.
     pub fn new(scheme: Scheme, host: &str, port: u16) -> Self {
         let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
         Url::parse(&format!("{scheme}://{host}:{port}")).expect("a host and a port make a URL")
     }
 }
 
-/// The scheme and the text behind its colon.
+/// Splits a URL into its scheme and the text after the colon.
 fn split_scheme(text: &str) -> Option<(&str, &str)> {
     let (word, rest) = text.split_once(':')?;
     let mut bytes = word.bytes();
@@ -210,7 +210,8 @@ enum Address<'a> {
     Port(&'a str),
 }
 
-/// The host's name without brackets, and the port; an empty port is 0, which the system chooses.
+/// Splits `host:port`, and removes IPv6 brackets. An empty port becomes 0, which lets the system
+/// choose.
 fn split_host_port(host: &str) -> Result<(&str, u16), Address<'_>> {
     let (name, port) = match host.strip_prefix('[') {
         Some(inner) => {
@@ -271,7 +272,7 @@ impl Ord for Url {
     }
 }
 
-/// The texts of `urls` with commas between them.
+/// Joins `urls` with commas.
 pub fn join(urls: &[Url]) -> String {
     urls.iter().map(Url::as_str).collect::<Vec<_>>().join(",")
 }

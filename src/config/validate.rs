@@ -1,4 +1,5 @@
-//! The rules between settings, in etcd's order, and the values that follow from several settings.
+//! Validates the settings in the same order as etcd, and derives the values that depend on several
+//! settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -31,7 +32,7 @@ const MAX_ELECTION_MS: u64 = 50_000;
 const RECOMMENDED_REQUEST_BYTES: u64 = 10 * 1024 * 1024;
 const RECOMMENDED_QUOTA_BYTES: u64 = 8 * 1024 * 1024 * 1024;
 
-/// Checks the rules, and turns texts into the typed settings.
+/// Validates the settings, and converts raw strings into typed fields.
 pub(super) fn validate(config: &mut Config, sources: &mut Sources) -> Result<(), ConfigError> {
     fallback(config, sources)?;
     logging(config, &mut sources.notices)?;
@@ -123,7 +124,7 @@ pub(super) fn validate(config: &mut Config, sources: &mut Sources) -> Result<(),
     Ok(())
 }
 
-/// The log is checked first, because all later messages go through it.
+/// Validates the logging settings. They come first, because all later messages go through the log.
 fn logging(config: &mut Config, notices: &mut Vec<Notice>) -> Result<(), ConfigError> {
     match &*config.given.logger {
         "zap" => {}
@@ -189,14 +190,15 @@ fn rotation(config: &Config) -> Result<Rotation, ConfigError> {
         match error.classify() {
             serde_json::error::Category::Syntax => ConfigError::RotationSyntax(error),
             serde_json::error::Category::Data => ConfigError::RotationValue(error),
-            // Go calls a text that ends too early a syntax error.
+            // Go treats truncated JSON as a syntax error.
             serde_json::error::Category::Eof => ConfigError::RotationSyntax(error),
             serde_json::error::Category::Io => ConfigError::RotationEnd(error),
         }
     })
 }
 
-/// A member must not run without the audit log that its operator counts on.
+/// Rejects audit settings that cannot work, so that a member never runs without the audit log that
+/// its operator expects.
 fn audit(config: &Config) -> Result<(), ConfigError> {
     let audit = &config.extra().audit;
     let refuse = |flag, value: &str, what: &str| {
@@ -219,7 +221,8 @@ fn audit(config: &Config) -> Result<(), ConfigError> {
     }
 }
 
-/// An address that is bound to is not looked up.
+/// Checks that each listen URL is an IP address, `localhost` or a unix socket. Host names are not
+/// resolved for binding.
 fn bindable(urls: &[Url]) -> Result<(), ConfigError> {
     let bad = urls.iter().find(|url| {
         !url.scheme().is_unix() && url.host_name() != "localhost" && url.ip().is_none()
@@ -234,7 +237,8 @@ fn hostless(urls: &[Url]) -> Option<String> {
         .map(Url::to_string)
 }
 
-/// Only --discovery has a proxy to fall back to. Without it the word is ignored: it was the default of etcd 3.4.
+/// Decides whether discovery falls back to a proxy, which only --discovery supports. Otherwise the
+/// value `proxy` is ignored, because it was the default in etcd 3.4.
 fn fallback(config: &mut Config, sources: &Sources) -> Result<(), ConfigError> {
     let has_url = !config.discovery.url.is_empty();
     let is_proxy = match &*config.given.discovery_fallback {
@@ -302,7 +306,8 @@ pub(super) fn features(config: &Config) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Checkpoints that are taken are persisted, as in etcd since 3.6, whether or not the second gate is on.
+/// Checks that `LeaseCheckpointPersist` is only enabled with `LeaseCheckpoint`. As in etcd since
+/// 3.6, checkpoints are persisted whether or not it is enabled.
 fn gates(config: &Config) -> Result<(), ConfigError> {
     let checkpoint = config.gates.enabled(Gate::LeaseCheckpoint);
     let persist = config.gates.enabled(Gate::LeaseCheckpointPersist);
@@ -369,7 +374,8 @@ pub(super) fn resolve(
         sources.notices.push(Notice::TokenOptionsUnknown { names: unknown.join(", ") });
     }
     config.storage.engine = match &*config.given.engine {
-        // The data directory may hold another engine: its options are judged once the member has looked there.
+        // The data directory may hold another engine, so the options are validated once the member
+        // has inspected the directory.
         "" => engine_built_in::DEFAULT,
         name => {
             let engine = engine_built_in::find(name);
@@ -381,8 +387,9 @@ pub(super) fn resolve(
     defaults_for_zero(config, &mut sources.notices)
 }
 
-/// A member that listens on all addresses advertises the address of its default route, unless an advertised URL is
-/// set. A member with a name and no cluster founds a cluster of its own.
+/// Derives the advertised URLs and the initial cluster if they are not set. A member that listens
+/// on all addresses advertises the address of its default route. A named member without an initial
+/// cluster bootstraps a single-member cluster.
 fn hosts(
     config: &mut Config,
     sources: &mut Sources,
@@ -419,7 +426,7 @@ fn hosts(
     }
 }
 
-/// Reads `name=url[,name=url...]`; a name may stand several times, an empty item counts for nothing.
+/// Parses `name=url[,name=url...]`. A name may appear several times, and empty items are ignored.
 pub fn parse_initial(text: &str) -> Result<BTreeMap<String, Vec<Url>>, UrlError> {
     let mut members: BTreeMap<String, Vec<Url>> = BTreeMap::new();
     for item in text.split(',').filter(|item| !item.is_empty()) {
@@ -499,7 +506,7 @@ fn defaults_for_zero(config: &mut Config, notices: &mut Vec<Notice>) -> Result<(
     Ok(())
 }
 
-/// A count; 0 stands for `default`.
+/// Returns `value`, or `default` if it is 0. Fails if it is negative.
 fn positive(flag: &'static str, value: i64, default: u64) -> Result<u64, ConfigError> {
     match value {
         0 => Ok(default),
@@ -508,8 +515,9 @@ fn positive(flag: &'static str, value: i64, default: u64) -> Result<u64, ConfigE
 }
 
 impl Config {
-    /// Checks the rules for the first start of a member: its own entry in the initial cluster is what it advertises,
-    /// and no URL is there twice. Once the member has a WAL, these rules mean nothing.
+    /// Validates the settings for a member's first start: its entry in the initial cluster must
+    /// match its advertised URLs, and no URL may appear twice. These rules do not apply once the
+    /// member has a WAL.
     ///
     /// URLs that differ as texts are compared by the addresses that `lookup` returns for their host
     /// names. `localhost` is not looked up.
@@ -562,8 +570,8 @@ impl Config {
         self.check_duplicate_urls()
     }
 
-    /// Checks the rules for a member without a WAL that joins a cluster: it has a name in the cluster, no URL stands
-    /// twice, and no discovery service is used.
+    /// Validates the settings of a member without a WAL that joins a cluster: its name must be in
+    /// the initial cluster, no URL may appear twice, and no discovery service may be set.
     ///
     /// # Errors
     /// [`ConfigError`], with etcd's text.

@@ -1,8 +1,8 @@
-//! The text of a YAML file as JSON values, read as etcd reads it: plain scalars have their meaning in YAML 1.1, where
-//! `yes` is true and `010` is eight.
+//! Parses a YAML file into JSON values as etcd does. Plain scalars follow YAML 1.1, where `yes` is
+//! true and `010` is eight.
 //!
-//! granit-parser reads the syntax. Its serde layer, serde-saphyr, is not used, because it types scalars otherwise than
-//! etcd: `!unsafe 010` would be a number.
+//! granit-parser parses the syntax. Its serde layer, serde-saphyr, is not used, because it types
+//! scalars differently from etcd: `!unsafe 010` would be a number.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -12,17 +12,17 @@ use base64::prelude::BASE64_STANDARD;
 use granit_parser::{ErrorKind, Event, Parser, ScanError, Span, Tag};
 use serde_json::{Map, Number, Value};
 
-/// Maps and lists inside each other.
+/// The maximum nesting depth of maps and lists.
 const DEPTH_MAX: usize = 100;
 const TOO_DEEP: &str = "too many maps and lists inside each other";
-/// The most values in a file. The values that aliases repeat count again.
+/// The maximum number of values in a file, after aliases are expanded.
 const VALUES_MAX: usize = 100_000;
-/// The most calls of [`repair`] for a file. Each has the file parsed again.
+/// The maximum number of [`repair`] calls per file. The file is parsed again after each.
 const REPAIRS_MAX: usize = 1000;
-/// The private-use characters from here on stand for control characters while a text is parsed.
+/// The start of the private-use characters that replace control characters during parsing.
 const MASK: u32 = 0x10_ff00;
 
-/// Why a text is not a configuration in YAML.
+/// An error in the encoding, syntax or structure of a YAML file.
 #[derive(thiserror::Error, Debug)]
 pub enum YamlError {
     #[error("its bytes are no {0} text: save it as UTF-8")]
@@ -58,7 +58,8 @@ impl ParseError {
     }
 }
 
-/// The text that a file's bytes are: UTF-8, or UTF-16 behind a byte-order mark, as Windows saves it.
+/// Decodes a file as UTF-8, or as UTF-16 if it has that byte-order mark, as files saved on Windows
+/// do.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, YamlError> {
     let wide = |bytes: &[u8], name, unit: fn([u8; 2]) -> u16| {
         let (units, rest) = bytes.as_chunks();
@@ -75,7 +76,8 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, YamlError> {
     }
 }
 
-/// The first document of `text`. Null if there is no document. If a key stands twice, its last value counts.
+/// Parses the first document of `text`, or returns null if there is none. For a duplicate key, the
+/// last value wins.
 pub fn parse(text: &str) -> Result<Value, YamlError> {
     let mut text: String = text.trim_end_matches('\u{feff}').chars().map(mask).collect();
     for _ in 0..REPAIRS_MAX {
@@ -90,7 +92,8 @@ pub fn parse(text: &str) -> Result<Value, YamlError> {
     first_document(&text).map_err(ParseError::into_public)
 }
 
-/// Whether the parser refuses `c`, although earlier releases read it. NUL stays an error: it means UTF-16 or damage.
+/// Whether the parser rejects `c` although earlier releases accepted it. NUL remains an error,
+/// because it indicates UTF-16 or corruption.
 fn needs_mask(c: char) -> bool {
     c.is_control() && !matches!(c, '\0' | '\t' | '\n' | '\r' | '\u{85}')
 }
@@ -103,9 +106,10 @@ fn unmask(c: char) -> char {
     u32::from(c).checked_sub(MASK).and_then(char::from_u32).filter(|c| needs_mask(*c)).unwrap_or(c)
 }
 
-/// The text without `error`, if the fault is harmless. etcd accepts a comment without a space before it, tabs that
-/// indent inside brackets, and `\'` in double quotes. Earlier releases accepted a byte-order mark behind the document, as
-/// `cat` leaves it, and a colon that begins a line inside braces.
+/// Returns the text with `error` fixed, if the error is harmless. etcd accepts a comment without a
+/// space before it, tab indentation inside brackets, and `\'` in double quotes. Earlier releases
+/// accepted a byte-order mark after the document, as `cat` leaves it, and a colon at the start of a
+/// line inside braces.
 fn repair(text: &str, error: &ScanError) -> Option<String> {
     let (before, after) = text.split_at_checked(error.marker().byte_offset()?)?;
     match error.kind() {
@@ -128,7 +132,7 @@ fn repair(text: &str, error: &ScanError) -> Option<String> {
         }
         ErrorKind::InvalidColonPlacement => {
             let (lines, indent) = before.rsplit_once('\n')?;
-            // Deeper than the sections of a configuration.
+            // This indentation is deeper than any section of a configuration file.
             let width = 32;
             (indent.trim().is_empty() && indent.len() < width)
                 .then(|| format!("{lines}\n{}{after}", " ".repeat(width)))
@@ -145,7 +149,7 @@ fn repair(text: &str, error: &ScanError) -> Option<String> {
 }
 
 fn first_document(text: &str) -> Result<Value, ParseError> {
-    // As libyaml, from which etcd's parser derives.
+    // These options match libyaml, from which etcd's parser derives.
     let options = granit_parser::options! {
         strict_indentation: false,
         bom_inside_document_as_content: true,
@@ -165,13 +169,13 @@ fn first_document(text: &str) -> Result<Value, ParseError> {
     Ok(builder.root.unwrap_or_default())
 }
 
-/// A map or list whose end is still to come, with the number of its anchor or 0.
+/// A map or list that has not been closed yet, with its anchor ID or 0.
 enum Open {
     List(Vec<Value>, usize),
     Map { map: Map<String, Value>, merged: Map<String, Value>, key: Option<String>, anchor: usize },
 }
 
-/// Puts events together.
+/// Builds a value from parser events.
 #[derive(Default)]
 struct Builder {
     open: Vec<Open>,
@@ -246,7 +250,7 @@ impl Builder {
     }
 }
 
-/// Merges the value of the key `<<`. If the value is a list of maps, the first map with a key decides.
+/// Applies a merge key (`<<`). If its value is a list of maps, the first map that has a key wins.
 fn merge(value: Value, merged: &mut Map<String, Value>) -> Result<(), &'static str> {
     match value {
         Value::Object(map) => {
@@ -274,7 +278,7 @@ fn size(value: &Value) -> (usize, usize) {
     }
 }
 
-/// The key that a value is.
+/// Converts a value to a map key.
 fn name(value: Value) -> Result<String, &'static str> {
     match value {
         Value::String(text) => Ok(text),
@@ -283,7 +287,8 @@ fn name(value: Value) -> Result<String, &'static str> {
     }
 }
 
-/// The value of a scalar. It is a text if it has quotes, or a tag that etcd does not know.
+/// Converts a scalar to a value. It is a string if it is quoted, or has a tag that etcd does not
+/// know.
 fn scalar(text: &str, plain: bool, tag: Option<&Tag>) -> Result<Value, &'static str> {
     let Some(tag) = tag else { return Ok(if plain { resolve(text) } else { text.into() }) };
     Ok(match tag.suffix_in_namespace("tag:yaml.org,2002:").as_deref() {
@@ -296,7 +301,8 @@ fn scalar(text: &str, plain: bool, tag: Option<&Tag>) -> Result<Value, &'static 
     })
 }
 
-/// The value of a boolean setting. Words in mixed case, such as `TRue`, are texts in YAML, but release 0.1 took them.
+/// Returns the value of a boolean setting. Mixed-case words such as `TRue` are strings in YAML, but
+/// release 0.1 accepted them.
 pub(super) fn boolean(value: &Value) -> Option<bool> {
     match value.as_str() {
         Some(word) if resolve(word).is_string() => resolve(&word.to_ascii_lowercase()).as_bool(),
@@ -317,7 +323,8 @@ fn resolve(text: &str) -> Value {
     }
 }
 
-/// A number: decimal, `0x`, `0o` or `0b`, octal behind a bare `0`, or with a fraction; `_` may part its digits.
+/// Parses a number: decimal, with a `0x`, `0o` or `0b` prefix, octal with a leading `0`, or a
+/// float. `_` may separate digits.
 fn number(text: &str) -> Option<Number> {
     if !text.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '+' | '-' | '.')) {
         return None;
@@ -343,7 +350,7 @@ fn number(text: &str) -> Option<Number> {
             return Some(number.into());
         }
     }
-    // Rust also reads words such as `inf` and `nan` as numbers. In YAML they are texts.
+    // Rust also parses words such as `inf` and `nan` as numbers, but in YAML they are strings.
     let fraction =
         magnitude.bytes().all(|b| matches!(b, b'0'..=b'9' | b'.' | b'e' | b'E' | b'+' | b'-'));
     digits.parse().ok().filter(|_| fraction).and_then(Number::from_f64)

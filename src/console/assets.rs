@@ -1,4 +1,4 @@
-//! The built files of the page. They are committed, so that a build needs no Node.js.
+//! The compiled files of the web UI. They are committed, so that a build needs no Node.js.
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
@@ -6,7 +6,7 @@ use http::{Method, StatusCode};
 use crate::error::{Code, Error};
 use crate::{Response, response};
 
-/// Name, type and content.
+/// The name, MIME type and content of each file.
 const FILES: [(&str, &str, &[u8]); 5] = [
     ("index.html", "text/html; charset=utf-8", include_bytes!("dist/index.html")),
     ("app.js", "text/javascript; charset=utf-8", include_bytes!("dist/app.js")),
@@ -27,7 +27,7 @@ pub fn serve(method: &Method, name: &str) -> Result<Response, Error> {
     Ok(response(StatusCode::OK, content_type, content))
 }
 
-/// For work on the page: a debug build takes the files from `QUORATE_CONSOLE_DIR`.
+/// In a debug build, reads the file from `QUORATE_CONSOLE_DIR`, to ease work on the UI.
 fn from_disk(name: &str) -> Option<Bytes> {
     if !cfg!(debug_assertions) {
         return None;

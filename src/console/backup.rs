@@ -1,4 +1,4 @@
-//! The backup that `quorate console` may be given, as a source of past states.
+//! The optional backup from which `quorate console` reads past states.
 
 use std::sync::{Arc, OnceLock};
 
@@ -9,20 +9,22 @@ use quorate_proto::KeyValue;
 
 use crate::error::{Code, Error};
 
-/// Some keys at a moment of a backup.
+/// Selected keys as they were at some moment in a backup.
 pub struct Replayed {
     pub pairs: Vec<KeyValue>,
-    /// The time and the revision of this state. It is older than the moment if the backup ends before that.
+    /// Describes the time and revision of this state, which is older than the requested moment if
+    /// the backup ends earlier.
     pub name: String,
 }
 
-/// Replays a backup up to a moment, and returns some of its keys. An error is for people.
+/// Replays a backup up to a moment, and returns the selected keys. An error is a message for the
+/// user.
 pub type Replay =
     Box<dyn Fn(String, Keys) -> BoxFuture<'static, Result<Replayed, String>> + Send + Sync>;
 
 pub struct Backup {
     pub(crate) location: String,
-    /// The flags that name it in a copied command.
+    /// The flags that select this backup in a command for the user to copy.
     pub(crate) flags: Vec<String>,
     replay: Replay,
     last: Mutex<Option<Arc<State>>>,
@@ -53,7 +55,7 @@ impl Backup {
         Backup { location, flags, replay, last: Mutex::default() }
     }
 
-    /// Replays the backup, and keeps the result.
+    /// Replays the backup, and caches the result.
     pub(crate) async fn read(&self, moment: &str, keys: &Keys) -> Result<Arc<State>, Error> {
         let replayed = (self.replay)(moment.to_owned(), keys.clone()).await;
         let Replayed { pairs: rows, name } = replayed.map_err(Error::invalid)?;
@@ -68,14 +70,14 @@ impl Backup {
         Ok(state)
     }
 
-    /// The state that the visitor was shown last, if it has these keys. A replay is slow, and a moment such as "an hour
-    /// ago" moves.
+    /// Returns the cached state if it covers this moment and these keys. A new replay would be
+    /// slow, and a relative moment such as "an hour ago" would have moved.
     fn shown(&self, moment: &str, keys: &Keys) -> Option<Arc<State>> {
         self.last.lock().clone().filter(|state| state.covers(moment, keys))
     }
 
-    /// The state of the revert that was planned at `revision`. Another replay could give other keys
-    /// than those that the visitor has confirmed.
+    /// Returns the cached state for the revert that was planned at `revision`. A new replay could
+    /// yield different keys from those that the visitor confirmed.
     pub(crate) fn planned(
         &self,
         moment: &str,
@@ -89,7 +91,7 @@ impl Backup {
         })
     }
 
-    /// A single key. It does not replace the state that was shown.
+    /// Reads a single key, without replacing the cached state.
     pub(crate) async fn get(&self, moment: &str, key: &[u8]) -> Result<Option<KeyValue>, Error> {
         let keys = Keys::Key(key.to_vec().into());
         let find = |rows: &[KeyValue]| rows.iter().find(|row| row.key == key).cloned();

@@ -1,4 +1,5 @@
-//! Connections to members, kept between requests: a handshake and a login for each poll would load the cluster.
+//! Caches connections to members between requests, because a handshake and a login for each poll
+//! would load the cluster.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,8 @@ use quorate_client::{Client, Connection, Dialer, Endpoint, Options, TlsError, v2
 const CLIENTS_MAX: usize = 64;
 /// A client is replaced at this age, so that a renewed certificate of its server is seen.
 const AGE_MAX: Duration = Duration::from_secs(300);
-/// A learner that has got a raft snapshot knows no simple token from before it.
+/// A learner's token is renewed at this age, because a learner that received a raft snapshot knows
+/// no earlier simple token.
 const LEARNER_TOKEN_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// A single server.
@@ -40,13 +42,13 @@ impl MetricsPage {
     }
 }
 
-/// Clients by their token and endpoints.
+/// A cache of clients, keyed by token and endpoints.
 pub struct Connections {
     dialer: Dialer,
     http: v2::Client,
     /// The oldest first.
     kept: Mutex<Vec<Kept>>,
-    /// Further addresses with the metrics of some member.
+    /// Additional URLs, each of which serves some member's metrics.
     metrics_urls: Vec<Endpoint>,
     learner_token: Mutex<Option<(Instant, HeaderValue)>>,
 }
@@ -59,14 +61,14 @@ struct Kept {
 
 impl Connections {
     /// # Errors
-    /// If a file for TLS is wrong.
+    /// If a TLS file is invalid.
     pub fn new(options: Options) -> Result<Self, TlsError> {
         let http = v2::Options {
             security: options.security.clone(),
             call_timeout: None,
             ..v2::Options::default()
         };
-        // Only its TLS settings are used: each server gets a copy with its own endpoint.
+        // Only this client's TLS settings are used: each server gets a copy with its own endpoint.
         let unused = "localhost:0".parse().expect("a valid endpoint");
         let http = v2::Client::new(&http, vec![unused])?;
         Ok(Connections {
@@ -90,7 +92,8 @@ impl Connections {
         MetricsPage::Http(self.http.with_endpoints(vec![endpoint.clone()]))
     }
 
-    /// A learner takes no login, so it gets the token of a login at `voter`. `None` without a password.
+    /// Logs in at `voter` to get a token for learners, which do not accept logins. Returns `None`
+    /// without a password.
     pub(crate) async fn token_for_learners(&self, voter: &Endpoint) -> Option<HeaderValue> {
         self.dialer.options().credentials.as_ref()?;
         let kept = self.learner_token.lock().clone();
@@ -107,7 +110,8 @@ impl Connections {
         &self.dialer
     }
 
-    /// A client that shows `token`, or without one the credentials of the options.
+    /// Returns a client that authenticates with `token`, or else with the credentials in the
+    /// options.
     pub(crate) fn client(&self, token: Option<&HeaderValue>, endpoints: &[Endpoint]) -> Client {
         let mut kept = self.kept.lock();
         kept.retain(|kept| kept.since.elapsed() < AGE_MAX);

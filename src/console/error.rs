@@ -1,4 +1,4 @@
-//! Why a request fails, as the page gets it.
+//! The errors that the API returns to the web UI.
 
 use std::fmt::Display;
 
@@ -8,19 +8,19 @@ use serde::Serialize;
 
 use crate::{Response, json};
 
-/// What the page decides by.
+/// The kind of error, on which the UI branches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Code {
     /// The visitor has to log in.
     Login,
-    /// The visitor's roles do not allow it.
+    /// The visitor's roles do not permit the request.
     Denied,
     /// The request has a foreign host name or origin.
     Forbidden,
     Invalid,
     NotFound,
-    /// The key is no longer what the visitor has seen.
+    /// The key has changed since the visitor read it.
     Changed,
     Compacted,
     Unsupported,
@@ -28,7 +28,8 @@ pub enum Code {
     Failed,
 }
 
-/// Marks the response to a request with a foreign host name or origin. The cluster has not seen that request.
+/// Marks the response to a request with a foreign host name or origin, which never reached the
+/// cluster.
 #[derive(Clone, Copy)]
 pub struct ForeignSite;
 
@@ -43,7 +44,7 @@ pub struct Error {
 
 const FROM_LEARNER: &str = "not supported for learner";
 
-/// Parts of the texts that Go gives to failed handshakes, with what to do.
+/// Substrings of Go's TLS handshake errors, each with a hint.
 const TLS_FAILURES: [(&str, &str); 4] = [
     ("x509: certificate has expired", "Renew the certificate of the server, or its CA."),
     ("signed by unknown authority", "Give the CA of the server's certificate with --cacert."),
@@ -51,7 +52,8 @@ const TLS_FAILURES: [(&str, &str); 4] = [
     ("remote error: tls", "The server refuses this client's certificate: check --cert and --key."),
 ];
 
-/// Parts of the servers' messages. A watch and a login tell no gRPC code, and etcd's codes for these differ by release.
+/// Substrings of server errors, each with a code and a hint. Messages are matched because watch and
+/// login errors carry no gRPC code, and etcd's codes for these errors differ between releases.
 const KNOWN: [(&str, Code, &str); 14] = [
     ("user name is empty", Code::Login, "Log in."),
     ("invalid auth token", Code::Login, "The session has expired. Log in again."),
@@ -89,12 +91,12 @@ impl Error {
         Error::new(Code::Invalid, message)
     }
 
-    /// A reply that does not decode.
+    /// Creates the error for a response that cannot be decoded.
     pub fn malformed(error: impl Display) -> Self {
         Error::new(Code::Failed, format!("malformed reply: {error}"))
     }
 
-    /// A server's message, with `code` unless the message tells more.
+    /// Wraps a server's error message. A known message overrides `code` and adds a hint.
     pub fn of_server(code: Code, message: &str) -> Self {
         match KNOWN.iter().find(|(part, ..)| message.contains(part)) {
             Some(&(_, code, hint)) => Error::new(code, message).hint(hint),
@@ -110,7 +112,7 @@ impl Error {
         Error { hint: Some(hint.into()), ..self }
     }
 
-    /// With another HTTP status than that of its code.
+    /// Overrides the HTTP status that the code implies.
     pub fn status(self, status: StatusCode) -> Self {
         Error { status, ..self }
     }
@@ -119,7 +121,7 @@ impl Error {
         self.marked(json::response(self.status, &self))
     }
 
-    /// For a request whose response the browser shows as it is.
+    /// Renders the error as plain text, for a response that the browser displays directly.
     pub fn into_text_response(self) -> Response {
         let text =
             format!("Error: {}.\n{}\n", self.message, self.hint.as_deref().unwrap_or_default());

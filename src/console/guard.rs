@@ -1,7 +1,7 @@
-//! Keeps other sites out: they may neither call the API, nor frame the page, nor load its files.
+//! Cross-site protection: other sites may not call the API, frame the page or load its files.
 //!
-//! A browser adds the visitor's network position and client certificate to the requests of any site. So these checks
-//! matter although there are no cookies.
+//! These checks matter even without cookies, because any site's requests get the visitor's network
+//! access and client certificate from the browser.
 
 use http::header::{HOST, ORIGIN};
 use http::request::Parts;
@@ -22,7 +22,7 @@ const HEADERS: [(&str, &str); 7] = [
     ("x-content-type-options", "nosniff"),
     ("cross-origin-resource-policy", "same-origin"),
     ("cross-origin-opener-policy", "same-origin"),
-    // The address may hold the secret.
+    // The URL may contain the secret, so it must not leak to other sites.
     ("referrer-policy", "same-origin"),
     ("cache-control", "no-store"),
 ];
@@ -36,7 +36,7 @@ pub fn protected(mut response: Response) -> Response {
     response
 }
 
-/// The host and port that the browser has asked for.
+/// Returns the host and port that the browser requested.
 pub fn authority(head: &Parts) -> Result<Authority, Error> {
     let named = || Authority::try_from(head.headers.get(HOST)?.as_bytes()).ok();
     let authority = head.uri.authority().cloned().or_else(named);
@@ -45,12 +45,13 @@ pub fn authority(head: &Parts) -> Result<Authority, Error> {
         .ok_or_else(|| Error::new(Code::Forbidden, "the request has no valid Host header"))
 }
 
-/// Refuses what another origin has caused. A browser names the origin of each POST and each WebSocket, so a request without
-/// it comes from a program that could as well call the v3 API.
+/// Rejects cross-origin requests. A browser sends `Origin` with each POST and each WebSocket, so a
+/// request without it comes from a program that could just as well call the v3 API.
 pub fn check_site(head: &Parts, own: &Authority, is_tls: bool) -> Result<(), Error> {
     let is_own = |origin: &HeaderValue| {
         let origin = origin.to_str().unwrap_or_default();
-        // A proxy in front may have ended TLS, but none begins it for a page that came in clear.
+        // A reverse proxy may terminate TLS, but no proxy adds TLS for a page that was served in
+        // plaintext.
         let plain = || origin.strip_prefix("http://").filter(|_| !is_tls);
         origin.strip_prefix("https://").or_else(plain).is_some_and(|named| own == named)
     };

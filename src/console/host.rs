@@ -14,18 +14,19 @@ use serde::Serialize;
 use crate::backup::Backup;
 use crate::connections::{Connections, Server};
 
-/// The program that serves the console. `head` is that of the browser's request.
+/// The program that serves the console. In each method, `head` is the head of the browser's
+/// request.
 pub trait Host: Send + Sync {
-    /// Whether `name` is one of the host's own. Under any other, a foreign site may have pointed its DNS name here.
+    /// Checks that `name` is one of the host's own names, to prevent DNS rebinding.
     fn check_name(&self, head: &Parts, name: &Authority) -> Result<(), String>;
 
     fn is_tls(&self, head: &Parts) -> bool;
 
-    /// The sender of a request. `token` is from a login on the page.
+    /// Returns the visitor who sent a request. `token` is from a login on the page.
     fn visitor(&self, head: &Parts, token: Option<HeaderValue>) -> Visitor;
 
-    /// Ends when a WebSocket has to close, and holds what the connection costs until it is dropped.
-    /// `None`: there is no capacity for one.
+    /// Reserves capacity for a WebSocket, or returns `None` if there is none. The future completes
+    /// when the socket has to close, and holds the reservation until it is dropped.
     fn hold_socket(&self, head: &Parts) -> Option<BoxFuture<'static, ()>>;
 }
 
@@ -36,26 +37,26 @@ pub enum Mode {
     Member,
 }
 
-/// The ways to the cluster, all with the credentials of one visitor.
+/// The clients and settings with which one visitor accesses the cluster.
 pub struct Visitor {
     pub mode: Mode,
     pub client: Client,
-    /// The servers behind `client`, one by one.
+    /// A separate client for each server behind `client`.
     pub servers: Vec<Server>,
-    /// The way to all other members, or why there is none.
+    /// The connections to all other members, or why they cannot be reached.
     pub peers: Result<Peers, &'static str>,
-    /// How long an overview waits for a member.
+    /// The timeout of each call to a member during a survey.
     pub patience: Duration,
     /// The token from a login on the page.
     pub token: Option<HeaderValue>,
     /// The user, if its name is known.
     pub user: Option<String>,
-    /// The flags that lead `quorate ctl` to the cluster, without a user.
+    /// The flags with which `quorate ctl` reaches the cluster, except for the user.
     pub flags: Vec<String>,
-    /// Whether `user` logs in by a password, and not by a certificate.
+    /// Whether `user` logs in with a password rather than a certificate.
     pub has_password: bool,
     pub backup: Option<Arc<Backup>>,
-    /// Reads come from the copy of the member that answers, and may be stale.
+    /// Whether reads are served from the responding member's local state, and may be stale.
     pub serializable: bool,
 }
 
@@ -63,7 +64,7 @@ impl Visitor {
     pub(crate) fn inspector(&self) -> Inspector {
         let inspector = Inspector::new(self.client.clone());
         if self.serializable {
-            // Without the user, because roles are read through raft.
+            // The user is omitted, because reading roles goes through raft.
             return inspector.serializable();
         }
         match &self.user {
@@ -76,6 +77,7 @@ impl Visitor {
 /// Reaches members at the client URLs that they advertise.
 pub struct Peers {
     pub connections: Arc<Connections>,
-    /// Credentials that were kept from the network so far must not go to a URL without TLS.
+    /// Whether only TLS URLs may be used, so that credentials that were protected so far are never
+    /// sent in plaintext.
     pub needs_tls: bool,
 }

@@ -1,4 +1,4 @@
-//! The forms that values have in the API. web/src/api.ts describes them for the page.
+//! The JSON encodings of values in the API. web/src/api.ts describes them for the page.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
@@ -38,7 +38,8 @@ impl<'de> Deserialize<'de> for Base64 {
     }
 }
 
-/// The ID of a member, cluster or lease, in hexadecimal. A number of JavaScript has only 53 bits.
+/// The ID of a member, cluster or lease. It is encoded as a hexadecimal string, because a
+/// JavaScript number has only 53 bits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Id(pub u64);
 
@@ -89,7 +90,7 @@ impl TryFrom<i64> for Revision {
     }
 }
 
-/// The rows of a page: `DEFAULT` unless the request says otherwise.
+/// The number of rows per page, which is `DEFAULT` unless the request sets it.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(try_from = "usize")]
 pub struct Limit<const DEFAULT: usize, const MAX: usize>(pub usize);

@@ -1,7 +1,8 @@
 //! The web console: its page, and the API that the page calls. docs/console.md is the manual.
 //!
-//! Two [`Host`]s serve it: `quorate console` ([`standalone`]), and a member. The console has no rights and no sessions of
-//! its own. It turns each request into calls of the v3 API with the [`Visitor`]'s credentials, and the cluster decides.
+//! Two [`Host`]s serve the console: `quorate console` ([`standalone`]), and a member. The console
+//! has no privileges or sessions of its own. It turns each request into v3 API calls with the
+//! [`Visitor`]'s credentials, and the cluster authorises them.
 
 #![forbid(unsafe_code)]
 
@@ -48,7 +49,7 @@ impl Console {
     }
 
     /// Handles a request. `path` is what follows the console's base, and begins with a slash unless
-    /// it is empty. To drop the future cancels the request's work.
+    /// it is empty. Dropping the future cancels the request.
     pub async fn answer<B>(&self, path: &str, request: Request<B>) -> Response
     where
         B: Body<Data = Bytes> + Send,
@@ -87,7 +88,7 @@ impl Console {
     }
 }
 
-/// Redirects to the base with its slash: the page's URLs are relative to it.
+/// Redirects to the base with a trailing slash, because the page's URLs are relative to it.
 fn with_slash(head: &Parts) -> Result<Response, Error> {
     let last = head.uri.path().rsplit('/').next().unwrap_or_default();
     let location = HeaderValue::try_from(format!("{last}/")).map_err(Error::invalid)?;

@@ -1,7 +1,8 @@
 //! The server of `quorate console`.
 //!
-//! It holds its user's credentials, and every account of the machine can reach a loopback port. So it answers only below a
-//! secret path. A cookie would not do: browsers send it to all ports of a host.
+//! The server holds its user's credentials, and every account on the machine can reach a loopback
+//! port. So it only serves requests under a secret path. A cookie would not be safe, because
+//! browsers send it to all ports of a host.
 
 use std::convert::Infallible;
 use std::io;
@@ -28,7 +29,7 @@ use crate::cluster::{Cluster, doctor, leader, limits, settled};
 use crate::error::Code;
 use crate::{Backup, Connections, Console, Host, Mode, Peers, Response, Visitor, guard};
 
-/// The pause after a failed accept, which mostly means that descriptors are short.
+/// The pause after a failed accept, which usually means that file descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The cluster that the command's flags name.
@@ -40,12 +41,12 @@ pub struct Target {
     backup: Option<Arc<Backup>>,
 }
 
-/// No endpoint has told the members.
+/// The error when no endpoint returned a member list.
 #[derive(Debug)]
 pub struct NoSurvey {
     pub message: String,
     pub hint: Option<String>,
-    /// Whether the credentials were refused, which no waiting cures.
+    /// Whether the credentials were rejected, in which case retrying does not help.
     pub is_denied: bool,
 }
 
@@ -53,7 +54,7 @@ impl Target {
     /// `metrics_urls` serve the metrics of members whose client URLs do not.
     ///
     /// # Errors
-    /// If a file for TLS is wrong.
+    /// If a TLS file is invalid.
     pub fn new(
         options: Options,
         endpoints: Vec<Endpoint>,
@@ -80,7 +81,8 @@ impl Target {
         self.connections.client(None, endpoints)
     }
 
-    /// Asks all members. Each has `patience` for an answer, and all have `grace` to agree.
+    /// Surveys all members. `patience` is the timeout of each call, and `grace` is how long members
+    /// may disagree.
     ///
     /// # Errors
     /// If no endpoint lists the members.
@@ -89,8 +91,8 @@ impl Target {
         found.map(|(_, cluster)| cluster).map_err(no_survey)
     }
 
-    /// Makes a call at every member. The endpoints have `listing` to list the members, and each
-    /// member has `patience` for its answer.
+    /// Sends `request` to every member. `listing` is the timeout for listing the members, and
+    /// `patience` the timeout for each member's response.
     ///
     /// # Errors
     /// If no endpoint lists the members.
@@ -110,7 +112,7 @@ impl Target {
         leader::is_leaderless(&self.visitor(None)).await
     }
 
-    /// Finds out what is wrong with the cluster. Each member has `patience` for an answer.
+    /// Diagnoses the cluster. `patience` is the timeout of each call to a member.
     pub async fn examine(&self, patience: Duration, checks: doctor::Checks) -> doctor::Report {
         doctor::examine(Visitor { patience, ..self.visitor(None) }, checks).await
     }
@@ -140,14 +142,15 @@ fn no_survey(error: crate::error::Error) -> NoSurvey {
     NoSurvey { is_denied, message: error.message, hint: error.hint }
 }
 
-/// The flags of a copied command. It may be pasted in any directory.
+/// Returns the flags for commands that the user copies. Paths are absolute, because a command may
+/// be pasted in any directory.
 fn flags(options: &Options, endpoints: &[Endpoint]) -> Vec<String> {
     let endpoints: Vec<_> = endpoints.iter().map(ToString::to_string).collect();
     let mut flags = vec![format!("--endpoints={}", endpoints.join(","))];
     let tls = &options.security;
     let files: [(_, &Path); 3] = [("cacert", &tls.cacert), ("cert", &tls.cert), ("key", &tls.key)];
     for (flag, file) in files {
-        // An empty path, which is no file, has no absolute form.
+        // `absolute` fails for an empty path, which skips the flags that are not set.
         if let Ok(file) = std::path::absolute(file) {
             flags.push(format!("--{flag}={}", file.display()));
         }
@@ -232,10 +235,10 @@ impl Listener {
             spawn(async move {
                 stream.set_nodelay(true).ok();
                 let mut builder = http1::Builder::new();
-                // With a timer, hyper ends connections that send no request.
+                // With a timer, hyper closes connections that send no request.
                 builder.timer(TokioTimer::new());
                 let connection = builder.serve_connection(TokioIo::new(stream), service);
-                // Browsers drop connections as they like.
+                // Errors are ignored, because browsers drop connections at any time.
                 connection.with_upgrades().await.ok();
             });
         }
@@ -250,6 +253,7 @@ async fn answer(console: &Console, secret: &str, request: Request<Incoming>) -> 
         let text = "Open the whole address that `quorate console` has printed. It changes with each start.\n";
         return guard::protected(crate::response(StatusCode::NOT_FOUND, "text/plain", text));
     }
-    // A browser that is still sending would report a lost connection, and not why it is refused.
+    // The body is drained, or a browser that is still sending would report a lost connection
+    // instead of the error.
     console.answer(rest, request.map(|body| DrainOnDrop::new(body, false))).await
 }

@@ -2,19 +2,20 @@
 
 use crate::value::list;
 
-/// The parts of `host:port`, `:port` or `[host]:port`.
+/// Splits `host:port`, `:port` or `[host]:port` into host and port.
 pub fn split(text: &str) -> Option<(String, u16)> {
     let (host, port) = text.rsplit_once(':')?;
     let host = match host.strip_prefix('[') {
         Some(host) => host.strip_suffix(']')?,
-        // An IPv6 address without brackets: its last part is no port.
+        // This is an IPv6 address without brackets, so its last part is not a port.
         None if host.contains(':') => return None,
         None => host,
     };
     Some((host.to_owned(), port.parse().ok()?))
 }
 
-/// The scheme of a TCP endpoint in lower case, if it has one, and its `host:port`. Neither is validated.
+/// Returns the lower-case scheme of a TCP endpoint, if it has one, and its `host:port`. Neither is
+/// validated.
 pub fn target(text: &str) -> (Option<String>, String) {
     let text = text.trim();
     let resolvers = ["dns:///", "passthrough:///"];

@@ -1,4 +1,5 @@
-//! Makes clap read command lines as etcd's tools do: [`with_rules`] for the declaration, [`prepare`] for the arguments.
+//! Makes clap parse command lines as etcd's tools do. [`with_rules`] adjusts the command's
+//! definition, and [`prepare`] rewrites the arguments.
 
 use std::any::TypeId;
 use std::ffi::{OsStr, OsString};
@@ -9,7 +10,7 @@ use clap::{Arg, ArgAction, Command, FromArgMatches};
 
 use crate::value::{boolean, list, parse_int, parse_uint};
 
-/// `command` and its subcommands with the shared rules.
+/// Applies the shared parsing rules to `command` and its subcommands.
 pub fn with_rules(command: Command) -> Command {
     command
         .infer_subcommands(true)
@@ -36,15 +37,15 @@ fn flag_with_rules(arg: Arg) -> Arg {
         .value_parser(boolean)
 }
 
-/// Whether a flag of [`with_rules`] is a boolean, which takes a value only behind `=`.
+/// Whether a flag of [`with_rules`] is a boolean, which takes a value only after `=`.
 pub fn is_switch(flag: &Arg) -> bool {
     flag.is_require_equals_set()
 }
 
-/// Parses the arguments behind the program's name. `root` comes from [`with_rules`].
+/// Parses the arguments after the program name. `root` comes from [`with_rules`].
 ///
 /// # Errors
-/// The help, or the fault of the command line.
+/// A request for help, or a usage error.
 pub fn parse<T: FromArgMatches>(
     root: Command,
     args: &[impl AsRef<OsStr> + Clone],
@@ -54,8 +55,8 @@ pub fn parse<T: FromArgMatches>(
     T::from_arg_matches(&root.try_get_matches_from(words)?)
 }
 
-/// [`route`], with numbers, lists and empty values rewritten for clap. Rewriting keeps each flag's own value parser,
-/// with its range and its messages.
+/// Like [`route`], but also normalises numbers, lists and empty values for clap. Rewriting the
+/// arguments lets each flag keep its own value parser, with its range and messages.
 pub fn prepare<'a>(
     root: &'a Command,
     args: &[impl AsRef<OsStr> + Clone],
@@ -84,7 +85,8 @@ fn takes<T: 'static>(flag: &Arg) -> bool {
     flag.get_value_parser().type_id() == TypeId::of::<T>()
 }
 
-/// A list without spaces and empty entries, or a number in decimal digits. `None` for other values.
+/// Removes spaces and empty entries from a list, and converts numbers to decimal. Returns `None`
+/// for other values.
 fn plain(flag: &Arg, text: &str) -> Option<String> {
     let is_number =
         takes::<u32>(flag) || takes::<u64>(flag) || takes::<usize>(flag) || takes::<i64>(flag);
@@ -99,10 +101,11 @@ fn plain(flag: &Arg, text: &str) -> Option<String> {
     Some(entries.collect::<Vec<_>>().join(","))
 }
 
-/// A flag that must tell an empty value from none takes an `OsString`, or has a default.
+/// Whether an empty value counts as not set. A flag that must distinguish the two takes an
+/// `OsString`, or has a default.
 fn is_unset_if_empty(flag: &Arg) -> bool {
     let is_optional = flag.get_default_values().is_empty() && !flag.is_required_set();
-    // Without these files, a client would connect in clear.
+    // Ignoring an empty value here would make the client connect in plaintext.
     if is_optional && matches!(flag.get_long(), Some("cacert" | "cert" | "key")) {
         return false;
     }
@@ -129,7 +132,7 @@ impl From<Word<'_>> for OsString {
     }
 }
 
-/// Pairs the flags of the commands in `path` with their values. Behind `--` there are no flags.
+/// Pairs the flags of the commands in `path` with their values. Nothing after `--` is a flag.
 pub fn words<'a>(path: &[&'a Command], args: &[impl AsRef<OsStr>]) -> Vec<Word<'a>> {
     let mut rest = args.iter().map(|arg| arg.as_ref().to_owned());
     let mut words = Vec::new();
@@ -161,8 +164,8 @@ fn is_named(flag: &Arg, word: &str) -> bool {
     }
 }
 
-/// The commands that the words of a command line lead to, from the top, and the words with the names of these commands in
-/// front: a flag may stand before its command.
+/// Finds the subcommands that `args` select. Returns their path from the root, and the arguments
+/// with the subcommand names moved to the front, because a flag may precede its command.
 pub fn route<'a, T: AsRef<OsStr> + Clone>(
     root: &'a Command,
     args: &[T],
@@ -178,9 +181,9 @@ pub fn route<'a, T: AsRef<OsStr> + Clone>(
     (path, names)
 }
 
-/// The place of the first word that is neither a flag nor a flag's value. A flag that `command` does not know may be a
-/// later command's, and is taken to have a value. As in etcd's tools, an empty word is passed over: it stays an
-/// argument of the last command.
+/// Returns the index of the first argument that is neither a flag nor a flag's value. A flag that
+/// `command` does not know may belong to a subcommand, and is assumed to take a value. As in etcd's
+/// tools, an empty argument is skipped, and stays an argument of the last command.
 fn first_argument<T: AsRef<OsStr>>(root: &Command, command: &Command, args: &[T]) -> Option<usize> {
     let mut words = args.iter().map(|word| word.as_ref().to_string_lossy()).enumerate();
     while let Some((at, word)) = words.next() {
@@ -201,7 +204,7 @@ fn first_argument<T: AsRef<OsStr>>(root: &Command, command: &Command, args: &[T]
     None
 }
 
-/// The command of that name, or the only command whose name begins so.
+/// Finds the subcommand named `word`, or the only one whose name starts with `word`.
 fn subcommand<'a>(command: &'a Command, word: &str) -> Option<&'a Command> {
     command.find_subcommand(word).or_else(|| {
         let mut found = command.get_subcommands().filter(|next| next.get_name().starts_with(word));

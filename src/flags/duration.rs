@@ -14,7 +14,7 @@ impl From<Duration> for GoDuration {
 }
 
 impl GoDuration {
-    /// The same length. `None` for a negative duration.
+    /// Converts to a `Duration`, or returns `None` if the duration is negative.
     pub fn to_std(self) -> Option<Duration> {
         u64::try_from(self.0).ok().map(Duration::from_nanos)
     }
@@ -45,7 +45,7 @@ impl fmt::Display for GoDuration {
     }
 }
 
-/// Writes `nanos / unit` with as many decimals as it has.
+/// Writes `nanos / unit` without trailing zeros, followed by the unit's `name`.
 fn decimal(f: &mut fmt::Formatter<'_>, nanos: u64, unit: u64, name: &str) -> fmt::Result {
     write!(f, "{}", nanos / unit)?;
     let rest = nanos % unit;
@@ -98,7 +98,7 @@ pub fn parse(text: &str) -> Result<GoDuration, String> {
         };
         let whole: u128 = match whole {
             "" => 0,
-            // More digits than any duration has are out of range whatever the unit.
+            // A number that overflows `u64` is out of range in any unit.
             _ => whole.parse::<u64>().map_err(|_| invalid())?.into(),
         };
         // Go drops digits beyond the precision of a nanosecond in an hour, and so does this code.
@@ -119,7 +119,7 @@ pub fn parse(text: &str) -> Result<GoDuration, String> {
     i64::try_from(nanos).map(GoDuration).map_err(|_| invalid())
 }
 
-/// Splits `text` behind its leading digits.
+/// Splits `text` after its leading digits.
 fn digits(text: &str) -> (&str, &str) {
     text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()))
 }

@@ -1,6 +1,6 @@
 //! Quotes the commands that programs print for people to run.
 
-/// The word as a POSIX shell has to get it.
+/// Quotes `text` as one word for a POSIX shell, if necessary.
 pub fn word(text: &str) -> String {
     let is_plain = |it: char| it.is_ascii_alphanumeric() || "/.:,+@%=_-".contains(it);
     match !text.is_empty() && text.chars().all(is_plain) {

@@ -1,4 +1,4 @@
-//! Moments as people type and read them.
+//! Parses and formats points in time for people.
 
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::{Offset, TimeZone};
@@ -7,7 +7,8 @@ use jiff::{Span, Timestamp, civil};
 /// Milliseconds since 1970.
 pub type UnixMs = i64;
 
-/// A time may lie this far ahead of this machine's clock. A later one probably has the wrong zone.
+/// How far a time may be ahead of this machine's clock. A later one was probably given in the wrong
+/// zone.
 pub const AHEAD_MS: i64 = 60_000;
 
 /// The system's time.
@@ -15,10 +16,10 @@ pub fn now() -> UnixMs {
     Timestamp::now().as_millisecond()
 }
 
-/// Reads a time. Without a zone of its own, it is in that of this machine.
+/// Parses a time. If it has no zone, this machine's zone is used.
 pub fn parse(text: &str) -> Result<UnixMs, String> {
     let zone = TimeZone::try_system().or_else(|_| match std::env::var_os("TZ") {
-        // As in a container without zone files.
+        // This happens in a container without zone files, for example.
         None => Ok(TimeZone::UTC),
         Some(name) => zone_named(&name.to_string_lossy()).ok_or(format!(
             "TZ={} is no time zone that this machine knows: correct it, or add UTC or an offset such as +01:00 to the time",
@@ -59,7 +60,7 @@ fn parse_at(text: &str, now: Timestamp, local: LocalZone) -> Result<Timestamp, S
             seconds.and_then(|it| Timestamp::from_millisecond((it * 1e3).round() as i64).ok());
         return read.ok_or_else(|| "want seconds since 1970, such as @1798131600".to_owned());
     }
-    // Chicago and Santiago are zones.
+    // The zones America/Chicago and America/Santiago also end in "ago".
     if let Some(ago) = lower.strip_suffix("ago").or_else(|| lower.strip_prefix('-'))
         && !ago.contains('/')
     {
@@ -80,7 +81,8 @@ fn parse_at(text: &str, now: Timestamp, local: LocalZone) -> Result<Timestamp, S
     typed.timestamp(now, local)
 }
 
-/// The words of a time. `date`, journalctl and Go each have their own order.
+/// The components of a time. They may come in any order, because `date`, journalctl and Go each use
+/// a different one.
 #[derive(Default)]
 struct Typed<'a> {
     date: Option<civil::Date>,
@@ -92,17 +94,17 @@ struct Typed<'a> {
     time: Option<civil::Time>,
     offset: Option<Offset>,
     zone: Option<TimeZone>,
-    /// Such as CET.
+    /// A zone abbreviation, such as CET.
     abbreviation: Option<&'a str>,
 }
 
-/// Fails if the field has another value already.
+/// Sets `field`, or returns `None` if it already has a different value.
 fn set<T: PartialEq>(field: &mut Option<T>, value: T) -> Option<()> {
     field.as_ref().is_none_or(|old| *old == value).then(|| *field = Some(value))
 }
 
 impl<'a> Typed<'a> {
-    /// `word` is in lower case. `None` if it is not understood.
+    /// Adds one word, given in lower case and as typed. Returns `None` if it is not understood.
     fn add(&mut self, word: &str, as_typed: &'a str) -> Option<()> {
         let among = |names: &str| {
             let found = names
@@ -117,9 +119,9 @@ impl<'a> Typed<'a> {
             ("yesterday", ..) => set(&mut self.days_ago, 1),
             (_, Some(month), _) => set(&mut self.month, month),
             (_, _, Some(weekday)) => set(&mut self.weekday, weekday),
-            // Go's monotonic clock.
+            // Go appends its monotonic clock reading, which is ignored.
             _ if word.starts_with("m=") => Some(()),
-            // ISO 8601 needs no colons.
+            // ISO 8601 allows a time without colons.
             _ if is_number && self.date.is_some() => set(&mut self.time, word.parse().ok()?),
             _ if is_number && word.len() <= 2 => set(&mut self.day, word.parse().ok()?),
             _ if is_number && word.len() == 4 => set(&mut self.year, word.parse().ok()?),
@@ -131,7 +133,7 @@ impl<'a> Typed<'a> {
         }
     }
 
-    /// A date, a time of day, an offset, or all of them as in RFC 3339.
+    /// Adds a date, a time of day, an offset, or all three as in RFC 3339.
     fn add_digits(&mut self, word: &str) -> Option<()> {
         if let Ok(pieces) = Pieces::parse(word) {
             set(&mut self.date, pieces.date())?;
@@ -146,7 +148,7 @@ impl<'a> Typed<'a> {
             match (hour.parse::<u8>().ok()?, rest.strip_suffix("am"), rest.strip_suffix("pm")) {
                 (hour @ 1..=12, Some(rest), _) => (hour % 12, rest),
                 (hour @ 1..=12, _, Some(rest)) => (hour % 12 + 12, rest),
-                // Not 12-24, which would be noon with an offset.
+                // A colon is required, or 12-24 would parse as noon with an offset.
                 (hour, None, None) if rest.starts_with(':') => (hour, rest),
                 _ => return None,
             };
@@ -172,7 +174,8 @@ impl<'a> Typed<'a> {
             }
             (None, None, (None, None, None)) => self.time.map(|_| today),
             (None, None, (year, Some(month), Some(day))) => {
-                // In January, the journal's "Dec 24" is of the last year.
+                // Without a year, a later month is in the previous year, like the journal's "Dec
+                // 24" in January.
                 let latest = today.year() - i16::from(month > today.month());
                 civil::Date::new(year.unwrap_or(latest), month, day).ok()
             }
@@ -188,7 +191,7 @@ impl<'a> Typed<'a> {
         }
         let time = date.to_datetime(self.time.unwrap_or(civil::Time::midnight()));
         let found = || zone.to_ambiguous_timestamp(time);
-        // Go prints one beside the offset.
+        // Go prints a zone abbreviation after the offset.
         let is_redundant =
             |name: &&str| self.offset.is_some() && name.bytes().all(|it| it.is_ascii_uppercase());
         let Some(name) = self.abbreviation.filter(|name| !is_redundant(name)) else {
@@ -213,21 +216,22 @@ fn zone_named(name: &str) -> Option<TimeZone> {
     if ["utc", "etc/utc", "gmt", "z"].contains(&&*name.to_lowercase()) {
         return Some(TimeZone::UTC);
     }
-    // The zone CET has summer time, but people mean +01:00 by it.
+    // Only names with a slash are looked up. The zone database's CET has summer time, but people
+    // mean +01:00 by it.
     name.contains('/').then(|| TimeZone::get(name).ok())?
 }
 
-/// A time in this machine's zone, in a form that [`parse`] reads.
+/// Formats a time in this machine's zone, in a form that [`parse`] accepts.
 pub fn local(time: UnixMs) -> String {
     formatted(time, TimeZone::system(), "%F %T%.3f %:z")
 }
 
-/// As [`local`], rounded down to a second.
+/// Like [`local`], but truncated to seconds.
 pub fn local_seconds(time: UnixMs) -> String {
     formatted(time, TimeZone::system(), "%F %T %:z")
 }
 
-/// A time in UTC, for programs.
+/// Formats a time as RFC 3339 in UTC.
 pub fn rfc3339(time: UnixMs) -> String {
     formatted(time, TimeZone::UTC, "%FT%T%.3fZ")
 }

@@ -1,11 +1,11 @@
-//! Booleans, numbers and lists.
+//! Parses booleans, numbers and lists.
 
 use std::time::Duration;
 
-/// Go's words for a number that has the right form and is too large.
+/// Go's error message for a well-formed number that is too large.
 pub const OUT_OF_RANGE: &str = "value out of range";
 
-/// Go's words for true and false.
+/// Parses a boolean with the spellings that Go accepts.
 pub fn parse_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
@@ -14,7 +14,8 @@ pub fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// A whole number with Go's prefixes (`0x`, `0o`, `0b`, a leading 0 for octal) and underscores.
+/// Parses an unsigned integer with Go's prefixes (`0x`, `0o`, `0b`, a leading 0 for octal) and
+/// underscores.
 pub fn parse_uint(text: &str) -> Result<u64, String> {
     let (digits, radix) = match text.as_bytes() {
         [b'0', b'x' | b'X', ..] => (&text[2..], 16),
@@ -28,7 +29,7 @@ pub fn parse_uint(text: &str) -> Result<u64, String> {
     let mut after_digit = prefixed;
     for c in digits.chars() {
         match c {
-            // Underscores stand between digits or behind a prefix.
+            // An underscore is only allowed between digits or after a prefix.
             '_' if after_digit => after_digit = false,
             _ if c.is_digit(radix) => {
                 plain.push(c);
@@ -56,24 +57,24 @@ pub fn parse_int(text: &str) -> Result<i64, String> {
     }
 }
 
-/// [`parse_bool`] as a parser of a flag.
+/// Wraps [`parse_bool`] as a value parser for a flag.
 ///
 /// # Errors
-/// If the text is no boolean.
+/// If the text is not a boolean.
 pub fn boolean(text: &str) -> Result<bool, String> {
     parse_bool(text).ok_or_else(|| "want true or false".to_owned())
 }
 
 /// # Errors
-/// If the text is no duration, or a negative one.
+/// If the text is not a duration, or is negative.
 pub fn duration(text: &str) -> Result<Duration, String> {
     crate::duration::parse(text)?.to_std().ok_or_else(|| format!("{text} is negative"))
 }
 
-/// A limit on the size of messages. A negative number becomes 0, which stands for the default.
+/// Parses a message size limit. A negative number becomes 0, which stands for the default.
 ///
 /// # Errors
-/// If the text is no number.
+/// If the text is not a number.
 pub fn size_limit(text: &str) -> Result<usize, String> {
     let bytes = parse_uint(text).or_else(|_| parse_int(text).map(|n| n.max(0).unsigned_abs()))?;
     Ok(usize::try_from(bytes).unwrap_or(usize::MAX))
@@ -84,12 +85,12 @@ pub fn or_default<T: Default + PartialEq>(value: T, default: T) -> T {
     if value == T::default() { default } else { value }
 }
 
-/// The entries of a list with commas, without the spaces around them. Empty entries are left out.
+/// Splits a comma-separated list, trims each entry and skips empty ones.
 pub fn list(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|entry| !entry.is_empty())
 }
 
-/// The bytes of a key that is given with `--escaped`.
+/// Decodes a key that is given with `--escaped`.
 pub fn unescaped(mut text: &[u8]) -> Result<Vec<u8>, &'static str> {
     let digit = |byte: &u8| char::from(*byte).to_digit(16).map(|digit| digit as u8);
     let wrong = r"with --escaped, a backslash begins \\ or \xNN";

@@ -1,4 +1,5 @@
-//! Runs a reader's requests on a thread of their own, so that downloads go on while the caller replays.
+//! Runs a reader's store requests on a separate thread, so that downloads continue while the caller
+//! replays.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,12 +18,13 @@ use super::Backup;
 use crate::catalog::History;
 use crate::error::BackupError;
 
-/// Downloads ahead of the caller, by number and by size. Small segments need many to hide the latency.
+/// The prefetch limits, in objects and in bytes. Small segments need many concurrent downloads to
+/// hide the latency.
 const AHEAD_OBJECTS: usize = 32;
 const AHEAD_BYTES: u64 = 32 << 20;
 const INTERRUPT_POLL: Duration = Duration::from_millis(50);
 
-/// A warning from the thread of the requests, which the caller shows while it waits.
+/// A warning from the download thread, which the caller prints while it waits.
 type Notice = Arc<Mutex<Option<String>>>;
 
 pub(super) struct Downloader {
@@ -32,7 +34,7 @@ pub(super) struct Downloader {
     _stop: oneshot::Sender<()>,
 }
 
-/// A request under way. It ends when this is dropped.
+/// A request in flight. Dropping this value cancels the request.
 pub(super) struct Pending<T> {
     result: mpsc::Receiver<Result<T, BackupError>>,
     task: AbortHandle,
@@ -87,7 +89,8 @@ impl<T> Drop for Pending<T> {
 }
 
 impl Backup {
-    /// The objects with these names and sizes, in order.
+    /// Downloads the objects with these names and sizes, prefetching them, and yields them in
+    /// order.
     pub(super) fn download<'a>(
         &'a self,
         id: &'a HistoryId,

@@ -47,40 +47,41 @@ use crate::keys::PrivateKey;
 use crate::store::{Failure, Patient, SharedStore, UNREADABLE};
 use crate::time::{self, Shown};
 
-/// A history, as it was listed.
+/// A history and the listing of its objects.
 pub struct Listed {
     pub span: Span,
     pub inventory: Inventory,
-    /// Objects in its folders that are not Quorate's.
+    /// Objects in the history's folders that Quorate did not write.
     pub unknown: Vec<String>,
 }
 
-/// Makes an empty engine, in place of the one that it has made before.
+/// Creates an empty engine, replacing the engine from the previous call.
 pub type NewEngine<'a> = &'a dyn Fn() -> Result<NamedEngine, BackupError>;
 
 /// A backup that is open for reading.
 pub struct Backup {
-    /// Names it in messages.
+    /// The backup's name in messages.
     shown: String,
     store: SharedStore,
     keys: Vec<PrivateKey>,
     downloader: Downloader,
-    /// Takes the engines that are only read.
+    /// The directory for temporary engines.
     temp_dir: PathBuf,
     opened: UnixMs,
     /// The newest history that this user may not read.
     unreadable: Option<HistoryId>,
-    /// Whether a replay goes on although the recorded digests differ, as those of a diverged member do.
+    /// Whether a replay ignores a mismatch with the recorded digests, which a diverged member
+    /// causes.
     pub skips_digests: bool,
-    /// The oldest comes first.
+    /// Oldest first.
     pub histories: Vec<Listed>,
 }
 
 impl Backup {
-    /// Lists `store`.
+    /// Opens a backup by listing the histories in `store`.
     ///
     /// # Errors
-    /// The store's; `Refused` if it has no history.
+    /// Store errors; `Refused` if the store has no history.
     pub fn open(
         store: SharedStore,
         shown: String,
@@ -126,7 +127,7 @@ impl Backup {
         })
     }
 
-    /// An older history must not pass for the newest.
+    /// Fails if the newest history is unreadable, so that an older one is not mistaken for it.
     fn check_newest_is_readable(&self) -> Result<(), BackupError> {
         match &self.unreadable {
             Some(id) if self.histories.iter().all(|listed| listed.span.id < *id) => {
@@ -158,7 +159,8 @@ impl Backup {
         })
     }
 
-    /// The history that holds `moment`, which is `named` if that is given.
+    /// Returns the history that contains `moment`. If `named` is given, only that history is
+    /// considered.
     ///
     /// # Errors
     /// `Refused` if there is none, or more than one.
@@ -235,16 +237,17 @@ impl Backup {
         self.history(&chosen.id)
     }
 
-    /// The end of a refusal: the moments that can be restored.
+    /// Returns the list of restorable ranges that is appended to an error message.
     fn held(&self) -> String {
         let lines: String = self.histories.iter().map(|listed| line(&listed.span)).collect();
         format!(". These can be restored:{lines}")
     }
 
-    /// The state at `moment`, in an engine of `new_engine`. If a snapshot is bad, the one before takes its place.
+    /// Rebuilds the state at `moment` in an engine from `new_engine`. If a snapshot is bad, falls
+    /// back to the previous one.
     ///
     /// # Errors
-    /// `Object` if no snapshot is sound, `Broken`; those of the store and the engine.
+    /// `Refused` if no snapshot is intact; `Broken` if the log is flawed; store and engine errors.
     pub fn replay(
         &self,
         history: &Listed,
@@ -278,7 +281,7 @@ impl Backup {
         Err(BackupError::Refused(format!("history {} has no snapshot so early", history.span.id)))
     }
 
-    /// The nearest moments around one whose snapshots are all bad.
+    /// Describes the nearest restorable points around a `moment` whose snapshots are all bad.
     fn instead_of(&self, history: &Listed, moment: Moment) -> String {
         let earlier = self.histories.iter().take_while(|other| other.span.id != history.span.id);
         let before = earlier.filter(|other| other.span.first.is_some()).last();
@@ -301,7 +304,7 @@ async fn list(store: SharedStore, id: HistoryId) -> Result<Option<Listed>, Backu
     Ok(span.map(|span| Listed { span, inventory, unknown }))
 }
 
-/// A history in a list at the end of a message.
+/// Formats a history as one line of the list at the end of a message.
 fn line(span: &Span) -> String {
     match span.first {
         Some(first) => format!("\n  {}: from {} to {}", span.id, Shown(first), Shown(span.last)),

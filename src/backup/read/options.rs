@@ -17,7 +17,8 @@ use crate::keys::PrivateKey;
 use crate::store::Location;
 use crate::time;
 
-/// Stands for "now", which means the newest state: all that a store has was written by now, whatever its times say.
+/// The value of "now", which selects the newest state: everything in the store was written in the
+/// past, whatever its timestamps are.
 const NOW: UnixMs = UnixMs::MAX;
 
 #[derive(Args, Clone, Debug)]
@@ -36,7 +37,8 @@ pub struct BackupArgs {
     pub temp_dir: Option<PathBuf>,
 }
 
-/// Unlike clap's own parser, it does not repeat a refused URL, which may hold a secret.
+/// Parses `--from`. Unlike clap's own parser, it does not echo an invalid URL, which may contain a
+/// secret.
 #[derive(Clone)]
 struct UrlParser;
 
@@ -58,7 +60,7 @@ impl BackupArgs {
     /// Reads the keys, and lists the backup.
     ///
     /// # Errors
-    /// `Refused` for a key, the credentials or a store without a backup; the store's.
+    /// `Refused` for a bad key, bad credentials or a store without a backup; store errors.
     pub fn open(&self, job: &Job<'_>) -> Result<Backup, BackupError> {
         let refused = |flag: &str, what| BackupError::Refused(format!("--{flag}: {what}"));
         let mut keys = Vec::new();
@@ -66,7 +68,7 @@ impl BackupArgs {
             keys.extend(PrivateKey::read(path).map_err(|what| refused("private-key", what))?);
         }
         let store = self.from.open(None).map_err(|what| refused("from", what))?;
-        // /tmp is often in memory.
+        // /var/tmp is preferred, because /tmp is often in memory.
         let on_disk = Some(PathBuf::from("/var/tmp")).filter(|dir| dir.is_dir());
         let temp_dir = self.temp_dir.clone().or_else(|| match std::env::var_os("TMPDIR") {
             Some(_) => None,
@@ -102,7 +104,7 @@ pub struct MomentArgs {
 }
 
 impl MomentArgs {
-    /// Reads a time that has passed.
+    /// Parses a time, which must be in the past.
     pub fn past_time(text: &str) -> Result<UnixMs, String> {
         time::parse_past(text)
     }

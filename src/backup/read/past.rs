@@ -18,17 +18,17 @@ use tempfile::TempDir;
 use super::{Backup, Listed, Replica};
 use crate::error::BackupError;
 
-/// Keys that are read with one view of the engine.
+/// The number of keys that are read from one view of the engine.
 const PAGE_KEYS: usize = 256;
 
 /// A replica in a temporary directory.
 pub struct Past {
     pub(super) replica: Replica,
-    // Last, so that the engine is closed before.
+    // This field is last, so that the engine is closed before the directory is removed.
     _dir: TempDir,
 }
 
-/// An empty engine in `member`, a member's directory that holds nothing else yet.
+/// Creates an empty engine in `member`, a member's directory that holds nothing else yet.
 pub(super) fn empty_engine(
     engine: &BuiltIn,
     options: &Options,
@@ -49,7 +49,8 @@ impl Backup {
         Ok(made.map_err(FileError::at("create a directory in", &self.temp_dir))?)
     }
 
-    /// The state at `moment`. The log has requests, not their results, so even a single key needs the whole replay.
+    /// Rebuilds the state at `moment`. The log holds requests, not their results, so even a single
+    /// key needs a full replay.
     pub fn past(
         &self,
         history: &Listed,
@@ -71,7 +72,7 @@ impl Past {
         self.replica.point
     }
 
-    /// As [`Replica::range`].
+    /// See [`Replica::range`].
     pub fn range<'a>(
         &'a self,
         key: &[u8],
@@ -82,7 +83,7 @@ impl Past {
 }
 
 impl Replica {
-    /// The keys that a request with this key and range end would find, in order.
+    /// Yields the keys that a range request with this key and range end would return, in order.
     pub fn range<'a>(
         &'a self,
         key: &[u8],
@@ -90,7 +91,8 @@ impl Replica {
     ) -> impl Iterator<Item = Result<KeyValue, BackupError>> + use<'a> {
         let after = |key: &[u8]| [key, &[0]].concat();
         let to = KeyRange::of(key, range_end).map_or(Some(after(key)), |it| it.to.map(Vec::from));
-        // A restore raises the revision by a row with an empty key, which no client sees.
+        // The scan skips the empty key: a restore writes such a row to raise the revision, and
+        // clients never see it.
         let mut from = Some(key.max(&[0][..]).to_vec());
         let store = self.state.machine.store.now();
         let pages = std::iter::from_fn(move || {

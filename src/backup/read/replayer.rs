@@ -1,4 +1,5 @@
-//! Applies committed entries to an engine with the members' own state machine, but without actors.
+//! Applies committed entries to an engine, with the state machine that members use but without
+//! actors.
 
 use engine_api::Durability;
 use quorate_core::apply::{Effects, Fatal, StateMachine};
@@ -9,14 +10,14 @@ use quorate_proto::raftpb;
 use quorate_storage::offline::backend::NamedEngine;
 use quorate_storage::offline::error::OfflineError;
 
-/// An engine batch has up to this many changes and bytes.
+/// The maximum number of changes and bytes in an engine batch.
 const BATCH_CHANGES: usize = 20_000;
 const BATCH_BYTES: usize = 8 << 20;
-/// After this many bytes a batch is durable, so that the engine reuses the space of compacted
-/// revisions.
+/// A commit is made durable each time this many bytes were written, so that the engine can reuse
+/// the space of compacted revisions.
 const DURABLE_BYTES: usize = 256 << 20;
 
-/// Is called after each batch of a compaction, with the number of its deletes.
+/// A callback that runs after each batch of a compaction, with the number of deletes in the batch.
 pub type Pace<'a> = &'a mut dyn FnMut(&NamedEngine, usize) -> Result<(), OfflineError>;
 
 /// A state machine, and the engine that it was read from.
@@ -39,7 +40,8 @@ impl Replayer {
         Ok(replayer)
     }
 
-    /// Applies the next entry. The outer error is the engine's, and the inner one the entry's.
+    /// Applies the next entry. The outer error is an engine failure, and the inner error means that
+    /// the entry cannot be applied.
     pub fn apply(
         &mut self,
         entry: &raftpb::Entry,
@@ -59,7 +61,7 @@ impl Replayer {
             Err(Fatal::Storage(error)) => return Err(self.engine.failed(error)),
             Err(error) => return Ok(Err(error)),
         }
-        // An open view holds up the next commit of some engines.
+        // In some engines, an open view blocks the next commit.
         drop(values);
         if let Some(scheduled) = effects.compactions.last() {
             self.compact(scheduled.at, pace)?;

@@ -1,4 +1,5 @@
-//! A copy of a cluster's state: a snapshot in an engine, and the members' own state machine on top of it.
+//! A copy of a cluster's state: a snapshot loaded into an engine, with a member's state machine on
+//! top.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -25,7 +26,7 @@ use crate::error::{BackupError, BadObject, Flaw};
 use crate::frame::{Content, Frame, Manifest, Segment};
 use crate::payload::{Entries, Rows, V2_TABLE};
 
-/// The size that is assumed of a snapshot's part, to bound the downloads.
+/// The assumed size of a snapshot part, which bounds prefetching.
 const PART_BYTES: u64 = 8 << 20;
 
 /// The state at a point of a history.
@@ -33,10 +34,10 @@ pub struct Replica {
     pub state: Replayer,
     pub history: HistoryId,
     pub point: Point,
-    /// The entries that were replayed, and the recorded states that they were compared with.
+    /// The number of replayed entries, and of comparisons with recorded states.
     pub entries: u64,
     pub comparisons: u64,
-    /// Neighbouring entries between which the time goes back.
+    /// Pairs of consecutive entries whose timestamps go backwards.
     pub(super) steps_back: Vec<(Point, Point)>,
     /// The end of the last segment that was applied.
     end: Option<EntryId>,
@@ -121,8 +122,9 @@ impl Backup {
         })
     }
 
-    /// Advances to `entry`, which [`Backup::resolve`] has made of `moment`, and on to `moment`. The second step fails if
-    /// the next object is bad: it may have had entries of that time.
+    /// Advances to `entry`, which [`Backup::resolve`] returned for `moment`, and then to `moment`.
+    /// The second step fails if the next object is bad, because it may have held entries up to that
+    /// time.
     pub(super) fn advance_through(
         &self,
         replica: &mut Replica,
@@ -137,10 +139,10 @@ impl Backup {
         self.advance(replica, history, moment, job)
     }
 
-    /// Applies the entries up to `moment`. Afterwards the engine has them, and the replica can be read.
+    /// Applies and commits the entries up to `moment`, so that the replica can be read.
     ///
     /// # Errors
-    /// `Broken`; those of the store and the engine.
+    /// `Broken` if the log is flawed; store and engine errors.
     fn advance(
         &self,
         replica: &mut Replica,
@@ -149,7 +151,7 @@ impl Backup {
         job: &Job<'_>,
     ) -> Result<(), BackupError> {
         let mut log = history.inventory.log_after(replica.point.index).to_vec();
-        // The next snapshot is a bound for the progress bar.
+        // The next snapshot gives the progress bar an upper bound.
         let beyond = history.inventory.snapshots.iter().find(|name| !moment.includes(name.point));
         let bound = beyond.map_or(u64::MAX, |name| name.point.index);
         let needed = log.iter().filter(|(name, _)| name.first <= bound);
@@ -181,7 +183,8 @@ impl Backup {
         Err(BackupError::Broken { cause, history: replica.history.clone(), last: replica.point })
     }
 
-    /// `last` is the end of the history when it was listed.
+    /// Downloads and applies `log` up to `moment`. `last` is the history's last index when it was
+    /// listed.
     fn apply_log(
         &self,
         replica: &mut Replica,
@@ -254,7 +257,7 @@ impl Replica {
         let start = self.point;
         for shipped in payload.entries.iter().filter(|it| it.entry.index > start.index) {
             let index = shipped.entry.index;
-            // Such an entry has only a bound of its revision.
+            // An entry without a digest of its changes records only an upper bound of its revision.
             let is_short_of = shipped.changes.is_none()
                 && matches!(moment, Moment::Revision(wanted) if self.point.revision < wanted);
             if !is_short_of && !moment.includes(shipped.point()) {
@@ -286,7 +289,7 @@ impl Replica {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Compares the state with digests that the object `name` has.
+    /// Compares the state with the digests recorded in the object `name`.
     pub(super) fn compare(&mut self, name: &str, recorded: &StateDigests) -> Result<(), BadObject> {
         if recorded.is_empty() {
             return Ok(());
@@ -310,7 +313,7 @@ struct SnapshotFrames<'a> {
     id: &'a HistoryId,
     manifest: &'a Manifest,
     parts: Box<dyn Iterator<Item = (Name, Result<Bytes, BackupError>)> + 'a>,
-    /// The rest of the part `object`.
+    /// The unread frames of the part named `object`.
     read: VecDeque<Frame>,
     object: String,
     /// The number of the next frame.
@@ -318,7 +321,7 @@ struct SnapshotFrames<'a> {
 }
 
 impl SnapshotFrames<'_> {
-    /// The payload of the next frame, if it is one of `wanted`.
+    /// Returns the payload of the next frame, if that frame belongs to the table `wanted`.
     fn next(&mut self, wanted: &str) -> Result<Option<Bytes>, BackupError> {
         if self.read.is_empty() {
             let Some((name, part)) = self.parts.next() else { return Ok(None) };

@@ -34,14 +34,16 @@ pub struct Renewal {
     pub history: HistoryId,
 }
 
-/// How far a restore raises the revision. All revisions below become compacted, unless it stays.
+/// How far a restore raises the revision. If it is raised at all, all earlier revisions become
+/// compacted.
 #[derive(Clone, Copy, Debug)]
 pub enum Bump {
     By(u64),
     To(i64),
 }
 
-/// The result of a restore. With `point.index` and `bump`, another restore makes the same state.
+/// The result of a restore. Another restore with the same `point.index` and `bump` produces the
+/// same state.
 #[derive(Clone, Copy, Debug)]
 pub struct Restoration {
     pub point: Point,
@@ -60,7 +62,7 @@ impl Restoration {
 }
 
 impl Backup {
-    /// What a restore would make.
+    /// Performs a dry run of a restore, and returns what the result would be.
     pub fn rehearse(
         &self,
         history: &Listed,
@@ -71,7 +73,8 @@ impl Backup {
         self.past(history, moment, job)?.replica.renew(bump)
     }
 
-    /// The engine of the member that has taken the snapshot for `moment`, if it has files.
+    /// Returns the engine of the member that took the snapshot for `moment`, or the default engine
+    /// if that one is unknown or in-memory.
     pub fn source_engine(
         &self,
         history: &Listed,
@@ -92,17 +95,17 @@ impl Backup {
         job: &Job<'_>,
     ) -> Result<Option<crate::frame::Manifest>, BackupError> {
         let snapshots = &history.inventory.snapshots;
-        // Under a wrong clock, even the first may have a later time.
+        // After a wrong clock, even the first snapshot's time may be later than `moment`.
         match snapshots.iter().rfind(|name| moment.includes(name.point)).or(snapshots.first()) {
             Some(name) => if_sound(self.manifest(&history.span.id, *name, job)),
             None => Ok(None),
         }
     }
 
-    /// Makes the data directory of `plan`, whose `bump_revision` does not count.
+    /// Creates the data directory that `plan` describes. The plan's `bump_revision` is ignored.
     ///
     /// # Errors
-    /// Those of [`Backup::replay`], and of the directory. Nothing of it is left.
+    /// The errors of [`Backup::replay`], and I/O errors. No partial directory is left behind.
     pub fn restore(
         &self,
         history: &Listed,
@@ -133,10 +136,11 @@ impl Backup {
         Ok((staging.finish(rewritten, v2, job)?, done))
     }
 
-    /// Writes a file as `etcdctl snapshot save` does. Like that, it lacks the keys of the v2 API.
+    /// Writes a snapshot file like that of `etcdctl snapshot save`, which also omits the keys of
+    /// the v2 API.
     ///
     /// # Errors
-    /// Those of [`Backup::replay`], and of the file. Nothing of it is left.
+    /// The errors of [`Backup::replay`], and I/O errors. No partial file is left behind.
     pub fn restore_file(
         &self,
         history: &Listed,
@@ -171,10 +175,11 @@ impl Backup {
 }
 
 impl Replica {
-    /// Takes from the rows what was only true of the old cluster, and raises the revision.
+    /// Clears the state that applied only to the old cluster, and raises the revision.
     fn renew(&mut self, bump: Bump) -> Result<Restoration, BackupError> {
         let (machine, mut batch) = (&mut self.state.machine, Batch::default());
-        // The holders of leases need time to find the new cluster.
+        // Leases restart with their full TTL, because their holders need time to find the new
+        // cluster.
         for (id, _) in machine.leases.clone().iter() {
             machine.leases.checkpoint(id, 0);
             let record = machine.leases.record(id).expect("the table has listed it");
@@ -205,7 +210,7 @@ impl Replica {
     }
 }
 
-/// A writer that shows its progress, and can be interrupted.
+/// A writer that reports its progress and can be interrupted.
 struct Watched<'a, W>(W, &'a Job<'a>);
 
 impl<W: Write> Write for Watched<'_, W> {

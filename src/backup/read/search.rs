@@ -1,4 +1,4 @@
-//! Reads the times in the log, to find the entry that a time means.
+//! Resolves a time to a log entry by reading the timestamps in the log.
 
 use prost::Message;
 use quorate_core::backup::UnixMs;
@@ -15,10 +15,11 @@ use crate::payload::{Entries, Entry};
 use crate::time::{self, AHEAD_MS, Shown};
 
 impl Backup {
-    /// For a time, the entry up to which a replay must not heed times. Other moments stay as they are.
+    /// Resolves a time to the entry up to which a replay must ignore timestamps. Returns other
+    /// kinds of moment unchanged.
     ///
     /// # Errors
-    /// `Refused` if two entries may be meant; the store's.
+    /// `Refused` if the time is ambiguous; store errors.
     pub(super) fn resolve(
         &self,
         history: &Listed,
@@ -63,7 +64,8 @@ impl Backup {
         }
     }
 
-    /// Lets the histories that began under a clock that was ahead begin early enough for `time`, if they have it.
+    /// Moves a span's start back to `time` if the history contains that time, but began while the
+    /// clock was ahead.
     pub(super) fn correct_beginnings(
         &self,
         spans: &mut [Span],
@@ -74,7 +76,8 @@ impl Backup {
             |span: &Span| span.first.is_some_and(|it| (it.time..=span.last.time).contains(&time));
         let is_covered = spans.iter().any(covers);
         for span in spans {
-            // The history before it may have ended under the same clock, and then only seems to cover the time.
+            // The previous history may have ended under the same wrong clock, and then only appears
+            // to cover the time.
             let future = span.last.time.min(self.opened + AHEAD_MS);
             if span.first.is_some_and(|it| it.time > time && (!is_covered || it.time > future))
                 && let Meaning::Entry { point, .. } | Meaning::Either(point, _) =
@@ -100,7 +103,8 @@ impl Backup {
         }
     }
 
-    /// Also returns whether all objects were there. Bad ones are left to the replay, which names them if it needs them.
+    /// Searches the log for `time`, and also returns whether all objects could be downloaded. Bad
+    /// objects are skipped: the replay reports them if it needs them.
     fn search(
         &self,
         span: &Span,

@@ -1,4 +1,5 @@
-//! What names, manifests and the cluster's last check tell about a history. It needs no private key.
+//! Summarises a history from object names, manifests and the cluster's last check. This needs no
+//! private key.
 
 use quorate_core::backup::Point;
 use quorate_core::backup::check::CheckRecord;
@@ -14,13 +15,14 @@ use crate::frame::{Content, Frame};
 #[derive(Default, Debug)]
 pub struct Summary {
     pub check: Option<CheckRecord>,
-    /// Each change of the public key, with the first snapshot that has it. `None` stands for no encryption.
+    /// Each change of the public key, with the first snapshot that uses the new key. `None` means
+    /// no encryption.
     pub keys: Vec<(Option<String>, Point)>,
     pub flaws: Vec<BadObject>,
 }
 
 impl Listed {
-    /// The segment after the last one, if `check` has seen it.
+    /// Reports the next segment as missing if `check` saw entries beyond the history's current end.
     pub fn lost_end(&self, check: &CheckRecord) -> Option<BadObject> {
         (check.index > self.span.last.index).then(|| self.missing_after(self.span.last.index))
     }
@@ -29,7 +31,8 @@ impl Listed {
         Flaw::Missing.of(&Name::Log(LogName::segment(index + 1)).of(&self.span.id))
     }
 
-    /// The holes and the wrong sizes in the log. The end of a segment is known only if a check has read it.
+    /// Returns the holes and wrong sizes in the log. A segment's last entry is known only if a
+    /// check has read the segment.
     fn log_flaws(&self, check: Option<&CheckRecord>) -> Vec<BadObject> {
         let Some(first) = self.span.first else { return Vec::new() };
         let (mut end, mut flaws) = (Some(first.index), Vec::new());
@@ -49,7 +52,7 @@ impl Listed {
 }
 
 impl Backup {
-    /// The cluster's last check of a history that has found no flaw.
+    /// Returns the record of the last check of `history` that passed.
     pub fn last_check(
         &self,
         history: &Listed,
@@ -76,7 +79,7 @@ impl Backup {
                     summary.keys.push((manifest.key, manifest.point));
                 }
                 Ok(_) => summary.flaws.push(misnamed(&shown)),
-                // It has expired since the listing.
+                // The snapshot has expired since the listing.
                 Err(BackupError::Object(bad)) if bad.flaw == Flaw::Missing => {}
                 Err(BackupError::Object(bad)) => summary.flaws.push(bad),
                 Err(error) => return Err(error),

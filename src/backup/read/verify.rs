@@ -1,5 +1,5 @@
-//! Replays a history, and compares it with all that the cluster has recorded: the changes of each entry, the digests in
-//! segments, and each later snapshot.
+//! Replays a history, and compares the result with everything that the cluster recorded: the
+//! changes of each entry, the digests in segments, and each later snapshot.
 
 use quorate_core::backup::Point;
 use quorate_core::backup::choice::Moment;
@@ -17,16 +17,16 @@ use crate::time::Shown;
 pub struct Verified {
     pub snapshots: u64,
     pub entries: u64,
-    /// Recorded states that the replay was compared with.
+    /// The number of recorded states that the replay was compared with.
     pub comparisons: u64,
-    /// Each names an object.
+    /// Error messages, each of which names an object.
     pub problems: Vec<String>,
-    /// The runs of moments that can be restored, each from its first to its last.
+    /// The restorable ranges, each as its first and last point.
     pub restorable: Vec<(Point, Point)>,
 }
 
 impl Verified {
-    /// Notes a bad object as `None`.
+    /// Records a bad-object error as a problem, and maps it to `None`.
     fn sound<T>(&mut self, result: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
         match result {
             Err(error @ (BackupError::Object(_) | BackupError::Broken { .. })) => {
@@ -44,11 +44,12 @@ impl Verified {
 }
 
 impl Backup {
-    /// Verifies all of a history, or with `moment` what a restore of that moment reads. It needs
-    /// space for two copies of the database.
+    /// Verifies an entire history or, given `moment`, only what a restore of that moment reads.
+    /// Needs disk space for two copies of the database.
     ///
     /// # Errors
-    /// Those of the store, the keys and the temporary engines. Bad objects are part of the result.
+    /// Errors of the store, the keys and the temporary engines. Bad objects are reported in the
+    /// result instead.
     pub fn verify(
         &self,
         history: &Listed,
@@ -102,7 +103,7 @@ impl Backup {
     }
 }
 
-/// Compares a replay with the snapshot `name` of the same entry.
+/// Compares a replayed state with the snapshot `name`, which was taken at the same entry.
 fn compare(mut replayed: Replica, snapshot: &Replica, name: &str) -> Result<(), BackupError> {
     replayed.compare(name, &snapshot.digests())?;
     let (mut ours, mut theirs) = (replayed.range(b"", b"\0"), snapshot.range(b"", b"\0"));

@@ -1,7 +1,7 @@
 //! Finds the history of this cluster, or begins one.
 //!
-//! Nothing in the raft log names the history, and a restored cluster may have the old cluster's ID. So a history is this
-//! cluster's if its last entry is in this member's log.
+//! Nothing in the raft log identifies the history, and a restored cluster may have the old
+//! cluster's ID. So a history belongs to this cluster if its last entry is in this member's log.
 
 use quorate_core::backup::backlog::Relation;
 use quorate_core::backup::layout::{HistoryId, LogName, MERGED, Name, SNAPSHOTS};
@@ -19,7 +19,7 @@ use crate::store::Failure;
 /// The file in a restored member's directory that holds [`Restored`], until the cluster has a history.
 pub const RESTORED_FILE: &str = "backup-history.json";
 
-/// This many of the newest histories are looked at.
+/// Only this many of the newest histories are considered.
 pub(super) const CANDIDATES_MAX: usize = 16;
 
 /// The history that a restored cluster begins.
@@ -35,21 +35,21 @@ pub(super) struct Candidate {
     pub origin: Origin,
     pub head: Head,
     segment: Option<LogName>,
-    /// Before the request that has shown `head`.
+    /// The time just before the request that returned `head`.
     asked: Instant,
 }
 
-/// A history that cannot be continued, and may be this cluster's.
+/// A history that may belong to this cluster, but cannot be continued.
 struct Unusable {
     id: HistoryId,
     error: BackupError,
-    /// Whether one of its entries is in this member's log.
+    /// Whether the entry `last` is in this member's log.
     is_own: bool,
-    /// Its last entry that can be read.
+    /// The history's last readable entry.
     last: Option<Head>,
 }
 
-/// What a second look at the store shows, before a history is begun.
+/// The result of listing the store again before starting a new history.
 enum Unlisted {
     Nothing,
     Unusable(Unusable),
@@ -66,12 +66,13 @@ impl Shipper {
         self.tap.backlog().relation(head.entry)
     }
 
-    /// Whether the backlog goes on where the history ends.
+    /// Whether the backlog continues from the head of the attached history.
     pub(super) fn can_continue(&self) -> bool {
         self.attached().is_some_and(|it| self.tap.backlog().continues(it.head.entry.index))
     }
 
-    /// A history with a bad origin or head cannot be continued, so it is none.
+    /// Reads a history's origin and head. Returns `None` if the history is abandoned or belongs to
+    /// another cluster, or if either object is bad, so that it cannot be continued.
     async fn candidate(&self, id: HistoryId) -> Result<Option<Candidate>, BackupError> {
         if self.is_abandoned(&id) {
             return Ok(None);
@@ -100,14 +101,14 @@ impl Shipper {
             None => Some(origin.start),
             Some(name) => match if_sound(history.last_segment(name).await)? {
                 Some(last) => Some(last.head),
-                // It may have been merged since the listing.
+                // The segment may have been merged since the listing.
                 None => if_sound(history.head(&origin).await)?,
             },
         };
         Ok(head.map(|head| Candidate { id, origin, head, segment, asked }))
     }
 
-    /// The newest segment, if it is `from` or later.
+    /// Returns the newest segment, if it is `from` or later.
     pub(super) async fn newest_segment_from(
         &self,
         id: &HistoryId,
@@ -168,7 +169,8 @@ impl Shipper {
         Ok(())
     }
 
-    /// The newest snapshot, unless it is damaged, or encrypted otherwise than this member encrypts.
+    /// Returns the newest snapshot, or `None` if it needs replacing because it is damaged or does
+    /// not match this member's encryption key.
     pub(super) async fn last_snapshot(
         &self,
         id: &HistoryId,
@@ -185,18 +187,18 @@ impl Shipper {
         if self.flawed_snapshot.get().is_some_and(|flawed| name.rank() <= flawed.rank()) {
             return Ok(None);
         }
-        // Another key must raise the alert only on the member that is going to replace the snapshot.
+        // A key mismatch must raise the alert only on the member that will replace the snapshot.
         let would_replace = self.is_shipping.get() && self.may_change_key();
         let usable = manifest.filter(|manifest| manifest.key == key || !would_replace);
         Ok(usable.map(|it| LastSnapshot { name, bytes: it.bytes, log_bytes: it.log_bytes }))
     }
 
-    /// Reads the head of the attached history again. Returns whether it is still in this member's
+    /// Rereads the head of the attached history. Returns whether the head is still in this member's
     /// log.
     pub(super) async fn follow_head(&self) -> Result<bool, BackupError> {
         let attached = self.attached().filter(|attached| !self.is_abandoned(&attached.id));
         let Some(Attached { id, origin, .. }) = attached else { return Ok(false) };
-        // A follower looks every few seconds, and leaves the origin to the member that ships.
+        // A follower polls every few seconds, so only the shipping member rereads the origin.
         let found = match self.is_shipping.get() {
             true => self.candidate(id).await?,
             false => self.with_head(id, origin).await?,
@@ -204,18 +206,19 @@ impl Shipper {
         self.attach_to_best(found.as_slice()).await
     }
 
-    /// Makes sure of the head, without beginning a history. Returns false if the store has none of
-    /// this cluster.
+    /// Confirms the head, without starting a new history. Returns false if the store has no history
+    /// of this cluster.
     pub(super) async fn is_attached(&self) -> Result<bool, BackupError> {
         Ok((self.is_confirmed() || self.follow_head().await?) && self.can_continue()
             || self.attach_to_best(&self.candidates().await?).await?)
     }
 
-    /// Attaches to a history that the backlog continues. Returns false if this member cannot tell
-    /// yet.
+    /// Attaches to a history that the backlog continues, starting one if necessary. Returns false
+    /// if this member cannot decide yet.
     pub(super) async fn attach_to_ship(&self) -> Result<bool, BackupError> {
         if !(self.is_attached().await? && self.can_continue()) {
-            // After this, the member has all entries that its cluster had shipped when the heads were read.
+            // The heads are read before catching up, so the member then has every entry that its
+            // cluster had shipped up to those heads.
             let found = self.candidates().await?;
             if !self.source.catch_up().await || self.tap.backlog().newest().entry.request == 0 {
                 return Ok(false);
@@ -232,11 +235,12 @@ impl Shipper {
         Ok(true)
     }
 
-    /// Checks once that the store has conditional puts. One that ignores the condition gets the same bytes again.
+    /// Checks once that the store supports conditional puts, by putting the origin again. A store
+    /// that ignores the condition overwrites it with the same bytes.
     async fn probe(&self, history: Option<&HistoryId>) -> Result<(), BackupError> {
         let Some(id) = history.filter(|_| !self.is_probed.get()) else { return Ok(()) };
         let origin = self.history(id).get(Name::Origin).await;
-        // If it is gone, the next round has to look for another history.
+        // If the origin is gone, the next round has to look for another history.
         let origin = origin.inspect_err(|_| self.update(|attached| attached.confirmed = None))?;
         if self.store.create(&Name::Origin.of(id), origin).await? {
             return Err(BackupError::Refused(
@@ -250,7 +254,8 @@ impl Shipper {
         Ok(())
     }
 
-    /// The attached history, or else the store's newest, if it is this cluster's and not among `found`.
+    /// Examines the attached history, or else the store's newest one, if it has this cluster's ID
+    /// and is not in `found`.
     async fn unlisted_history(&self, found: &[Candidate]) -> Result<Unlisted, BackupError> {
         let id = match self.attached() {
             Some(attached) => Some(attached.id),
@@ -276,7 +281,7 @@ impl Shipper {
         if matches!(error, BackupError::Object(_)) {
             let (listed, _) = history.list(&["", SNAPSHOTS, MERGED]).await?;
             let segments = history.segments_after(listed.segment_floor(u64::MAX)).await?;
-            // In a directory, a history's folder is there a moment before its origin.
+            // In a directory store, a history's folder exists briefly before its origin does.
             if !listed.has_origin
                 && listed.snapshots.is_empty()
                 && segments.is_empty()
@@ -295,7 +300,8 @@ impl Shipper {
         Ok(Unlisted::Unusable(Unusable { id, error, is_own, last }))
     }
 
-    /// Begins a history behind the newest entry. Returns false if another member may just have begun one.
+    /// Starts a new history after the newest entry. Returns false if another member may just have
+    /// started one.
     async fn begin(&self, found: &[Candidate]) -> Result<bool, BackupError> {
         let first_id = self.first_id();
         let unusable = match self.unlisted_history(found).await? {
@@ -304,7 +310,8 @@ impl Shipper {
             Unlisted::Sound => return Ok(false),
         };
         let is_first = found.is_empty() && unusable.is_none() && self.attached().is_none();
-        // The listing may be old, and a member that has begun since then has taken the earlier name.
+        // The listing may be stale: another member may since have started a history under the
+        // previous ID.
         if is_first && first_id != self.first_id() {
             return Ok(false);
         }
@@ -316,7 +323,8 @@ impl Shipper {
         let may_be_own = |it: &&Candidate| {
             matches!(self.relation(&it.head), Relation::Same | Relation::Forgotten)
         };
-        // After a gap the longer history counts, but the one before a recovery may have entries that were given up.
+        // After a gap the longer history wins, but the history before a recovery may contain
+        // entries that the recovery discarded.
         let recovered = found.last().filter(|it| {
             self.tap.has_past && self.tap.backlog().newest().is_bumped_since(&it.head)
         });
@@ -326,7 +334,7 @@ impl Shipper {
                 _ => (Cause::Gap, Some(own.id)),
             },
             (None, Some(restored)) => {
-                // Otherwise the command for one restore was run on two clusters.
+                // If the ID is taken, the same restore command was run on two clusters.
                 if self.store.get(&Name::Origin.of(&restored.history)).await?.is_none() {
                     id = restored.history.clone();
                 }
@@ -346,13 +354,15 @@ impl Shipper {
         self.guard_encryption_of(parent.as_ref().or(earlier)).await?;
         let mut head = self.tap.backlog().newest();
         if cause == Cause::Gap {
-            // This member's date may be wrong, so retention goes on from that of the parent.
+            // This member's clock may be wrong, so the retention clock continues from the parent
+            // history's last time.
             let readable =
                 found.iter().find(|it| Some(&it.id) == parent.as_ref()).map(|it| it.head);
             self.start_clock(
                 readable.or(unusable.as_ref().and_then(|it| it.last)).unwrap_or(head).time,
             );
-            // An idle cluster's last entry is older than the parent's snapshot, and this history has to sort after that.
+            // An idle cluster's last entry is older than the parent's snapshot, but the new history
+            // has to sort after that snapshot.
             head.time = head.time.max(self.source.now());
         }
         let origin = Origin { cluster: self.options.cluster, cause, parent, start: head };
@@ -408,17 +418,18 @@ impl Shipper {
         Ok(true)
     }
 
-    /// Followers that step in, and a new leader, may all begin at the same moment. They choose the same name for the
-    /// cluster's first history, so that the conditional put lets only one begin it.
+    /// Returns the ID for the cluster's first history. A new leader and followers that stand in for
+    /// it may all start a history at once. They compute the same ID, so the conditional put lets
+    /// only one succeed.
     fn first_id(&self) -> HistoryId {
         let now = self.source.now();
         let common = self.options.cluster ^ self.tap.backlog().newest().entry.term;
         HistoryId::new(now - now % 60_000, common as u32)
     }
 
-    /// Changes to another history of this cluster that is as far as this member's. Returns whether
-    /// there is one. Two members may each have begun a history at the same moment, and would never
-    /// meet.
+    /// Switches to another history of this cluster whose head is at least as recent, and returns
+    /// whether there is one. Without this, two members that each started a history at the same time
+    /// would never converge.
     pub(super) async fn yield_to_twin(&self) -> Result<bool, BackupError> {
         let Some(own) = self.attached() else { return Ok(false) };
         let mut twins = self.candidates().await?;

@@ -1,7 +1,8 @@
-//! Schedules the checks of the backup, records their results, and has flaws healed.
+//! Schedules the integrity checks of the backup, records their results, and triggers the repair of
+//! flaws.
 //!
-//! A new snapshot heals most flaws, because a restore then reads nothing older. It cannot replace the origin or the
-//! newest segment, so a new history heals those.
+//! A new snapshot repairs most flaws, because a restore then reads nothing older. A snapshot cannot
+//! replace the origin or the newest segment, so a flaw in those needs a new history.
 
 use std::time::Duration;
 
@@ -16,22 +17,24 @@ use crate::check::{self, Pass};
 use crate::error::{BackupError, BadObject};
 use crate::frame::Content;
 
-/// Another member's merge or retention can move an object away during a check. So a flaw counts only if a second look
-/// finds it too, after this pause.
+/// Another member's merge or retention can delete an object during a check. So a flaw counts only
+/// if a retry after this delay finds it too.
 const SECOND_LOOK: Duration = Duration::from_millis(250);
-/// Bounds a record. A store that spoils every snapshot adds one an hour.
+/// Limits the list of damaged snapshots in a check record. A store that corrupts every snapshot
+/// adds one an hour.
 const DAMAGED_MAX: usize = 256;
 const LOOKS_MAX: usize = 8;
 /// An alert fires after three hours without a check.
 const INTERVAL_MAX: Duration = Duration::from_hours(1);
 const RETRY: Duration = Duration::from_secs(60);
 
-/// Limits the traffic of checks and of healing, across histories and changes of leader.
+/// Rate-limits the traffic of checks and repairs, across histories and leader changes.
 pub(super) struct Pace {
     budget: Budget,
     earned: Instant,
     flaws_in_a_row: u32,
-    /// A store that spoils every upload gets one snapshot in an interval, not one after the other.
+    /// The earliest time of the next check. It limits a store that corrupts every upload to one
+    /// snapshot per interval.
     not_before: Instant,
 }
 
@@ -51,7 +54,8 @@ pub(super) struct Checks {
     records: Option<Vec<u64>>,
     /// The newest snapshot that the history is known to have had.
     snapshot: Option<SnapshotName>,
-    /// The last entry that an earlier check has reached. The head alone would hide a lost end.
+    /// The last entry that an earlier check reached. Using only the current head would hide a
+    /// truncated log.
     index: u64,
     flaws: u64,
     /// See [`CheckRecord::damaged`].
@@ -66,7 +70,7 @@ impl Checks {
 }
 
 impl Shipper {
-    /// Takes over from the last check of any member, unless that is done.
+    /// Loads the newest check record, whichever member wrote it, unless it is already loaded.
     pub(super) async fn load_record(
         &self,
         history: History<'_>,
@@ -95,7 +99,7 @@ impl Shipper {
         self.metrics.backup_checksums.set(seconds(record.checksums_since));
     }
 
-    /// Returns whether a check has run to its end.
+    /// Runs a check if one is due. Returns whether a check completed.
     pub(super) async fn check_if_due(
         &self,
         id: &HistoryId,
@@ -108,8 +112,9 @@ impl Shipper {
         if began < checks.due {
             return Ok(false);
         }
-        // The other members may have left this history while this one followed.
-        // And a history that the backlog does not continue lacks the newest state, whatever a check finds.
+        // The other members may have abandoned this history while this member was a follower. And a
+        // history that the backlog does not continue lacks the newest state, even if a check
+        // passes.
         let Some(attached) =
             self.shipping(id).filter(|it| it.confirmed.is_some() && self.can_continue())
         else {
@@ -152,7 +157,7 @@ impl Shipper {
         Err(suspect.expect("each look has found a flaw").into())
     }
 
-    /// Returns `None` if the history has not had a snapshot yet.
+    /// Makes one attempt at a check. Returns `None` if the history has no snapshot yet.
     async fn look(
         &self,
         history: History<'_>,
@@ -190,7 +195,7 @@ impl Shipper {
         self.replace_record(history, numbers, Name::Check, Content::Check(record)).await
     }
 
-    /// Adds the next of the numbered records `numbers`, and deletes old ones.
+    /// Writes `content` as the record that follows `numbers`, and deletes the old records.
     pub(super) async fn replace_record(
         &self,
         history: History<'_>,
@@ -201,7 +206,7 @@ impl Shipper {
         let number = numbers.last().map_or(0, |last| last.wrapping_add(1));
         let object = self.encoder(history.id).header(content);
         self.create(history.store, history.id, name(number), object).await?;
-        // The one before stays, for a reader that has just listed it.
+        // The previous record is kept, because a reader may just have listed it.
         let old = numbers.len().saturating_sub(1);
         let names: Vec<Name> = numbers[..old].iter().copied().map(name).collect();
         numbers.push(number);
@@ -227,7 +232,8 @@ impl Shipper {
             Some(Name::Log(name)) => history.newest_segment().await? <= Some(name),
             _ => false,
         };
-        // A restore still prefers the flawed snapshot to its replacement, as after a wrong date.
+        // The snapshot was already replaced, but a restore still prefers the flawed one, for
+        // example after a wrong date.
         let was_tried = self.flawed_snapshot.replace(checks.snapshot) == checks.snapshot
             && attached.snapshot.is_some();
         checks.flaws = checks.flaws.saturating_add(1);

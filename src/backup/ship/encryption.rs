@@ -1,4 +1,4 @@
-//! Keeps a member without a public key from continuing an encrypted backup in clear.
+//! Prevents a member without a public key from continuing an encrypted backup in plaintext.
 
 use quorate_core::backup::layout::{HistoryId, Name, PARTS, SNAPSHOTS};
 
@@ -7,29 +7,30 @@ use crate::catalog::{self, History, if_sound};
 use crate::error::BackupError;
 use crate::frame::Frame;
 
-/// This many histories without content are searched for an ancestor that has some.
+/// The maximum number of empty histories to walk through in search of an ancestor with content.
 const ANCESTORS_MAX: usize = 16;
 
 impl Shipper {
-    /// Whether this member may write, however the backup is encrypted so far.
+    /// Whether this member may write regardless of how the backup has been encrypted so far.
     pub(super) fn may_change_key(&self) -> bool {
         self.options.key.is_some() || self.options.allows_unencrypted
     }
 
-    /// Has to precede each upload of keys and values to the attached history.
+    /// Must be called before each upload of keys and values to the attached history.
     pub(super) async fn guard_encryption(&self) -> Result<(), BackupError> {
         let Some(attached) = self.attached().filter(|it| !it.may_upload) else { return Ok(()) };
         let verdict = self.guard_encryption_of(Some(&attached.id)).await;
         self.update(|now| match verdict {
             Ok(()) => now.may_upload |= now.id == attached.id,
-            // The next round frees what the members with the key have shipped.
+            // The next round rereads the head, and frees the entries that members with the key have
+            // shipped.
             Err(_) => now.confirmed = None,
         });
         verdict
     }
 
-    /// Fails if this member would continue or succeed an encrypted history in clear. If the store no longer tells, the
-    /// last answer holds.
+    /// Fails if this member would write plaintext to an encrypted history or to its successor. If
+    /// the store has no object to decide by, the previous result is used.
     pub(super) async fn guard_encryption_of(
         &self,
         id: Option<&HistoryId>,
@@ -65,7 +66,8 @@ impl Shipper {
     }
 }
 
-/// Whether the newest snapshot, or the newest segment after it, is encrypted. `None` if no sound object tells.
+/// Returns whether the newest snapshot, or the newest segment after it, is encrypted. `None` if
+/// there is no intact object to decide by.
 async fn ends_encrypted(history: History<'_>) -> Result<Option<bool>, BackupError> {
     let mut manifest = None;
     if let Some(name) = history.list(&[SNAPSHOTS]).await?.0.snapshots.pop() {

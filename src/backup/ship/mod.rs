@@ -1,10 +1,12 @@
 //! Writes a member's entries and snapshots to the store.
 //!
-//! Every member runs a [`Shipper`]. The leader's ships. A follower's reads the head of the history every few seconds, and
-//! frees the entries up to there. If writes wait and no head moves, it ships in the leader's place: the leader may be an
-//! etcd, or cut off from the store. It stops when another member wins a segment.
+//! Every member runs a [`Shipper`], but normally only the leader uploads. A follower polls the head
+//! of the history every few seconds, and frees its entries up to the head. If writes are waiting
+//! and no head advances, a follower ships instead, because the leader may run etcd or be cut off
+//! from the store. The follower stops when another member writes a segment first.
 //!
-//! Roles only avoid wasted work. All entries are committed, so any member's are right, and the conditional put decides.
+//! Roles only avoid duplicate work. All entries are committed, so any member may upload them, and
+//! the conditional put resolves races.
 //!
 //! | file | does |
 //! | --- | --- |
@@ -52,32 +54,33 @@ use crate::frame::Encoder;
 use crate::keys::PublicKey;
 use crate::store::{Failure, Retrying, SharedStore, Store, StoreError};
 
-/// The shortest time between a follower's looks at the store.
+/// The minimum interval at which a follower polls the store.
 const POLL_MIN: Duration = Duration::from_secs(3);
-/// Bounds the rate of requests, whatever the store answers.
+/// The minimum duration of a round. It bounds the request rate, whatever the store responds.
 const ROUND_MIN: Duration = Duration::from_millis(10);
-/// The most that the beginning of a history, or a snapshot, waits for a long interval.
+/// The maximum delay before starting a history or serving a waiting snapshot, even if the upload
+/// interval is long.
 const URGENT_PAUSE: Duration = Duration::from_secs(1);
 /// A follower takes the first snapshot of a history if it is still missing after this long.
 const FIRST_SNAPSHOT_MS: u64 = 300_000;
 const FIRST_RETRY: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(2);
-/// A failure that lasts is logged this often.
+/// A persistent failure is logged this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A member's part in its cluster.
+/// A member's role in its cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
     Leader,
     Follower,
-    /// Its data differs from the majority's.
+    /// The member's data differs from the majority's.
     Diverged,
 }
 
-/// The state after an entry, from which digests can be made.
+/// The state after an entry, from which digests can be computed.
 pub struct StateAt {
     pub index: u64,
-    /// About the number of items that the digests read.
+    /// The approximate number of items that computing the digests reads.
     pub items: u64,
     pub digests: Box<dyn FnOnce() -> StateDigests>,
 }
@@ -89,19 +92,20 @@ pub trait Source {
 
     fn now(&self) -> UnixMs;
 
-    /// A number that other members and other starts are unlikely to draw.
+    /// Returns a number that is unlikely to repeat on another member or after a restart.
     fn random(&self) -> u32;
 
-    /// The published state. The tap has its entry.
+    /// Returns the published state. Its last entry has already been pushed to the tap.
     fn state(&self) -> StateAt;
 
-    /// Waits until this member has applied all that was committed before the call. False if no quorum confirms that.
+    /// Waits until this member has applied everything that was committed before the call. Returns
+    /// false if no quorum confirms the commit index.
     async fn catch_up(&self) -> bool;
 
-    /// Lets `writer` read a state that has all entries which are applied now.
+    /// Passes `writer` a state that includes every entry applied so far.
     async fn snapshot(&self, writer: SnapshotWriter) -> Result<SpooledSnapshot, String>;
 
-    /// The cluster has a history, so [`Options::restored`] must not be used again.
+    /// Called once the cluster has a history, so that [`Options::restored`] is not used again.
     fn forget_restore(&self);
 }
 
@@ -117,28 +121,29 @@ pub struct Options {
     /// Whether a member without a key may continue an encrypted backup.
     pub allows_unencrypted: bool,
     pub check_interval: Duration,
-    /// What checks may download in a day.
+    /// The number of bytes that checks may download per day.
     pub check_bytes: u64,
     pub thresholds: Thresholds,
     pub restored: Option<Restored>,
 }
 
-/// The history that this member knows to be its cluster's.
+/// The history that this member has identified as its cluster's.
 #[derive(Clone)]
 struct Attached {
     id: HistoryId,
     origin: Origin,
     head: Head,
-    /// A recent segment. Listings begin there.
+    /// A recent segment, at which listings start.
     segment: Option<LogName>,
-    /// Whether the encryption was checked since another member could have written.
+    /// Whether the encryption check has passed since another member could last have written.
     may_upload: bool,
     snapshot: Option<LastSnapshot>,
-    /// When `head` was last known to be the head. `None` if it has to be read again.
+    /// When `head` was last known to be current. `None` if it has to be read again.
     confirmed: Option<Instant>,
 }
 
-/// Ships the backup of a member. Its loops share one thread, and hold no borrow across an `await`.
+/// Uploads a member's entries and snapshots. Its loops share one thread, and hold no borrow across
+/// an `await`.
 pub struct Shipper {
     source: Box<dyn Source>,
     tap: Arc<Tap>,
@@ -150,39 +155,41 @@ pub struct Shipper {
     attached: RefCell<Option<Attached>>,
     /// Whether this member ships, as the leader or in its place.
     is_shipping: Cell<bool>,
-    /// Whether the store has refused to overwrite an object.
+    /// Whether the store has passed the probe for conditional puts.
     is_probed: Cell<bool>,
-    /// The history whose origin was put without an answer. It may still arrive, so the next try takes the same name.
+    /// The history whose origin was put without a response. The put may still take effect, so the
+    /// retry uses the same ID.
     unanswered: RefCell<Option<HistoryId>>,
-    /// A snapshot waits until the history has this entry.
+    /// The entry that the history must reach before a pending snapshot is uploaded.
     wanted_index: Cell<u64>,
-    /// The time of the oldest write that has left the backlog for a history without a snapshot.
+    /// The time of the oldest write that was shipped but is not restorable, because the history has
+    /// no snapshot.
     unprotected_since: Cell<Option<UnixMs>>,
-    /// When a segment has had digests last.
+    /// When a segment last included digests.
     digested: Cell<Option<Instant>>,
-    /// Histories with a flaw that no snapshot heals.
+    /// Histories with a flaw that no snapshot can repair.
     abandoned: RefCell<BTreeSet<HistoryId>>,
-    /// The newest snapshot when a check found a flaw, until a check passes.
+    /// The snapshot that was newest when a check found a flaw. Cleared when a check passes.
     flawed_snapshot: Cell<Option<SnapshotName>>,
     /// Whether the backup was encrypted when this member last looked.
     is_encrypted: Cell<bool>,
-    /// With the moment of its last advance.
+    /// The retention clock, and when it was last advanced.
     clock: Cell<Option<(RetentionClock, Instant)>>,
     seen_heads: RefCell<Vec<upkeep::SeenHead>>,
     /// The time of the head when this member first found its history.
     first_head: Cell<Option<UnixMs>>,
     /// Signals each change of `attached`, `is_shipping` and `is_probed`.
     changed: watch::Sender<()>,
-    /// Held for a round, because a stop makes rounds of its own.
+    /// Held during a round, because the flush at shutdown runs rounds of its own.
     round: Mutex<()>,
 }
 
 /// What the main loop remembers between its rounds.
 struct Rounds {
-    /// Whether this member ships although it does not lead.
+    /// Whether this member ships although it is not the leader.
     stands_in: bool,
     polled: Instant,
-    /// The heads at the last poll, unless it has failed.
+    /// The heads seen by the last poll. `None` if that poll failed.
     heads: Option<Vec<(HistoryId, Head)>>,
 }
 
@@ -219,13 +226,14 @@ impl Shipper {
         }
     }
 
-    /// Ships for as long as it is polled.
+    /// Ships until the future is dropped.
     pub async fn run(&self) {
         self.metrics.backup_enabled.set(1.0);
         tokio::join!(biased; self.run_rounds(), self.run_upkeep(), self.run_gauges());
     }
 
-    /// Ships what waits, before the member stops. No history begins for that: its snapshot would come too late.
+    /// Ships the pending entries before the member stops. Never starts a new history, because its
+    /// snapshot would come too late.
     pub async fn flush(&self) {
         let _round = self.round.lock().await;
         while self.tap.backlog().is_due() && self.source.role() != Role::Diverged {
@@ -244,7 +252,8 @@ impl Shipper {
         let mut rounds = Rounds { stands_in: false, polled: Instant::now(), heads: None };
         let (mut failures, mut retry) = (Failures::new("ship to the backup"), FIRST_RETRY);
         loop {
-            // Upkeep goes on while the cluster is idle, so a leader has to know that it leads.
+            // Upkeep also runs in an idle cluster, so the timeout lets a member notice that it has
+            // become the leader.
             timeout(self.expiry_interval(), self.tap.wait(|| self.has_work())).await.ok();
             let began = Instant::now();
             match self.one_round(&mut rounds).await {
@@ -272,7 +281,8 @@ impl Shipper {
         }
     }
 
-    /// Whether this member has yet to begin shipping, or a snapshot waits for its entry. An idle cluster has such work too.
+    /// Whether this member still has to start shipping, or a snapshot is waiting for its entry.
+    /// Both also happen in an idle cluster.
     fn is_urgent(&self) -> bool {
         let head = self.attached().map(|attached| attached.head.entry.index);
         let has_not_begun = match self.is_shipping.get() {
@@ -320,7 +330,8 @@ impl Shipper {
         Ok(shipped != segments::Shipped::All)
     }
 
-    /// A follower's look at the store. Returns whether the backup stands still while writes wait.
+    /// Polls the store as a follower. Returns whether the backup has stalled while writes are
+    /// waiting.
     async fn poll(
         &self,
         seen: &mut Option<Vec<(HistoryId, Head)>>,
@@ -329,7 +340,7 @@ impl Shipper {
         let before = seen.take();
         let is_overdue = || {
             let oldest = self.tap.backlog().oldest_write();
-            // A clock that was set back must not hide a write.
+            // The difference is absolute, so that setting the clock back cannot hide a write.
             let age = oldest.map(|time| self.source.now().abs_diff(time));
             age.is_some_and(|age| u128::from(age) >= patience.as_millis())
         };
@@ -368,7 +379,7 @@ impl Shipper {
         self.attached().is_some_and(|it| it.confirmed.is_some() && !self.is_abandoned(&it.id))
     }
 
-    /// Changes what is known of the history, and frees the entries that it has.
+    /// Applies `change` to the attached history's state, and frees the backlog up to its head.
     fn update(&self, change: impl FnOnce(&mut Attached)) {
         if let Some(attached) = &mut *self.attached.borrow_mut() {
             change(attached);
@@ -388,7 +399,7 @@ impl Shipper {
         self.changed.send_replace(());
     }
 
-    /// The gauges have a loop of their own, because the others may wait for the store.
+    /// Updates the gauges in a separate loop, because the other loops can block on the store.
     async fn run_gauges(&self) {
         loop {
             self.tap.wait(|| self.has_work()).await;
@@ -430,7 +441,8 @@ fn millis(time: Duration) -> i64 {
     time.as_millis().try_into().unwrap_or(i64::MAX)
 }
 
-/// A denied request as `None`: another user's history must not stop this member's.
+/// Maps a permission error to `None`, because another user's history must not stop this member's
+/// backup.
 fn if_permitted<T>(read: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
     match read {
         Err(BackupError::Store(error)) if error.kind == Failure::Denied => Ok(None),
@@ -438,7 +450,8 @@ fn if_permitted<T>(read: Result<T, BackupError>) -> Result<Option<T>, BackupErro
     }
 }
 
-/// S3 refuses a put while another one of that name is under way. If that lasts, nothing is shipped.
+/// Returns the error for a put that was refused although the object does not exist. S3 does this
+/// while another put of that name is in flight. If it persists, nothing is shipped.
 fn refused_in_vain(name: &str) -> BackupError {
     StoreError::transient(format!(
         "cannot write {name}: it is refused as existing, and is not there"
@@ -446,7 +459,7 @@ fn refused_in_vain(name: &str) -> BackupError {
     .into()
 }
 
-/// Counts the failures of a duty, and logs them without a flood.
+/// Counts the failures of a background task, and logs them at a limited rate.
 struct Failures {
     duty: &'static str,
     logged: Option<Instant>,

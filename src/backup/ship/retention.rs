@@ -1,4 +1,4 @@
-//! Keeps the clock that retention goes by, deletes what has expired, and logs it.
+//! Maintains the retention clock, and deletes and logs expired objects.
 
 use quorate_core::backup::UnixMs;
 use quorate_core::backup::clock::{ClockRecord, RetentionClock};
@@ -13,11 +13,13 @@ use crate::error::BackupError;
 use crate::frame::Content;
 use crate::time::rfc3339;
 
-/// Restarts explain a smaller lag of retention's clock.
+/// The retention clock's lag is logged only above this value, because restarts explain a smaller
+/// lag.
 const LOGGED_LAG_MS: i64 = 6 * 3_600_000;
 
 impl Shipper {
-    /// Starts retention's clock at the last time in the backup, unless it runs.
+    /// Starts the retention clock at `last`, the latest time in the backup, unless it is already
+    /// running.
     pub(super) fn start_clock(&self, last: UnixMs) {
         if self.clock.get().is_none() {
             self.clock.set(Some((RetentionClock::new(last, self.source.now()), Instant::now())));
@@ -31,8 +33,8 @@ impl Shipper {
         clock
     }
 
-    /// Continues the stored clock, and returns the numbers of its records. The times of entries will
-    /// not do: a wrong clock may have written them.
+    /// Resumes the retention clock from the store, and returns the numbers of its records. Entry
+    /// timestamps cannot be used instead, because a wrong clock may have written them.
     pub(super) async fn load_clock(&self, history: History<'_>) -> Result<Vec<u64>, BackupError> {
         let Inventory { clocks, checks, .. } = history.list(&[CLOCKS, CHECKS]).await?.0;
         let mut record = match clocks.last() {
@@ -40,7 +42,8 @@ impl Shipper {
             None => None,
         };
         let interval = millis(self.expiry_interval());
-        // Release 0.4.0 stores the clock only with a check, also if it leads after a later release.
+        // Release 0.4.0 stores the clock only in check records, even if it becomes leader after a
+        // later release.
         if let Some(&newest) = checks.last()
             && let Some(check) = if_sound(check::record(history, newest).await)?
             && record.is_none_or(|record| check.time.saturating_sub(record.time) > interval)
@@ -63,7 +66,7 @@ impl Shipper {
         self.replace_record(history, numbers, Name::Clock, Content::Clock(record)).await
     }
 
-    /// The oldest moment that has to stay restorable.
+    /// Returns the oldest time that has to stay restorable.
     pub(super) fn cutoff(&self, retention_ms: i64) -> UnixMs {
         let trusted = self.retention_clock().time();
         if self.source.now().saturating_sub(trusted) > LOGGED_LAG_MS {
@@ -75,7 +78,8 @@ impl Shipper {
         trusted.saturating_sub(retention_ms)
     }
 
-    /// Shortens this member's history. Segments after entry `settled` stay.
+    /// Deletes the expired objects of this member's history. Segments after entry `settled` are
+    /// kept.
     pub(super) async fn expire_objects(
         &self,
         history: History<'_>,
@@ -84,7 +88,7 @@ impl Shipper {
         settled: u64,
         damaged: &[SnapshotName],
     ) -> Result<(), BackupError> {
-        // All before a snapshot goes only if that snapshot is whole.
+        // The objects before a snapshot are deleted only if that snapshot is intact.
         let base = loop {
             let Some(base) = inventory.base(cutoff) else { return Ok(()) };
             let manifest = if_sound(history.manifest(base).await)?;
@@ -97,7 +101,7 @@ impl Shipper {
             inventory.snapshots.retain(|name| *name != base);
         };
         let mut expired = inventory.expired(cutoff);
-        // Whatever the date says, a young segment keeps its name.
+        // A recent segment is never deleted, whatever the date, so that its name cannot be reused.
         expired.retain(|name| !matches!(name, Name::Log(log) if log.first > settled));
         let Some(first) = expired.first() else { return Ok(()) };
         tracing::info!(
@@ -111,7 +115,7 @@ impl Shipper {
         self.delete(history.id, &expired).await
     }
 
-    /// Deletes the histories that `own` has replaced.
+    /// Deletes the expired histories that `own` has replaced.
     pub(super) async fn expire_histories(
         &self,
         own: History<'_>,

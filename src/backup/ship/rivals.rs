@@ -1,4 +1,5 @@
-//! Warns while another cluster with the same past ships to this store.
+//! Warns while another cluster with a common ancestor, such as a restored copy, ships to this
+//! store.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use crate::time::rfc3339;
 const INTERVAL_MAX: Duration = Duration::from_secs(300);
 
 impl Shipper {
-    /// Returns whether it has looked.
+    /// Searches for rival clusters if a search is due. Returns whether it ran.
     pub(super) async fn look_for_rivals(
         &self,
         own: &HistoryId,
@@ -53,7 +54,7 @@ impl Shipper {
                 );
             }
         }
-        // This member may have ceased to ship meanwhile.
+        // This member may have stopped shipping in the meantime.
         self.metrics.backup_rivals.set(if self.is_shipping.get() { rivals.into() } else { 0.0 });
         Ok(true)
     }

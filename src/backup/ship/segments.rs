@@ -14,21 +14,21 @@ use crate::error::BackupError;
 use crate::frame::{Content, Segment};
 use crate::payload::{Entries, Entry};
 
-/// Digests take some 0.1 us for an item, so they get a thousandth of a CPU.
+/// Digests take about 0.1 us per item, so this pause limits them to a thousandth of a CPU.
 const DIGEST_PAUSE_PER_ITEM_US: u64 = 100;
 
-/// The result of a try.
+/// The result of an attempt to ship a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Shipped {
     All,
-    /// More waits, or the head has to be read again.
+    /// More entries are waiting, or the head has to be read again.
     Part,
-    /// Another member was first.
+    /// Another member wrote the segment first.
     ByAnother,
 }
 
 impl Shipper {
-    /// Continues the attached history, if anything is due.
+    /// Appends a segment to the attached history, if any entries are due.
     pub(super) async fn ship_segment(&self) -> Result<Shipped, BackupError> {
         self.guard_encryption().await?;
         let attached = self.attached().expect("the caller has attached");
@@ -42,7 +42,7 @@ impl Shipper {
             backlog.between(before.entry.index, state.index, limit).unwrap_or_default()
         };
         let Some(last) = entries.last() else {
-            // They are about to be published, or the bound has just pushed them out.
+            // The entries are not published yet, or the backlog's size limit has just evicted them.
             tokio::time::sleep(Duration::from_millis(1)).await;
             return Ok(Shipped::Part);
         };
@@ -59,7 +59,7 @@ impl Shipper {
         let object = self.encoder(id).frame(Content::Segment(segment), &payload.encode_to_vec());
         drop((entries, payload));
 
-        // If the reply is lost, the next try finds the name taken, and reads what has arrived.
+        // If the response is lost, the retry finds the name taken and reads the stored segment.
         let (name, asked) = (LogName::segment(before.entry.index + 1), Instant::now());
         if !self.create(&*self.store, id, Name::Log(name), object).await? {
             self.update(|attached| attached.confirmed = None);
@@ -72,7 +72,8 @@ impl Shipper {
                 _ => Shipped::Part,
             });
         }
-        // During a pause, others may have shipped and merged so much that the name was free again.
+        // If this member was stalled, others may have shipped and merged this segment, which frees
+        // its name again.
         let is_recent = attached.confirmed.is_some_and(|at| at.elapsed() < self.merge_interval());
         if !is_recent {
             self.update(|attached| attached.confirmed = None);

@@ -1,5 +1,5 @@
-//! Turns the rows of an engine into the parts of a snapshot. They wait in a temporary file, compressed and encrypted, so
-//! that a slow store keeps no view of the engine open.
+//! Turns the rows of an engine into the parts of a snapshot. The parts are spooled to a temporary
+//! file, compressed and encrypted, so that a slow store does not keep an engine view open.
 
 use std::fs::File;
 use std::io;
@@ -18,9 +18,9 @@ use quorate_storage::spool;
 use crate::frame::{Content, Encoder, Manifest};
 use crate::payload::{Rows, V2_TABLE};
 
-/// The bytes of a payload before compression. A larger row makes it larger.
+/// The target size of an uncompressed payload. A large row can exceed it.
 const FRAME_BYTES: usize = 1 << 20;
-/// A smaller snapshot needs no file.
+/// A snapshot up to this size stays in memory.
 const MEMORY_BYTES: u64 = 8 << 20;
 
 enum Part {
@@ -28,13 +28,13 @@ enum Part {
     File { at: u64, bytes: usize, crc32c: u32 },
 }
 
-/// Takes the tables of an engine, and then the state of the v2 API.
+/// Encodes the tables of an engine, followed by the state of the v2 API.
 pub struct SnapshotWriter {
     encoder: Encoder,
     id: u32,
     part_bytes: usize,
     frames: u64,
-    /// Before compression.
+    /// The total size of the payloads before compression.
     bytes: u64,
     part: Vec<u8>,
     parts: Vec<Part>,
@@ -50,7 +50,8 @@ impl SnapshotWriter {
         SnapshotWriter { encoder, id, part_bytes, frames, bytes, part, parts, stored, file, dir }
     }
 
-    /// Reads all rows, as long as the snapshot `is_wanted`. `dir` takes the temporary file.
+    /// Encodes all rows, and aborts if `is_wanted` returns false. The temporary file is created in
+    /// `dir`.
     ///
     /// # Errors
     /// `Source` with the engine's error; `Io`, also if the file would fill the disk.

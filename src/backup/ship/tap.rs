@@ -1,7 +1,7 @@
 //! The backlog between the applier and the shipper.
 //!
-//! It is shared instead of sent. So the bound holds while the shipper waits for the store, and a busy applier wakes no
-//! thread.
+//! The backlog is shared state rather than a channel. So its size limit holds while the shipper
+//! waits for the store, and a busy applier wakes no thread.
 
 use parking_lot::{Mutex, MutexGuard};
 use quorate_core::apply::StateMachine;
@@ -13,7 +13,7 @@ pub struct Tap {
     backlog: Mutex<Backlog>,
     /// Wakes an idle shipper.
     stirred: Notify,
-    /// Whether the member has started with data.
+    /// Whether the member started with existing data.
     pub(super) has_past: bool,
 }
 
@@ -23,7 +23,7 @@ impl Tap {
         Tap { backlog: Mutex::new(backlog), stirred: Notify::new(), has_past }
     }
 
-    /// Takes the entries that were applied just now, before their state is published.
+    /// Appends the entries that were just applied. Call this before their state is published.
     pub fn push(&self, entries: Vec<AppliedEntry>) {
         let summary = |backlog: &Backlog| (backlog.is_due(), backlog.newest().entry.term);
         let mut backlog = self.backlog();
@@ -36,7 +36,8 @@ impl Tap {
         }
     }
 
-    /// A snapshot of the leader has replaced the state. The entries before it are the other members' to ship.
+    /// Resets the backlog after a raft snapshot has replaced the state. Other members have to ship
+    /// the earlier entries.
     pub fn replaced(&self, machine: &StateMachine, now: UnixMs) {
         let mut backlog = self.backlog();
         *backlog = Backlog::new(machine, backlog.bytes_max(), now);
@@ -50,7 +51,7 @@ impl Tap {
         self.stirred.notify_waiters();
     }
 
-    /// Returns if there is work, or a new term: the member's role may have changed.
+    /// Waits until there is work or a new term, in which the member's role may have changed.
     pub(super) async fn wait(&self, has_work: impl Fn() -> bool) {
         let stirred = self.stirred.notified();
         if !has_work() {

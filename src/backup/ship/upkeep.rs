@@ -3,7 +3,7 @@
 //! - A snapshot is due when the entries since the last one exceed both 64 MiB and a third of its
 //!   size. While there are writes, it is also due daily, or twice in a shorter retention period.
 //! - A merge turns 64 segments into one object, and 64 of those into another, up to about 8 MiB.
-//! - Retention runs hourly. It keeps the newest whole snapshot that is older than the retention
+//! - Retention runs hourly. It keeps the newest intact snapshot that is older than the retention
 //!   period, and everything after it.
 
 use std::collections::BTreeSet;
@@ -42,7 +42,7 @@ struct Upkeep {
     /// Whether the newest snapshot was looked up. Another member may have taken it.
     knows_snapshot: bool,
     expire_at: Instant,
-    /// The numbers of the records of retention's clock. `None` until the newest is loaded.
+    /// The numbers of the retention clock's records. `None` until the newest is loaded.
     clocks: Option<Vec<u64>>,
     rivals_at: Instant,
     checks: Checks,
@@ -54,12 +54,12 @@ struct Upkeep {
     /// The segments up to this one are older than a merge interval. No later one may be deleted.
     settled: u64,
     snapshot_at: Instant,
-    /// The pause after the next failed snapshot.
+    /// The backoff after the next failed snapshot.
     retry: Duration,
-    /// Objects that a merge has found bad.
+    /// Objects that a merge found to be damaged.
     damaged: BTreeSet<LogName>,
-    /// This many of them lie before a snapshot, so that the newest state can be restored without
-    /// them.
+    /// How many of the `damaged` objects precede a snapshot, so that the newest state can be
+    /// restored without them.
     bypassed: usize,
 }
 
@@ -73,7 +73,7 @@ impl Shipper {
         interval.unwrap_or(EXPIRY_INTERVAL_MAX).min(EXPIRY_INTERVAL_MAX)
     }
 
-    /// The history that this member ships, if it is `id`.
+    /// Returns the attached history, if it is `id` and this member is shipping it.
     pub(super) fn shipping(&self, id: &HistoryId) -> Option<Attached> {
         self.attached().filter(|attached| {
             self.is_shipping.get() && attached.id == *id && !self.is_abandoned(id)
@@ -107,7 +107,8 @@ impl Shipper {
                 knows_snapshot: false,
                 checks: Checks::new(now),
                 floor: None,
-                // The next leader change may come before any interval is over.
+                // Retention runs at once, because the leader may change again before an interval
+                // has passed.
                 expire_at: now,
                 clocks: None,
                 rivals_at: now,
@@ -142,14 +143,14 @@ impl Shipper {
         }
     }
 
-    /// A segment keeps its name for at least this long. Until then, a member that creates it knows
-    /// that it was first.
+    /// Returns the minimum time for which a segment is kept. Within that time, a successful
+    /// conditional put proves that the member wrote the segment first.
     pub(super) fn merge_interval(&self) -> Duration {
         self.options.interval * self.options.thresholds.merge_objects as u32 / 2
     }
 
-    /// An entry that the history `id` had a merge interval ago. Followers look at the head too, so a
-    /// new leader knows one at once.
+    /// Returns an index that the history `id` had reached a merge interval ago. Followers track the
+    /// head too, so a new leader knows such an index at once.
     fn settled(&self, id: &HistoryId) -> u64 {
         let seen = self.seen_heads.borrow();
         let old = seen.iter().filter(|it| it.id == *id && it.at.elapsed() >= self.merge_interval());
@@ -166,7 +167,7 @@ impl Shipper {
         }
     }
 
-    /// Each duty returns whether it has run.
+    /// Takes a snapshot if one is due. Like the other upkeep tasks, returns whether it ran.
     async fn snapshot_if_due(&self, upkeep: &mut Upkeep) -> Result<bool, BackupError> {
         let began = Instant::now();
         if began < upkeep.snapshot_at {
@@ -214,7 +215,8 @@ impl Shipper {
         }
     }
 
-    /// Returns false if this member has ceased to ship the history meanwhile.
+    /// Takes and uploads a snapshot. Returns false if this member has stopped shipping the history
+    /// in the meantime.
     async fn take_snapshot(&self, id: &HistoryId) -> Result<bool, BackupError> {
         self.guard_encryption().await?;
         let (began, encoder) = (Instant::now(), self.encoder(id));
@@ -225,8 +227,8 @@ impl Shipper {
         let manifest = Manifest { log_bytes: head.log_bytes, ..spooled.manifest.clone() };
         let name = manifest.name();
 
-        // Another cluster may win the history at any entry that it does not have yet. This state would then be none of
-        // that history.
+        // The upload waits until the history reaches the snapshot's entry. Before that, another
+        // cluster could still continue the history, and this state would not belong to it.
         self.wanted_index.set(name.point.index);
         self.tap.wake();
         let mut changed = self.changed.subscribe();
@@ -244,7 +246,8 @@ impl Shipper {
                 BackupError::Refused(format!("cannot read the snapshot's temporary file: {error}"))
             })?;
             if let Err(error) = self.create(&self.retrying, id, name.part(number), part).await {
-                // They would take the space that the next try needs. If they stay, they expire.
+                // The uploaded parts would use space that the retry needs. If deleting them fails,
+                // they expire later.
                 let parts: Vec<String> = (0..=number).map(|it| name.part(it).of(id)).collect();
                 self.store.delete(&parts).await.ok();
                 return Err(error.into());
@@ -297,7 +300,8 @@ impl Shipper {
         Ok(true)
     }
 
-    /// Deletes the sources of merges that were interrupted. If a copy is bad, it goes instead.
+    /// Deletes the sources of interrupted merges. If the merged object is bad, deletes that
+    /// instead.
     async fn finish_merges(
         &self,
         history: History<'_>,
@@ -318,7 +322,8 @@ impl Shipper {
         Ok(())
     }
 
-    /// Joins objects as they are, and deletes them. A bad object joins `damaged`, which leads to a snapshot behind it.
+    /// Concatenates the objects in `run` unchanged, and deletes them. A bad object is added to
+    /// `damaged`, which triggers a new snapshot.
     async fn merge(
         &self,
         history: History<'_>,
@@ -331,7 +336,7 @@ impl Shipper {
         let (mut joined, mut start, mut end) = (Vec::new(), None, None::<EntryId>);
         for name in run {
             let object = objects.next().await.expect("each name has a result");
-            // If it is missing, another member has merged it.
+            // A missing object is not damage: another member has merged it.
             if matches!(&object, Err(BackupError::Object(bad)) if bad.flaw != Flaw::Missing) {
                 damaged.insert(*name);
             }
@@ -342,7 +347,7 @@ impl Shipper {
             for (segment, frame) in segments {
                 let bytes = object.split_to(frame.size());
                 match end {
-                    // Two members have merged it.
+                    // Two members merged this segment, so it is a duplicate.
                     Some(end) if segment.head.entry.index <= end.index && name.level > 0 => {
                         continue;
                     }
@@ -361,18 +366,19 @@ impl Shipper {
         let merged = LogName { first: run[0].first, last, level: run[0].level + 1 };
         let bytes = joined.len() as u64;
         self.create(history.store, id, Name::Log(merged), joined).await?;
-        // The copy is about to be the only one.
+        // The merged object is read back, because it is about to be the only copy.
         history.last_segment(merged).await?;
         let sources: Vec<Name> = run.iter().map(|name| Name::Log(*name)).collect();
         self.delete(id, &sources).await?;
         Ok((merged, Reading { bytes, time: self.source.now(), entries: start.zip(end) }))
     }
 
-    /// If somebody has deleted the history, the next round begins a new one.
+    /// Returns whether the origin is intact. If somebody has deleted the history, the next round
+    /// starts a new one.
     async fn has_origin(&self, history: History<'_>) -> Result<bool, BackupError> {
         match history.origin().await {
             Err(BackupError::Object(bad)) => {
-                // A store that keeps spoiling origins is left to the checks, which are paced.
+                // If the store keeps corrupting origins, the rate-limited checks deal with it.
                 let is_rare = self.abandoned.borrow().len() < 3;
                 if is_rare && self.shipping(history.id).is_some_and(|it| it.confirmed.is_some()) {
                     self.report_flaw(&bad);
@@ -405,7 +411,7 @@ impl Shipper {
         saved.and(expired)
     }
 
-    /// Returns false if the history is gone.
+    /// Deletes what has expired. Returns false if the history is gone.
     async fn expire(&self, upkeep: &mut Upkeep) -> Result<bool, BackupError> {
         let Some(retention) = self.retention_ms() else { return Ok(true) };
         let history = History { store: &self.retrying, id: &upkeep.id };
@@ -415,13 +421,14 @@ impl Shipper {
             return Ok(false);
         }
         let cutoff = self.cutoff(retention);
-        // A versioned bucket is slow to list the names that merges have deleted.
+        // The full listing is made only if needed, because a versioned bucket is slow to list the
+        // names that merges deleted.
         if !inventory.expired(cutoff).is_empty() {
             inventory = history.list_all().await?.0;
         }
         let settled = upkeep.settled.max(self.settled(&upkeep.id));
         self.expire_objects(history, inventory, cutoff, settled, &upkeep.checks.damaged).await?;
-        // While a flaw is not healed, an earlier history may be all that can be restored.
+        // Until a flaw is repaired, an earlier history may be the only one that can be restored.
         if self.shipping(&upkeep.id).is_some_and(|it| it.origin.cause == Cause::Gap)
             && self.flawed_snapshot.get().is_none()
         {

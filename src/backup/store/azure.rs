@@ -1,5 +1,5 @@
-//! The only place that makes a client for Azure Blob Storage. Left to itself, the library would ask the machine's
-//! metadata service.
+//! The only place that creates a client for Azure Blob Storage. By default, `object_store` would
+//! query the machine's metadata service.
 
 use std::sync::Arc;
 
@@ -15,10 +15,10 @@ use super::location::{Env, Settings, endpoint};
 use super::transport::{Transport, no_retries};
 
 const TOKEN_FILE: &str = "AZURE_FEDERATED_TOKEN_FILE";
-/// App Service and Container Apps name their own identity service in it. The library reads its
-/// secret from `IDENTITY_HEADER` for each request.
+/// App Service and Container Apps set this variable to the URL of their identity service. The
+/// library reads that service's secret from `IDENTITY_HEADER` for each request.
 const IDENTITY_ENDPOINT: &str = "IDENTITY_ENDPOINT";
-/// The variables by which a platform tells where its role's credentials are.
+/// The environment variables with which a platform specifies the source of a role's credentials.
 const ROLE_VARIABLES: [(&str, AzureConfigKey); 5] = [
     (IDENTITY_ENDPOINT, AzureConfigKey::MsiEndpoint),
     (TOKEN_FILE, AzureConfigKey::FederatedTokenFile),
@@ -48,7 +48,7 @@ pub(super) fn open(settings: &Settings, env: Env<'_>) -> Result<Bucket, String> 
     let credentials: AzureCredentialProvider = if settings.cloud_role {
         let is_local = env(TOKEN_FILE).is_none();
         let role = with_role(builder.clone(), env)?;
-        // The library makes a role's provider only as part of a client.
+        // The library creates a role's credential provider only as part of a client.
         build(role.with_http_connector(Transport::to_role(is_local, ca_file)?))?
             .credentials()
             .clone()
@@ -60,7 +60,7 @@ pub(super) fn open(settings: &Settings, env: Env<'_>) -> Result<Bucket, String> 
     Bucket::new("az", settings, client, transport.proxy)
 }
 
-/// Makes `builder` take the role that the platform's variables describe.
+/// Configures `builder` for the role that the platform's environment variables describe.
 fn with_role(
     builder: MicrosoftAzureBuilder,
     env: Env<'_>,
@@ -75,7 +75,7 @@ fn with_role(
     Ok(role.with_credential_type(source))
 }
 
-/// The variables are those of Azure's own command line.
+/// Reads the account key or SAS token from the same environment variables as the Azure CLI.
 fn secret(env: Env<'_>) -> Result<AzureCredential, &'static str> {
     match (env("AZURE_STORAGE_KEY"), env("AZURE_STORAGE_SAS_TOKEN")) {
         (Some(key), None) => AzureAccessKey::try_new(&key)
@@ -102,7 +102,8 @@ mod tests {
 
     use super::*;
 
-    /// Notes the URLs of requests and sends none, so that no mistake reaches a metadata service.
+    /// Records the URLs of requests without sending them, so that a bug cannot reach a metadata
+    /// service.
     #[derive(Clone, Default, Debug)]
     struct Recorder(Arc<Mutex<Vec<String>>>);
 

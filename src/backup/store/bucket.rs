@@ -1,4 +1,4 @@
-//! A bucket of S3 or a container of Azure as a store.
+//! A store in an S3 bucket or an Azure container.
 
 use std::time::Duration;
 
@@ -12,10 +12,11 @@ use super::location::Settings;
 use super::objects::Objects;
 use super::{Failure, Listing, Store, StoreError};
 
-/// A put has this time, and a further second for this many bytes.
+/// The base timeout of a put. One second is added for every `SLOWEST_UPLOAD` bytes.
 const PUT_TIMEOUT: Duration = Duration::from_secs(10);
 const SLOWEST_UPLOAD: u64 = 100_000;
-/// For a page of a listing. Behind millions of delete markers, AWS is reported to need two minutes.
+/// The timeout for one page of a listing. With millions of delete markers, AWS is reported to need
+/// two minutes.
 const PAGE_TIMEOUT: Duration = Duration::from_mins(3);
 
 pub(super) struct Bucket {
@@ -109,7 +110,7 @@ impl Store for Bucket {
 
     async fn delete(&self, names: &[String]) -> Result<(), StoreError> {
         match (self.objects.delete(names).await, &self.without_bulk_delete) {
-            // Stores that lack the request refuse it in all kinds of ways.
+            // Stores without bulk delete reject it with all kinds of errors.
             (Err(error), Some(client)) if error.kind != Failure::Throttled => {
                 self.objects.delete_with(&**client, names).await
             }
@@ -128,14 +129,15 @@ mod tests {
     use super::*;
     use crate::store::{azure, s3};
 
-    /// The time that passes on a paused clock until `request` gives up on a server that takes it and never answers.
+    /// Returns the seconds, on a paused clock, until `request` times out against a server that
+    /// accepts the connection but never responds.
     async fn patience(request: impl AsyncFnOnce(&Bucket) -> StoreError) -> u64 {
         let server = TcpListener::bind("127.0.0.1:0").unwrap();
         let endpoint = Some(format!("http://{}", server.local_addr().unwrap()));
         let settings = Settings { bucket: "b".to_owned(), endpoint, ..Settings::default() };
         let keys = |name: &str| name.contains("ACCESS_KEY").then(|| "static".to_owned());
         let (bucket, began) = (s3::open(&settings, &keys).unwrap(), Instant::now());
-        // The clock stands still while this task runs.
+        // The paused clock does not auto-advance while this blocking task runs.
         let _connection = tokio::task::spawn_blocking(move || {
             let (connection, _) = server.accept().unwrap();
             connection.peek(&mut [0]).unwrap();

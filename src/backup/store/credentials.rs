@@ -1,4 +1,5 @@
-//! Chooses the credentials for S3. Left to itself, the library would ask the machine's metadata service.
+//! Chooses the credentials for S3. By default, `object_store` would query the machine's metadata
+//! service.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ pub(super) enum Credentials {
 }
 
 /// # Errors
-/// If nothing names credentials, or two settings do.
+/// If no credentials are configured, or two settings conflict.
 pub(super) fn choose(settings: &Settings, env: Env<'_>) -> Result<Credentials, String> {
     let file = |path: PathBuf| {
         let profile = settings.profile.clone().or_else(|| env("AWS_PROFILE"));
@@ -54,10 +55,11 @@ pub(super) enum Role {
 }
 
 impl Role {
-    /// The one that the library will take.
+    /// Returns the role that the library will use.
     ///
     /// # Errors
-    /// For half a setting, with which the library would take the role of the whole machine.
+    /// If only one of a pair of variables is set. The library would then fall back to the machine's
+    /// instance role.
     pub fn of(env: Env<'_>) -> Result<Role, String> {
         let pod = ["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"];
         for (role, names) in [
@@ -80,7 +82,7 @@ impl Role {
     }
 }
 
-/// The library panics on a text that cannot stand in a header.
+/// Rejects credentials that are not valid in an HTTP header, because the library panics on them.
 fn checked(
     key_id: String,
     secret_key: String,
@@ -93,7 +95,8 @@ fn checked(
     }
 }
 
-/// A file in the form of `~/.aws/credentials`. Each request reads it, so it can be renewed without a restart.
+/// A file in the format of `~/.aws/credentials`. It is read for each request, so credentials can be
+/// rotated without a restart.
 #[derive(Debug)]
 pub(super) struct CredentialsFile {
     path: PathBuf,
@@ -118,7 +121,8 @@ impl CredentialProvider for CredentialsFile {
     }
 }
 
-/// Lines before any section count as the profile `default`, so a file of shell variables will do too.
+/// Parses a credentials file. Lines before any section belong to the profile `default`, so a file
+/// of shell variables works too.
 fn parse(text: &str, profile: &str) -> Result<AwsCredential, String> {
     let (mut key_id, mut secret_key, mut token, mut section) = (None, None, None, "default");
     for line in text.split(['\r', '\n']).map(str::trim) {

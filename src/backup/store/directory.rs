@@ -14,11 +14,11 @@ use super::names::readable;
 use super::objects::Objects;
 use super::{Failure, Listing, Store, StoreError};
 
-/// The space that a backup leaves on the disk of its member.
+/// The free space to leave when the backup shares a disk with the member.
 const FREE_BYTES_MIN: u64 = 1 << 30;
 
-/// It may be absent, or a network mount that hangs. So each request looks for it anew, on a thread that may block, and
-/// has no time limit: a thread that was given up would be followed by ever more.
+/// The directory may be absent, or be a network mount that hangs. So each request opens it afresh
+/// on a blocking thread. There is no timeout, because abandoned threads would pile up.
 #[derive(Clone)]
 pub(super) struct Directory {
     root: PathBuf,
@@ -30,7 +30,7 @@ impl Directory {
         Directory { root: root.to_owned(), data_dir: data_dir.map(Path::to_owned) }
     }
 
-    /// `writing` has the name and the size of an object that is about to be written.
+    /// Opens the directory for one request. For a put, `writing` is the object's name and size.
     async fn open(&self, writing: Option<(&str, usize)>) -> Result<Objects, StoreError> {
         let (this, writing) = (self.clone(), writing.map(|(name, bytes)| (name.to_owned(), bytes)));
         let opening = tokio::task::spawn_blocking(move || {
@@ -54,7 +54,8 @@ impl Directory {
     }
 
     fn client(&self) -> io::Result<LocalFileSystem> {
-        // Only the last name is made. If more is missing, a file system is probably not mounted.
+        // Only the last path component is created. If more is missing, a file system is probably
+        // not mounted.
         if self.data_dir.is_some() {
             create_private(&self.root)?;
         }
@@ -73,7 +74,7 @@ impl Directory {
                 "it shares its disk with the member, and leaves the last GiB to it: free some space, or choose another disk",
             ));
         }
-        // The root may be open to all users.
+        // The history's directory is private, because the root may be accessible to all users.
         name.split_once('/').map_or(Ok(()), |(history, _)| create_private(&self.root.join(history)))
     }
 }
@@ -89,7 +90,8 @@ fn create_private(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Unlike the library's listing, it gets over odd names and links that lead nowhere or in a circle.
+/// Lists a folder. Unlike the library's listing, this tolerates unusual names and dangling or
+/// circular symlinks.
 fn read_folder(dir: &Path) -> io::Result<Listing> {
     let mut listing = Listing::default();
     let entries = match fs::read_dir(dir) {
@@ -103,7 +105,7 @@ fn read_folder(dir: &Path) -> io::Result<Listing> {
     for entry in entries {
         let entry = entry?;
         let name = readable(&entry.file_name().to_string_lossy());
-        // The library's temporary file of a put.
+        // Skip the temporary files that the library creates during a put.
         if name.split_once('#').is_some_and(|(_, number)| number.parse::<u64>().is_ok()) {
             continue;
         }

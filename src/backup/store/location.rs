@@ -1,4 +1,5 @@
-//! The URL of a store. It has all settings of the store, so that members and tools take the same text.
+//! The URL of a store. It carries all settings of the store, so that members and tools accept the
+//! same string.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -24,7 +25,7 @@ const S3_OPTIONS: &[&str] = &[
 ];
 const AZURE_OPTIONS: &[&str] = &["account"];
 
-/// A URL that holds no secret.
+/// The URL of a store. It contains no secrets.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Location {
     text: String,
@@ -73,10 +74,11 @@ pub(super) fn endpoint(text: &str) -> Result<String, String> {
 }
 
 impl Location {
-    /// A client for a member, which has its files in `data_dir`, or else for a tool. It makes no request yet.
+    /// Creates a client without sending a request. `data_dir` is the member's data directory, or
+    /// `None` for a tool.
     ///
     /// # Errors
-    /// What the settings or the credentials lack.
+    /// If the settings or the credentials are incomplete or invalid.
     pub fn open(&self, data_dir: Option<&Path>) -> Result<SharedStore, String> {
         // A value from a file often ends in a line break.
         let env = |name: &str| {
@@ -89,7 +91,7 @@ impl Location {
         })
     }
 
-    /// The directory, if the store is one.
+    /// Returns the path, if the store is a directory.
     pub fn directory(&self) -> Option<&Path> {
         match &self.place {
             Place::Directory(root) => Some(root),
@@ -98,7 +100,7 @@ impl Location {
     }
 }
 
-/// An error never repeats the text, which may hold a secret.
+/// Errors never quote the URL, which may contain a secret.
 impl FromStr for Location {
     type Err = String;
 

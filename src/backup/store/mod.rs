@@ -1,4 +1,4 @@
-//! The requests that a backup makes of its store.
+//! The interface to the object store that holds a backup.
 
 mod azure;
 mod bucket;
@@ -23,11 +23,11 @@ pub(crate) use names::UNREADABLE;
 pub(crate) use retry::Patient;
 pub use retry::Retrying;
 
-/// A request has failed, or its result is not known.
+/// A request failed, or its outcome is unknown.
 #[derive(thiserror::Error, Clone, Debug)]
 #[error("{text}")]
 pub struct StoreError {
-    /// It has no credentials.
+    /// The message. It contains no credentials.
     pub text: String,
     pub kind: Failure,
 }
@@ -37,13 +37,13 @@ pub struct StoreError {
 pub enum Failure {
     /// The same request may succeed in a moment.
     Transient,
-    /// The store asks for fewer requests, which may last for minutes.
+    /// The store is throttling requests, which may last for minutes.
     Throttled,
     /// The credentials, or the user of this process, lack a permission.
     Denied,
-    /// A rule of the bucket has moved the object to a class that cannot be read at once.
+    /// A lifecycle rule moved the object to a storage class that cannot be read immediately.
     Archived,
-    /// Something else that only an operator can change.
+    /// Any other failure that only an operator can fix.
     Lasting,
 }
 
@@ -53,28 +53,29 @@ impl StoreError {
     }
 }
 
-/// The direct content of a folder, by names without the folder's.
+/// The direct children of a folder. Names are relative to the folder.
 #[derive(Clone, Default, Debug)]
 pub struct Listing {
-    /// With their sizes.
+    /// The name and size of each object.
     pub objects: Vec<(String, u64)>,
     pub folders: Vec<String>,
 }
 
-/// An object store. Each request sees the results of all that have ended before it.
+/// A strongly consistent object store: each request sees the effects of all requests that completed
+/// before it.
 #[async_trait]
 pub trait Store: Send + Sync {
-    /// Stores an object whole and durably, unless its name is taken. Returns whether it has.
+    /// Stores an object atomically and durably, unless the name is taken. Returns whether it was
+    /// stored.
     async fn create(&self, name: &str, object: Bytes) -> Result<bool, StoreError>;
 
     async fn get(&self, name: &str) -> Result<Option<Bytes>, StoreError>;
 
-    /// The empty name is the top.
+    /// Lists a folder. The empty name is the root.
     async fn list(&self, folder: &str) -> Result<Listing, StoreError>;
 
-    /// The objects of `folder` whose names sort after `after`, with their sizes. This skips the
-    /// delete markers or soft-deleted blobs in front of them, which can make a whole listing take
-    /// minutes.
+    /// Lists the objects in `folder` whose names sort after `after`, with their sizes. This skips
+    /// earlier delete markers and soft-deleted blobs, which can make a full listing take minutes.
     async fn list_after(
         &self,
         folder: &str,
@@ -85,7 +86,7 @@ pub trait Store: Send + Sync {
         Ok(objects)
     }
 
-    /// Deletes in any order. A missing object is no error.
+    /// Deletes objects, in any order. A missing object is not an error.
     async fn delete(&self, names: &[String]) -> Result<(), StoreError>;
 }
 

@@ -1,14 +1,16 @@
-//! Makes the names of other programs fit for a listing. The library fails a whole listing on one name that it dislikes.
+//! Sanitises the names of other programs' objects in a listing. `object_store` fails the entire
+//! listing if it cannot parse one name.
 
 use std::borrow::Cow;
 
 use object_store::path::Path;
 use quick_xml::escape::{escape, unescape};
 
-/// Stands for what could not be listed of a name. None of Quorate's names has it, so such an object is left alone.
+/// Replaces the invalid parts of a name. Quorate's names never contain it, so such an object is
+/// left alone.
 pub(crate) const UNREADABLE: &str = "\u{fffd}";
 
-/// A part of a path, in a form that the library takes.
+/// Converts a path segment to a form that the library accepts.
 pub(super) fn readable(part: &str) -> String {
     match part {
         "" | "." | ".." => format!("{UNREADABLE}{part}"),
@@ -16,7 +18,7 @@ pub(super) fn readable(part: &str) -> String {
     }
 }
 
-/// A listing of S3 or Azure in which all names are [`readable`].
+/// Rewrites the XML of an S3 or Azure listing so that all names are [`readable`].
 pub(super) fn readable_listing(xml: &[u8]) -> String {
     let xml = String::from_utf8_lossy(xml);
     let pieces = xml.split('<').map(|piece| {

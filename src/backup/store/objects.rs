@@ -9,7 +9,8 @@ use quorate_telemetry::logging::with_causes;
 use super::{Failure, StoreError};
 use crate::frame::BYTES_MAX;
 
-/// The library has the status and the code of most replies only in its text. The first match counts.
+/// Classifies errors by their text, because the library exposes the status and error code of most
+/// responses only there. The first match wins.
 const FAILURES: [(&str, Failure); 8] = [
     ("InvalidObjectState", Failure::Archived),
     ("BlobArchived", Failure::Archived),
@@ -25,10 +26,10 @@ const FAILURES: [(&str, Failure); 8] = [
 pub(super) struct Objects {
     pub client: Box<dyn ObjectStore>,
     pub prefix: Path,
-    /// Name the store and the way to it in messages.
+    /// The store's name and its HTTP proxy, for messages.
     pub shown: String,
     pub proxy: Option<String>,
-    /// Whether a look before a put has to stand in for a conditional put.
+    /// Whether to emulate a conditional put with a HEAD request followed by a plain put.
     pub overwrites: bool,
 }
 
@@ -49,7 +50,7 @@ impl Objects {
             (None, Error::PermissionDenied { .. } | Error::Unauthenticated { .. }) => {
                 Failure::Denied
             }
-            // A second try would meet the same certificate.
+            // A retry would get the same certificate.
             (None, _) if cause.contains("failed to verify certificate") => Failure::Lasting,
             (None, _) => Failure::Transient,
         };
@@ -77,7 +78,7 @@ impl Objects {
     pub async fn get(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
         let read = match self.client.get(&self.path(name)).await {
             Err(Error::NotFound { .. }) => return Ok(None),
-            // Its beginning is enough to find that it is not ours.
+            // The start of an oversized object is enough to show that it is not ours.
             Ok(found) if found.meta.size > BYTES_MAX as u64 => {
                 self.client.get_range(&self.path(name), 0..4096).await
             }
@@ -108,7 +109,8 @@ impl Objects {
     }
 }
 
-/// An error's text with only code and message of the server's reply. The rest may repeat the request with its token.
+/// Reduces the server's response in an error message to its code and message. The rest may echo the
+/// request, including its token.
 fn without_reply(text: &str) -> String {
     let (before, reply) = text.split_at(text.find('<').unwrap_or(text.len()));
     let field = |name: &str| reply.split_once(&format!("<{name}>"))?.1.split('<').next();

@@ -1,4 +1,5 @@
-//! Repeats requests, for work that would lose much by a single failure: snapshots, merges and restores.
+//! Retries store requests, for work that a single failure would set far back: snapshots, merges and
+//! restores.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,15 +13,16 @@ use super::{Failure, Listing, SharedStore, Store, StoreError};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// A request is repeated for this long, and at least [`TRIES_MIN`] times.
+/// A request is retried for this long, and tried at least [`TRIES_MIN`] times.
 const PATIENCE: Duration = Duration::from_secs(10);
 const TRIES_MIN: u32 = 3;
-/// A tool goes on for this long, with pauses between its rounds of tries.
+/// A tool keeps retrying for this long, with pauses between its rounds of attempts.
 const TOOL_PATIENCE: Duration = Duration::from_mins(15);
 const TOOL_PAUSE: Duration = Duration::from_secs(5);
 const NOTICE_EVERY: Duration = Duration::from_mins(1);
 
-/// After a lost reply, `create` returns false for the caller's own object.
+/// A store that retries transient failures. After a lost response, `create` returns false even
+/// though the object is the caller's own.
 pub struct Retrying(pub SharedStore);
 
 fn may_pass(error: &StoreError) -> bool {
@@ -48,7 +50,8 @@ impl Store for Retrying {
     async fn create(&self, name: &str, object: Bytes) -> Result<bool, StoreError> {
         retry(|| async {
             let is_created = self.0.create(name, object.clone()).await?;
-            // S3 also refuses a put while another one of that name is under way, which may still fail.
+            // S3 also refuses a put while another put of that name is in flight, and that put may
+            // still fail.
             if !is_created && self.0.get(name).await?.is_none() {
                 let text =
                     format!("cannot write {name}: it is refused as existing, and is not there");
@@ -80,12 +83,13 @@ impl Store for Retrying {
     }
 }
 
-/// For tools, which would have to begin from nothing: reads wait out minutes of throttling or of an outage. A store
-/// that has never answered is given up early, because its URL is probably wrong.
+/// A store for tools, which would have to start over after a failure. Reads are retried through
+/// minutes of throttling or outage. If the store has never responded, they fail early, because its
+/// URL is probably wrong.
 pub(crate) struct Patient {
     store: Retrying,
     has_answered: AtomicBool,
-    /// Tells the operator why nothing moves.
+    /// Shows the operator why there is no progress.
     notify: Box<dyn Fn(String) + Send + Sync>,
     notified: Mutex<Option<Instant>>,
 }
@@ -161,7 +165,7 @@ mod tests {
     use super::*;
     use crate::store::MemoryStore;
 
-    /// Refuses the first put, as if another one were under way.
+    /// Refuses the first put, as if another put were in flight.
     #[derive(Default)]
     struct Conflicting(MemoryStore, AtomicBool);
 

@@ -11,7 +11,8 @@ use super::credentials::{self, Credentials, Role};
 use super::location::{Env, Settings, endpoint};
 use super::transport::{Transport, no_retries};
 
-/// The variables by which a platform tells where its role's credentials are. With none of them, it is EC2's service.
+/// The environment variables with which a platform specifies the source of a role's credentials. If
+/// none is set, the EC2 metadata service is used.
 const ROLE_VARIABLES: [&str; 8] = [
     "AWS_WEB_IDENTITY_TOKEN_FILE",
     "AWS_ROLE_ARN",
@@ -56,7 +57,7 @@ pub(super) fn open(settings: &Settings, env: Env<'_>) -> Result<Bucket, String> 
             file.read()?;
             Arc::new(file)
         }
-        // The library makes a role's provider only as part of a client.
+        // The library creates a role's credential provider only as part of a client.
         Credentials::CloudRole => {
             let role = Role::of(env)?;
             tracing::info!(source = ?role, "the backup uses a cloud role");
@@ -71,7 +72,7 @@ pub(super) fn open(settings: &Settings, env: Env<'_>) -> Result<Bucket, String> 
         .with_endpoint(server)
         .with_virtual_hosted_style_request(is_virtual)
         .with_http_connector(transport.clone())
-        // Buckets with an object lock refuse puts without it.
+        // Buckets with Object Lock refuse puts without a checksum.
         .with_checksum_algorithm(Checksum::SHA256);
     let builder = with_option(builder, "aws_server_side_encryption", settings.sse);
     let builder = with_option(builder, "aws_sse_kms_key_id", settings.sse_kms_key_id.as_deref());

@@ -1,4 +1,4 @@
-//! The HTTP clients below the library: whom they trust, which proxy they use, and how long they wait.
+//! The HTTP clients that `object_store` uses, with their CAs, proxies and timeouts.
 
 use std::io;
 use std::net::IpAddr;
@@ -22,11 +22,12 @@ use super::names::readable_listing;
 use crate::keys::read_text;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A download fails after this long without a byte, or after this long in all.
+/// The idle timeout and the total timeout of a download.
 const SILENCE: Duration = Duration::from_secs(30);
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_mins(30);
 
-/// The callers repeat requests: they know what a lost reply means.
+/// Disables the library's retries. The callers retry instead, because they know what a lost
+/// response means.
 pub(super) fn no_retries() -> RetryConfig {
     RetryConfig { max_retries: 0, ..RetryConfig::default() }
 }
@@ -34,14 +35,16 @@ pub(super) fn no_retries() -> RetryConfig {
 #[derive(Clone, Debug)]
 pub(super) struct Transport {
     timed: Client,
-    /// For puts and listings, whose callers set the limit. A read timeout also runs while a request is being sent.
+    /// The client for puts and listings, whose callers set the timeout. A read timeout would also
+    /// run while a request is being sent.
     untimed: Client,
-    /// For messages, without credentials.
+    /// The proxy's URL without credentials, for messages.
     pub proxy: Option<String>,
 }
 
 impl Transport {
-    /// For the store at the URL `server`. `ca_file` replaces the system's CAs.
+    /// Creates the transport for the store at the URL `server`. `ca_file` replaces the system's
+    /// CAs.
     pub fn to_store(server: &str, ca_file: Option<&Path>) -> Result<Self, String> {
         let server: Uri = server.parse().map_err(|error| format!("invalid endpoint: {error}"))?;
         let is_clear = server.scheme_str() == Some("http");
@@ -60,9 +63,9 @@ impl Transport {
         Ok(Transport { timed, untimed: build(builder())?, proxy })
     }
 
-    /// For the service that issues a role's credentials. It may be public beside a private store, so `ca_file` adds to
-    /// the system's CAs. A service that `is_local` to the machine is never asked through a proxy, which would get the
-    /// role of its own machine.
+    /// Creates the transport for the service that issues a role's credentials. That service may be
+    /// public even if the store is private, so `ca_file` adds to the system's CAs. If the service
+    /// `is_local`, no proxy is used, because it would fetch the role of the proxy's machine.
     pub fn to_role(is_local: bool, ca_file: Option<&Path>) -> Result<Self, String> {
         let added = ca_file.map(certificates).transpose()?.unwrap_or_default();
         let builder = builder(!is_local).https_only(!is_local).tls_certs_merge(added);
@@ -93,7 +96,8 @@ fn certificates(ca_file: &Path) -> Result<Vec<Certificate>, String> {
     found.filter(|found| !found.is_empty()).ok_or_else(lacks)
 }
 
-/// The verifier of all other connections. Unlike that of rustls, it takes a self-signed certificate that is a CA.
+/// Builds a TLS configuration with the verifier that all other connections use. Unlike the rustls
+/// verifier, it accepts a self-signed certificate that is a CA.
 fn trusting(ca_file: &Path) -> Result<rustls::ClientConfig, String> {
     certificates(ca_file)?;
     let settings = ClientSettings {
@@ -107,7 +111,7 @@ fn trusting(ca_file: &Path) -> Result<rustls::ClientConfig, String> {
     settings.into_config().map_err(|error| error.to_string())
 }
 
-/// As in Go, this machine itself is never reached through a proxy.
+/// Returns the proxy to use for `server`. As in Go, loopback addresses bypass the proxy.
 fn proxy_for(server: &Uri, proxies: &Matcher) -> Option<String> {
     let host = server.host()?.trim_matches(['[', ']']);
     if host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()) {
@@ -116,7 +120,7 @@ fn proxy_for(server: &Uri, proxies: &Matcher) -> Option<String> {
     proxies.intercept(server).map(|proxy| proxy.uri().to_string())
 }
 
-/// Resolves as the rest of the member does.
+/// Resolves names with the DNS resolver that the rest of the member uses.
 struct Resolver;
 
 impl Resolve for Resolver {

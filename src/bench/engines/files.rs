@@ -1,4 +1,5 @@
-//! The files of a database: the space that they occupy, and their pages in the page cache, which can be dropped.
+//! Measures the disk space and the page cache that a database's files use, and evicts them from the
+//! cache.
 
 use std::fs::{self, File};
 use std::io;
@@ -7,22 +8,22 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
-/// All files below a directory.
+/// The disk usage of all files below a directory.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct DirUsage {
-    /// Bytes of blocks, less than the length of a file with holes.
+    /// The bytes of allocated blocks. For a sparse file this is less than its length.
     pub occupied: u64,
 }
 
-/// The files' bytes in the page cache, and all their bytes.
+/// How many of the files' bytes are in the page cache, out of their total size.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct PageCacheUsage {
     pub cached: u64,
     pub total: u64,
 }
 
-/// Calls `each` with every regular file below `dir`. A file that goes away meanwhile is skipped. A missing directory
-/// has no files.
+/// Calls `each` with every regular file below `dir`. Skips files that are deleted concurrently, and
+/// treats a missing directory as empty.
 fn walk(
     dir: &Path,
     each: &mut dyn FnMut(&Path, &fs::Metadata) -> io::Result<()>,
@@ -73,13 +74,12 @@ pub fn cached(dir: &Path) -> io::Result<PageCacheUsage> {
     Ok(sum)
 }
 
-/// Brings the files to the disk and asks the system to drop them from the page cache, which takes
-/// no privilege. Returns the bytes that are left in the cache. No process may have the files
-/// mapped.
+/// Fsyncs the files and advises the kernel to drop them from the page cache, which needs no
+/// privileges. Returns the bytes that remain cached. No process may have the files mapped.
 pub fn drop_cache(dir: &Path) -> io::Result<PageCacheUsage> {
     walk(dir, &mut |path, _| {
         let file = File::open(path)?;
-        // The system drops only pages that are on the disk.
+        // The kernel drops only clean pages.
         file.sync_all()?;
         posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
         Ok(())
@@ -87,9 +87,9 @@ pub fn drop_cache(dir: &Path) -> io::Result<PageCacheUsage> {
     cached(dir)
 }
 
-/// Bytes of a file's first `len` that are in the page cache.
+/// Returns how many of the first `len` bytes of a file are in the page cache.
 fn resident(file: &File, len: u64) -> io::Result<u64> {
-    /// The bytes that are mapped at a time: the answer has a byte for each page.
+    /// The number of bytes mapped at a time, because `mincore` returns a byte for each page.
     const WINDOW: u64 = 1 << 30;
     let page = nix::unistd::sysconf(nix::unistd::SysconfVar::PAGE_SIZE)?.unwrap_or(4096) as u64;
     let mut pages = 0;
@@ -97,8 +97,8 @@ fn resident(file: &File, len: u64) -> io::Result<u64> {
     while at < len {
         let window = (len - at).min(WINDOW);
         let mut held = vec![0u8; window.div_ceil(page) as usize];
-        // SAFETY: a new mapping that is never read or written; the vector has a byte for each of its pages;
-        // it is unmapped before anything else can see it.
+        // SAFETY: The mapping is new, is never read or written, and is unmapped before anything
+        // else can see it. The vector has a byte for each of its pages.
         let asked = unsafe {
             let map = libc::mmap(
                 std::ptr::null_mut(),
@@ -143,7 +143,7 @@ mod tests {
         assert!(left.cached <= left.total && left.total == 150_000, "{left:?}");
         let occupied = survey(dir.path()).unwrap().occupied;
         assert!((150_000..400_000).contains(&occupied), "{occupied}");
-        // The content is not touched.
+        // Dropping the cache leaves the content unchanged.
         assert_eq!(fs::read(dir.path().join("b")).unwrap(), vec![1; 50_000]);
     }
 }

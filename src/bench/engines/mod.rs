@@ -1,7 +1,9 @@
-//! `quorate bench engines`: the same work for every storage engine, through the server's own interface.
+//! `quorate bench engines` runs the same workloads on every storage engine, through the interface
+//! that the server uses.
 //!
-//! An engine runs alone, in a process of its own (`worker`), so that memory and crashes are its own. This process sends
-//! commands to the workers, samples their memory and space from outside, and reports.
+//! Each engine runs alone in its own process (`worker`), which isolates its memory use and crashes.
+//! This process sends commands to the workers, samples their memory and disk usage from outside,
+//! and writes the report.
 
 pub mod files;
 mod rows;
@@ -33,8 +35,8 @@ use workload::{Event, Job};
 /// The pause between two checks of a running worker.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// A worker that tells nothing for this long is taken for hung: a single call, such as giving the space of
-/// a large database back, may take minutes.
+/// A worker that sends nothing for this long is considered hung. A single call, such as reclaiming
+/// the space of a large database, may take minutes.
 const SILENCE: Duration = Duration::from_secs(900);
 
 /// Measures storage engines on this machine.
@@ -88,7 +90,7 @@ pub struct Output {
     pub html: Option<PathBuf>,
 }
 
-/// Why there is no report.
+/// An error that prevents a report.
 #[derive(thiserror::Error, Debug)]
 pub enum EnginesError {
     #[error("--engine {name}: unknown engine; built in are {}", engine_built_in::names())]
@@ -128,7 +130,8 @@ impl EnginesError {
     }
 }
 
-/// Whether an engine loses everything at its end, so that other engines are not compared with it.
+/// Whether an engine loses all data when it is closed. Other engines are not ranked against such an
+/// engine.
 pub fn keeps_nothing(engine: &BuiltIn) -> bool {
     engine.about.durable_survives < Survives::OrderlyEnd
 }
@@ -162,7 +165,7 @@ fn once(option: &'static str, values: &[u64]) -> Result<(), EnginesError> {
 
 type EngineOptions = BTreeMap<String, String>;
 
-/// The options by engine, checked.
+/// Parses and validates the `--option` values, and returns the options of each engine.
 fn options(
     words: &[String],
     engines: &[&'static BuiltIn],
@@ -206,11 +209,12 @@ pub fn subject(about: &About, given: &EngineOptions) -> Subject {
     Subject { name: about.name.to_owned(), summary: about.summary.to_owned(), facts }
 }
 
-/// Makes the measurements of `args`, with workers that run `program`. Before anything is written, `say` gets a line
-/// about the space that is needed.
+/// Runs the benchmarks that `args` selects, with `program` as the worker executable. Before
+/// anything is written, `say` is called with a line about the disk space needed.
 ///
 /// # Errors
-/// If nothing could be measured at all. The report contains the failures of single runs.
+/// If nothing could be measured at all. Failures of individual runs are recorded in the report
+/// instead.
 pub fn measure(
     args: &EnginesArgs,
     program: &Path,
@@ -250,7 +254,7 @@ pub fn measure(
     let interrupt = Interrupt::watch()
         .map_err(|source| EnginesError::System { what: "handle signals", source })?;
     let home = tempfile::Builder::new().prefix("quorate-bench-").tempdir_in(dir).map_err(failed)?;
-    // A worker gets the full path.
+    // Workers are given an absolute path.
     let base = home.path().canonicalize().map_err(failed)?;
     let (start, started) = (Instant::now(), SystemTime::now());
     let mut notes = notes(limit);
@@ -344,7 +348,7 @@ fn check_room(
             if !keeps_nothing(engine) {
                 on_disk = on_disk.max(job.disk_bytes_max());
             } else {
-                // Nodes of trees and buffers come on top of the rows.
+                // Tree nodes and buffers add overhead to each row.
                 let needed = job.rows_max() * (job.row_bytes() + 200);
                 in_memory = in_memory.max(Some((needed, engine.name())));
             }
@@ -368,7 +372,7 @@ fn check_room(
     Ok(())
 }
 
-/// Runs an engine with data of a single size.
+/// Benchmarks one engine with one data size.
 fn run(
     program: &Path,
     job: &Job,
@@ -383,7 +387,8 @@ fn run(
     let mut measures = Vec::new();
     let mut outcome = None;
     let mut heard = Instant::now();
-    // Returns an error that ends the run early, or the end of the worker's output.
+    // The loop yields the error that ends the run early, or `None` at the end of the worker's
+    // output.
     let stopped = loop {
         if interrupt.is_set() {
             return Err(EnginesError::Interrupted);
@@ -455,7 +460,7 @@ fn run(
     Ok(Run { subject, reference, outcome, measures, samples })
 }
 
-/// A progress bar on the terminal, if standard error is one.
+/// Returns a progress bar, which is drawn only if standard error is a terminal.
 pub fn bar(name: &str) -> ProgressBar {
     let bar = ProgressBar::new(0);
     let template = "{prefix} {msg:22} {wide_bar} {percent:>3} % {elapsed}";

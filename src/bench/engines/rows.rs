@@ -1,10 +1,10 @@
-//! The rows that must exist at any point of the workloads. They are computed and never kept, so that tables of the
-//! benchmark do not count as an engine's memory.
+//! Computes the rows that must exist at any point of the workloads. They are never stored, so that
+//! the benchmark's own tables do not count towards an engine's memory.
 //!
-//! Row n stands under revision n + 2, as in a store whose first change has revision 2. The first `keys` rows make a key
-//! each, in order. Every later row overwrites a key. The overwritten keys follow a permutation, which begins anew after
-//! the last key. So the predecessor and the successor of each row are known without a table, and so are the rows that a
-//! compaction must have dropped.
+//! Row n has revision n + 2, as in a store whose first change has revision 2. The first `keys` rows
+//! each create a key, in order. Every later row overwrites a key, following a permutation that
+//! repeats after the last key. So each row's predecessor and successor can be computed without a
+//! table, as can the rows that a compaction must have dropped.
 
 use bytes::{Bytes, BytesMut};
 use engine_api::{Batch, Table};
@@ -22,16 +22,17 @@ const FIRST: u64 = 2;
 /// Bytes of a user's key.
 pub const KEY_BYTES: u64 = 36;
 
-/// Bytes that a row takes beside its value: revision key, user's key, the other fields.
+/// The bytes that a row takes in addition to its value: revision key, user's key and the other
+/// fields.
 pub const ROW_OVERHEAD: u64 = 17 + KEY_BYTES + 20;
 
 /// The raft term that batches carry.
 const TERM_NOW: u64 = 2;
 
-/// The configuration of a single member, as it goes with each batch.
+/// The `ConfState` of a single-member cluster, which each batch includes.
 const CONF_STATE_NOW: &[u8] = br#"{"auto_leave":false,"voters":[10501334649042878790]}"#;
 
-/// The rows of a seed.
+/// Generates rows from a seed.
 #[derive(Clone, Debug)]
 pub struct Rows {
     seed: u64,
@@ -69,7 +70,7 @@ impl Rows {
             as u64
     }
 
-    /// The place of a key in the permutation.
+    /// Returns the position of a key in the permutation.
     fn place(&self, key: u64) -> u64 {
         let keys = u128::from(self.keys);
         let shifted = u128::from(key) + keys - u128::from(self.offset);
@@ -98,7 +99,7 @@ impl Rows {
         n + FIRST
     }
 
-    /// The value of row `n`, an encoded `KeyValue`. Its memory is cut from `buffer`.
+    /// Returns the value of row `n`, an encoded `KeyValue`, allocated from `buffer`.
     pub fn value(&self, n: u64, buffer: &mut BytesMut) -> Bytes {
         let (key, version) = match n.checked_sub(self.keys) {
             None => (n, 1),
@@ -133,7 +134,7 @@ fn inverse(a: u64, n: u64) -> Option<u64> {
     (r == 1).then(|| t.rem_euclid(i128::from(n)) as u64)
 }
 
-/// The progress of the commits. The rows that the engine must hold follow from it.
+/// The progress of the commits, which determines the rows that the engine must hold.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct State {
     /// Rows written.
@@ -169,7 +170,7 @@ impl State {
         self.written.min(rows.keys()) + self.superseded(rows)
     }
 
-    /// Rows whose predecessors wait for a compaction.
+    /// Returns the number of superseded rows that no compaction has dropped yet.
     pub fn superseded(&self, rows: &Rows) -> u64 {
         self.written.saturating_sub(rows.keys() + self.dropped)
     }
@@ -183,8 +184,9 @@ impl State {
         self.applied += count;
     }
 
-    /// Adds the removal of at most `count` superseded rows, and returns their number. As in the
-    /// server, a compaction covers what was superseded at its start, and deletes in revision order.
+    /// Adds deletes for at most `count` superseded rows to `batch`, and returns their number. As in
+    /// the server, a compaction covers the rows superseded at its start, and deletes in revision
+    /// order.
     pub fn compact(&mut self, rows: &Rows, count: u64, batch: &mut Batch) -> u64 {
         let count = count.min(self.superseded(rows));
         let end = self.dropped + count;
@@ -203,7 +205,7 @@ impl State {
         count
     }
 
-    /// Adds the removal of the `count` oldest rows; returns how many there were.
+    /// Adds deletes for up to `count` of the oldest rows to `batch`, and returns their number.
     pub fn cut(&mut self, rows: &Rows, count: u64, batch: &mut Batch) -> u64 {
         let mut removed = 0;
         while removed < count && self.cut < self.written {

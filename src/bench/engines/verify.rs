@@ -1,4 +1,4 @@
-//! The check at the end: every expected row is there, byte for byte, and no other row.
+//! The final check that every expected row is present, byte for byte, and that no other row is.
 
 use std::ops::{Bound, ControlFlow};
 
@@ -35,7 +35,8 @@ pub enum VerifyError {
     Table { table: Table, found: String },
 }
 
-/// Compares all tables with `state`. `progress` gets the number of compared rows now and then.
+/// Compares all tables with `state`. Calls `progress` periodically with the number of rows
+/// compared.
 ///
 /// # Errors
 /// The first difference.
@@ -136,7 +137,7 @@ mod tests {
 
     use super::*;
 
-    /// A store that shows a single row altered.
+    /// An engine whose scans return one row altered.
     struct Altered {
         inner: Memory,
         row: Bytes,

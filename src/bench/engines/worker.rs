@@ -1,5 +1,6 @@
-//! The process of an engine. It reads commands as lines from standard input, and writes measurements as lines to
-//! standard output. So each engine has its own memory, and may crash alone.
+//! The worker process that runs one engine. It reads its job as a line from standard input, and
+//! writes measurements as lines to standard output. A separate process isolates each engine's
+//! memory use and crashes.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::process::CommandExt;
@@ -11,11 +12,11 @@ use nix::sys::signal::Signal;
 
 use super::workload::{Event, Job, run};
 
-/// The word on the command line that makes the program a worker.
+/// The subcommand that makes the program a worker.
 pub const WORD: &str = "engine-worker";
 
-/// Runs a worker. Exit code 0: the data is verified. 1: the worker has reported an error. 2: it could not read its
-/// job, or nobody reads its output.
+/// Runs a worker. Returns exit code 0 if the data was verified, 1 if the worker reported an error,
+/// and 2 if it could not read its job or the parent has gone.
 pub fn main() -> u8 {
     let mut input = BufReader::new(io::stdin());
     let mut line = String::new();
@@ -23,7 +24,8 @@ pub fn main() -> u8 {
         Ok(Ok(job)) => job,
         _ => return 2,
     };
-    // If the other end is closed, the figures have no reader any more, and the files are about to be removed.
+    // Exit when the parent closes the pipe: nobody will read the results, and the files are about
+    // to be removed.
     let watch = std::thread::Builder::new().name("parent".to_owned()).spawn(move || {
         let mut rest = Vec::new();
         let _ended = input.read_to_end(&mut rest);
@@ -60,14 +62,14 @@ pub fn main() -> u8 {
 #[derive(Debug)]
 pub enum WorkerMessage {
     Event(Event),
-    /// A line that is no event.
+    /// A line that does not parse as an event.
     Nonsense(String),
 }
 
-/// A running worker, killed when it is forgotten.
+/// A running worker, which is killed on drop.
 pub struct Worker {
     child: Child,
-    /// Ends with the worker's output.
+    /// Disconnects when the worker's output ends.
     pub told: mpsc::Receiver<WorkerMessage>,
     /// The text on the worker's standard error, such as the message of a panic.
     errors: Option<std::thread::JoinHandle<String>>,
@@ -77,14 +79,15 @@ impl Worker {
     /// Starts `program` as a worker.
     ///
     /// # Errors
-    /// If the process cannot be started or cannot get its job.
+    /// If the process cannot be started.
     pub fn start(program: &Path, job: &Job) -> io::Result<Worker> {
         let mut command = Command::new(program);
         command.args(["bench", WORD]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        // Ctrl-C is for the parent, which ends its workers.
+        // A separate process group sends Ctrl-C only to the parent, which stops its workers.
         command.process_group(0);
-        // SAFETY: one system call without memory of ours. A worker must not outlive its parent.
+        // SAFETY: The closure makes one system call and touches none of our memory. A worker must
+        // not outlive its parent.
         unsafe {
             command.pre_exec(|| Ok(nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?));
         }
@@ -95,9 +98,10 @@ impl Worker {
         let mut worker = Worker { child, told, errors: None };
         let mut line = serde_json::to_string(job)?;
         line.push('\n');
-        // The input stays open. Its end tells the worker that its results have no reader any more.
+        // Standard input stays open, because the worker exits when it is closed.
         let input = worker.child.stdin.as_mut().expect("it is piped");
-        // If the worker has ended already, the events below report its end.
+        // A write error is ignored: if the worker has already exited, the event reader below
+        // reports that.
         let _told = input.write_all(line.as_bytes()).and_then(|()| input.flush());
         std::thread::Builder::new().name("events".to_owned()).spawn(move || {
             for line in BufReader::new(out).lines().map_while(Result::ok) {
@@ -124,10 +128,11 @@ impl Worker {
         self.child.id()
     }
 
-    /// Waits for its end; returns how it ended and the last line of its errors.
+    /// Waits for the worker to exit. Returns its exit status and the last line of its standard
+    /// error.
     ///
     /// # Errors
-    /// If the system does not tell.
+    /// If waiting for the process fails.
     pub fn wait(mut self) -> io::Result<(ExitStatus, Option<String>)> {
         let status = self.child.wait()?;
         let errors = self.errors.take().and_then(|thread| thread.join().ok()).unwrap_or_default();

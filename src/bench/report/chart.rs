@@ -1,17 +1,18 @@
-//! Charts as inline SVG. Each is 360 units wide, the width of a phone, so that its text is readable there. Colours come
-//! from the page's style sheet, and no figure is shown by colour alone.
+//! Draws charts as inline SVG. Each is 360 units wide, so that its text is readable on a phone.
+//! Colours come from the page's style sheet, and no information is conveyed by colour alone.
 
 use super::model::Latency;
 use super::table::time;
 
 const WIDTH: f64 = 360.0;
 
-/// Colours that the style sheet has, `c0` and so on; then they begin anew, with other dashes.
+/// The number of colours in the style sheet (`c0` and so on). Further subjects reuse them with
+/// different dash patterns.
 pub const COLOURS: usize = 7;
 
 const DASHES: [&str; 4] = ["none", "7 3", "2 3", "9 3 2 3"];
 
-/// Text in which nothing is markup.
+/// Escapes text for HTML.
 pub fn escaped(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for c in text.chars() {
@@ -28,7 +29,7 @@ pub fn escaped(text: &str) -> String {
     safe
 }
 
-/// Adds to a string, which cannot fail.
+/// Like `write!`, but for a `String`, where writing cannot fail.
 macro_rules! add {
     ($text:expr, $($arg:tt)*) => {{
         use std::fmt::Write as _;
@@ -50,14 +51,15 @@ pub struct Bar<'a> {
     pub name: &'a str,
     /// The index of the subject's colour.
     pub colour: usize,
-    /// `None` if there is no figure.
+    /// `None` if the subject has no result.
     pub value: Option<f64>,
-    /// Whether the subject is only a reference. Then it does not set the scale, and a bar beyond the scale is broken.
+    /// Whether the subject is only a reference. A reference does not set the scale, and its bar is
+    /// drawn with a break if it exceeds the scale.
     pub reference: bool,
     pub label: String,
 }
 
-/// A bar for each subject, from zero.
+/// Draws a bar for each subject, starting at zero.
 pub fn bars(title: &str, bars: &[Bar<'_>]) -> String {
     const ROW: f64 = 31.0;
     let longest = |references: bool| {
@@ -92,7 +94,7 @@ pub fn bars(title: &str, bars: &[Bar<'_>]) -> String {
     svg(title, bars.len() as f64 * ROW, &body)
 }
 
-/// The latencies of all subjects on a logarithmic axis.
+/// Plots the latencies of all subjects on a logarithmic axis.
 pub fn latencies(title: &str, subjects: &[(&str, usize, Latency)]) -> String {
     const ROW: f64 = 31.0;
     const MARGIN: f64 = 14.0;
@@ -115,7 +117,7 @@ pub fn latencies(title: &str, subjects: &[(&str, usize, Latency)]) -> String {
             body,
             "<line class=\"grid\" x1=\"{at:.1}\" y1=\"0\" x2=\"{at:.1}\" y2=\"{bottom:.0}\"/>"
         );
-        // Not more labels than fit.
+        // Skip labels if not all of them fit.
         if decade % (decades / 5 + 1) == 0 {
             let anchor = match decade {
                 0 => "",
@@ -160,7 +162,7 @@ pub fn latencies(title: &str, subjects: &[(&str, usize, Latency)]) -> String {
     svg(title, bottom + 18.0, &body)
 }
 
-/// A power of ten as a time, without the digits that say nothing.
+/// Formats a power of ten of microseconds as an axis label, without decimals.
 fn tick(us: f64) -> String {
     match us {
         us if us < 0.9 => format!("{:.0} ns", us * 1e3),
@@ -178,7 +180,8 @@ pub struct Line<'a> {
     pub points: Vec<(f64, f64)>,
 }
 
-/// Values over time, with a line for each subject, from zero. The legend is below.
+/// Plots values over time, with a line for each subject. The axis starts at zero, and the legend is
+/// below.
 pub fn over_time(title: &str, lines: &[Line<'_>], show: fn(f64) -> String) -> String {
     const TOP: f64 = 8.0;
     const HEIGHT: f64 = 150.0;
@@ -243,17 +246,17 @@ pub fn over_time(title: &str, lines: &[Line<'_>], show: fn(f64) -> String) -> St
 }
 
 fn dash(colour: usize) -> &'static str {
-    // Neighbours have different dashes, and so do two subjects of the same colour.
+    // Adjacent subjects get different dash patterns, and so do two subjects of the same colour.
     DASHES[(colour % COLOURS + colour / COLOURS) % DASHES.len()]
 }
 
-/// The next of 1, 2, 4, 8... mebibytes or so: a quarter of it is a plain number.
+/// Rounds the top of an axis up to about a power of two, so that its quarters are round numbers.
 fn round_up(most: f64) -> f64 {
     let mut top = 1.0;
     while top < most {
         top *= 2.0;
     }
-    // The middle between two powers of two is a plain number as well.
+    // The midpoint between two powers of two is a round number too.
     if top * 0.75 >= most && top >= 4.0 { top * 0.75 } else { top }
 }
 
@@ -295,7 +298,7 @@ mod tests {
     fn latencies_lie_on_a_logarithmic_axis() {
         let latency = Latency { p50: 1.0, p99: 10.0, p999: 100.0, max: 10_000.0 };
         let drawn = latencies("t", &[("a", 0, latency)]);
-        // 14 + (0, 1/4, 1/2, 1) of 332.
+        // The positions are the margin of 14, plus 0, 1/4, 1/2 and all of the axis length of 332.
         for part in ["cx=\"14.0\"", "x=\"93.0\"", "M180.0", "x2=\"346.0\"", ">1 µs<", ">10 ms<"] {
             assert!(drawn.contains(part), "{part}: {drawn}");
         }

@@ -1,7 +1,7 @@
-//! Reports as a single page that needs no other file: no script, no font, no picture. Behind each chart is a table with
-//! its figures.
+//! Renders reports as one self-contained HTML page, without scripts, fonts or images. Each chart is
+//! followed by a table of its values.
 //!
-//! An XML parser can read the page too: every element is closed.
+//! The page is also well-formed XML: every element is closed.
 
 use time::OffsetDateTime;
 
@@ -82,7 +82,7 @@ fn cell(page: &mut String, label: &str, class: &str, text: &str) {
     add!(page, "<td{class} data-label=\"{}\">{}</td>", escaped(label), escaped(text));
 }
 
-/// Every workload of a set in proportion to its best.
+/// Writes a table of each workload's results relative to the best subject.
 fn overview(page: &mut String, set: &Set) {
     add!(page, "<h2>In short: {}</h2>\n", escaped(&table::size(set)));
     let mut columns = vec!["Workload"];
@@ -103,7 +103,8 @@ fn overview(page: &mut String, set: &Set) {
     page.push_str("</tbody></table>\n");
 }
 
-/// The conditions of a measure that its group does not name already.
+/// Returns a measure's label in the overview. Space and memory measures get their group as a
+/// prefix.
 fn what(measure: &Measure) -> String {
     let text = table::conditions(measure);
     match measure.group {
@@ -152,7 +153,7 @@ fn unit(figure: &Figure) -> String {
     }
 }
 
-/// A workload: its bars, its latencies, its table.
+/// Writes the bar chart, the latency chart and the table of a workload.
 fn figure(page: &mut String, set: &Set, of: &Measure) {
     let title = format!("{}, {}", of.title, unit(&of.figure));
     let mut conditions: Vec<String> = of.durability.iter().cloned().collect();
@@ -278,7 +279,7 @@ fn figure_table(
     page.push_str("</tbody></table>\n");
 }
 
-/// A chart of samples; its table has the most within each workload.
+/// Writes a chart of samples over time, and a table of the peak during each workload.
 fn over_time(page: &mut String, set: &Set, title: &str, pick: fn(&Sample) -> u64) {
     let lines: Vec<Line<'_>> = set
         .runs
@@ -378,12 +379,12 @@ fn foot(page: &mut String, report: &Report) {
     add!(page, "<p class=\"soft\">Settings: {}.</p>\n", escaped(&settings.join("; ")));
 }
 
-/// The day (UTC) of a moment.
+/// Formats a Unix time as a UTC date.
 fn date(unix_s: u64) -> String {
     let moment = i64::try_from(unix_s).ok().map(OffsetDateTime::from_unix_timestamp);
     match moment {
         Some(Ok(moment)) => moment.date().to_string(),
-        // A report that was edited: its other figures may still be right.
+        // The time of an edited report can be out of range, while its other values are still right.
         _ => format!("{unix_s} s after 1970"),
     }
 }
@@ -425,7 +426,8 @@ mod tests {
             assert!(page.contains(part), "{part}");
         }
         assert_eq!(page.matches("<figure>").count(), page.matches("</figure>").count());
-        // A table for each chart of one kind or the other, and no chart without.
+        // Each figure has a chart and a table: three for workloads and four for samples, in both
+        // reports.
         assert_eq!(page.matches("<figure>").count(), 2 * (3 + 4));
         assert_eq!(page.matches("<h1>").count(), 2);
     }

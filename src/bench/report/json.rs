@@ -23,15 +23,16 @@ pub fn write(report: &Report, out: &mut dyn Write) -> io::Result<()> {
     writeln!(out)
 }
 
-/// The report in a file.
+/// Reads a report from a file.
 ///
 /// # Errors
-/// If there is no report, or its schema is another version.
+/// If the file is not a report, or has a different schema version.
 pub fn read(path: &Path) -> Result<Report, ReadError> {
     let form = |source| ReadError::Form { path: path.to_path_buf(), source };
     let text =
         fs::read(path).map_err(|source| ReadError::Read { path: path.to_path_buf(), source })?;
-    // The number first: a report of another schema would only fail by some field.
+    // The schema version is checked first, or a report of another version would fail on some
+    // arbitrary field.
     let value: serde_json::Value = serde_json::from_slice(&text).map_err(form)?;
     match value.get("schema").and_then(serde_json::Value::as_u64) {
         Some(found) if found != u64::from(SCHEMA) => {

@@ -1,4 +1,5 @@
-//! The results of `bench engines` and `bench server`: a single model, shown as a table, as JSON and as a page.
+//! The results of `bench engines` and `bench server`: one data model, rendered as a text table,
+//! JSON or HTML.
 
 pub mod chart;
 pub mod html;

@@ -1,12 +1,13 @@
-//! The data of a report: subjects (engines or servers), and their measurements for each size of the data. It does not
-//! depend on the form of the report, and names no host and no path.
+//! The data model of a report: subjects (engines or servers), and their measurements for each data
+//! size. It is independent of the output format, and contains no host names or paths.
 
 use std::collections::BTreeMap;
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-/// The version of the schema. It rises when a field changes its meaning or goes away, not when a field is added.
+/// The schema version. It increases when a field changes its meaning or is removed, but not when
+/// one is added.
 pub const SCHEMA: u32 = 1;
 
 /// The results of a run.
@@ -15,15 +16,15 @@ pub const SCHEMA: u32 = 1;
 pub struct Report {
     pub schema: u32,
     pub command: Command,
-    /// Release of the program that measured.
+    /// The version of the program that made the measurements.
     pub version: String,
-    /// Whether the program was compiled with optimisation. Figures of a program without it mean nothing.
+    /// Whether the program was compiled with optimisation. Otherwise the results are meaningless.
     pub optimised: bool,
-    /// Seconds since 1970 at the start.
+    /// The start, in seconds since the Unix epoch.
     pub started_unix_s: u64,
     pub elapsed_s: f64,
     pub machine: Machine,
-    /// The settings that make the run repeatable, as text by name.
+    /// The settings needed to repeat the run, by name.
     pub settings: BTreeMap<String, String>,
     /// Sentences that explain how to read the figures.
     pub notes: Vec<String>,
@@ -59,11 +60,11 @@ pub struct Machine {
 pub struct Subject {
     pub name: String,
     pub summary: String,
-    /// The promises and options of the subject, by name, such as what its commits survive.
+    /// The subject's guarantees and options by name, such as which failures its commits survive.
     pub facts: BTreeMap<String, String>,
 }
 
-/// All subjects with data of the same size.
+/// The runs of all subjects with one data size.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct Set {
@@ -73,17 +74,17 @@ pub struct Set {
     pub runs: Vec<Run>,
 }
 
-/// A subject with data of a single size.
+/// The results of one subject with one data size.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct Run {
     pub subject: String,
-    /// Whether the subject keeps nothing beyond its end. It only shows what is possible, and the other subjects are
-    /// not compared with it.
+    /// Whether the subject loses all data when it stops. It only serves as an upper bound, and
+    /// other subjects are not ranked against it.
     #[serde(default)]
     pub reference: bool,
     pub outcome: Outcome,
-    /// The measures. After a failure, these are the measures before it.
+    /// The measures. For a failed run, those taken before the failure.
     pub measures: Vec<Measure>,
     pub samples: Vec<Sample>,
 }
@@ -92,7 +93,7 @@ pub struct Run {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
 #[serde(rename_all = "lowercase", tag = "result", deny_unknown_fields)]
 pub enum Outcome {
-    /// All data was right at the end. The fields say how much was compared, and its CRC-32C.
+    /// All data was correct at the end. The fields give the amount compared and its CRC-32C.
     Verified {
         rows: u64,
         bytes: u64,
@@ -103,11 +104,11 @@ pub enum Outcome {
     },
 }
 
-/// A figure of a workload, with its conditions.
+/// One result of a workload, and the conditions under which it was measured.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct Measure {
-    /// Names the workload in all reports.
+    /// The workload's identifier, which is the same in all reports.
     pub workload: String,
     pub group: Group,
     /// A description of the work for the reader.
@@ -149,7 +150,7 @@ impl Group {
     }
 }
 
-/// The part of the files that was in the page cache before the workload began.
+/// Whether the files were in the page cache before the workload began.
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 #[serde(rename_all = "lowercase")]
 pub enum Cache {
@@ -170,20 +171,20 @@ impl Cache {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
 #[serde(rename_all = "lowercase", tag = "kind", deny_unknown_fields)]
 pub enum Figure {
-    /// A rate, of which more is better.
+    /// A rate. Higher is better.
     Rate {
         /// The unit in the plural: rows, reads, bytes.
         unit: String,
         per_second: f64,
         count: u64,
         elapsed_s: f64,
-        /// The latency of a call, which may be about many units.
+        /// The latency of one call, which may cover many units.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         latency_us: Option<Latency>,
         /// CPU time for a single unit.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         cpu_us: Option<f64>,
-        /// Bytes given to the disk for each byte of keys and values.
+        /// Bytes written to disk per byte of keys and values.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         write_amplification: Option<f64>,
         #[serde(default, skip_serializing_if = "is_zero")]
@@ -214,7 +215,7 @@ impl Figure {
     }
 }
 
-/// Times of single calls in microseconds.
+/// The latencies of individual calls, in microseconds.
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct Latency {
@@ -238,7 +239,7 @@ impl Latency {
     }
 }
 
-/// A process at a moment.
+/// The resource usage of a process at one point in time.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct Sample {
@@ -246,20 +247,20 @@ pub struct Sample {
     pub at_s: f64,
     /// The workload that was running.
     pub phase: String,
-    /// Resident set, memory of its own and of mapped files.
+    /// The resident set: anonymous memory and mapped files.
     pub rss_bytes: u64,
-    /// The resident set, in which shared memory counts in part. 0 if the system does not show it.
+    /// The proportional set size, which counts shared memory pro rata. 0 if it is unavailable.
     pub pss_bytes: u64,
-    /// The part of the resident set that is no file's.
+    /// The part of the resident set that is not backed by a file.
     pub anonymous_bytes: u64,
-    /// Pages of its files in the page cache, mapped or not.
+    /// The bytes of the subject's files in the page cache, whether mapped or not.
     pub cached_bytes: u64,
     /// The space that the subject's files occupy.
     pub disk_bytes: u64,
 }
 
 impl Set {
-    /// The workloads in the order in which they were first met, each with where it is first found.
+    /// Returns the first measure of each workload, ordered by group and then by first appearance.
     pub fn workloads(&self) -> Vec<&Measure> {
         let mut found: Vec<&Measure> = Vec::new();
         for measure in self.runs.iter().flat_map(|run| &run.measures) {
@@ -281,8 +282,8 @@ impl Set {
         })
     }
 
-    /// The best value of a workload, by which the other values are divided. A reference counts only if there are no
-    /// other subjects.
+    /// Returns the best value of a workload, which is the denominator of the ratios. A reference
+    /// counts only if no other subject has a value.
     pub fn best(&self, workload: &str) -> Option<f64> {
         let best = |references: bool| {
             let runs = self.runs.iter().filter(|run| references || !run.reference);
@@ -303,7 +304,7 @@ pub fn ratio(value: f64, best: Option<f64>) -> Option<f64> {
 }
 
 impl Report {
-    /// The errors of all runs that failed, with where.
+    /// Returns the error of each failed run, prefixed with its subject and data size.
     pub fn failures(&self) -> Vec<String> {
         let mut failures = Vec::new();
         for set in &self.sets {
@@ -428,7 +429,7 @@ pub(crate) mod tests {
         let mut compared = report.sets[0].clone();
         compared.runs[0].reference = true;
         assert_eq!((compared.best("load"), compared.best("space")), (Some(25.0), Some(100.0)));
-        // There is no other.
+        // The reference counts here, because no other subject has this workload.
         assert_eq!(compared.best("open"), Some(0.5));
         let missing: Vec<_> = set.of("open").map(|(name, m)| (name, m.is_some())).collect();
         assert_eq!(missing, [("alpha", true), ("beta", false)]);

@@ -1,10 +1,11 @@
-//! A report as text for a terminal, and the format of figures in both table and page.
+//! Renders a report as text for a terminal, and formats the numbers of both the text and the HTML
+//! page.
 
 use std::fmt::Write as _;
 
 use super::model::{Figure, Group, Latency, Measure, Outcome, Report, Set, ratio};
 
-/// A number with three significant digits and a prefix of thousands.
+/// Formats a number with three significant digits and an SI prefix.
 pub fn short(value: f64) -> String {
     let (scaled, prefix) = match value.abs() {
         size if size >= 999.5e6 => (value / 1e9, " G"),
@@ -36,7 +37,7 @@ pub fn bytes(value: f64) -> String {
     format!("{} {unit}", three_digits(scaled))
 }
 
-/// A time in the unit that suits it.
+/// Formats microseconds in a suitable unit.
 pub fn time(us: f64) -> String {
     match us {
         us if us >= 999_500.0 => format!("{} s", three_digits(us / 1e6)),
@@ -57,7 +58,7 @@ pub fn value(figure: &Figure) -> String {
     }
 }
 
-/// A proportion, with as many digits as tell something.
+/// Formats a ratio with a precision that suits its magnitude.
 pub fn proportion(ratio: f64) -> String {
     match ratio {
         ratio if ratio >= 99.5 => format!("×{ratio:.0}"),
@@ -82,7 +83,7 @@ pub fn size(set: &Set) -> String {
     format!("{} keys, values of {}", grouped(set.keys), bytes(set.value_bytes as f64))
 }
 
-/// A number with a blank between thousands.
+/// Formats a number with spaces as thousands separators.
 pub fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
@@ -95,7 +96,7 @@ pub fn grouped(number: u64) -> String {
     text
 }
 
-/// The machine in a single line.
+/// Describes the machine in one line.
 pub fn machine(report: &Report) -> String {
     let machine = &report.machine;
     format!(
@@ -108,7 +109,8 @@ pub fn machine(report: &Report) -> String {
     )
 }
 
-/// The whole report: a line a workload, a column a subject; the figure, and its ratio to the best.
+/// Renders the report with a row per workload and a column per subject. Each cell has the value and
+/// its ratio to the best.
 pub fn text(report: &Report) -> String {
     let mut text = format!("{}\n", machine(report));
     if !report.optimised {
@@ -171,7 +173,7 @@ fn latency_line(set: &Set, of: &Measure) -> Option<Vec<String>> {
     Some(std::iter::once("  p50 / p99 / p99.9".to_owned()).chain(cells).collect())
 }
 
-/// Names to the left, values to the right of their columns.
+/// Lays out rows in columns, with the first column left-aligned and the others right-aligned.
 pub fn aligned(lines: &[Vec<String>]) -> String {
     let columns = lines.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| {

@@ -1,4 +1,4 @@
-//! A server that takes part, with its figures and its first failure.
+//! A server under comparison, with its results and its first failure.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,28 +16,28 @@ use crate::workload::Load;
 
 pub struct Contender {
     pub name: String,
-    /// `None` if the server was running before, or could not be started.
+    /// `None` for an external server, or if the server could not be started.
     member: Option<MemberProcess>,
     /// `None` if the server could not be started.
     endpoint: Option<Endpoint>,
-    /// The process of a server that was running before, if it is known.
+    /// The PID of an external server, if known.
     pid: Option<u32>,
     pub version: String,
     pub measures: Vec<Measure>,
     pub sampler: Sampler,
-    /// Most bytes that its files may take.
+    /// The maximum disk space that the server's files may use.
     pub disk_bytes_max: u64,
-    /// The first failure, after which it takes part no more.
+    /// The first failure, after which the server is left out.
     failed: Option<String>,
 }
 
 impl Contender {
-    /// A server that was running before.
+    /// Creates a contender for an external server, which is already running.
     pub fn other(name: &str, endpoint: Endpoint, pid: Option<u32>) -> Self {
         Contender { endpoint: Some(endpoint), pid, ..Contender::new(name) }
     }
 
-    /// A member of our own, or the reason why it could not be started.
+    /// Creates a contender for a member that the benchmark started, or failed to start.
     pub fn own(name: &str, member: Result<MemberProcess, String>, disk_bytes_max: u64) -> Self {
         let side = Contender { disk_bytes_max, ..Contender::new(name) };
         match member {
@@ -70,17 +70,18 @@ impl Contender {
     pub fn look(&mut self) {
         if let Some(pid) = self.pid() {
             let dir = self.member.as_ref().map(MemberProcess::data).unwrap_or_default();
-            // Files come and go while a server runs: the next look may find them.
+            // Errors are ignored: a running server creates and deletes files, and the next sample
+            // may succeed.
             let _ = self.sampler.look(pid, &dir);
         }
     }
 
-    /// Keeps the first failure.
+    /// Records a failure, unless there was an earlier one.
     pub fn fail(&mut self, why: String) {
         self.failed.get_or_insert(why);
     }
 
-    /// Connects for a plan, unless the server has failed.
+    /// Opens a session for `plan`, unless the server has failed.
     pub fn open(&mut self, plan: &Plan, load: &Arc<Load>) -> Option<Session> {
         let endpoint = self.endpoint.clone().filter(|_| self.failed.is_none())?;
         match Session::open(&[endpoint], load.clone(), plan.shape.clone()) {
@@ -136,7 +137,7 @@ impl Contender {
         }
     }
 
-    /// Measures a restart and the space of the files. Members that keep all data in memory are left out.
+    /// Measures the restart time and the size of the data directory. In-memory members are skipped.
     fn restart(&mut self, program: &Path) {
         let Some(member) = &mut self.member else { return };
         if engines::keeps_nothing(member.engine) {

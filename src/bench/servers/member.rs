@@ -1,4 +1,4 @@
-//! Servers of this program: processes that are started, watched until they are healthy, restarted and ended.
+//! Starts, health-checks, restarts and stops the Quorate processes of a benchmark.
 
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
@@ -16,10 +16,10 @@ use quorate_client::Endpoint;
 
 use super::ServerError;
 
-/// How long a server may take to answer after its start, and to end.
+/// The timeout for a server to become healthy, and to exit.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A member of our own, ended when it is forgotten.
+/// A member that the benchmark started. It is killed on drop.
 pub struct MemberProcess {
     child: Child,
     pub engine: &'static BuiltIn,
@@ -28,12 +28,12 @@ pub struct MemberProcess {
     peer_port: u16,
 }
 
-/// A free port of the loopback device. It is below the ports that the system gives to outgoing connections, so that
-/// it is still free when a server is started again.
+/// Finds a free loopback port. It is below the ephemeral range, so that it is still free when a
+/// server restarts.
 fn free_port() -> io::Result<u16> {
     let mut result = Err(io::ErrorKind::AddrInUse.into());
     for _ in 0..100 {
-        // Each `RandomState` has keys of its own, so the hash is random enough.
+        // Each `RandomState` has its own keys, so the hash is random enough.
         let port = 12_000 + (RandomState::new().hash_one(0) % 20_000) as u16;
         result = TcpListener::bind(("127.0.0.1", port)).map(|_| port);
         if result.is_ok() {
@@ -44,11 +44,11 @@ fn free_port() -> io::Result<u16> {
 }
 
 impl MemberProcess {
-    /// Starts a server and waits until it is healthy. Another process may take a port meanwhile. Then the server
-    /// ends, and others are started on other ports.
+    /// Starts a server and waits until it is healthy. If that fails, for example because another
+    /// process took a port, retries on other ports.
     ///
     /// # Errors
-    /// If none of the started servers gets healthy.
+    /// If no attempt yields a healthy server.
     pub fn start(
         program: &Path,
         engine: &'static BuiltIn,
@@ -87,7 +87,7 @@ impl MemberProcess {
         format!("http://127.0.0.1:{}", self.port).parse().expect("an address and a port")
     }
 
-    /// Waits until it says that it is healthy.
+    /// Polls `/health` until the server is healthy.
     fn healthy(&mut self) -> Result<(), String> {
         let deadline = Instant::now() + PATIENCE;
         let address = SocketAddr::from(([127, 0, 0, 1], self.port));
@@ -107,11 +107,11 @@ impl MemberProcess {
         }
     }
 
-    /// Ends the server in order and starts it again on the same data. Returns the time from its
+    /// Stops the server gracefully and restarts it on the same data. Returns the time from the
     /// start until it is healthy.
     ///
     /// # Errors
-    /// If the server does not end, or does not get healthy.
+    /// If the server does not exit, or does not become healthy.
     pub fn restart(&mut self, program: &Path) -> Result<Duration, String> {
         kill(Pid::from_raw(self.child.id().cast_signed()), Signal::SIGTERM)
             .map_err(|error| format!("cannot end the server: {error}"))?;
@@ -132,7 +132,7 @@ impl MemberProcess {
 
 impl Drop for MemberProcess {
     fn drop(&mut self) {
-        // Both calls fail if the server has ended.
+        // Both calls fail if the server has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -161,9 +161,10 @@ fn spawn(program: &Path, engine: &str, dir: &Path, port: u16, peer_port: u16) ->
     // No environment variable may change the measurement.
     command.env_clear();
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-    // Ctrl-C is for this process, which then ends its servers.
+    // A separate process group sends Ctrl-C only to this process, which then stops its servers.
     command.process_group(0);
-    // SAFETY: one system call without memory of ours. A server must not outlive this process.
+    // SAFETY: The closure makes one system call and touches none of our memory. A server must not
+    // outlive this process.
     unsafe {
         command.pre_exec(|| Ok(nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?));
     }

@@ -1,9 +1,9 @@
-//! `quorate bench server`: etcd's workloads end to end. They run over Quorate with each engine in turn, and over any
-//! other servers, in rounds that alternate between all.
+//! `quorate bench server` runs etcd workloads end to end, against Quorate with each engine and
+//! against any external servers. The servers take turns in rounds.
 //!
-//! Every Quorate server is a single `member` in a process of its own, on free ports of the loopback device, with a new
-//! data directory. All run at the same time, and the load goes to a single server at a time. `workload` lists the
-//! loads, `rounds` runs them, `verify` reads all keys at the end.
+//! Each Quorate server is a single `member` in its own process, with free loopback ports and a
+//! fresh data directory. All servers run at once, but only one is under load at a time. `workload`
+//! defines the loads, `rounds` runs them, and `verify` reads all keys at the end.
 
 mod contender;
 mod member;
@@ -32,7 +32,7 @@ use member::MemberProcess;
 use rounds::Rounds;
 use workload::Scale;
 
-/// Longest time to connect to a server.
+/// The timeout for connecting to a server.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Measures this program with each storage engine, and other servers beside it, under the same load.
@@ -101,7 +101,7 @@ fn versus(text: &str) -> Result<ExternalServer, String> {
     Ok(ExternalServer { name, endpoint })
 }
 
-/// Why there is no report.
+/// An error that prevents a report.
 #[derive(thiserror::Error, Debug)]
 pub enum ServerError {
     #[error(transparent)]
@@ -129,7 +129,7 @@ impl ServerError {
     }
 }
 
-/// The command line, checked and with its defaults.
+/// The validated command line, with defaults applied.
 struct Setup<'a> {
     args: &'a ServerArgs,
     engines: Vec<&'static BuiltIn>,
@@ -176,8 +176,8 @@ impl<'a> Setup<'a> {
         Ok(Setup { args, engines, names, keys, rounds: Rounds { limit, count: rounds } })
     }
 
-    /// Runs all workloads over all servers, with data of a single size. The members have their files below `dir`. The
-    /// answer also has the servers' versions.
+    /// Runs all workloads on all servers with one data size, keeping the members' files below
+    /// `dir`. Returns the runs and the servers' versions.
     fn run(
         &self,
         program: &Path,
@@ -261,10 +261,12 @@ impl<'a> Setup<'a> {
     }
 }
 
-/// Makes the measurements of `args`, with servers that run `program`. `say` gets a line about each step.
+/// Runs the benchmarks that `args` selects, with `program` as the server executable. `say` is
+/// called with a line about the disk space needed.
 ///
 /// # Errors
-/// If nothing could be measured at all. The report contains the failures of single servers.
+/// If nothing could be measured at all. Failures of individual servers are recorded in the report
+/// instead.
 pub fn measure(
     args: &ServerArgs,
     program: &Path,
@@ -342,17 +344,17 @@ fn notes(rounds: u32) -> Vec<String> {
     ]
 }
 
-/// Most bytes of disk that a server may take. The workloads limit the time, not the writes. So this assumes more
-/// writes in a second than a single member can do.
+/// Returns the maximum disk space that a server may use. The workloads are limited by time, not by
+/// writes, so this assumes a higher write rate than one member can reach.
 fn disk_bytes_max(keys: u64, value_bytes: u64, limit: Duration) -> u64 {
     const PUTS_PER_S: u64 = 50_000;
-    /// WAL segments are allocated before they are filled, and an engine begins with some space.
+    /// WAL segments are preallocated, and an engine starts with some space.
     const BASE: u64 = 256 << 20;
-    /// The space of a put beside its value.
+    /// The bytes that a put takes in addition to its value.
     const OVERHEAD: u64 = 200;
     // Three workloads consist of puts. The mixed workload has fewer.
     let puts = keys + limit.as_millis() as u64 * PUTS_PER_S / 1000 * 3;
-    // Once in the WAL, and in the engine with pages half full.
+    // Each put is stored once in the WAL, and once in the engine with half-full pages.
     BASE + 3 * puts * (value_bytes + OVERHEAD)
 }
 

@@ -18,7 +18,7 @@ use crate::{BenchError, load, process, tally};
 /// How the time of a workload is divided into rounds.
 #[derive(Clone, Copy)]
 pub struct Rounds {
-    /// The time of each server, all rounds together.
+    /// The time for each server, over all rounds.
     pub limit: Duration,
     pub count: u32,
 }
@@ -31,7 +31,7 @@ impl Rounds {
     }
 }
 
-/// Loads all servers that have not failed, and adds the figures to each.
+/// Runs `workload` on each server that has not failed, and records the results in its `Contender`.
 ///
 /// # Errors
 /// If it is interrupted.
@@ -46,7 +46,7 @@ pub fn run(
     let mut turns: Vec<ContenderRun<'_>> =
         sides.iter_mut().map(|side| ContenderRun::begin(workload, side, &load)).collect();
     for round in 0..=rounds.count {
-        // Every round begins with the next server.
+        // Each round starts with a different server.
         let first = round as usize % turns.len();
         for at in (first..turns.len()).chain(0..first) {
             if interrupt.is_set() {
@@ -61,7 +61,7 @@ pub fn run(
     Ok(())
 }
 
-/// A server's part in a workload.
+/// The run of one workload on one server.
 struct ContenderRun<'a> {
     workload: &'a Workload,
     side: &'a mut Contender,
@@ -133,7 +133,7 @@ impl<'a> ContenderRun<'a> {
         }
     }
 
-    /// `None` if no operation of this kind has succeeded.
+    /// Computes the measure for `figure`. `None` if no operation of its kind succeeded.
     fn measure(&self, figure: &Figure) -> Option<Measure> {
         let (work, tally) = (&self.workload.plan.work, &self.column.tally);
         let histogram = &tally.kinds[figure.kind];
@@ -142,7 +142,8 @@ impl<'a> ContenderRun<'a> {
         }
         let count = histogram.len();
         let elapsed_s = self.column.elapsed.as_secs_f64();
-        // All kinds of requests share the time. Events do not, because puts cause them.
+        // The CPU time is divided over the requests of all kinds. Events are counted separately,
+        // because puts cause them.
         let sharing = match figure.unit {
             "events" => count,
             _ => tally.kinds[..work.request_kinds()].iter().map(|kind| kind.len()).sum(),

@@ -11,7 +11,7 @@ use rustc_hash::FxHashSet;
 use crate::report::model::Outcome;
 use crate::workload::Load;
 
-/// Most keys in a page.
+/// The maximum number of keys in a page.
 const PAGE: i64 = 2_000;
 
 /// Reads all keys. Each key must exist, and its value must be a value that the load can write.
@@ -35,7 +35,7 @@ async fn read_all(endpoint: &Endpoint, client: &Options, load: &Load) -> Result<
     loop {
         let request = RangeRequest {
             key: from.into(),
-            // The first letter that is no hexadecimal digit.
+            // This is the first letter that is not a hexadecimal digit.
             range_end: "g".into(),
             limit: PAGE,
             ..Default::default()
@@ -65,7 +65,7 @@ fn unreadable(error: impl Display) -> String {
     format!("cannot read the keys again: {error}")
 }
 
-/// The result so far.
+/// The state of a verification in progress.
 struct Verifier<'a> {
     load: &'a Load,
     values: FxHashSet<&'a [u8]>,
@@ -79,9 +79,10 @@ impl Verifier<'_> {
         self.rows == self.load.keys.space
     }
 
-    /// Takes the next pair in the order of keys.
+    /// Checks the next key-value pair. Pairs must arrive in key order.
     fn add(&mut self, pair: &KeyValue) -> Result<(), String> {
-        // Other workloads and other users have keys of another length, or keys behind the key space.
+        // Skip the keys of other workloads and other users, which have a different length or sort
+        // after the key space.
         if pair.key.len() != self.load.keys.size || self.is_whole() {
             return Ok(());
         }

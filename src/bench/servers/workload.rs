@@ -1,4 +1,4 @@
-//! The workloads, in their order.
+//! The workloads, in the order in which they run.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::report::model::{Cache, Group};
 use crate::session::{Budget, LoadProfile};
 use crate::workload::{Keys, RangeShape, Reads, STAMP, WatchLayout, Work};
 
-/// Bytes of a key: the number of the key in hexadecimal digits.
+/// The length of a key, which is the key's number in hexadecimal.
 const KEY_BYTES: usize = 16;
 
 const SYNCED: &str = "each write on the disk of the member before the reply";
@@ -25,20 +25,20 @@ pub struct Scale {
     pub access: Options,
 }
 
-/// A load, and the figures that are reported of it.
+/// A load, and the results to report for it.
 pub struct Workload {
     pub plan: Plan,
     pub figures: Vec<Figure>,
 }
 
-/// A figure about a kind of operation.
+/// Describes how to report one kind of operation.
 pub struct Figure {
     /// The index of the figure's kind in [`Work::kinds`].
     pub kind: usize,
     pub name: &'static str,
     pub group: Group,
     pub title: String,
-    /// The operations in the plural.
+    /// The name of the operations, in the plural.
     pub unit: &'static str,
     pub durability: Option<&'static str>,
     pub cache: Option<Cache>,
@@ -57,7 +57,7 @@ impl Figure {
         Figure { kind, name, group, title, unit: "requests", durability, cache }
     }
 
-    /// The same figure for writes, which are synced.
+    /// Marks the figure as measuring fsynced writes.
     fn synced(self) -> Self {
         Figure { durability: Some(SYNCED), ..self }
     }
@@ -82,7 +82,7 @@ impl Scale {
         }
     }
 
-    /// Writes all keys, before anything is measured.
+    /// Returns the plan that writes all keys before anything is measured.
     pub fn populate(&self) -> Plan {
         self.plan("populate", Work::Put { logins: false }, self.clients, 4)
     }
@@ -146,7 +146,7 @@ impl Scale {
         Workload {
             plan: Plan {
                 keys: Keys { size: 2 * KEY_BYTES, space: 1, sequential: false },
-                // A watched value begins with a stamp.
+                // A watched value has to be long enough for its stamp.
                 value_size: plan.value_size.max(STAMP),
                 ..plan
             },

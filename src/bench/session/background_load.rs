@@ -1,4 +1,4 @@
-//! The work beside the clients' load: compactions, defragmentations and logins.
+//! The background load that runs alongside the clients: compactions, defragmentations and logins.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -13,7 +13,8 @@ use tokio::task::spawn_local;
 use super::Compact;
 use crate::tally::Tally;
 
-/// Compacts every interval of a running slice, all but the newest revisions; a failure is counted.
+/// Compacts all but the newest revisions at each interval while a slice runs. Failures are counted
+/// as errors.
 pub(super) async fn keep_compacting(
     mut channel: Channel,
     compact: Compact,
@@ -54,23 +55,24 @@ async fn compact_once(
     Ok(())
 }
 
-/// The kinds of an operator's calls in [`Work::PutDuring`].
+/// The indexes of the maintenance operations among the kinds of [`Work::PutDuring`].
 const COMPACTION: usize = 2;
 const DEFRAGMENTATION: usize = 3;
 
-/// The pause between two calls of an operator.
+/// The pause between two maintenance requests.
 const OPERATOR_PAUSE: Duration = Duration::from_secs(1);
 
-/// A task that maintains a server, with the same call over and over.
+/// A task that repeats one maintenance request against a server.
 #[derive(Clone)]
 pub(super) enum MaintenanceTask {
-    /// Keeps this many revisions. A call ends when the superseded revisions are gone.
+    /// Compacts all but this many revisions. The compaction is physical, so it returns once the
+    /// superseded revisions are deleted.
     Compacts(Arc<Connection>, i64),
     Defragments(Arc<Connection>),
 }
 
 impl MaintenanceTask {
-    /// Works until `over` is set. A call that has begun by then is finished.
+    /// Repeats the request until `over` is set. A request in flight is completed.
     pub(super) async fn operate(self, over: Rc<Cell<bool>>, tally: Rc<RefCell<Tally>>) {
         let (MaintenanceTask::Compacts(connection, _) | MaintenanceTask::Defragments(connection)) =
             &self;
@@ -107,14 +109,14 @@ impl MaintenanceTask {
     }
 }
 
-/// Most logins that wait for an answer at the same time. Further logins are not sent, and count as errors.
+/// The maximum number of logins in flight. Further logins are not sent, and count as errors.
 const LOGINS_MAX: usize = 4096;
 
-/// The kind of a login in [`Work::Put`].
+/// The index of logins among the kinds of [`Work::Put`].
 const LOGIN: usize = 1;
 
-/// Logs in `rate` times per second of a running slice, whether earlier logins are answered or not; the
-/// latency of each counts from when it was due.
+/// Sends `rate` logins per second while a slice runs, without waiting for responses. Each latency
+/// counts from the time at which the login was due.
 pub(super) async fn keep_logging_in(
     connections: Vec<Arc<Connection>>,
     frame: Bytes,

@@ -1,8 +1,9 @@
-//! A session: a server, the threads and connections that load it, and the slices that run on them.
+//! A session holds the threads and connections that put load on one server. The load runs in
+//! slices, each bounded by time or by a number of requests.
 //!
-//! Each thread is a runtime of its own with its share of the connections, their clients and watchers. Threads share
-//! only a counter of requests. Between slices they wait for commands, so two sessions can take turns without new
-//! connections.
+//! Each thread has its own runtime and a share of the connections, with their clients and watchers.
+//! Threads share only a request counter. Between slices they wait for commands, so two sessions can
+//! take turns without reconnecting.
 
 mod background_load;
 mod thread;
@@ -28,7 +29,8 @@ use super::workload::{Load, Work};
 /// The pause between two checks of the run's progress.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// The connections to a server, and the pressure on it. Two servers that are compared get the same shape.
+/// The connections to a server, and the intensity of the load. Both servers of a comparison get the
+/// same profile.
 #[derive(Clone, Debug)]
 pub struct LoadProfile {
     pub threads: usize,
@@ -37,11 +39,11 @@ pub struct LoadProfile {
     /// Requests per second over all clients. `None` for a closed loop.
     pub rate: Option<f64>,
     pub compact: Option<Compact>,
-    /// The clients' user, TLS and time limits.
+    /// The clients' credentials, TLS settings and timeouts.
     pub client: Options,
-    /// Logins per second of their user beside the load.
+    /// The rate of background logins per second, with the clients' credentials.
     pub logins: Option<f64>,
-    /// The disturbance in the second half of each slice of [`Work::PutDuring`].
+    /// The maintenance that runs in the second half of each slice of [`Work::PutDuring`].
     pub during: MaintenancePlan,
     /// A slice in which nothing completes for this long has failed.
     pub stall_timeout: Duration,
@@ -72,12 +74,12 @@ pub struct Compact {
     pub keep: i64,
 }
 
-/// The work of an operator while the load runs.
+/// The maintenance operations to run during the load.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
 pub struct MaintenancePlan {
-    /// Compact over and over, and keep this many revisions.
+    /// Compact repeatedly, keeping this many revisions.
     pub compaction: Option<i64>,
-    /// Defragment each endpoint over and over.
+    /// Defragment each endpoint repeatedly.
     pub defragment: bool,
 }
 
@@ -94,7 +96,7 @@ enum Phase {
     /// Write each key of the key space once.
     Populate,
     Measure,
-    /// As `Measure`, with the disturbance of [`LoadProfile::during`].
+    /// Like `Measure`, but with the maintenance of [`LoadProfile::during`].
     Disturbed,
 }
 
@@ -117,9 +119,9 @@ enum Command {
 enum Report {
     /// The thread is connected. Its clients and watchers are ready.
     Ready(Result<ReadyReport, BenchError>),
-    /// This thread's clients have left the slice.
+    /// This thread's clients have finished the slice.
     Ran(RunReport),
-    /// The awaited number of events is there.
+    /// The expected number of events has arrived.
     Delivered,
     /// A watch stream broke.
     Broken(BenchError),
@@ -128,7 +130,7 @@ enum Report {
 }
 
 struct ReadyReport {
-    /// The first thread asks for it.
+    /// The server's version. Only the first thread reports it.
     version: Option<String>,
     created: Histogram<u64>,
 }
@@ -138,11 +140,11 @@ struct RunReport {
     failure: Option<BenchError>,
     /// Events that the watchers must get.
     events: u64,
-    /// Events of puts that failed: they may come or not.
+    /// Events of failed puts, which may or may not arrive.
     possible_events: u64,
 }
 
-/// The connections to a server, and the threads behind them.
+/// The connections to a server, and the threads that drive them.
 pub struct Session {
     load: Arc<Load>,
     shape: LoadProfile,
@@ -150,15 +152,15 @@ pub struct Session {
     reports: mpsc::Receiver<Report>,
     delivery: Arc<Delivery>,
     completed: Arc<AtomicU64>,
-    /// Numbers given out in all slices so far.
+    /// The request numbers used by all slices so far.
     numbers: u64,
-    /// Events that must have come by now.
+    /// The number of events that must have arrived by now.
     events: u64,
-    /// Events that may have come beside them.
+    /// The number of further events that failed puts may have caused.
     possible_events: u64,
     /// Version that the server reports.
     pub version: String,
-    /// Times to create a watcher, in nanoseconds.
+    /// The latencies of creating a watcher, in nanoseconds.
     pub created: Histogram<u64>,
 }
 
@@ -184,7 +186,8 @@ impl Session {
         let threads = shape.threads.min(shape.conns);
         let mut workers = Vec::with_capacity(threads);
         for thread in 0..threads {
-            // A command is sent when the command before it is answered, so the queue needs a single place.
+            // Each command is sent only after the previous one was answered, so a capacity of one
+            // is enough.
             let (commands, receiver) = commands::channel(1);
             let context = Context {
                 thread,
@@ -236,12 +239,12 @@ impl Session {
     /// Writes all keys of the key space.
     ///
     /// # Errors
-    /// If a single key cannot be written.
+    /// If any key cannot be written.
     pub fn populate(&mut self, progress: &mut dyn FnMut(u64)) -> Result<(), BenchError> {
         assert_eq!(self.numbers, 0, "the key space is written before anything else");
         let budget = Budget::Requests(self.load.keys.space);
         let result = self.run(budget, Phase::Populate, progress)?;
-        // These requests are no part of the workload's sequence, which begins with number 0.
+        // These requests are not part of the workload's sequence, which starts at 0.
         self.numbers = 0;
         match result.tally.errors.first_key_value() {
             None => Ok(()),
@@ -249,10 +252,12 @@ impl Session {
         }
     }
 
-    /// Runs the workload for `budget`. `progress` gets the number of completed requests now and then.
+    /// Runs the workload for `budget`. Calls `progress` periodically with the number of completed
+    /// requests.
     ///
     /// # Errors
-    /// If the server is lost, if nothing completes within the stall timeout, or if watchers lack events.
+    /// If the server becomes unreachable, nothing completes within the stall timeout, or watchers
+    /// miss events.
     pub fn slice(
         &mut self,
         budget: Budget,
@@ -282,7 +287,7 @@ impl Session {
         phase: Phase,
         progress: &mut dyn FnMut(u64),
     ) -> Result<SliceResult, BenchError> {
-        // Populating goes as fast as it can: its latencies are not of interest.
+        // Populating is not rate-limited, because its latencies are not of interest.
         let rate = self.shape.rate.filter(|_| phase != Phase::Populate);
         let completed = self.completed.load(Ordering::Relaxed);
         let (ticks, cpu) = (Ticks::now(), process::own_cpu());
@@ -354,7 +359,7 @@ impl Session {
         }
         let end = tally.last.unwrap_or(start).max(start);
         let used = slice.taken.load(Ordering::Relaxed).min(count);
-        // In an open loop, each number stands for a time, whether or not it was taken.
+        // In an open loop, each scheduled request uses up a number, even if it was not sent.
         self.numbers += if rate.is_some() { count } else { used };
         Ok(SliceResult {
             tally,
@@ -364,7 +369,7 @@ impl Session {
         })
     }
 
-    /// Waits until the watchers have got all events of the slice.
+    /// Waits until the watchers have received all events of the slice.
     fn await_events(
         &mut self,
         ran: &RunReport,
@@ -396,9 +401,10 @@ impl Session {
         Ok(())
     }
 
-    /// The next report; meanwhile tells how far the run is and whether it has stopped.
+    /// Waits for the next report from a thread. Meanwhile calls `progress`, and fails if the run
+    /// stalls.
     fn report(&self, progress: &mut dyn FnMut(u64)) -> Result<Report, BenchError> {
-        // In a slow open loop, the time between two requests is no stall.
+        // In a slow open loop, the gap between two requests is not a stall.
         let pause = self.shape.rate.map_or(0.0, |rate| 1.0 / rate);
         let limit = self.shape.stall_timeout + Duration::from_secs_f64(pause);
         let done = || (self.completed.load(Ordering::Relaxed), self.delivery.received());
@@ -422,10 +428,10 @@ impl Session {
         }
     }
 
-    /// Gives back leases and ends the threads.
+    /// Revokes the leases and stops the threads.
     ///
     /// # Errors
-    /// If the server does not take a lease back.
+    /// If a lease cannot be revoked.
     pub fn close(mut self) -> Result<(), BenchError> {
         for worker in &self.workers {
             worker

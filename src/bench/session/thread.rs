@@ -21,7 +21,7 @@ use crate::tally::{Tally, latencies};
 use crate::watch::{Delivery, WatchStream};
 use crate::workload::{Client, Load, OpResult, Work, WorkError, scratch};
 
-/// The parts of a thread before it has connected.
+/// Everything that a thread needs to set up its connections.
 pub(super) struct Context {
     pub(super) thread: usize,
     pub(super) threads: usize,
@@ -34,13 +34,13 @@ pub(super) struct Context {
     pub(super) completed: Arc<AtomicU64>,
 }
 
-/// A thread's clients, and the parts that they share.
+/// A thread's clients and their shared state.
 struct ClientGroup {
     clients: Vec<Client>,
     tally: Rc<RefCell<Tally>>,
-    /// Tasks beside the clients while a slice runs: compactions and logins.
+    /// The background tasks that compact and log in while a slice runs.
     beside: Vec<JoinHandle<()>>,
-    /// The operators of disturbed slices. Only the first thread has them.
+    /// The maintenance tasks for `Phase::Disturbed`. Only the first thread has any.
     operators: Vec<MaintenanceTask>,
     active: Rc<Cell<bool>>,
 }
@@ -56,7 +56,7 @@ impl Context {
         }
     }
 
-    /// Sends a report. If the session has given up, nobody receives it.
+    /// Sends a report to the session. It is dropped if the session has already failed.
     fn report(&self, report: Report) {
         let _nobody_waits = self.reports.send(report);
     }
@@ -84,7 +84,8 @@ impl Context {
                         task.abort();
                     }
                     let clients = client_group.clients.drain(..);
-                    // Many leases take a while. The count shows that this is no stall.
+                    // Revoking many leases takes a while, so each one counts as progress for the
+                    // stall detection.
                     let closed = clients.map(|client| client.close(&self.completed));
                     let closed = try_join_all(closed).await;
                     self.report(Report::Closed(match closed {
@@ -104,11 +105,12 @@ impl Context {
             Connection::open(&self.dialer, endpoint)
         }))
         .await?;
-        // The round trip also makes sure that the server's settings are known on each connection.
+        // The round trip also ensures that each connection has received the server's HTTP/2
+        // settings.
         let limit = self.shape.client.dial_timeout;
         let statuses = connections.iter().map(|connection| status(connection.channel(), limit));
         let statuses = try_join_all(statuses).await?;
-        // Things numbered over all threads, such as clients, go to connection `number % conns`.
+        // Clients and streams are numbered across all threads, and use connection `number % conns`.
         let connection_of = |number: u64| {
             let conn = (number % self.shape.conns as u64) as usize;
             (conn % self.threads == self.thread).then(|| &connections[conn / self.threads])
@@ -165,7 +167,8 @@ impl Context {
         }
         let user = &self.shape.client.credentials;
         if let (Some(rate), Some(user), 0) = (self.shape.logins, user, self.thread) {
-            // The logins have connections of their own, so that puts wait for the server and not for a shared window.
+            // Logins use separate connections, so that puts wait only for the server, not for a
+            // shared flow-control window.
             let endpoints = self.endpoints.iter().cloned();
             let opened = endpoints.map(|endpoint| Connection::open(&self.dialer, endpoint));
             let connections = try_join_all(opened).await?;
@@ -181,7 +184,8 @@ impl Context {
             let connections = endpoints
                 .filter(|_| during != MaintenancePlan::default())
                 .map(|endpoint| Connection::open(&self.dialer, endpoint));
-            // The operators have connections of their own, so that they and the puts do not wait for each other.
+            // Maintenance uses separate connections, so that it and the puts do not block each
+            // other.
             let connections = try_join_all(connections).await?;
             if let (Some(keep), Some(connection)) = (during.compaction, connections.first()) {
                 operators.push(MaintenanceTask::Compacts(connection.clone(), keep));
@@ -232,7 +236,7 @@ impl Context {
             ran.events += part.events;
             ran.possible_events += part.possible_events;
         }
-        // No operator's call may reach into the next slice, which is undisturbed.
+        // No maintenance request may extend into the next slice, which has to be undisturbed.
         over.set(true);
         for operator in operating {
             operator.await.expect("an operator's task is neither aborted nor panics");
@@ -242,7 +246,7 @@ impl Context {
     }
 }
 
-/// A client's turn at a slice.
+/// One client's run through a slice.
 struct ClientRun {
     supply: Rc<TicketSource>,
     tally: Rc<RefCell<Tally>>,
@@ -257,7 +261,7 @@ impl ClientRun {
         while let Some(ticket) = self.supply.take().await {
             let result = match self.phase {
                 Phase::Measure => client.step(&ticket).await.map(Some),
-                // The kind after that of a quiet slice.
+                // Disturbed operations are recorded under the next kind after the undisturbed ones.
                 Phase::Disturbed => client
                     .step(&ticket)
                     .await

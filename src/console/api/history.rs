@@ -1,4 +1,4 @@
-//! The past: revisions, their times, and differences.
+//! The routes for key history: revisions, their times, and diffs.
 
 use std::sync::Arc;
 
@@ -84,7 +84,7 @@ pub enum Source {
 }
 
 impl Source {
-    /// The revision, or else the state from the backup.
+    /// Returns the revision to read, or 0 and the state loaded from the backup.
     pub async fn load(
         &self,
         visitor: &Visitor,
@@ -125,7 +125,7 @@ pub fn sizes(change: &Change) -> [Option<u64>; 2] {
     [&change.before, &change.after].map(|side| side.as_ref().map(|value| value.value_bytes))
 }
 
-/// 0 if the key comes, 1 if it changes, 2 if it goes.
+/// Returns 0 if the key is added, 1 if it is changed, and 2 if it is deleted.
 pub fn kind(change: &Change) -> usize {
     match (&change.before, &change.after) {
         (None, _) => 0,

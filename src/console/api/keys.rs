@@ -1,4 +1,4 @@
-//! Single keys: read, save, delete.
+//! The routes that read, write and delete single keys.
 
 use bytes::Bytes;
 use quorate_client::methods;
@@ -13,7 +13,7 @@ use crate::error::{Code, Error};
 use crate::host::Visitor;
 use crate::json::{Base64, Id, Revision};
 
-/// What the fields `key` and `prefix` of a request select.
+/// Returns the keys that a request's `key` and `prefix` fields select.
 pub fn selected(key: Base64, is_prefix: bool) -> Result<Keys, Error> {
     if is_prefix { Ok(Keys::Prefix(key.0)) } else { single(key).map(Keys::Key) }
 }
@@ -33,7 +33,7 @@ pub fn entry(row: KeyValue) -> Value {
     })
 }
 
-/// The key, and the store's current revision.
+/// Reads a key at `revision`, and also returns the store's current revision.
 async fn read(
     visitor: &Visitor,
     key: Bytes,
@@ -78,7 +78,7 @@ pub async fn put(visitor: &Visitor, request: PutRequest) -> Result<Value, Error>
     let put = pb::PutRequest {
         key: key.clone(),
         value: request.value.0,
-        // A plain put would take the key off its lease, and it would never expire.
+        // A plain put would detach the key from its lease, so the key would never expire.
         ignore_lease: seen != 0,
         ..Default::default()
     };
@@ -131,7 +131,8 @@ async fn write(visitor: &Visitor, key: Bytes, seen: i64, op: Op) -> Result<Value
     Ok(json!({ "revision": reply.header.map_or(0, |header| header.revision) }))
 }
 
-/// An edit would bypass the API server's validation, admission and finalizers.
+/// Refuses to modify a Kubernetes object, because that would bypass the API server's validation,
+/// admission and finalizers.
 fn refuse_kubernetes(key: &[u8], value: &[u8]) -> Result<(), Error> {
     if kubernetes::is_object(key, value) {
         return Err(Error::invalid("Kubernetes objects are read-only here").hint("Use kubectl."));

@@ -27,7 +27,7 @@ pub struct LeaseRequest {
     id: Id,
 }
 
-/// `None` if the lease has ended.
+/// Looks up a lease. Returns `None` if it has expired or was revoked.
 async fn read(
     visitor: &Visitor,
     id: Id,

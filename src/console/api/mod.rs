@@ -32,17 +32,19 @@ use crate::error::{Code, Error};
 use crate::host::{Host, Visitor};
 use crate::{BoxError, Response, cluster, json};
 
-/// Requests at work. Their JSON lies outside a member's memory budget, so their number is bounded. Others wait.
+/// The maximum number of concurrent requests, beyond which they wait. It is needed because their
+/// JSON does not count towards a member's memory budget.
 const REQUESTS_MAX: usize = 16;
-/// Holds a value of 3 MiB as base64, twice the default of `--max-request-bytes`.
+/// The maximum body size. It fits a base64 value of 3 MiB, twice the default of
+/// `--max-request-bytes`.
 const BODY_MAX: usize = 4 << 20;
-/// The time that a request has to get its turn, and then to send its body.
+/// The timeout for a request to get a slot, and then again to send its body.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// The calls that a request makes at the same time.
+/// The maximum number of concurrent gRPC calls per request.
 const CALLS_AT_ONCE: usize = 8;
 
-/// Below `local/`, these routes read the member's own copy, which needs no quorum.
+/// Under `local/`, these routes use serializable reads, which need no quorum.
 const LOCAL_ROUTES: [&str; 3] = ["ls", "search", "get"];
 
 pub struct Api {
@@ -84,7 +86,8 @@ impl Api {
         let mut visitor = session::visitor(&*self.host, &head, token)?;
         visitor.serializable = local.is_some();
         match dispatch(local.unwrap_or(route), &self.plans, &visitor, &body)?.await {
-            // The error of a write says whether it may have happened, which matters more.
+            // A write keeps its own error, because it says whether the write may have been applied,
+            // which matters more.
             Err(error) if !matches!(route, "put" | "delete") => {
                 Err(cluster::leader::explain(&visitor, error).await)
             }
@@ -141,7 +144,8 @@ where
     Ok(work.map(|reply| Ok(json::response(StatusCode::OK, &reply?))).boxed())
 }
 
-/// A browser sends a POST of JSON to another site only after a preflight, which the console never grants.
+/// Requires a POST with a JSON body. A browser sends that cross-site only after a CORS preflight,
+/// which the console never grants.
 fn check_form(head: &Parts) -> Result<(), Error> {
     if head.method != Method::POST {
         return Err(Error::invalid("the API takes POST").status(StatusCode::METHOD_NOT_ALLOWED));
@@ -155,7 +159,7 @@ fn check_form(head: &Parts) -> Result<(), Error> {
     Ok(())
 }
 
-/// Other schemes are for a proxy in front of the console.
+/// Returns the bearer token. Other schemes are ignored, because they are meant for a reverse proxy.
 fn bearer(authorization: &HeaderValue) -> Option<&str> {
     let (scheme, token) = authorization.to_str().ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("Bearer").then_some(token)

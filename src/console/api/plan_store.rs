@@ -1,5 +1,5 @@
-//! Keeps the plans that visitors were shown. After a compaction, a plan may hold the last copy of
-//! its values, so it cannot be made again when it is confirmed.
+//! Stores the plans that were shown to visitors. After a compaction, a plan may hold the last copy
+//! of its values, so it cannot be recomputed when it is confirmed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,9 +16,10 @@ const LIFETIME: Duration = Duration::from_secs(30 * 60);
 const PLANS_MAX: usize = 256;
 
 struct Kept {
-    /// Random, because without authentication all visitors are the same user.
+    /// The ID is random, because without authentication all visitors are the same user.
     id: String,
-    /// Not the token, which may expire while the plan is read.
+    /// The owner is identified by name, because a token may expire while the plan is being
+    /// reviewed.
     user: Option<String>,
     plan: Arc<Plan>,
     bytes: usize,
@@ -35,12 +36,14 @@ impl Drop for Kept {
 pub struct PlanStore {
     /// The oldest first.
     kept: Arc<Mutex<Vec<Kept>>>,
-    /// Held while a plan is made or written, so that at most one lies outside the store's bound.
+    /// Held while a plan is built or applied, so that at most one plan is outside the store's size
+    /// limit.
     pub turn: tokio::sync::Mutex<()>,
 }
 
 impl PlanStore {
-    /// Keeps a plan, and returns its ID. It drops none to make room: somebody may be reading it.
+    /// Stores a plan and returns its ID. If the store is full, it fails rather than evict a plan
+    /// that somebody may be reviewing.
     pub fn insert(
         &self,
         user: Option<String>,
@@ -73,8 +76,8 @@ impl PlanStore {
         kept.iter().find(|it| it.id == id && it.user.as_deref() == user).map(|it| it.plan.clone())
     }
 
-    /// Returns a plan of the visitor. The name that comes with a token is not verified, and roles
-    /// change, so the cluster is asked each time.
+    /// Returns one of the visitor's plans. Access is checked with the cluster on each call, because
+    /// the name that comes with a token is not verified, and roles can change.
     pub async fn get(&self, visitor: &Visitor, id: &str) -> Result<Arc<Plan>, Error> {
         let plan = self.find(visitor.user.as_deref(), id).ok_or_else(|| {
             Error::new(Code::NotFound, "this plan has expired, is written, or is another user's")

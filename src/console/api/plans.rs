@@ -1,4 +1,5 @@
-//! Revert and undo: makes a plan, shows it, and writes the keys that the visitor has chosen.
+//! The routes for revert and undo, which build a plan, show it, and write the keys that the visitor
+//! selects.
 
 use std::sync::Arc;
 
@@ -17,10 +18,11 @@ use crate::error::{Code, Error};
 use crate::host::{Mode, Visitor};
 use crate::json::{Base64, Revision};
 
-/// The keys that a reply lists. The counts cover all.
+/// The maximum number of keys listed in a response. The counts include all keys.
 const LISTED_MAX: usize = 1000;
 
-/// Returns the bytes for all plans. In a member they lie outside the memory budget.
+/// Returns the memory limit for all plans together. In a member, plans do not count towards the
+/// memory budget.
 fn capacity(visitor: &Visitor) -> usize {
     if visitor.mode == Mode::Member { 128 << 20 } else { 1 << 30 }
 }
@@ -45,7 +47,7 @@ pub struct RevertRequest {
     planned_at: Revision,
 }
 
-/// Returns the plan, and the name of the backup's state if it goes back to one.
+/// Builds a revert plan. If its target is a state from the backup, also returns that state's name.
 async fn plan_revert(
     visitor: &Visitor,
     request: RevertRequest,
@@ -79,9 +81,9 @@ pub async fn revert(
     keep(store, visitor, plan, backup_state.as_deref())
 }
 
-/// Makes the plan of `plannedAt` again, and writes it. The callers of release 0.3.0 know neither
-/// the IDs of plans nor their warnings, so the rules of that release apply: `deleteNewer` also
-/// deletes Kubernetes objects, and no key loses its lease unless the request has `withLeases`.
+/// Rebuilds the plan of `plannedAt` and applies it. This route serves callers written for release
+/// 0.3.0, which know neither plan IDs nor warnings, so that release's rules apply: `deleteNewer`
+/// also deletes Kubernetes objects, and no key loses its lease unless the request has `withLeases`.
 pub async fn apply_revert(
     store: &PlanStore,
     visitor: &Visitor,
@@ -99,7 +101,7 @@ pub async fn apply_revert(
     }
     let plan = whole.clone().select(&selection);
     let outcome = visitor.inspector().apply(&plan, |_| true).await;
-    // These callers never drop the plan that `revert/plan` has kept, and would fill the store.
+    // These callers never drop the plan that `revert/plan` stored, so they would fill the store.
     if outcome.error.is_none() {
         store.remove_equal(visitor.user.as_deref(), &whole);
     }
@@ -298,7 +300,8 @@ pub struct ApplyRequest {
     delete_objects: bool,
 }
 
-/// An error means that nothing was written. A failed write is part of the reply.
+/// Applies a stored plan. An error means that nothing was written; a failed write is reported in
+/// the response instead.
 pub async fn apply(
     store: &PlanStore,
     visitor: &Visitor,

@@ -1,4 +1,4 @@
-//! Who the visitor is, and the login.
+//! Identifies the visitor, and handles logins.
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use http::HeaderValue;
@@ -16,7 +16,7 @@ use crate::host::{Host, Mode, Visitor};
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SessionRequest {
-    /// The owner of a token that is not from the route `login`.
+    /// The user of a token that did not come from the `login` route.
     user: Option<String>,
 }
 
@@ -36,7 +36,7 @@ pub struct Session {
     backup: Option<Value>,
 }
 
-/// What the cluster lets the visitor do.
+/// The visitor's level of access to the cluster.
 enum Standing {
     /// Authentication is off.
     Open,
@@ -49,7 +49,7 @@ pub async fn session(visitor: &Visitor, request: SessionRequest) -> Result<Sessi
     let user = visitor.user.clone().or(request.user.filter(|_| visitor.token.is_some()));
     let standing = match standing(visitor, user.as_deref()).await {
         Err(error) if error.code == Code::Login => Standing::Stranger,
-        // A certificate without a name.
+        // This happens with a client certificate that has no name.
         Err(error) if error.code == Code::Denied && user.is_none() => Standing::Stranger,
         standing => standing?,
     };
@@ -81,8 +81,9 @@ pub async fn session(visitor: &Visitor, request: SessionRequest) -> Result<Sessi
 
 async fn standing(visitor: &Visitor, user: Option<&str>) -> Result<Standing, Error> {
     let client = &visitor.client;
-    // Users are read through raft, but the page has to open without a quorum too: that is when it is needed most. This
-    // guess only shapes the page. The cluster still checks each call.
+    // Reading users needs a quorum, but the page has to open without one, when it is needed most.
+    // So the access level is guessed. The guess only affects the UI, and the cluster still checks
+    // each call.
     if client.call(methods::STATUS, &pb::StatusRequest {}).await?.leader == 0 {
         return Ok(if user.is_some() { Standing::User(Vec::new()) } else { Standing::Open });
     }
@@ -100,7 +101,7 @@ async fn standing(visitor: &Visitor, user: Option<&str>) -> Result<Standing, Err
         };
     };
     let roles = match roles_of(client, user).await {
-        // The name in a certificate need not be a user.
+        // The name in a certificate may not be an existing user.
         Err(error) if error.message.contains("user name not found") => {
             return Ok(Standing::Stranger);
         }
@@ -127,9 +128,10 @@ pub(super) async fn is_auth_enabled(visitor: &Visitor) -> Result<bool, Error> {
         Err(error) => Error::from(error),
     };
     match error.code {
-        // etcd 3.5 and 3.6 tell only root.
+        // etcd 3.5 and 3.6 allow this call only for root.
         Code::Denied => Ok(true),
-        // etcd 3.4 lacks the call, but refuses a login in other words while authentication is off.
+        // etcd 3.4 lacks this call, but rejects a login with a distinct message while
+        // authentication is off.
         Code::Unsupported => {
             let refused = client.call(methods::AUTHENTICATE, &Default::default()).await.err();
             match refused.map(Error::from) {
@@ -142,7 +144,7 @@ pub(super) async fn is_auth_enabled(visitor: &Visitor) -> Result<bool, Error> {
     }
 }
 
-/// The user that a JWT names. It is not verified, and only shown.
+/// Returns the user name in a JWT. The token is not verified, so the name is only for display.
 pub fn user_of_jwt(token: &HeaderValue) -> Option<String> {
     let claims = BASE64_URL_SAFE_NO_PAD.decode(token.to_str().ok()?.split('.').nth(1)?).ok()?;
     Some(serde_json::from_slice::<Value>(&claims).ok()?["username"].as_str()?.to_owned())
@@ -159,13 +161,16 @@ pub async fn login(visitor: &Visitor, request: LoginRequest) -> Result<Value, Er
     let name = BASE64_URL_SAFE_NO_PAD.encode(&request.user);
     let request = pb::AuthenticateRequest { name: request.user, password: request.password };
     let token = visitor.client.call(methods::AUTHENTICATE, &request).await?.token;
-    // A simple token does not tell its user, and the roles of a user can only be read by name.
+    // The name is prefixed to the token, because a simple token does not include it, and a user's
+    // roles can only be read by name.
     Ok(json!({ "token": format!("{name}:{token}") }))
 }
 
-/// The sender of a request. `shown` is a token from [`login`], or one of the cluster as it is.
+/// Returns the visitor who sent a request. `shown` is a token from [`login`], or a raw token of the
+/// cluster.
 ///
-/// The name in it gives no rights. The cluster goes by the token, and lets only root read another user's roles.
+/// The name in `shown` grants no rights: the cluster authorises by the token, and lets only root
+/// read another user's roles.
 pub fn visitor(host: &dyn Host, head: &Parts, shown: Option<&str>) -> Result<Visitor, Error> {
     let Some(shown) = shown else { return Ok(host.visitor(head, None)) };
     let (name, token) = shown.split_once(':').unwrap_or(("", shown));

@@ -1,4 +1,4 @@
-//! Many keys: the tree, the search, and what takes the space.
+//! The routes over many keys: the key tree, search and space usage.
 
 use bytes::Bytes;
 use quorate_inspect::{
@@ -161,7 +161,7 @@ fn by_kind(usage: &Usage) -> Vec<Group> {
     groups.collect()
 }
 
-/// The deepest folders, and the large keys that lie in none of them.
+/// Groups the usage by the deepest folders, and adds the large keys that are in none of them.
 fn by_prefix(usage: &Usage) -> Vec<Group> {
     let mut folders = Vec::new();
     let mut open: Vec<&Directory> = usage.total.children.iter().collect();

@@ -52,7 +52,7 @@ pub async fn permissions_of(client: &Client, role: &str) -> Result<Vec<Permissio
     let request = pb::AuthRoleGetRequest { role: role.to_owned() };
     match client.call(methods::ROLE_GET, &request).await {
         Ok(role) => Ok(role.perm.into_iter().map(Permission::from).collect()),
-        // A user may have the role root without its being defined.
+        // A user can have the role `root` even if that role is not defined.
         Err(failed) if failed.error.message().contains("role name not found") => Ok(Vec::new()),
         Err(failed) => Err(failed.into()),
     }

@@ -33,16 +33,18 @@ use crate::host::Host;
 use crate::json::{Base64, Id, Revision};
 
 const SOCKETS_MAX: usize = 64;
-/// Of all sockets together. Each watch may hold [`BATCH_BYTES`] and an HTTP/2 window.
+/// The maximum number of watches over all sockets. Each watch may hold [`BATCH_BYTES`] and an
+/// HTTP/2 window.
 const WATCHES_MAX: usize = 64;
 const WATCHES_PER_SOCKET: usize = 32;
 const COMMAND_MAX: usize = 64 << 10;
-/// The part of a value that an event shows.
+/// The maximum number of bytes of a value that an event includes.
 const VALUE_MAX: usize = 1024;
-/// The events that wait for the browser. Older ones are dropped and counted: nobody reads faster.
+/// The limits of the events buffered for the browser. Beyond them, the oldest are dropped and
+/// counted, because nobody could read that fast.
 const BATCH_EVENTS: usize = 1000;
 const BATCH_BYTES: usize = 1 << 20;
-/// The pause after a message, and for each of its events.
+/// The pause after each message to the browser, and the additional pause per event in it.
 const PAUSE: Duration = Duration::from_millis(20);
 const PAUSE_PER_EVENT: Duration = Duration::from_millis(1);
 /// The time for the closing handshake.
@@ -76,7 +78,7 @@ struct Watch {
     prefix: bool,
     #[serde(default)]
     from: Revision,
-    /// A browser cannot add a header to a WebSocket.
+    /// The token is sent here, because a browser cannot add headers to a WebSocket request.
     token: Option<String>,
 }
 
@@ -106,7 +108,7 @@ fn too_many(what: &str) -> Error {
         .hint("Close other tabs that watch keys.")
 }
 
-/// Handles a handshake, and serves the socket behind it.
+/// Answers a WebSocket handshake, and spawns a task that serves the socket.
 pub fn upgrade(host: Arc<dyn Host>, limits: &Limits, head: Parts) -> Result<Response, Error> {
     let request = Request::from_parts(head, ());
     let response = create_response_with_body(&request, Full::default).map_err(Error::invalid)?;
@@ -130,7 +132,7 @@ pub fn upgrade(host: Arc<dyn Host>, limits: &Limits, head: Parts) -> Result<Resp
             () = ending => (CloseCode::Away, "the server closes the connection"),
         };
         let farewell = async {
-            // If the browser has closed first, this fails, and the flush sends the answer.
+            // If the browser closed first, this call fails, and the flush sends the closing reply.
             socket.close(Some(CloseFrame { code, reason: reason.into() })).await.ok();
             socket.flush().await.ok();
             tokio::io::AsyncWriteExt::flush(socket.get_mut()).await.ok();
@@ -153,7 +155,8 @@ async fn converse(
     let mut handles = HashMap::<u64, AbortHandle>::new();
     loop {
         let update = tokio::select! {
-            // Updates first: a new watch may take the ID of one that is cancelled, and must not get its events.
+            // Updates are sent first, because a new watch may reuse the ID of a cancelled one and
+            // must not get its events.
             biased;
             Some(update) = outbox.recv() => update,
             Some(_) = running.next() => continue,
@@ -263,7 +266,7 @@ async fn follow(
     Err(error)
 }
 
-/// The newest events that the browser has not got yet.
+/// The newest events that have not been sent to the browser yet.
 #[derive(Default)]
 struct Batch {
     events: VecDeque<Event>,

@@ -1,5 +1,5 @@
-//! The report of `quorate ctl doctor`: the verdict on health, the problems, two costly checks, and
-//! a list of all that could not be checked.
+//! The report of `quorate ctl doctor`: the health verdict, the problems, two optional expensive
+//! checks, and a list of what could not be checked.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,17 +20,18 @@ use crate::error::{Code, Error};
 use crate::host::Visitor;
 
 const PREFIXES_SHOWN: usize = 10;
-/// Less free space in a file is not worth a note.
+/// Free space in a database file is only mentioned above this size.
 const FREE_PAGES_BYTES_MIN: i64 = 16 << 20;
-/// The time that members have to agree: an election, or the dial to a peer that has just started.
+/// How long members may disagree, to allow for an election or for connecting to a peer that has
+/// just started.
 pub const GRACE: Duration = Duration::from_secs(3);
 
-/// The costly checks that were asked for.
+/// The expensive checks that the user requested.
 #[derive(Clone, Copy)]
 pub struct Checks {
     pub hash: bool,
     pub prefixes: bool,
-    /// The time that a member has for its hash.
+    /// The timeout for a member to compute its hash.
     pub timeout: Duration,
 }
 
@@ -53,7 +54,7 @@ pub struct Report {
 #[derive(Serialize)]
 pub struct EndpointSummary {
     pub address: String,
-    /// Who has answered there, or why nobody has.
+    /// The member that responded at this address, or why none did.
     pub answer: String,
 }
 
@@ -64,7 +65,8 @@ pub struct MemberSummary {
     pub program: Option<String>,
 }
 
-/// Which etcd can take the members' directories back without a downgrade.
+/// Whether a rollback is possible, and which etcd version can use the members' directories without
+/// a downgrade.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct WayBack {
@@ -76,7 +78,7 @@ pub struct WayBack {
 
 #[derive(Serialize)]
 pub struct Prefix {
-    /// With escapes for bytes other than printable ASCII.
+    /// The prefix, with bytes other than printable ASCII escaped.
     pub prefix: String,
     pub keys: u64,
     pub bytes: u64,
@@ -134,7 +136,8 @@ pub(crate) async fn examine(mut visitor: Visitor, checks: Checks) -> Report {
     report
 }
 
-/// A login needs a quorum, but `/metrics` needs no login.
+/// Builds a report from `/metrics` when the members cannot be listed. A login needs a quorum, but
+/// `/metrics` needs no login.
 async fn without_members(visitor: &Visitor, error: Error) -> Report {
     let (voters, learners) =
         tokio::join!(leader::commit_indexes(visitor), leader::learners(visitor));
@@ -183,7 +186,8 @@ impl Report {
         }
     }
 
-    /// Notes what is sound now, but makes a later stop or loss costly.
+    /// Adds notes on conditions that are harmless for now, but make a later stop or data loss
+    /// costly.
     fn add_risks(&mut self, cluster: &Cluster) {
         if cluster.voters().count() == 2 {
             let note = "The cluster has two voters, so it stops with either. Add a third.";
@@ -313,7 +317,8 @@ impl Report {
         self.way_back = Some(WayBack { open, cluster_version: version, text });
     }
 
-    /// Asks one member at a time, so that the others go on applying writes.
+    /// Compares the members' hashes. They are requested one at a time, so that the other members
+    /// keep applying writes.
     async fn compare_hashes(&mut self, visitor: &Visitor, roster: &Roster, cluster: &Cluster) {
         let proof = cluster.health.proofs.iter().find(|proof| proof.claim == Claim::Revisions);
         if proof.is_some_and(|proof| proof.verdict == Verdict::Refuted) {
@@ -358,12 +363,13 @@ impl Report {
         }
     }
 
-    /// Returns the bytes of all current keys and values, if this user may read them all.
+    /// Adds the largest prefixes to the report. Returns the bytes of all current keys and values,
+    /// if this user may read them all.
     async fn add_prefixes(&mut self, visitor: &Visitor, cluster: &Cluster) -> Option<u64> {
         let request = UsageRequest {
             keys: Keys::Prefix(Default::default()),
             delimiter: "/".into(),
-            // Down to `/registry/pods/`.
+            // This depth reaches `/registry/pods/`.
             depth: 3,
             limit: PREFIXES_SHOWN as u32,
             ..UsageRequest::default()
@@ -414,7 +420,7 @@ async fn hash_of(
     Ok(asked.await?.1.client.call(once, &pb::HashKvRequest { revision }).await?)
 }
 
-/// Lists a directory's children in its place if they explain most of its size.
+/// Adds a directory to `found`, or recursively its children if they account for most of its size.
 fn add_deepest(directory: &Directory, found: &mut Vec<Prefix>) {
     let Directory { prefix, keys, bytes, children, .. } = directory;
     if children.iter().map(|child| child.bytes).sum::<u64>() > bytes / 2 {

@@ -1,4 +1,4 @@
-//! Reads Prometheus' text format, as far as the console needs it.
+//! Parses the subset of Prometheus' text format that the console needs.
 
 /// A line with a value.
 pub struct Sample<'a> {
@@ -9,7 +9,8 @@ pub struct Sample<'a> {
 }
 
 impl<'a> Sample<'a> {
-    /// `None` for a comment, a malformed line, and a value that JSON cannot carry.
+    /// Parses a line. Returns `None` for a comment, a malformed line, or a value that JSON cannot
+    /// represent.
     fn parse(line: &'a str) -> Option<Self> {
         let (name, rest) = line.split_at(line.find(['{', ' '])?);
         let (labels, rest) = match rest.strip_prefix('{') {
@@ -20,7 +21,8 @@ impl<'a> Sample<'a> {
         (!name.starts_with('#') && value.is_finite()).then_some(Sample { name, labels, value })
     }
 
-    /// The value of a label, with its escapes as they are. The labels that the console reads have none.
+    /// Returns the value of a label without unescaping it. The labels that the console reads
+    /// contain no escapes.
     pub fn label(&self, wanted: &str) -> Option<&'a str> {
         let mut rest = self.labels;
         loop {

@@ -10,7 +10,7 @@ use crate::connections::Server;
 use crate::error::{Code, Error};
 use crate::host::Visitor;
 
-/// Whether some of the visitor's servers answer, and none of those has a leader.
+/// Whether at least one of the visitor's servers responds, and none of those has a leader.
 pub async fn is_leaderless(visitor: &Visitor) -> bool {
     let mut answers: FuturesUnordered<_> =
         visitor.servers.iter().map(|server| has_leader(visitor, server)).collect();
@@ -52,7 +52,7 @@ pub(super) async fn learners(visitor: &Visitor) -> Vec<String> {
     join_all(visitor.servers.iter().map(ask)).await.into_iter().flatten().collect()
 }
 
-/// Replaces a timeout by its cause, if that is a lost quorum.
+/// Replaces an `Unavailable` error with a more specific one if the cause is a lost quorum.
 pub async fn explain(visitor: &Visitor, error: Error) -> Error {
     if error.code != Code::Unavailable || !is_leaderless(visitor).await {
         return error;

@@ -1,6 +1,7 @@
-//! The limits by prefix, user and address of all members, for `quorate ctl limit` and the page.
+//! Collects the limits by prefix, user and address from all members, for `quorate ctl limit` and
+//! the web UI.
 //!
-//! Each member has its own rules, so each is asked. No call needs a quorum.
+//! Each member has its own rules, so all members are queried. No call needs a quorum.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,16 +17,16 @@ use crate::error::{Code, Error};
 use crate::host::Visitor;
 use crate::json::Id;
 
-/// What one member has answered.
+/// One member's response.
 pub struct Answer<R> {
     pub member: String,
     pub reply: Result<R, Miss>,
 }
 
-/// Why a member has not answered a call about limits.
+/// Why a call about limits failed on a member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Miss {
-    /// It is etcd, or a release without limits.
+    /// The member runs etcd, or a release without limits.
     NoLimits,
     Denied(String),
     Failed(String),
@@ -51,7 +52,7 @@ impl From<Error> for Miss {
     }
 }
 
-/// A response that says which member has sent it.
+/// A response whose header identifies the member that sent it.
 pub trait FromMember: prost::Message + Default {
     fn header(&self) -> Option<ResponseHeader>;
 }
@@ -68,7 +69,8 @@ macro_rules! from_member {
 
 from_member!(pb::LimitsResponse, pb::ChangeLimitResponse, pb::TopResponse);
 
-/// Lists the members in the time that `visitor` has, and gives each `patience` for its answer.
+/// Lists the members within the timeout of `visitor`, and then sends `request` to each with the
+/// timeout `patience`.
 pub(crate) async fn list_and_ask<Q: prost::Message, R: FromMember>(
     mut visitor: Visitor,
     method: Method<Q, R>,
@@ -80,7 +82,7 @@ pub(crate) async fn list_and_ask<Q: prost::Message, R: FromMember>(
     Ok(ask_all(&visitor, &roster, method, request).await)
 }
 
-/// Makes a call at all members at once.
+/// Sends `request` to all members concurrently.
 async fn ask_all<Q: prost::Message, R: FromMember>(
     visitor: &Visitor,
     roster: &Roster,
@@ -111,14 +113,14 @@ pub struct Overview {
 #[serde(rename_all = "camelCase")]
 pub struct RuleRow {
     pub name: String,
-    /// As they were typed, without the name.
+    /// The rule's settings as they were typed, except for its name.
     pub settings: BTreeMap<String, String>,
-    /// `None` for a rule of the file.
+    /// The time until the rule expires. `None` for a rule from the limits file.
     pub remaining_ms: Option<u64>,
-    /// The members that have it.
+    /// The members that have this rule.
     pub members: Vec<String>,
     pub limits: Vec<LimitRow>,
-    /// The sums of all members.
+    /// This counter and the next two are summed over all members.
     pub refused: u64,
     pub delayed: u64,
     pub warned: u64,
@@ -129,17 +131,17 @@ pub struct RuleRow {
 pub struct LimitRow {
     pub limit: String,
     pub max: f64,
-    /// The fullest first, each with its highest use on any member.
+    /// The names with their highest usage on any member, fullest first.
     pub names: Vec<NameRow>,
-    /// Whether a member has not counted all keys yet.
+    /// Whether some member has not finished counting its keys.
     pub counting: bool,
-    /// Whether a member counts as many names as it can.
+    /// Whether some member has reached the maximum number of names that it tracks.
     pub names_full: bool,
 }
 
 #[derive(Serialize)]
 pub struct NameRow {
-    /// With escapes for all that is not printable.
+    /// The name, with unprintable characters escaped.
     pub name: String,
     pub used: f64,
 }
@@ -213,7 +215,7 @@ impl Overview {
     }
 }
 
-/// A sentence that names the members by the digests of their rules, if these differ.
+/// Returns a sentence that groups the members by their rules, or `None` if all have the same rules.
 pub(super) fn difference<N: AsRef<str>>(by_digest: &BTreeMap<u32, Vec<N>>) -> Option<String> {
     let names = |members: &Vec<N>| Vec::from_iter(members.iter().map(N::as_ref)).join(", ");
     let with_rules = by_digest.iter().filter(|(digest, _)| **digest != 0);
@@ -227,7 +229,7 @@ pub(super) fn difference<N: AsRef<str>>(by_digest: &BTreeMap<u32, Vec<N>>) -> Op
         .then(|| format!("The members enforce different limits: {}", parts.join("; ")))
 }
 
-/// The route `limits` of the page.
+/// Serves the `limits` route.
 pub(crate) async fn overview(visitor: &Visitor) -> Result<Overview, Error> {
     let roster = Roster::read(visitor).await?;
     let answers = ask_all(visitor, &roster, methods::LIST_LIMITS, &pb::ListLimitsRequest {}).await;

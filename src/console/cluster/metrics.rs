@@ -1,4 +1,5 @@
-//! The figures that the console takes from a member's `/metrics`. Nothing else of that page reaches the visitor.
+//! Extracts the metrics that the console uses from a member's `/metrics`. No other metrics are
+//! exposed to the visitor.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,7 @@ const COUNTERS: [(&str, &str); 11] = [
     ("sentBytes", "etcd_network_client_grpc_sent_bytes_total"),
 ];
 
-/// Of two metrics for a figure, the later one counts if the member has it.
+/// If a name is listed twice, the later metric wins if the member exports it.
 const GAUGES: [(&str, &str); 10] = [
     ("keys", "etcd_debugging_mvcc_keys_total"),
     ("watchers", "etcd_debugging_mvcc_watcher_total"),
@@ -56,30 +57,31 @@ pub struct Metrics {
     pub(super) signs: Signs,
 }
 
-/// What the page does not chart, but the overview draws conclusions from.
+/// Metrics that the UI does not chart, but that the health checks use.
 #[derive(Default)]
 pub(super) struct Signs {
     pub member: Option<Id>,
-    /// The peers that it has a connection to.
+    /// The peers that the member is connected to.
     pub connected: Vec<Id>,
-    /// Whether each peer has answered its last new handshake. etcd and 0.4.0 do not tell.
+    /// Whether the last test handshake with each peer succeeded. etcd and release 0.4.0 do not
+    /// report this.
     pub reconnectable: BTreeMap<Id, bool>,
     /// The certificates of this member that others would refuse.
     pub invalid: Vec<InvalidCertificate>,
-    /// The first CA to expire, as the `use` and `side` of its chain.
+    /// The CA that expires first, with the `use` and `side` of its chain.
     pub ca_expiry: Option<Certificate>,
-    /// The first certificate of a recent client or peer to expire.
+    /// The certificate that expires first among those of recent clients and peers.
     pub remote_expiry: Option<Certificate>,
     pub quota: Option<f64>,
     pub is_quota_off: bool,
     /// The share of `--quota-physical-bytes` that is used.
     pub physical_share: f64,
     pub physical_quota: Option<f64>,
-    /// etcd and 0.4.0 do not tell.
+    /// `None` for etcd and release 0.4.0, which do not report it.
     pub disk: Option<Disk>,
     pub disk_stalled: bool,
     pub wal_lag_seconds: f64,
-    /// The committed entries that its WAL lacks.
+    /// The number of committed entries that are not in the member's WAL yet.
     pub unsynced_entries: u64,
     pub data_differs: bool,
     pub tls_files_unusable: bool,
@@ -87,7 +89,7 @@ pub(super) struct Signs {
     pub audit_pending_since: Option<f64>,
     pub audit_dropped: bool,
     pub audit_refused: bool,
-    /// The release of Quorate. Those up to 0.3.0 do not tell it.
+    /// The Quorate release. Releases up to 0.3.0 do not report it.
     pub release: Option<String>,
     /// Major and minor version, such as `3.5`.
     pub cluster_version: Option<String>,
@@ -101,10 +103,10 @@ pub(super) struct Signs {
 /// The limits by prefix, user and address. etcd and 0.4.0 have none.
 #[derive(Default)]
 pub(super) struct Limits {
-    /// Equal for equal rules, and 0 for none.
+    /// A digest of the rules, or 0 if there are none.
     pub digest: u32,
     pub file_unusable: bool,
-    /// The share that is used of each limit, by its rule and its setting.
+    /// The used share of each limit, keyed by rule and setting.
     pub used: BTreeMap<(String, String), f64>,
     /// The Unix time of the last refusal of each rule.
     pub last_refusals: BTreeMap<String, f64>,
@@ -130,9 +132,9 @@ impl Limits {
 #[derive(Clone, Copy)]
 pub(super) struct Disk {
     pub size: f64,
-    /// That of the WAL's file system, if it is less.
+    /// The free space here or on the WAL's file system, whichever is less.
     pub free: f64,
-    /// What can be written before the member is short.
+    /// How much can be written before the member is short of space.
     pub room: f64,
     pub is_short: bool,
 }
@@ -298,7 +300,7 @@ impl Metrics {
     }
 }
 
-/// The sum of a histogram over all its labels.
+/// Reads a histogram, summed over all its labels.
 fn histogram(page: &Page<'_>, name: &str) -> Option<Histogram> {
     let count = page.sum(&format!("{name}_count"))?;
     let samples = page.named(&format!("{name}_bucket")).iter();

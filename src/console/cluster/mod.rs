@@ -1,6 +1,6 @@
-//! A survey of a cluster: its members and their figures, the verdict on its health, and its problems.
+//! A survey of a cluster: its members and their metrics, the health verdict, and its problems.
 //!
-//! `survey.rs` makes all calls. `health/` and `problems.rs` are pure functions of what it has found.
+//! `survey.rs` makes all calls. `health/` and `problems.rs` are pure functions of its results.
 
 pub mod doctor;
 mod exposition;
@@ -34,9 +34,9 @@ pub struct Cluster {
     /// Milliseconds of Unix time.
     time: u64,
     revision: i64,
-    /// The leader that most members name.
+    /// The leader that most members report.
     pub leader: Option<Id>,
-    /// By name.
+    /// Sorted by name.
     pub members: Vec<Member>,
     alarms: BTreeSet<Alarm>,
     pub health: Health,
@@ -55,28 +55,30 @@ struct Alarm {
     alarm: String,
 }
 
-/// An endpoint that the user has named.
+/// An endpoint that the user specified.
 #[derive(Clone)]
 struct GivenEndpoint {
     address: String,
-    /// The member that has answered there. Without an answer, the one that advertises this address.
+    /// The member that responded at this address. If none did, the member that advertises the
+    /// address.
     member: Option<Id>,
     answer: Result<View, Silence>,
 }
 
-/// Why an endpoint has not told who it is.
+/// Why an endpoint did not identify itself.
 #[derive(Clone)]
 enum Silence {
-    /// A learner takes no login.
+    /// The endpoint is a learner, which does not accept logins.
     Learner,
     Failure(String),
 }
 
-/// The cluster to which a server says that it belongs.
+/// The cluster ID and membership that a server reports.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct View {
     cluster: Id,
-    /// Each member's ID, and whether it is a learner. A learner does not tell them.
+    /// Each member's ID, and whether it is a learner. `None` from a learner, which does not list
+    /// members.
     members: Option<BTreeSet<(Id, bool)>>,
 }
 
@@ -93,10 +95,10 @@ pub struct Member {
     pub note: Option<String>,
     status: Option<Status>,
     metrics: Option<Metrics>,
-    /// Where it has answered.
+    /// The endpoint at which the member responded.
     #[serde(skip)]
     pub endpoint: Option<Endpoint>,
-    /// Of the server at its address, even if that is another member.
+    /// The view of the server at this member's address, even if that server is another member.
     #[serde(skip)]
     view: Option<View>,
 }
@@ -106,7 +108,7 @@ pub struct Member {
 pub enum State {
     Up,
     Down,
-    /// This console cannot ask it, and nothing says that it is down.
+    /// The console cannot reach the member, but there is no evidence that it is down.
     Unknown,
 }
 
@@ -128,14 +130,15 @@ struct Status {
     leader: Option<Id>,
     #[serde(skip)]
     is_downgrading: bool,
-    /// etcd does not read a status atomically. `revision` is that of an entry between these two indexes.
+    /// The range of indexes that contains the entry that produced `revision`. It is a range because
+    /// etcd does not read its status atomically.
     #[serde(skip)]
     revision_within: (u64, u64),
     #[serde(skip)]
     progress: Progress,
 }
 
-/// Whether a member has applied all that was committed when it was asked.
+/// Whether a member has applied everything that was committed when it was queried.
 #[derive(Default)]
 enum Progress {
     #[default]
@@ -145,7 +148,8 @@ enum Progress {
 }
 
 impl Cluster {
-    /// Derives everything else from the members and the endpoints.
+    /// Computes the leader, revision, alarms, lags, health and problems from the members and
+    /// endpoints.
     fn judge(&mut self) {
         let own = Vec::from_iter(self.inside().map(|(_, status)| status));
         let committed = own.iter().map(|status| status.raft_index).max().unwrap_or(0);
@@ -165,7 +169,7 @@ impl Cluster {
         (self.health, self.problems) = (health, found);
     }
 
-    /// What each member has to name.
+    /// Returns the view that every member should report.
     fn view(&self) -> View {
         let members = self.members.iter().map(|member| (member.id, member.learner));
         View { cluster: self.id, members: Some(members.collect()) }
@@ -175,7 +179,7 @@ impl Cluster {
         view.cluster == self.id && (view.members.is_none() || *view == self.view())
     }
 
-    /// The members that answer, and name this cluster with its members.
+    /// Yields the members that respond and agree with this cluster's ID and member list.
     fn inside(&self) -> impl Iterator<Item = (&Member, &Status)> + Clone {
         let agreeing = |it: &&Member| it.view.as_ref().is_some_and(|view| self.agrees_with(view));
         self.members.iter().filter(agreeing).filter_map(|it| Some((it, it.status.as_ref()?)))
@@ -217,7 +221,8 @@ impl Member {
             Some(Metrics { product: "quorate", signs, .. }) => {
                 Some(format!("Quorate {}", signs.release.as_deref().unwrap_or("up to 0.3.0")))
             }
-            // Every release of Quorate names a later version.
+            // Without metrics, a later version could be etcd or Quorate, because all Quorate
+            // releases report one.
             None if !["3.4.", "3.5.", "3.6."].iter().any(|old| version.starts_with(old)) => None,
             _ => Some(format!("etcd {version}")),
         }
@@ -237,14 +242,15 @@ impl Member {
         self.metrics.as_ref().is_some_and(|metrics| metrics.signs.holds_version)
     }
 
-    /// When its process has started, in seconds of Unix time.
+    /// Returns the start time of the member's process, in Unix seconds.
     pub fn start_time(&self) -> Option<f64> {
         self.metrics.as_ref()?.gauges.get("startTime").copied()
     }
 }
 
 impl Alarm {
-    /// Reads an error of a status, such as `memberID:7 alarm:NOSPACE`. The call `Alarm` would go through raft.
+    /// Parses an error from a status response, such as `memberID:7 alarm:NOSPACE`. The `Alarm` RPC
+    /// is avoided, because it goes through raft.
     fn parse(error: &str) -> Option<Self> {
         let field = |name| error.split_ascii_whitespace().find_map(|word| word.strip_prefix(name));
         let member = field("memberID:").map_or(Ok(0), str::parse).ok()?;

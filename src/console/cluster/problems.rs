@@ -1,5 +1,5 @@
-//! What needs action although it refutes no claim of `health/`. Thresholds and advice follow
-//! docs/operations/alerts.md.
+//! Finds problems that need action although they refute no claim of `health/`. Thresholds and
+//! advice follow docs/operations/alerts.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,11 +12,12 @@ use crate::json::Id;
 pub(super) const MIB: f64 = (1 << 20) as f64;
 const DAY: f64 = 86400.0;
 const CERTIFICATE_DAYS: f64 = 7.0;
-/// A new CA takes three rounds over all members and clients.
+/// A CA's expiry is reported earlier, because rotating it takes three rounds over all members and
+/// clients.
 const CA_DAYS: f64 = 30.0;
 const UNSHIPPED_SECONDS: f64 = 60.0;
 const UNCHECKED_SECONDS: f64 = 3.0 * 3600.0;
-/// From here on, a strict audit log refuses requests.
+/// After a write has been pending for this long, a strict audit log refuses requests.
 const AUDIT_PENDING_SECONDS: f64 = 5.0;
 const LIMIT_SHARE: f64 = 0.85;
 const REFUSAL_RECENT_SECONDS: f64 = 300.0;
@@ -274,7 +275,7 @@ mod tests {
     use super::*;
     use crate::cluster::test_support::{NOW, sound};
 
-    /// The titles of the problems of three members, the first of which has this page of metrics.
+    /// Returns the problem titles of a three-member cluster whose first member has these `metrics`.
     fn titles(metrics: &str, change: impl FnOnce(&mut Cluster)) -> Vec<String> {
         let mut cluster = sound(3, metrics);
         change(&mut cluster);

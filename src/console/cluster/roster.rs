@@ -13,25 +13,26 @@ use crate::error::{Code, Error};
 use crate::host::Visitor;
 use crate::json::Id;
 
-/// The client URLs of a member that are tried.
+/// The maximum number of a member's client URLs that are tried.
 const URLS_MAX: usize = 4;
 
 pub struct Roster {
     pub cluster: u64,
-    /// By name.
+    /// Sorted by name.
     pub members: Vec<Listed>,
     pub(super) endpoints: Vec<GivenEndpoint>,
 }
 
 pub struct Listed {
     pub member: pb::Member,
-    /// At least one server that should be this member, or why there is none.
+    /// The servers at which this member is expected (at least one), or why there are none.
     pub(super) servers: Result<Vec<Server>, Error>,
-    /// Its advertised URLs, if `servers` is an endpoint of the user's, which may be a load balancer.
+    /// The member's advertised URLs, if `servers` is a user-supplied endpoint, which may be a load
+    /// balancer.
     pub(super) fallback: Vec<Server>,
 }
 
-/// Ends a call that takes longer than an overview waits.
+/// Runs a call with the visitor's timeout.
 pub(super) async fn in_time<R>(
     visitor: &Visitor,
     call: impl Future<Output = Result<R, ClientError>>,
@@ -50,10 +51,10 @@ pub(super) fn view_of(header: ResponseHeader, members: Option<&[pb::Member]>) ->
     View { cluster: Id(header.cluster_id), members }
 }
 
-/// Who a server is.
+/// A server's identity and member list.
 struct Answer {
     header: ResponseHeader,
-    /// Why a learner has refused to list them.
+    /// The member list, or the error with which a learner refused to return it.
     members: Result<Vec<pb::Member>, Error>,
 }
 
@@ -64,7 +65,7 @@ impl Answer {
 }
 
 async fn identify(visitor: &Visitor, server: &Server) -> Result<Answer, Error> {
-    // Not linearizable, so it is answered without a quorum.
+    // The request is not linearizable, so it works without a quorum.
     let request = pb::MemberListRequest::default();
     match in_time(visitor, server.client.call(methods::MEMBER_LIST, &request)).await {
         Ok(list) => {
@@ -83,15 +84,15 @@ fn endpoint_of(server: &Server) -> &Endpoint {
     server.client.endpoints().next().expect("a server has an endpoint")
 }
 
-/// The visitor's own servers, each with its answer.
+/// The visitor's own servers, each with its response.
 struct Asked<'a> {
     visitor: &'a Visitor,
     answers: Vec<(&'a Server, Result<Answer, Error>)>,
 }
 
 impl Asked<'_> {
-    /// The list that most endpoints name. Among equals the longest, because a member that has
-    /// founded a cluster by mistake lists only itself.
+    /// Picks the member list that most endpoints report. A tie goes to the longest, because a
+    /// member that bootstrapped a new cluster by mistake lists only itself.
     fn reference(&self) -> Result<(&Server, &Answer, &[pb::Member]), Error> {
         let answers = || self.answers.iter().filter_map(|(at, it)| Some((*at, it.as_ref().ok()?)));
         let lists = answers().filter_map(|(at, it)| Some((at, it, it.members.as_deref().ok()?)));
@@ -104,7 +105,7 @@ impl Asked<'_> {
                 Ok(answer) => answer.members.as_ref().err(),
                 Err(error) => Some(error),
             });
-            // A refusal tells more than a member that is down.
+            // A rejection is more informative than an unreachable member.
             let error =
                 errors.min_by_key(|it| (it.code == Code::Unavailable, !it.is_from_learner()));
             error.expect("a visitor has a server").clone()
@@ -128,7 +129,8 @@ impl Asked<'_> {
         Listed { member: member.clone(), servers, fallback }
     }
 
-    /// A server that is down is not waited for twice.
+    /// Returns the earlier error if the only server in `servers` was unreachable, to avoid waiting
+    /// for it twice.
     fn failure_at(&self, servers: &[Server]) -> Option<Error> {
         let [only] = servers else { return None };
         let same = self.answers.iter().find(|(own, _)| endpoint_of(own) == endpoint_of(only));
@@ -163,7 +165,8 @@ impl Asked<'_> {
 }
 
 impl Roster {
-    /// Asks the visitor's own servers. They are preferred to advertised URLs, which a tunnel does not reach.
+    /// Reads the member list from the visitor's own servers. Later calls prefer those to the
+    /// advertised URLs, which are unreachable through a tunnel.
     pub async fn read(visitor: &Visitor) -> Result<Self, Error> {
         let answers = join_all(visitor.servers.iter().map(|it| identify(visitor, it))).await;
         let asked = Asked { visitor, answers: visitor.servers.iter().zip(answers).collect() };
@@ -198,7 +201,7 @@ fn advertised(
         return Err(Error::new(Code::Unavailable, "it was added, but has never started"));
     }
     let peers = visitor.peers.as_ref().map_err(|why| unknown(why))?;
-    // The file of a socket would be one of this machine.
+    // Unix sockets are skipped, because their path would refer to this machine.
     let is_fit = |url: &&String| {
         url.starts_with("https://") || url.starts_with("http://") && !peers.needs_tls
     };
@@ -215,7 +218,8 @@ fn advertised(
 }
 
 impl Listed {
-    /// Makes a call at all the member's URLs, and takes the first answer that comes from this member.
+    /// Makes a call at all of the member's URLs concurrently, and returns the first response that
+    /// comes from this member.
     pub async fn ask<'a, R: Send, F>(
         &'a self,
         visitor: &Visitor,

@@ -1,6 +1,7 @@
-//! Asks every member for its status, its members and its metrics, and lets it prove that it keeps up.
+//! Collects each member's status, member list and metrics, and checks that the member keeps up.
 //!
-//! The console polls this, so no call enters the raft log, and each ends in time without a quorum.
+//! The console polls the survey, so no call writes to the raft log, and each call times out without
+//! a quorum.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -25,8 +26,8 @@ pub async fn overview(visitor: &Visitor) -> Result<Cluster, Error> {
     Ok(settled(visitor, SETTLE_PAUSE).await?.1)
 }
 
-/// Surveys again while members disagree, for up to `grace`. Members are not asked in the same
-/// instant, so an election or a restart looks like that for a moment.
+/// Repeats the survey for up to `grace` while members disagree. Members are not queried at the same
+/// instant, so an election or a restart briefly looks like a disagreement.
 pub async fn settled(visitor: &Visitor, grace: Duration) -> Result<(Roster, Cluster), Error> {
     let mut first_end = None;
     loop {
@@ -41,7 +42,7 @@ pub async fn settled(visitor: &Visitor, grace: Duration) -> Result<(Roster, Clus
     }
 }
 
-/// The result lists the members in the order of `roster`.
+/// Surveys the cluster once. The result lists the members in the order of `roster`.
 async fn survey(visitor: &Visitor, roster: &Roster) -> Cluster {
     let mut found = join_all(roster.members.iter().map(|listed| find(visitor, listed))).await;
     let statuses = found.iter().filter_map(|it| it.member.status.as_ref());
@@ -69,7 +70,7 @@ async fn survey(visitor: &Visitor, roster: &Roster) -> Cluster {
 struct Found<'a> {
     member: Member,
     server: Option<&'a Server>,
-    /// Whether some answer has come from another member, as behind a load balancer.
+    /// Whether a response came from another member, as can happen behind a load balancer.
     is_misdirected: bool,
 }
 
@@ -82,7 +83,7 @@ async fn find<'a>(visitor: &Visitor, listed: &'a Listed) -> Found<'a> {
     if direct.member.status.is_some() { direct } else { found }
 }
 
-/// Why a server has not answered as the member that it should be.
+/// Why a server did not respond as the expected member.
 enum Miss {
     Failed(Error),
     Other(pb::ResponseHeader),
@@ -148,8 +149,8 @@ async fn examine<'a>(
     Found { member, server: None, is_misdirected }
 }
 
-/// Fills `member` from the first of `servers` that answers as it. Also returns whether the metrics
-/// there were those of another server.
+/// Fills in `member` from the first of `servers` that responds with its ID. Returns that server,
+/// and whether its metrics came from a different server.
 async fn ask<'a>(
     visitor: &Visitor,
     servers: &'a [Server],
@@ -164,7 +165,7 @@ async fn ask<'a>(
     let reply = status(visitor, server, id).await?;
     let latency_ms = started.elapsed().as_secs_f64() * 1000.0;
     let after = status(visitor, server, id).await?;
-    // Only now: the member has accepted the visitor's credentials.
+    // The metrics are read only after the member has accepted the visitor's credentials.
     let (proved, metrics) =
         tokio::join!(prove(visitor, server, id, &after), scrape(visitor, server, id));
     let (progress, list) = proved?;
@@ -201,8 +202,8 @@ async fn ask<'a>(
     Ok((server, is_misdirected))
 }
 
-/// Makes a linearizable call, which a voter answers only once it has applied all that a quorum has
-/// committed. Also returns the members that it lists.
+/// Checks that a voter has caught up with a linearizable call, which it answers only after applying
+/// everything that a quorum has committed. Also returns its member list.
 async fn prove(
     visitor: &Visitor,
     server: &Server,
@@ -220,7 +221,8 @@ async fn prove(
     let progress = if status.leader == 0 {
         Progress::NotAsked
     } else if status.version.starts_with("3.4.") {
-        // Its member list is never linearizable. It checks permissions only after the read index.
+        // In etcd 3.4 the member list is never linearizable, so a range is used. A permission error
+        // also proves progress, because that check follows the read index.
         let request =
             pb::RangeRequest { key: "health".into(), count_only: true, ..Default::default() };
         match in_time(visitor, server.client.call(methods::RANGE, &request)).await {
@@ -238,7 +240,8 @@ async fn prove(
     Ok((progress, Some(list(false).await?)))
 }
 
-/// A learner answers no linearizable call, so it has to reach the commit index of the others.
+/// Waits for a learner to apply up to the others' commit index, because a learner serves no
+/// linearizable calls.
 async fn wait_for_learner(visitor: &Visitor, learner: &mut Found<'_>, committed: u64) {
     let id = learner.member.id;
     let (Some(server), Some(own)) = (learner.server, &mut learner.member.status) else { return };
@@ -255,7 +258,8 @@ async fn wait_for_learner(visitor: &Visitor, learner: &mut Found<'_>, committed:
     };
 }
 
-/// A member has no `--cacert` for its calls to the others.
+/// Adds advice to an unknown-CA error in a member's console, which has no `--cacert` for its calls
+/// to other members.
 fn with_advice(failure: String, mode: Mode) -> String {
     if mode == Mode::Member && failure.contains("signed by unknown authority") {
         "its certificate is from an unknown CA. Set SSL_CERT_FILE to the CA's file for the member \
@@ -294,7 +298,8 @@ async fn read_page(visitor: &Visitor, page: &MetricsPage, id: Id) -> Result<Metr
     own_metrics(&text.map_err(NoMetrics::Failed)?, id)
 }
 
-/// For a client URL that serves no HTTP: Quorate also answers by gRPC, and the user may have named pages.
+/// Fetches the metrics of a member whose client URL serves no HTTP, through Quorate's gRPC call or
+/// the user's metrics URLs.
 async fn scrape_elsewhere(visitor: &Visitor, server: &Server, id: Id) -> Option<Metrics> {
     let call = server.client.call(methods::METRICS, &quoratepb::MetricsRequest {});
     if let Ok(reply) = in_time(visitor, call).await {
@@ -310,7 +315,7 @@ async fn scrape(visitor: &Visitor, server: &Server, id: Id) -> Result<Metrics, N
         Ok(metrics) => metrics,
         Err(why) => scrape_elsewhere(visitor, server, id).await.ok_or(why)?,
     };
-    // etcd has no metric for it.
+    // etcd has no metric for certificate expiry, so it is taken from the TLS connection.
     if metrics.certificates.is_empty()
         && let Some(expires) = server.client.certificate().and_then(|der| expiry(&der))
     {
@@ -325,7 +330,8 @@ fn expiry(der: &[u8]) -> Option<i64> {
     Some(x509_parser::parse_x509_certificate(der).ok()?.1.validity().not_after.timestamp())
 }
 
-/// Whether a member that does not answer the console runs: its peers know better.
+/// Uses the other members' peer connections to decide whether a member that the console cannot
+/// reach is down.
 fn judge_by_peers(members: &mut [Member]) {
     let witnesses: Vec<_> = members.iter().filter_map(|member| member.metrics.as_ref()).collect();
     if witnesses.is_empty() {

@@ -1,4 +1,4 @@
-//! A sound cluster, which tests then spoil.
+//! Builds a healthy cluster, into which tests inject faults.
 
 use super::{Cluster, Member, Metrics, Progress, State, Status};
 use crate::json::Id;
@@ -6,8 +6,9 @@ use crate::json::Id;
 /// Seconds of Unix time.
 pub const NOW: u64 = 1_000_000;
 
-/// Members `m1` and so on with peer TLS, at index 10 and with a quota of 100 bytes. The first one
-/// leads, and also has the lines `metrics`. The cluster is not judged yet.
+/// Returns a cluster of members `m1`, `m2` and so on, with peer TLS, at index 10 and with a quota
+/// of 100 bytes. `m1` is the leader, and also exports the lines in `metrics`. `judge` has not been
+/// called yet.
 pub fn sound(size: u64, metrics: &str) -> Cluster {
     let page = |id| {
         let mut page =
@@ -57,7 +58,7 @@ pub fn sound(size: u64, metrics: &str) -> Cluster {
     cluster
 }
 
-/// Lets all members that answer name the cluster as it is now.
+/// Makes every responding member report the cluster's current membership.
 pub fn agree(cluster: &mut Cluster) {
     let view = cluster.view();
     for member in cluster.members.iter_mut().filter(|member| member.status.is_some()) {

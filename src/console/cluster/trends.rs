@@ -1,5 +1,5 @@
-//! Problems that show in counters. One scrape is all there is, so each rule judges the whole time
-//! since the member's start.
+//! Finds problems in counters. There is only one scrape, so each rule covers the entire time since
+//! the member started.
 
 use super::problems::{Problem, warning};
 use super::{Cluster, Member};
@@ -9,7 +9,7 @@ const DAY: f64 = 86400.0;
 pub(super) const FSYNCS_MIN: f64 = 500.0;
 /// The default heartbeat interval.
 const FSYNC_SECONDS: f64 = 0.1;
-/// A rolling restart of five members stays below it.
+/// A rolling restart of five members stays below this rate.
 const LEADER_CHANGES_PER_DAY: f64 = 6.0;
 const OLD_REVISIONS: f64 = 100_000.0;
 const HISTORY_DAYS: f64 = 7.0;

@@ -11,10 +11,11 @@ use super::super::rows::ROW_OVERHEAD;
 use super::super::verify::VerifyError;
 use crate::report::model::Measure;
 
-/// Most writes in a batch. The server cuts a batch at this number, or after 100 ms.
+/// The maximum number of writes in a batch. The server commits a batch at this size, or after 100
+/// ms.
 pub(super) const BATCH_MAX: u64 = 10_000;
 
-/// Most bytes in a batch. The workloads leave out larger batches.
+/// The maximum bytes in a batch. Workloads that need larger batches are skipped.
 pub(super) const BATCH_BYTES_MAX: u64 = 256 << 20;
 
 /// The job that a worker gets.
@@ -28,30 +29,31 @@ pub struct Job {
     pub keys: u64,
     pub value_bytes: u64,
     pub seed: u64,
-    /// Longest time of a workload that is bounded by time.
+    /// The time limit of each timed workload.
     pub duration: Duration,
 }
 
 impl Job {
-    /// Rows that the workloads write at most.
+    /// Returns the maximum number of rows that the workloads write.
     pub fn rows_max(&self) -> u64 {
         let commits = [1, 100, BATCH_MAX].map(|batch| 2 * self.commit_rows(batch));
         self.keys + commits.iter().sum::<u64>() + self.churn_rows() + self.mixed_rows() * 2
     }
 
-    /// Bytes on disk that a run may take: with pages half full, and a second copy while space is given
-    /// back.
+    /// Returns the maximum disk space of a run, assuming half-full pages and a second copy while
+    /// space is reclaimed.
     pub fn disk_bytes_max(&self) -> u64 {
         (64 << 20) + 4 * self.rows_max() * self.row_bytes()
     }
 
-    /// Bytes of a row with its keys.
+    /// Returns the size of a row, including its keys.
     pub fn row_bytes(&self) -> u64 {
         self.value_bytes + ROW_OVERHEAD
     }
 
     pub(super) fn commit_rows(&self, batch: u64) -> u64 {
-        // A fifth of the database. At least two batches, and at most the work of a second or two.
+        // Write a fifth of the database, but at least two batches, and at most a second or two of
+        // work.
         let rows = (self.keys / 5).min(batch * 10_000).min(2_000_000);
         if batch * self.row_bytes() > BATCH_BYTES_MAX { 0 } else { rows.max(2 * batch) }
     }
@@ -78,17 +80,17 @@ pub enum Event {
         total: u64,
     },
     Measured(Measure),
-    /// Something that a reader of the figures must know.
+    /// A caveat for readers of the report.
     Note {
         text: String,
     },
-    /// The end.
+    /// The final event of a successful run.
     Verified {
         rows: u64,
         bytes: u64,
         digest: u32,
     },
-    /// The end, too early.
+    /// The final event of a failed run.
     Failed {
         error: String,
     },

@@ -8,7 +8,7 @@ use crate::process;
 use crate::report::model::{Figure, Latency};
 use crate::tally::latencies;
 
-/// The times of a workload's calls, and their cost.
+/// Records the latency, CPU time and disk writes of a workload's calls.
 pub(super) struct Meter {
     calls: Histogram<u64>,
     pub(super) inside: Duration,
@@ -34,7 +34,7 @@ impl Meter {
         }
     }
 
-    /// Does work that does not belong to the engine.
+    /// Runs the benchmark's own work, and excludes its CPU time from the measurement.
     pub(super) fn aside<T>(&mut self, work: impl FnOnce() -> T) -> T {
         let before = process::thread_cpu();
         let result = work();
@@ -64,7 +64,7 @@ impl Meter {
         };
         Figure::Rate {
             unit: unit.to_owned(),
-            // A clock may stand still during a single call.
+            // The elapsed time can be zero if a single call is shorter than the clock's resolution.
             per_second: if elapsed_s > 0.0 { self.count as f64 / elapsed_s } else { 0.0 },
             count: self.count,
             elapsed_s,
@@ -76,7 +76,7 @@ impl Meter {
     }
 }
 
-/// A single call has no percentiles.
+/// Removes the latency percentiles, which are meaningless for a single call.
 pub(super) fn without_latency(mut figure: Figure) -> Figure {
     if let Figure::Rate { latency_us, .. } = &mut figure {
         *latency_us = None;

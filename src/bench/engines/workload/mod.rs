@@ -1,8 +1,8 @@
-//! The workloads, in the order in which they run on a database. Each workload finds the rows that the earlier workloads
-//! left.
+//! The workloads, in the order in which they run on a database. Each starts with the rows that the
+//! earlier ones left.
 //!
-//! A figure counts only the time inside the engine: rows are made between the calls. A workload with a time limit also
-//! has a limit of rows, so the space that a run needs is known before.
+//! Only the time inside the engine is measured: rows are generated between the calls. A workload
+//! with a time limit also has a row limit, so the space that a run needs is known in advance.
 
 mod job;
 mod meter;
@@ -30,7 +30,7 @@ use crate::workload::random;
 /// The server makes a batch durable after this time.
 const DURABLE_AFTER: Duration = Duration::from_secs(10);
 
-/// An engine, its database, and the receiver of the figures.
+/// An engine, its database, and the callback that receives the results.
 struct Bench<'a> {
     job: &'a Job,
     built_in: &'static BuiltIn,
@@ -52,12 +52,12 @@ struct Commits {
     group: Group,
     /// Rows in a batch.
     puts: u64,
-    /// Superseded rows that a batch drops.
+    /// The number of superseded rows that each batch deletes.
     drops: u64,
-    /// Rows in all, put or dropped.
+    /// The total number of rows to put or delete.
     rows: u64,
     durability: Durability,
-    /// Longest time. `None` if all rows must be done.
+    /// The time limit. `None` if all rows must be processed.
     limit: Option<Duration>,
 }
 
@@ -65,7 +65,7 @@ struct Commits {
 const BUFFERED: &str = "buffered, durable every 10 s and at the end";
 const DURABLE: &str = "each batch durable";
 
-/// Runs all workloads and verifies; `tell` is given all events but the last.
+/// Runs all workloads and verifies the data. Passes every event except the final one to `tell`.
 pub fn run(job: &Job, tell: &mut dyn FnMut(Event)) -> Result<VerifyStats, WorkloadError> {
     let built_in = engine_built_in::find(&job.engine)
         .ok_or_else(|| WorkloadError::NoEngine(job.engine.clone()))?;
@@ -99,7 +99,7 @@ pub fn run(job: &Job, tell: &mut dyn FnMut(Event)) -> Result<VerifyStats, Worklo
     }
     bench.halve()?;
     if bench.persistent() {
-        // The data is verified as the files hold it.
+        // Reopening makes the verification read what the files hold.
         bench.close();
         bench.open()?;
     }
@@ -131,7 +131,7 @@ impl Bench<'_> {
         self.told = Instant::now();
     }
 
-    /// Reports the progress of a workload, unless the last report has just been made.
+    /// Reports the progress of a workload, at most every 100 ms.
     fn progress(&mut self, done: u64, total: u64) {
         if self.told.elapsed() >= Duration::from_millis(100) {
             self.told = Instant::now();
@@ -281,7 +281,7 @@ impl Bench<'_> {
         })
     }
 
-    /// A snapshot as a client gets it, written to nowhere.
+    /// Measures exporting a snapshot as a client would receive it. The output is discarded.
     fn export(&mut self) -> Result<(), WorkloadError> {
         self.phase("export");
         let engine = Arc::clone(self.engine());
@@ -303,7 +303,8 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// Closing and opening, up to the first answer; after a cold start also reads.
+    /// Closes the engine, and measures the time from reopening to the first read. With a cold
+    /// cache, also runs the read workloads.
     fn reopen(&mut self, cache: Cache) -> Result<(), WorkloadError> {
         let name = format!("open-{}", cache.name());
         self.phase(&name);
@@ -342,7 +343,7 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// The older half goes; then space is given back.
+    /// Deletes the older half of the rows, and then reclaims the space.
     fn halve(&mut self) -> Result<(), WorkloadError> {
         self.phase("delete-half");
         let engine = Arc::clone(self.engine());
@@ -377,7 +378,7 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// The space that the files occupy. An engine without files reports its own size.
+    /// Reports the space that the files occupy, or the engine's own size if it has no files.
     fn space(&mut self, name: &str, title: &str) -> Result<(), WorkloadError> {
         let bytes = if self.persistent() {
             files::survey(&self.job.dir)?.occupied
@@ -398,7 +399,7 @@ impl Bench<'_> {
     }
 }
 
-/// Takes everything and keeps nothing.
+/// A writer that discards everything.
 struct NullSink;
 
 impl Write for NullSink {

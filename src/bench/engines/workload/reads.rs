@@ -1,4 +1,4 @@
-//! The workloads that read: single rows, ranges, and both beside writes.
+//! The read workloads: point reads and range scans, alone and concurrently with writes.
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -13,14 +13,14 @@ use super::meter::{Meter, without_cpu, without_latency};
 use super::{BUFFERED, Bench};
 use crate::report::model::{Cache, Group};
 
-/// Rows of a short scan.
+/// The number of rows in a short scan.
 const SCAN_ROWS: usize = 100;
 
-/// Reads of a workload, at most.
+/// The maximum number of reads in a workload.
 const READS_MAX: u64 = 500_000;
 
 impl Bench<'_> {
-    /// A row that is there.
+    /// Picks a random row that exists.
     fn some_row(random: &mut fastrand::Rng, rows: &Rows, state: &State) -> u64 {
         loop {
             let n = random.u64(..state.written);
@@ -92,7 +92,7 @@ impl Bench<'_> {
         ] {
             self.phase(read_name);
             let engine = Arc::clone(self.engine());
-            // The reader asks for rows that were there before.
+            // The reader only reads rows that existed before the writer started.
             let (rows, before) = (self.rows.clone(), self.state);
             let mut random = self.random.clone();
             let stop = AtomicBool::new(false);

@@ -1,10 +1,11 @@
-//! Whether the members keep up, and hold the same data.
+//! Checks that the members keep up and hold the same data.
 
 use super::{Evidence, names};
 use crate::cluster::problems::{critical, warning};
 use crate::cluster::{Cluster, Member, Progress, Status};
 
-/// Half of the default heartbeat interval. A member that is usually part of the quorum has no lag at all.
+/// The WAL lag above which a member is reported: half the default heartbeat interval. A member that
+/// is usually part of the quorum has no lag at all.
 const WAL_LAG_SECONDS: f64 = 0.05;
 
 pub(super) fn progress(cluster: &Cluster, evidence: &mut Evidence) {
@@ -47,8 +48,9 @@ pub(super) fn progress(cluster: &Cluster, evidence: &mut Evidence) {
     }
 }
 
-/// An entry raises the revision by at most one, and never lowers it. So `ahead` cannot lead by more
-/// revisions than it may have applied more entries. That also holds while both apply writes.
+/// Whether the two revisions prove that the members' data differs. An entry raises the revision by
+/// at most one and never lowers it, so the lead of `ahead` in revisions cannot exceed its possible
+/// lead in applied entries. This also holds while both members apply writes.
 fn is_too_far_ahead(ahead: &Status, other: &Status) -> bool {
     let entries = ahead.revision_within.1.saturating_sub(other.revision_within.0);
     u64::try_from(ahead.revision.saturating_sub(other.revision)).is_ok_and(|lead| lead > entries)

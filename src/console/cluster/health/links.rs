@@ -1,4 +1,4 @@
-//! Whether each member is connected to each other one, and could connect again.
+//! Checks that each member is connected to every other member, and could reconnect.
 
 use super::{Evidence, names};
 use crate::cluster::metrics::Signs;
@@ -9,7 +9,8 @@ fn signs(member: &Member) -> Option<&Signs> {
     Some(&member.metrics.as_ref()?.signs)
 }
 
-/// The other members that answer. A missing one is reported as such, and not once for each pair.
+/// Returns the other members that respond. A missing member is reported once elsewhere, rather than
+/// for each pair.
 fn peers<'a>(cluster: &'a Cluster, of: &'a Member) -> impl Iterator<Item = &'a Member> {
     cluster.inside().map(|(member, _)| member).filter(|peer| peer.id != of.id)
 }
@@ -60,7 +61,8 @@ pub(super) fn certificates(cluster: &Cluster, evidence: &mut Evidence) {
         }
         let (mut refused, mut is_silent) = (Vec::new(), false);
         for peer in peers(cluster, member) {
-            // A real handshake outweighs what a member has found by its own CA file.
+            // The result of a real handshake takes precedence over the peer's check against its own
+            // CA file.
             match own.and_then(|signs| signs.reconnectable.get(&peer.id)) {
                 Some(true) => {}
                 Some(false) => refused.push(peer),

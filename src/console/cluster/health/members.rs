@@ -1,4 +1,4 @@
-//! Whether all members answer, and form one cluster.
+//! Checks that all members respond and form one cluster.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,8 @@ use super::Evidence;
 use crate::cluster::problems::{Problem, critical, warning};
 use crate::cluster::{Cluster, GivenEndpoint, Member, Silence, State, View};
 
-/// The voters that may acknowledge entries. One with a stalled disk may answer calls, but does not.
+/// Counts the voters that may be able to acknowledge entries. A voter with a stalled disk may
+/// respond to calls, but acknowledges nothing.
 fn working_voters(cluster: &Cluster) -> usize {
     let is_stalled = |it: &Member| it.metrics.as_ref().is_some_and(|it| it.signs.disk_stalled);
     cluster.voters().filter(|voter| voter.state != State::Down && !is_stalled(voter)).count()
@@ -50,7 +51,7 @@ pub(super) fn answers(cluster: &Cluster, evidence: &mut Evidence) {
             (Err(Silence::Learner), None) => {
                 evidence.unknown(format!("{address} is a learner, which takes no login"));
             }
-            // The member's own absence is reported above.
+            // The loop above has already reported this member.
             (Err(Silence::Failure(_)), Some(member)) if member.state != State::Up => {}
             (Err(Silence::Failure(why)), _) => evidence.refute(warning(
                 format!("The endpoint {address} does not answer"),
@@ -110,7 +111,8 @@ pub(super) fn agreement(cluster: &Cluster, evidence: &mut Evidence) {
     }
 }
 
-/// Groups all servers by the cluster and the members that they name.
+/// Detects a split cluster by grouping all servers by the cluster ID and member list that they
+/// report.
 fn split(cluster: &Cluster) -> Option<Problem> {
     let mut sides = BTreeMap::<View, Vec<String>>::new();
     let mut add = |view: &View, name: String| {
@@ -121,7 +123,8 @@ fn split(cluster: &Cluster) -> Option<Problem> {
     for member in &cluster.members {
         match (&member.view, member.state) {
             (Some(view), State::Up) => add(view, member.called()),
-            // With its peers connected to it, the address is merely wrong from here.
+            // If its peers were connected to the member, it would not be `Down`, and the address
+            // would just be wrong from here.
             (Some(view), State::Down) => {
                 add(view, format!("the server at the address of {}", member.called()))
             }
@@ -157,7 +160,8 @@ fn split(cluster: &Cluster) -> Option<Problem> {
     ))
 }
 
-/// `indexes` has the name of each voter that answers, and the last committed index in its WAL.
+/// Builds the problem for a lost quorum. `indexes` has the name of each voter that responds, and
+/// the last committed index in its WAL.
 pub fn no_quorum(needed: &str, indexes: impl Iterator<Item = (String, u64)>) -> Problem {
     let survivor = indexes.max_by_key(|(_, index)| *index).map(|(name, index)| {
         format!(

@@ -1,10 +1,11 @@
 //! The verdict on a cluster's health: a list of claims, each of them proved, refuted or unknown.
 //!
-//! It is a pure function of one survey. `doctor`, the console, the rehearsal and the maintenance
-//! commands all use it.
+//! The verdict is a pure function of one survey. `doctor`, the console, the rehearsal and the
+//! maintenance commands all use it.
 //!
 //! **Invariants**:
-//! - A claim is proved only by evidence from every member. One that does not answer leaves it unknown.
+//! - A claim is proved only by evidence from every member. If a member does not respond, the claim
+//!   is unknown.
 //! - Each refutation is a [`Problem`], so it has advice.
 
 mod data;
@@ -51,7 +52,7 @@ const CLAIMS: [(Claim, &str, Rule); 8] = [
     (Claim::Space, "There is room in the quota and on the disks", space::quota),
 ];
 
-/// From the best to the worst.
+/// Ordered from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
@@ -66,7 +67,7 @@ pub struct Proof {
     pub claim: Claim,
     pub statement: &'static str,
     pub verdict: Verdict,
-    /// What refutes it, or else what is unknown.
+    /// Why the claim is refuted, or else why it is unknown.
     pub reasons: Vec<String>,
 }
 
@@ -75,18 +76,18 @@ pub struct Proof {
 pub struct Health {
     /// The worst of `proofs`.
     pub verdict: Verdict,
-    /// How many sound voters may stop at once, as of this survey.
+    /// How many healthy voters may be stopped at once, as of this survey.
     pub may_stop: usize,
     pub proofs: Vec<Proof>,
-    /// What forbids to stop any member.
+    /// The reasons why no member may be stopped.
     #[serde(skip)]
     objections: Vec<String>,
-    /// The members that do not help the quorum, each with the reason.
+    /// The members that do not count towards the quorum, each with the reason.
     #[serde(skip)]
     unsound: BTreeMap<Id, String>,
 }
 
-/// What speaks against one claim.
+/// The evidence against one claim.
 #[derive(Default)]
 struct Evidence {
     refutations: Vec<Problem>,
@@ -100,13 +101,13 @@ impl Evidence {
         self.refutations.push(problem);
     }
 
-    /// Refutes the claim so that no member may stop.
+    /// Refutes the claim, and forbids stopping any member.
     fn object(&mut self, problem: Problem) {
         self.objections.push(problem.title.clone());
         self.refute(problem);
     }
 
-    /// Refutes the claim so that `member` does not count for the quorum.
+    /// Refutes the claim, and stops `member` from counting towards the quorum.
     fn disqualify(&mut self, member: &Member, problem: Problem) {
         self.unsound.push((member.id, problem.title.clone()));
         self.refute(problem.of(member));
@@ -124,7 +125,7 @@ impl Evidence {
         }
     }
 
-    /// For a claim about all members.
+    /// Marks a claim about all members as unknown if any member gave no evidence.
     fn needs_all(&mut self, cluster: &Cluster) {
         let is_missing = |it: &&Member| cluster.inside().all(|(member, _)| member.id != it.id);
         self.unknown_for("there is no evidence from", cluster.members.iter().filter(is_missing));
@@ -135,7 +136,7 @@ fn names<'a>(members: impl IntoIterator<Item = &'a Member>) -> String {
     Vec::from_iter(members.into_iter().map(Member::called)).join(", ")
 }
 
-/// Returns the verdict, and the problems that refute it.
+/// Returns the verdict, and the problems that refute its claims.
 pub(super) fn judge(cluster: &Cluster) -> (Health, Vec<Problem>) {
     let (mut health, mut problems) = (Health::default(), Vec::new());
     for (claim, statement, rule) in CLAIMS {
@@ -163,7 +164,7 @@ pub(super) fn judge(cluster: &Cluster) -> (Health, Vec<Problem>) {
 }
 
 impl Health {
-    /// The verdict on a cluster of which no member has told its members.
+    /// Returns the verdict for a cluster in which no endpoint returned a member list.
     pub(super) fn without_answers(reason: &str) -> Self {
         let proof = |(claim, statement, _)| match claim {
             Claim::Answers => {
@@ -174,7 +175,7 @@ impl Health {
         Health { verdict: Verdict::Refuted, proofs: CLAIMS.map(proof).into(), ..Health::default() }
     }
 
-    /// Whether something is refuted that an election or a restart also refutes for a moment.
+    /// Whether a refuted claim could be a transient effect of an election or a restart.
     pub(super) fn may_be_momentary(&self) -> bool {
         let lasts = |claim| {
             matches!(claim, Claim::Answers | Claim::Revisions | Claim::Alarms | Claim::Space)
@@ -182,7 +183,7 @@ impl Health {
         self.proofs.iter().any(|proof| proof.verdict == Verdict::Refuted && !lasts(proof.claim))
     }
 
-    /// Refutes that members hold the same data, by evidence that no survey has.
+    /// Refutes the claim that members hold the same data, using evidence from outside the survey.
     pub(super) fn refute_equal_data(&mut self, reason: &str) {
         for proof in self.proofs.iter_mut().filter(|proof| proof.claim == Claim::Revisions) {
             (proof.verdict, proof.reasons) = (Verdict::Refuted, vec![reason.to_owned()]);
@@ -190,7 +191,7 @@ impl Health {
         (self.verdict, self.may_stop) = (Verdict::Refuted, 0);
     }
 
-    /// Each claim that is not proved, with its reasons.
+    /// Yields each claim that is not proved, with its reasons.
     pub fn doubts(&self) -> impl Iterator<Item = (&Proof, String)> {
         self.proofs.iter().filter(|proof| proof.verdict != Verdict::Proved).map(|proof| {
             let reasons = proof.reasons.join("; ");

@@ -1,4 +1,5 @@
-//! Whether an alarm is raised and there is room in the quota and on the disk, and which remedy fits a full member.
+//! Checks for alarms and for space in the quota and on disk, and picks the remedy for a full
+//! member.
 
 use super::Evidence;
 use crate::cluster::metrics::Disk;
@@ -6,24 +7,26 @@ use crate::cluster::problems::{MIB, Problem, critical, warning};
 use crate::cluster::{Alarm, Cluster, Member, Status};
 
 const QUOTA_SHARE: f64 = 0.85;
-/// A defragmentation is the whole remedy if it leaves less than this share of a limit in use.
+/// Defragmentation alone is enough if it brings the usage below this share of the limit.
 const ROOMY_SHARE: f64 = 0.7;
-/// A disk with more room is not nearly full, however large it is.
+/// A disk with more room than this never counts as nearly full, however large it is.
 const DISK_ROOM_BYTES: f64 = (1 << 30) as f64;
-/// A member that is short of space needs this much to have room again.
+/// A member that is short of space has to free this much to recover, so shrinking a smaller
+/// database does not help.
 const SMALL_FILE_BYTES: f64 = 16.0 * MIB;
-/// Large stores need longer than the default of `ctl`.
+/// Large stores need a longer timeout than the default of `ctl`.
 const PATIENT: &str = "--command-timeout=10m";
 const SHOW_USAGE: &str = "du --history --largest";
 
-/// How full a member is. Shares are of the limit that applies.
+/// How full a member is. Each share is relative to the corresponding limit.
 struct Usage {
-    /// What counts against `--quota-backend-bytes`: etcd's file, or Quorate's live bytes.
+    /// The used share of `--quota-backend-bytes`. etcd counts its file size, and Quorate its live
+    /// bytes.
     quota_share: f64,
     physical_share: f64,
     /// The share of the file that is free pages.
     free_share: f64,
-    /// Its disk, if that is nearly full.
+    /// The member's disk, if it is nearly full.
     full_disk: Option<Disk>,
     is_quorate: bool,
 }
@@ -60,11 +63,13 @@ impl Usage {
 
     fn is_cured_by_defragmentation(&self) -> bool {
         if self.full_disk.is_some() {
-            // Its room includes the free pages already, unless the file has little else.
+            // The disk's room already includes free pages, so defragmenting only helps if the file
+            // is mostly free.
             return self.free_share > ROOMY_SHARE;
         }
         let kept = 1.0 - self.free_share;
-        // Without a known quota, only an alarm asks for a remedy, so the member is full.
+        // If the quota is unknown, a remedy is only sought after an alarm, so the member must be
+        // full.
         let quota_share =
             if self.quota_share == 0.0 && !self.is_quorate { 1.0 } else { self.quota_share };
         let quota_share = quota_share * if self.is_quorate { 1.0 } else { kept };
@@ -72,14 +77,15 @@ impl Usage {
     }
 }
 
-/// What takes the bytes that are in use.
+/// What occupies the bytes that are in use.
 enum Filler {
     History,
     LiveKeys,
     Either,
 }
 
-/// Unless the live keys were counted, this goes by the number of versions, whatever their sizes.
+/// Estimates what fills the database. Unless the live bytes were counted, this uses the number of
+/// revisions and ignores their sizes.
 fn filler(cluster: &Cluster, member: &Member, status: &Status) -> Filler {
     if let Some(live) = cluster.live_bytes {
         // A page is about half full at worst.
@@ -91,7 +97,8 @@ fn filler(cluster: &Cluster, member: &Member, status: &Status) -> Filler {
         return Filler::Either;
     };
     let revisions = status.revision as f64 - compacted.max(1.0);
-    // Without a compaction, each key has had its own revision or shared one.
+    // Before the first compaction, up to one revision per key is a creation rather than an
+    // overwrite.
     let overwrites = if compacted > 0.0 { revisions } else { revisions - keys };
     if revisions > 2.0 * keys {
         Filler::History
@@ -107,7 +114,8 @@ fn was_compacted(member: &Member) -> bool {
     metrics.and_then(|it| it.gauges.get("compactRevision")).is_some_and(|revision| *revision > 0.0)
 }
 
-/// Adds to `problem` what frees the space of `member`. Returns whether its commands are all it takes.
+/// Adds to `problem` the advice and commands that free space on `member`. Returns whether those
+/// commands are sufficient.
 fn add_remedy(problem: &mut Problem, cluster: &Cluster, member: &Member, status: &Status) -> bool {
     let usage = Usage::of(member, status);
     let defragment = format!("defrag --cluster {PATIENT}");
@@ -167,7 +175,8 @@ fn no_space(cluster: &Cluster, alarm: &Alarm) -> Problem {
         format!("The cluster refuses writes: {name} has no space"),
         "The alarm is NOSPACE.",
     );
-    // The alarm may be that of a member that is down or removed.
+    // The remedy targets the fullest member, because the alarm may belong to one that is down or
+    // removed.
     let share = |(member, status): &(&Member, &Status)| {
         let usage = Usage::of(member, status);
         let disk_share = usage.full_disk.map_or(0.0, |disk| 1.0 - disk.room / disk.size);
@@ -202,7 +211,8 @@ pub(super) fn alarms(cluster: &Cluster, evidence: &mut Evidence) {
             None => problem,
         };
         match alarm.alarm.as_str() {
-            // A larger quota is rolled out under this alarm, so it must not forbid a stop.
+            // This alarm must not forbid stopping a member, because a larger quota is rolled out
+            // while it is raised.
             "NOSPACE" => evidence.refute(of_member(no_space(cluster, alarm))),
             "CORRUPT" => {
                 let problem = critical(
@@ -246,7 +256,8 @@ pub(super) fn quota(cluster: &Cluster, evidence: &mut Evidence) {
             None => "At the limit, the cluster refuses writes.",
         };
         let mut problem = warning(title, advice);
-        // The alarm's own problem has the remedy, and no member stops while writes are refused.
+        // During a NOSPACE alarm, that problem carries the remedy, and a full disk stops no member
+        // because writes are refused.
         let is_alarmed = cluster.alarms.iter().any(|alarm| alarm.alarm == "NOSPACE");
         if !is_alarmed {
             add_remedy(&mut problem, cluster, member, status);

@@ -47,7 +47,8 @@ fn a_sound_cluster_is_proved_and_says_how_many_may_stop() {
     }
 }
 
-/// Each case has the claim that it refutes, the title of its problem, and how many of five may stop.
+/// Each case has the claim that it refutes, the title of its problem, and how many of five members
+/// may stop.
 #[test]
 fn each_fault_refutes_its_claim() {
     type Case = (Claim, &'static str, usize, fn(&mut Cluster));
@@ -198,7 +199,8 @@ fn the_remedy_fits_what_takes_the_space() {
     assert_eq!(commands(5, 5, 100.0, true), "alarm");
 }
 
-/// The answers after one survey a second, of which `change` gets the number.
+/// Runs one survey per second, passing its number to `change`, and returns a character for each
+/// answer.
 fn answers(size: u64, goal: &Goal, change: impl Fn(u64, &mut Cluster)) -> String {
     let mut window = Window::new(Duration::from_secs(3));
     let answer = |second| {

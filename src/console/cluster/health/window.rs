@@ -1,8 +1,9 @@
-//! The predicate of `ok-to-stop`, `member roll` and `member replace`, over a series of surveys.
+//! Decides from a series of surveys whether `ok-to-stop`, `member roll` and `member replace` may
+//! proceed.
 //!
-//! A member is *sound* if, in every survey of the window, it names the same leader and term, has
-//! applied what was committed at the survey before, and answers a linearizable call. What cannot be
-//! seen is not sound. Times are those at which surveys have begun, on any one clock.
+//! A member is *sound* if, in every survey of the window, it reports the same leader and term, has
+//! applied what was committed at the previous survey, and answers a linearizable call. A member
+//! that cannot be observed is not sound. Times are the start times of surveys, on any single clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use super::{Cluster, Id};
 pub enum Goal {
     /// A quorum of the voters, without these members.
     QuorumWithout(Vec<Id>),
-    /// All members, learners too, but for these.
+    /// All members, including learners, except these.
     AllBut(Vec<Id>),
 }
 
@@ -29,7 +30,7 @@ pub enum Answer {
 
 struct Streak {
     is_voter: bool,
-    /// Since when it is sound, or why it is not.
+    /// The time since which the member has been sound, or why it is not.
     sound: Result<Duration, String>,
     start_time: Option<f64>,
 }
@@ -56,7 +57,7 @@ impl Window {
         }
     }
 
-    /// Ends all streaks, because a survey has failed or the caller objects to it.
+    /// Restarts the window for all members, because a survey failed or the caller rejected it.
     pub fn interrupt(&mut self, reason: String) {
         *self = Window { objections: vec![reason], ..Window::new(self.length) };
     }
