@@ -1,4 +1,4 @@
-//! Alarms. A member raises an alarm of a kind, and the raft log brings it to every member
+//! Alarms. A member raises an alarm of some type, and the raft log replicates it to every member
 //! (docs/etcd/api.md, "Alarms").
 
 use std::collections::BTreeSet;
@@ -10,14 +10,14 @@ use quorate_proto::etcdserverpb::{AlarmMember, AlarmType};
 use crate::cluster::membership::Membership;
 use crate::types::MemberId;
 
-/// The alarms in force.
+/// The active alarms.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Alarms {
     active: BTreeSet<(i32, MemberId)>,
 }
 
 impl Alarms {
-    /// Raises an alarm; returns false if it was raised before.
+    /// Raises an alarm; returns false if it is already active.
     pub fn activate(&mut self, member: MemberId, kind: i32) -> bool {
         self.active.insert((kind, member))
     }
@@ -50,10 +50,11 @@ impl Alarms {
             .collect()
     }
 
-    /// The former members that still have an alarm of this kind.
+    /// Returns the former members that still have an alarm of this kind.
     ///
-    /// A restored backup has no record of its former members, so an unknown ID counts too if its alarm was in force
-    /// `at_start`. Other unknown IDs, and 0 (the cluster), are what operators raise alarms for by hand.
+    /// A restored backup has no record of its former members, so an unknown ID also counts if its
+    /// alarm was active `at_start`. Other unknown IDs, and 0 (the cluster), do not count: operators
+    /// raise alarms for them by hand.
     pub fn orphaned(
         &self,
         kind: AlarmType,
@@ -67,7 +68,7 @@ impl Alarms {
             .collect()
     }
 
-    /// The key of the `alarm` bucket that stands for an alarm; its value is empty.
+    /// Returns an alarm's key in the `alarm` bucket. The value of that key is empty.
     pub fn record(member: MemberId, kind: i32) -> Bytes {
         AlarmMember { member_id: member.0, alarm: kind }.encode_to_vec().into()
     }

@@ -1,8 +1,8 @@
 //! The content of a normal log entry: etcd's `InternalRaftRequest`, read straight into the request that it carries.
 //!
-//! Requests of the v2 API are entries of their own form. In a cluster with members older than 3.5, such requests carry the
-//! members' attributes and the cluster's version. They are read as the requests that replaced them, and written as v2
-//! requests only if a caller asks for this form.
+//! Requests of the v2 API have their own entry format. In a cluster with members older than 3.5,
+//! such requests carry the members' attributes and the cluster's version. They are decoded as the
+//! v3 requests that replaced them, and encoded as v2 requests only if a caller chooses that format.
 
 use std::ops::Range;
 
@@ -20,11 +20,12 @@ use crate::cluster::membership::null_is_empty;
 /// A request with the header that every entry carries.
 #[derive(Clone, PartialEq, Debug)]
 pub struct LoggedCommand {
-    /// Unique in the cluster: wakes the caller on the member that proposed it.
+    /// The request ID, unique in the cluster. The proposing member uses it to wake the waiting
+    /// caller.
     pub id: u64,
     /// The authenticated user; empty when auth is off.
     pub username: String,
-    /// The revision of users and roles when the user was checked; 0 without a user.
+    /// The auth revision when the user was checked; 0 without a user.
     pub auth_revision: u64,
     pub command: Command,
 }
@@ -34,15 +35,16 @@ pub struct LoggedCommand {
 pub enum CommandError {
     #[error("log entry does not decode as a request: {0}")]
     Malformed(#[from] DecodeError),
-    /// Every release of etcd panics on such an entry, because it cannot follow the state of its peers any more.
+    /// Every release of etcd panics on such an entry, because skipping it would diverge from the
+    /// other members.
     #[error("log entry holds no request that this version knows")]
     Unknown,
     #[error("log entry puts a value at {path} that cannot be read: {why}")]
     V2Value { path: String, why: String },
 }
 
-/// Space behind a request for the header of its entry, unless the user's name is longer than some
-/// 40 bytes.
+/// The spare capacity to reserve after a request for its entry's header. It suffices for user names
+/// of up to about 40 bytes.
 pub const ROOM: usize = 64;
 
 const HEADER_TAG: u32 = 100;
@@ -57,7 +59,7 @@ macro_rules! requests {
         }
 
         impl Command {
-            /// The name that metrics give to the request.
+            /// The request's name in metrics.
             pub const fn name(&self) -> &'static str {
                 match self {
                     $(Command::$variant(_) => stringify!($variant)),*
@@ -135,7 +137,7 @@ impl LoggedCommand {
     /// The entry's data, fields in ascending order as etcd writes them.
     pub fn encode(&self) -> Bytes {
         if let Command::V2(request) = &self.command {
-            // Such a request has no header, and its own field for the ID.
+            // A v2 request has no header, and carries the ID in a field of its own.
             return V2Request { id: self.id, ..V2Request::clone(request) }.encode_to_vec().into();
         }
         let header = self.header();
@@ -159,11 +161,12 @@ impl LoggedCommand {
         buf.freeze()
     }
 
-    /// As [`LoggedCommand::encode`], for a request that has come in `memory`. The value of a put stays there, and the rest of
-    /// the entry is written around it, so that a large value is not copied.
+    /// Like [`LoggedCommand::encode`], for a request that was decoded from the buffer `memory`. The
+    /// value of a put stays in place, and the rest of the entry is written around it, so that a
+    /// large value is not copied.
     ///
-    /// This needs the 5 bytes of a gRPC prefix before the request, [`ROOM`] behind it, and that nothing else uses the
-    /// memory. Otherwise the value is copied.
+    /// This needs the 5-byte gRPC prefix before the request, [`ROOM`] bytes of capacity after it,
+    /// and exclusive ownership of the buffer. Otherwise the value is copied.
     pub fn encode_in(self, memory: Bytes) -> Bytes {
         const VALUE_TAG: u32 = 2;
         let Command::Put(put) = &self.command else { return self.encode() };
@@ -177,7 +180,7 @@ impl LoggedCommand {
         let mut behind = Vec::with_capacity(ROOM);
         pb::PutRequest { key: Bytes::new(), value: Bytes::new(), ..*put }.encode_raw(&mut behind);
         message::encode(HEADER_TAG, &self.header(), &mut behind);
-        // The request shares the memory.
+        // The request holds references to the buffer, which would make `try_into_mut` fail.
         drop(self);
         let memory = match memory.try_into_mut() {
             Ok(mut entry)
@@ -203,7 +206,7 @@ impl LoggedCommand {
         }
     }
 
-    /// The entry's data as a request of the v2 API; `None` if there is no such request.
+    /// Encodes the entry as a v2 request. Returns `None` if the command has no v2 equivalent.
     pub fn encode_v2(&self) -> Option<Bytes> {
         let (path, value) = match &self.command {
             Command::ClusterVersionSet(set) => (V2_VERSION.to_string(), set.ver.clone()),
@@ -270,13 +273,14 @@ impl LoggedCommand {
 }
 
 const V2_PUT: &str = "PUT";
-/// Only members write below this.
+/// Only members write below this path.
 const V2_MEMBERS_ONLY: &[u8] = b"/0/";
 const V2_VERSION: &str = "/0/version";
 const V2_MEMBERS: &str = "/0/members/";
 const V2_ATTRIBUTES: &str = "/attributes";
 
-/// A request of the v2 API, as far as it matters when the entry is applied. Clients may have put any bytes into it.
+/// A request of the v2 API, with only the fields needed to apply it. Clients may have put arbitrary
+/// bytes into its fields.
 #[derive(Clone, PartialEq, Message)]
 pub struct V2Request {
     #[prost(uint64, tag = "1")]
@@ -322,15 +326,16 @@ pub(crate) struct V2Attributes {
 }
 
 impl V2Request {
-    /// The request of the v2 API in an entry's data, if it is one.
+    /// Decodes an entry's data as a v2 request. Returns `None` if it is not one.
     pub fn of(data: &Bytes) -> Option<Self> {
         V2Request::from_method(data)?;
         let request = V2Request::decode(data.clone()).ok()?;
         matches!(&*request.method, V2_PUT | "POST" | "DELETE" | "QGET" | "SYNC").then_some(request)
     }
 
-    /// An entry's data from the length of the method on, if it begins like a request of the v2 API: with an ID, which other
-    /// requests have in their header, and a word.
+    /// If `data` begins like a v2 request, returns the rest from the length of the method field on.
+    /// A v2 request begins with an ID, which other requests keep in their header, and a method
+    /// name.
     fn from_method(mut data: &[u8]) -> Option<&[u8]> {
         const ID: u8 = 1 << 3;
         const METHOD: u8 = (2 << 3) | 2;
@@ -341,15 +346,15 @@ impl V2Request {
         data.strip_prefix(&[METHOD])
     }
 
-    /// Whether the data of an entry is a request that only members with the v2 API apply. All members apply the names
-    /// and URLs that members publish in this form.
+    /// Whether an entry's data is a request that only members with the v2 API apply. Names and URLs
+    /// that members publish as v2 requests do not count, because all members apply them.
     pub fn is_in(data: &Bytes) -> bool {
         let logged = V2Request::of(data).map(V2Request::logged);
         matches!(logged, Some(Ok(LoggedCommand { command: Command::V2(_), .. })))
     }
 
-    /// The request as the raft log has it. A name or URLs that a member publishes become the
-    /// request of the v3 API that replaced this form.
+    /// Converts this request to a `LoggedCommand`. A request that sets the cluster version or a
+    /// member's attributes becomes the equivalent v3 request.
     fn logged(self) -> Result<LoggedCommand, CommandError> {
         if !self.path.starts_with(V2_MEMBERS_ONLY) {
             return Ok(LoggedCommand::new(self.id, Command::V2(V2Request { id: 0, ..self })));
@@ -380,7 +385,7 @@ impl V2Request {
     }
 }
 
-/// Where `part` lies in `memory`. `None` if it is empty or lies elsewhere.
+/// Returns the position of `part` within `memory`, or `None` if `part` is empty or lies elsewhere.
 fn place_in(memory: &[u8], part: &[u8]) -> Option<Range<usize>> {
     let start = part.as_ptr().addr().checked_sub(memory.as_ptr().addr())?;
     let place = start..start + part.len();
@@ -472,7 +477,7 @@ mod tests {
             let place = entry.as_ptr().addr();
             assert_eq!((place..place + entry.len()).contains(&value), stays);
         }
-        // The request has not come in this memory.
+        // The request was not decoded from this buffer.
         let entry = logged(put.clone()).encode_in(Bytes::new());
         assert_eq!(entry, logged(put).encode());
     }

@@ -1,10 +1,11 @@
-//! Decides what to do about a disk that fills, whoever fills it.
+//! Decides how to react when the disk fills up, whether through this member or another program.
 //!
-//! - A *low* disk has less than four reserves free. The WAL then keeps as little as it can.
+//! - A *low* disk has less than four times the reserve free. The WAL then retains as little as it
+//!   can.
 //! - A member is *short* of space once it would have to use its reserve. That still leaves room to
 //!   serve, delete and compact.
-//! - NOSPACE stops the writes of the whole cluster. So a short member raises it only if the members
-//!   with room are no quorum.
+//! - NOSPACE stops the writes of the whole cluster, so a short member raises it only if the members
+//!   with free space do not form a quorum.
 
 use std::time::Duration;
 
@@ -12,9 +13,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::Uptime;
 
-/// A disk is low below this many reserves.
+/// A disk becomes low when its free space falls below this multiple of the reserve.
 const LOW_RESERVES: u64 = 4;
-/// It stays low up to this many, because the WAL grows by several hundred MiB again afterwards.
+/// A low disk stays low up to this multiple of the reserve, because the WAL then grows by several
+/// hundred MiB again.
 const ROOMY_RESERVES: u64 = 16;
 /// No member is expected to fill a disk faster, in bytes per millisecond.
 const FILL_RATE_MAX: u64 = 1 << 20;
@@ -25,10 +27,10 @@ pub const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 /// A connected peer that has not repeated its notice for this long has withdrawn it.
 const NOTICE_MS: u64 = 5000;
 
-/// The bytes of a file system.
+/// The free space and size of a file system, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Space {
-    /// What this user may still write.
+    /// The bytes available to the process's user.
     pub free: u64,
     pub size: u64,
 }
@@ -49,13 +51,14 @@ pub struct Usage {
 pub struct Reserve(pub u64);
 
 impl Reserve {
-    /// A small disk with little data has to keep working, so it gets a smaller reserve.
+    /// Returns the reserve for this file system. A small disk with little data has to keep working,
+    /// so it gets a smaller reserve.
     fn on(self, space: Space) -> u64 {
         self.0.min(space.size / 4)
     }
 
-    /// The part of the reserve that free pages cannot replace. It is also the size of the reserve
-    /// file, which a start gives up to get this much.
+    /// The part of the reserve that the engine's free pages cannot replace. It is also the size of
+    /// the reserve file, which a member deletes at startup if it needs this much space.
     pub fn floor(self, space: Space) -> u64 {
         self.on(space) / 2
     }
@@ -72,13 +75,15 @@ impl Reserve {
         with_pages.min(without_pages).min(usage.wal.free.saturating_sub(self.floor(usage.wal)))
     }
 
-    /// A short member needs some room again, or the next writes would raise the alarm anew.
+    /// Whether the member is short of space. A short member has to regain a margin first, or the
+    /// next writes would raise the alarm again.
     pub fn is_short(self, usage: Usage, was_short: bool) -> bool {
         let margin = self.on(usage.data).min(self.on(usage.wal)) / 4;
         self.0 > 0 && self.room(usage) <= if was_short { margin } else { 0 }
     }
 
-    /// The reserve file comes well before the disk is low, since another program may fill it at once.
+    /// Whether the reserve file should exist. It is created well before the disk is low, since
+    /// another program may fill the disk suddenly.
     pub fn needs_file(self, space: Space, has_file: bool) -> bool {
         space.free < self.0.saturating_mul(ROOMY_RESERVES * if has_file { 2 } else { 1 })
     }
@@ -89,7 +94,8 @@ impl Reserve {
         self.room(usage) > self.floor(space) + margin
     }
 
-    /// The time until the next measurement, within which the room cannot be used up.
+    /// Returns the delay until the next measurement, short enough that the remaining room cannot be
+    /// used up meanwhile.
     pub fn interval(self, usage: Usage) -> Duration {
         if self.0 == 0 {
             return INTERVAL_MAX;
@@ -98,7 +104,7 @@ impl Reserve {
     }
 }
 
-/// What a member tells its peers about its disk. etcd and release 0.4.0 tell nothing.
+/// The disk status that a member sends to its peers. etcd and release 0.4.0 send none.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Notice {
@@ -115,7 +121,8 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// `None` if that is unknown. A peer that was short and has gone has probably stopped for that.
+    /// Whether the peer has enough disk space, or `None` if that is unknown. A peer that was short
+    /// and then disconnected has probably stopped for lack of space.
     pub fn has_room(self, now: Uptime) -> Option<bool> {
         let is_old = |time| now.since_ms(time) > NOTICE_MS;
         let could_tell = self.connected_since.is_some_and(is_old);
@@ -131,7 +138,7 @@ impl Peer {
     }
 }
 
-/// What the disks mean for a member's writes, and for its own NOSPACE alarm.
+/// What the members' disk space means for this member's writes, and for its own NOSPACE alarm.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Verdict {
     /// The alarm may be lifted.

@@ -1,4 +1,4 @@
-//! A change of the store, as its followers see it.
+//! A change to the store, as watchers and other consumers see it.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ pub struct Event {
 }
 
 impl Event {
-    /// The bytes that the event keeps in memory, about.
+    /// The approximate number of bytes that the event keeps in memory.
     pub fn size(&self) -> usize {
         size_of::<Event>() + self.key.len() + self.kv.0.len()
     }
@@ -58,8 +58,8 @@ pub enum EventKind {
     Delete,
 }
 
-/// The past of the store, as a watcher that catches up needs it. Implemented by the reader's side of
-/// the MVCC store; a test implements it over a vector.
+/// The store's change history, as needed by a watcher that is catching up. The read side of the
+/// MVCC store implements it; a test implements it over a vector.
 pub trait History {
     /// The current (last) main revision that this view of history holds.
     fn revision(&self) -> i64;

@@ -1,18 +1,20 @@
 //! The headers of responses. Every header with a revision is made here.
 //!
-//! The core answers alike on all members, so its header has only the revision. As in etcd, a response inside a
-//! transaction keeps this header. The response to the client gets the header of the member that answers.
+//! The core's responses are identical on all members, so its header has only the revision. As in
+//! etcd, a response nested in a transaction keeps this header. The outer response gets the full
+//! header of the member that answers.
 
 use quorate_proto::etcdserverpb::ResponseHeader;
 
 use crate::types::{ClusterId, MemberId, Term};
 
-/// The header of a response that is alike on all members.
+/// Returns a header with only the revision, which is identical on all members.
 pub fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..Default::default() })
 }
 
-/// The header of member `id` for its answer to a client, about a `revision` that it learned at `term`.
+/// Returns the full header with which member `id` answers a client, for a `revision` that it
+/// learned in `term`.
 pub fn of_member(
     cluster: ClusterId,
     id: MemberId,

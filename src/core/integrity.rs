@@ -23,10 +23,10 @@ pub struct MemberHash {
 /// Why a member has no hash at a revision.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 pub enum NoHash {
-    /// The revision is compacted there: the asking member is behind.
+    /// The peer has compacted the revision, so the requesting member is behind.
     #[error("required revision has been compacted")]
     Compacted,
-    /// The revision is not reached there: the member is behind.
+    /// The peer has not reached the revision, so the peer is behind.
     #[error("required revision is a future revision")]
     Future,
     #[error("{0}")]
@@ -40,7 +40,7 @@ pub struct PeerAnswer {
     pub answer: Result<MemberHash, NoHash>,
 }
 
-/// The result of a comparison at the start with a peer that is not simply equal.
+/// The result of the startup comparison with a peer whose hash is missing or different.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum InitialCheckResult {
     /// The peer has other data under the same compact revision.
@@ -55,7 +55,8 @@ pub enum InitialCheckResult {
     Silent,
 }
 
-/// Compares a member's own hash at its newest revision with its peers', before it serves.
+/// Compares a member's own hash at its newest revision with a peer's, before the member starts
+/// serving. Returns `None` if they are equal.
 pub fn at_start(own: &MemberHash, peer: &PeerAnswer) -> Option<InitialCheckResult> {
     match &peer.answer {
         Ok(theirs) if theirs.hash.hash == own.hash.hash => None,
@@ -82,8 +83,9 @@ pub enum StartVerdict {
     Undecided,
 }
 
-/// Counts the comparable hashes, with that of member `local`. Only a majority of all `voters` outvotes it. To start, it
-/// needs only the majority of the voters that were compared, because others may be down.
+/// Tallies the comparable hashes, including the hash of member `local`. Only a majority of all
+/// `voters` outvotes this member. To start, it needs only a majority of the voters that were
+/// compared, because others may be down.
 pub fn start_verdict(
     local: MemberId,
     own: &MemberHash,
@@ -127,9 +129,9 @@ fn outvoted<K>(groups: &BTreeMap<K, Vec<MemberId>>, voters: &[MemberId]) -> Vec<
 /// How a member differs from the leader's first hash in the periodic check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MismatchKind {
-    /// The leader's own hash at one revision was another a moment later.
+    /// The leader hashed the same revision twice and got different results.
     OwnHashChanged,
-    /// Ahead of the leader, which has everything that is committed.
+    /// The member is ahead of the leader, although the leader has everything that is committed.
     RevisionAhead,
     CompactRevisionAhead,
     /// The member has other data under the same compact revision.
@@ -153,8 +155,9 @@ pub struct PeriodicVerdict {
     pub is_unanimous: bool,
 }
 
-/// The leader's periodic check: its own hash before and after it asked its peers, with a read index in between. So
-/// `second` covers everything that any member had applied when it answered.
+/// Evaluates the leader's periodic check. `first` and `second` are the leader's own hashes before
+/// and after it queried its peers. A read index lies between them, so `second` covers everything
+/// that any member had applied when it answered.
 pub fn periodic(
     leader: MemberId,
     first: &MemberHash,
@@ -174,7 +177,7 @@ pub fn periodic(
         }
     }
     let members = peers.len() + 1;
-    // A leader that contradicts itself needs no vote.
+    // A leader whose own hashes disagree is blamed without a vote.
     let alarm = if is_suspect(leader) { vec![leader] } else { outvoted(&groups, voters) };
     let is_unanimous = alarm.is_empty() && members > 1 && groups[&None].len() == members;
     PeriodicVerdict { suspects, alarm, is_unanimous }
@@ -215,15 +218,17 @@ fn suspects(
 pub enum CompactionVerdict {
     /// Every member has this hash.
     Agreed,
-    /// All comparable members agree. An older compaction may show more.
+    /// All comparable members agree, but some could not be compared. An older compaction may cover
+    /// them.
     Incomplete,
     /// The members by hash, and the members to raise an alarm for: those outside the majority, or 0 (the cluster) if
     /// there is no majority.
     Different { groups: BTreeMap<u32, Vec<MemberId>>, alarm: Vec<MemberId> },
 }
 
-/// The leader's check of compaction hashes: from the newest compaction to older compactions, until a compaction is
-/// settled. A compaction on which all members agree is not compared again.
+/// The leader's check of compaction hashes. It works from the newest compaction to older ones,
+/// until one gives a definite result. A compaction on which all members agree is not compared
+/// again.
 #[derive(Default, Debug)]
 pub struct CompactionCheck {
     /// The newest revision that all members agreed on.
@@ -231,7 +236,7 @@ pub struct CompactionCheck {
 }
 
 impl CompactionCheck {
-    /// The hashes that are still to be compared, in their order.
+    /// Returns the hashes that still have to be compared, in their original order.
     pub fn open(&self, hashes: impl IntoIterator<Item = KvHash>) -> Vec<KvHash> {
         hashes.into_iter().filter(|hash| self.agreed < Some(hash.revision)).collect()
     }
@@ -293,7 +298,7 @@ mod tests {
         let own = hashed(7, 3, 10);
         for (answer, expected) in [
             (Ok(hashed(7, 3, 10)), None),
-            // Equal data is equal whatever else differs.
+            // Equal hashes match, even if the revisions differ.
             (Ok(hashed(7, 5, 12)), None),
             (Ok(hashed(8, 3, 12)), Some(InitialCheckResult::Different)),
             (Ok(hashed(8, 4, 12)), Some(InitialCheckResult::OtherCompaction)),
@@ -397,7 +402,7 @@ mod tests {
             CompactionVerdict::Agreed
         );
         assert_eq!(check.open([at(9), at(6), at(3)]), [at(9)]);
-        // An older one does not open those between again.
+        // Agreeing on an older compaction does not reopen the later ones.
         assert_eq!(
             check.compare(LEADER, &at(3), &[answer(at(3))], &voters(2)),
             CompactionVerdict::Agreed

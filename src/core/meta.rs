@@ -1,5 +1,6 @@
-//! The rows of an engine that say how far it has applied the raft log (docs/etcd/formats.md, "Keys
-//! of the meta bucket"). Every engine batch writes them together with the data of its entries.
+//! The rows of an engine that record how far it has applied the raft log (docs/etcd/formats.md,
+//! "Keys of the meta bucket"). Every engine batch writes them together with the data of its
+//! entries.
 
 use quorate_proto::raftpb;
 
@@ -10,7 +11,7 @@ pub const TERM: &[u8] = b"term";
 /// The voters and learners, see [`conf_state_json`].
 pub const CONF_STATE: &[u8] = b"confState";
 
-/// The configuration as etcd stores it: empty lists left out.
+/// Encodes the configuration as etcd stores it, omitting empty lists.
 pub fn conf_state_json(conf_state: &raftpb::ConfState) -> Vec<u8> {
     let mut map = serde_json::Map::new();
     for (name, ids) in [("voters", &conf_state.voters), ("learners", &conf_state.learners)] {

@@ -2,12 +2,12 @@
 //!
 //! The quota counts live bytes (`size_in_use`), so deleting and compacting make room without a
 //! defragmentation. The committer measures the engine after each commit, so a check costs two
-//! loads. `dbSizeInUse` is another figure, `size_after_reclaim`: it adds the padding that no
+//! loads. `dbSizeInUse` is a different figure, `size_after_reclaim`: it adds the padding that no
 //! defragmentation frees.
 //!
-//! A member lifts the NOSPACE alarm that it raised, once both sizes are below 90 % of their limits.
-//! This module decides, and the monitor proposes it. An alarm that somebody else raised in the
-//! member's name stays.
+//! A member lifts the NOSPACE alarm that it raised once both sizes are below 90 % of their limits.
+//! This module decides when, and the monitor proposes the request. An alarm that somebody else
+//! raised for the member's ID stays.
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
@@ -17,7 +17,7 @@ use super::command::Command;
 const PUT_OVERHEAD: u64 = 256;
 const LEASE_OVERHEAD: u64 = 64;
 
-/// The bytes that a request is counted as; 0 if it never needs space.
+/// Returns the bytes that a request counts against the quota; 0 if it never needs space.
 pub fn cost(command: &Command) -> u64 {
     match command {
         Command::Put(put) => put_cost(put),
@@ -53,7 +53,7 @@ pub struct Sizes {
     pub physical: u64,
 }
 
-/// What NOSPACE is raised for: a bound of a [`Quota`], or the disks (`disk_space.rs`).
+/// The cause of a NOSPACE alarm: a bound of a [`Quota`], or the disks (`disk_space.rs`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Limit {
     Live,
@@ -91,13 +91,13 @@ impl std::fmt::Display for Limit {
     }
 }
 
-/// The quota in force. A request that needs space is refused when its cost and the live bytes reach the first bound, or
-/// its cost and the physical bytes reach the second bound; `None` is no bound.
+/// The quota in force. A request that needs space is refused when its cost plus the live bytes
+/// reaches `live`, or its cost plus the physical bytes reaches `physical`. `None` means no bound.
 ///
-/// etcd has a single bound, on the size of its file, so deleted and compacted data counts until the file is
-/// defragmented. Here such data does not count against the first bound, because its space is used again. The second
-/// bound protects the disk, which free space in a file fills as much as data does. The temporary copy of a
-/// defragmentation is not counted.
+/// etcd has a single bound, on the size of its file, so deleted and compacted data counts until the
+/// file is defragmented. Here such data does not count against `live`, because its space is reused.
+/// `physical` protects the disk, which free space in a file fills as much as data does. The
+/// temporary copy of a defragmentation is not counted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Quota {
     pub live: Option<u64>,
@@ -108,12 +108,13 @@ impl Quota {
     /// No bounds: every request fits.
     pub const OFF: Quota = Quota { live: None, physical: None };
 
-    /// Space is back when both sizes are below this share of their bounds, in percent: so much must
-    /// become free that the next writes do not fill it at once.
+    /// Space counts as recovered when both sizes are below this percentage of their bounds. The
+    /// margin keeps the next writes from filling the quota again at once.
     pub const BACK_PERCENT: u64 = 90;
 
-    /// The bound on physical bytes that goes with one on live bytes unless it is set: twice that, and at
-    /// least a GiB more. Engines hold up to as much free as used, and a log or journal of their own.
+    /// Returns the default bound on physical bytes for a bound of `live` bytes: twice as much, and
+    /// at least 1 GiB more. An engine may hold as much free space as data, plus its own log or
+    /// journal.
     pub fn physical_default(live: u64) -> u64 {
         live.saturating_mul(2).max(live.saturating_add(1 << 30))
     }
@@ -137,58 +138,62 @@ impl Quota {
         is_back(self.live, sizes.live) && is_back(self.physical, sizes.physical)
     }
 
-    /// The bound on live bytes after an operator has lifted the NOSPACE alarm; `None`: the quota's own bound.
+    /// Returns the bound on live bytes after an operator has lifted the NOSPACE alarm, or `None` if
+    /// the quota's own bound applies.
     ///
-    /// An operator who lifts the alarm may need writes to make space: the API server of Kubernetes
+    /// An operator who lifts the alarm may need writes to make space: the Kubernetes API server
     /// puts a key before each of its compactions. In etcd a defragmentation makes this headroom,
-    /// because free pages count against the quota until then. Here free pages never count. So at
-    /// the alarm the whole quota is data, and only a compaction can free space. Therefore each
-    /// lifting of the alarm gives headroom: half of the quota beyond the bytes that are live at
-    /// that moment. Once enough space is free, the quota holds again. The bound on physical bytes
-    /// does not change.
+    /// because free pages count against the quota until then. Here free pages never count, so when
+    /// the alarm is raised the quota is filled with data, and only a compaction can free space.
+    /// Each lifting of the alarm therefore gives headroom: half of the quota on top of the bytes
+    /// that are live at that moment. Once enough space is free, the quota applies again. The bound
+    /// on physical bytes does not change.
     pub fn lifted(self, live: u64) -> Option<u64> {
         self.live.filter(|_| !is_back(self.live, live)).map(|bound| room(bound, live).max(bound))
     }
 
-    /// Like [`Quota::lifted`], after a start without an alarm. If there are more live bytes than the quota allows, but
-    /// no more than after a lifted alarm, then an alarm was lifted before the start.
+    /// Like [`Quota::lifted`], for a member that starts without an alarm. If the live bytes exceed
+    /// the quota but are within the headroom of a lifted alarm, then an alarm was lifted before the
+    /// restart.
     pub fn lifted_before(self, live: u64) -> Option<u64> {
         let bound = self.live?;
         (bound..room(bound, bound)).contains(&live).then(|| room(bound, live))
     }
 }
 
-/// Whether `size` is far enough below its bound to count as free space.
+/// Whether `size` is far enough below its bound to count as recovered.
 fn is_back(bound: Option<u64>, size: u64) -> bool {
     let below = |bound| u128::from(bound) * u128::from(Quota::BACK_PERCENT) / 100;
     bound.is_none_or(|bound| u128::from(size) < below(bound))
 }
 
-/// The bound after an alarm is lifted: the live bytes, and half of the quota `bound` more.
+/// Returns the bound after an alarm is lifted: the live bytes plus half of the quota `bound`.
 fn room(bound: u64, live: u64) -> u64 {
     live.saturating_add(bound / 2)
 }
 
-/// Decides when a member lifts its own NOSPACE alarm: as soon as its space is back, if the member raised the alarm
-/// itself. An alarm that somebody else has raised in its name stays until somebody lifts it.
+/// Decides when a member lifts its own NOSPACE alarm: as soon as its space has recovered, if the
+/// member raised the alarm itself. An alarm that somebody else has raised for its ID stays until
+/// somebody lifts it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Recovery {
     /// Whether this member has raised its alarm itself.
     own: bool,
-    /// The alarm was in force the last time.
+    /// Whether the alarm was active at the previous step.
     in_force: bool,
 }
 
 impl Recovery {
-    /// The state after a start. An alarm from before counts as raised by this member.
+    /// Creates the state at startup. An alarm that is already active counts as raised by this
+    /// member.
     pub fn new(in_force: bool) -> Self {
         Recovery { own: in_force, in_force }
     }
 
     /// Whether the member should lift its alarm now. The answer stays true until the alarm has ended.
     ///
-    /// `raised`: this member has asked for the alarm since the last step; `in_force`: the alarm is in force; `is_back`:
-    /// [`Quota::is_back`].
+    /// `raised` is whether this member has requested the alarm since the last step, `in_force` is
+    /// whether the alarm is active, and `is_back` is the result of [`Quota::is_back`].
     pub fn step(&mut self, raised: bool, in_force: bool, is_back: bool) -> bool {
         if self.in_force && !in_force {
             self.own = false;
@@ -250,8 +255,8 @@ mod tests {
         assert_eq!(Quota::physical_default(1 << 20), (1 << 20) + (1 << 30));
     }
 
-    /// After each of these sequences an etcd takes writes again, so Quorate has to do so too. Bytes are in percent of
-    /// the quota.
+    /// etcd accepts writes again after each of these sequences, so Quorate has to as well. Sizes
+    /// are percentages of the quota.
     #[test]
     fn who_lifts_the_alarm_gets_room_to_compact() {
         let quota = Quota { live: Some(100), physical: Some(300) };

@@ -1,4 +1,4 @@
-//! Describes a request in a line for the log: keys and numbers, never values or passwords.
+//! Summarises a request for a log line: keys and numbers, never values or passwords.
 
 use std::fmt::{self, Display, Formatter, Write};
 
@@ -7,12 +7,12 @@ use quorate_proto::etcdserverpb::request_op::Request as Op;
 
 use super::command::Command;
 
-/// Bytes of keys that are shown; more is cut off.
+/// Keys are truncated to this many bytes.
 const KEY_MAX: usize = 256;
-/// Operations of a transaction that are shown. The others are only counted.
+/// The most operations of a transaction that are shown. The others are only counted.
 const OPS_MAX: usize = 8;
 
-/// Shows a request.
+/// Formats a request as a one-line summary.
 pub struct RequestSummary<'r, T>(pub &'r T);
 
 /// A key between quotes. Bytes that cannot be printed are escaped.

@@ -1,5 +1,5 @@
-//! `.snap` files as bytes: a raft snapshot in a checksummed envelope. Its data is the membership, in the form of a v2
-//! store, for readers up to etcd 3.6.
+//! The `.snap` file format: a raft snapshot in a checksummed envelope. Its data is the membership,
+//! in the form of a v2 store, for readers up to etcd 3.6.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -30,7 +30,7 @@ pub enum SnapDamage {
     Snapshot(prost::DecodeError),
 }
 
-/// The name of a snapshot file, `%016x-%016x.snap`: the other order than in a WAL segment's.
+/// The name of a snapshot file, `%016x-%016x.snap`: the term, then the index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct SnapName {
     pub term: u64,
@@ -61,14 +61,15 @@ pub fn parse_db_name(name: &str) -> Option<u64> {
     parse_hex16(name.strip_suffix(".snap.db")?)
 }
 
-/// The content of the file for `snapshot`.
+/// Encodes `snapshot` as the content of a file.
 pub fn encode(snapshot: &raftpb::Snapshot) -> Vec<u8> {
     let raftpb::Snapshot { data, metadata } = snapshot;
     let (head, end) = frame(crc32c::crc32c(data), data.len(), metadata.as_ref());
     [&head[..], data, &end].concat()
 }
 
-/// The bytes of a file before and behind the data, which has this checksum and length.
+/// Returns the bytes of a file before and after the snapshot's data, given the data's checksum and
+/// length.
 pub fn frame(
     crc: u32,
     length: usize,
@@ -89,9 +90,9 @@ pub fn frame(
     (head, end)
 }
 
-/// Checks a file, and returns the snapshot without its data, and the place of the data. The file is
-/// not in memory as a whole. `None` if it is not as [`encode`] writes it: then [`decode`] says what
-/// is wrong.
+/// Verifies a file without loading it into memory. Returns the snapshot without its data, and the
+/// byte range of the data. Returns `None` if the file is not as [`encode`] writes it; [`decode`]
+/// then reports what is wrong.
 pub fn outline(
     file: &(impl ReadAt + ?Sized),
 ) -> io::Result<Option<(raftpb::Snapshot, Range<u64>)>> {
@@ -119,16 +120,18 @@ pub fn outline(
     Ok(snapshot.filter(is_sound).map(|snapshot| (snapshot, data)))
 }
 
-/// The place of the data in a file, by its first bytes alone. Only [`outline`] says whether the file is sound.
+/// Returns the byte range of the data in a file, reading only its first bytes. Only [`outline`]
+/// verifies the file.
 pub fn place_of_data(file: &(impl ReadAt + ?Sized)) -> io::Result<Option<Range<u64>>> {
-    // Three keys and three numbers.
+    // The header has at most three protobuf keys and three varints.
     let mut head = [0; 3 + 3 * 10];
     let read = file.read_at(&mut head, 0)?;
     let size = file.size()?;
     Ok(read_head(&head[..read]).map(|(_, _, data)| data).filter(|data| data.end <= size))
 }
 
-/// Reads what is before the data of a file: the checksum, the bytes that it covers, and the data among them.
+/// Parses the header of a file. Returns the checksum, the byte range that it covers, and the byte
+/// range of the data.
 fn read_head(file: &[u8]) -> Option<(u32, Range<u64>, Range<u64>)> {
     let mut rest = file;
     let mut next = |field: (u32, WireType)| {
@@ -143,7 +146,7 @@ fn read_head(file: &[u8]) -> Option<(u32, Range<u64>, Range<u64>)> {
     Some((crc, from..from.checked_add(checked)?, data_from..data_from.checked_add(data)?))
 }
 
-/// The snapshot in the content of a file.
+/// Decodes the snapshot from the content of a file.
 ///
 /// # Errors
 /// If the content is not what [`encode`] or etcd wrote.
@@ -237,7 +240,7 @@ impl Default for Node {
             path: String::new(),
             created_index: 0,
             modified_index: 0,
-            // The zero of Go's clock: never.
+            // Go's zero time, which means no expiry.
             expire_time: "0001-01-01T00:00:00Z".to_owned(),
             value: String::new(),
             children: None,
@@ -245,8 +248,8 @@ impl Default for Node {
     }
 }
 
-/// Reads only the way to the membership. The rest is the users' data, of any size and depth, and is skipped without
-/// recursion.
+/// Deserialises only the subtree with the membership. The rest is user data, of any size and depth,
+/// and is skipped without recursion.
 #[derive(Deserialize)]
 struct StoreIn {
     #[serde(rename = "Root")]
@@ -337,7 +340,7 @@ impl V2Membership {
     /// The membership in the JSON of a v2 store; everything else in it is ignored.
     ///
     /// # Errors
-    /// If it is no v2 store, or a member in it cannot be understood.
+    /// If `data` is not a v2 store, or a member in it does not parse.
     pub fn from_v2_store(data: &[u8]) -> Result<Self, V2StoreError> {
         let store: StoreIn = serde_json::from_slice(data).map_err(V2StoreError::Json)?;
         let mut cluster = store

@@ -1,4 +1,4 @@
-//! Numbers that must not be confused. Each has a type of its own.
+//! Newtypes for numbers that must not be confused with each other.
 
 use std::fmt;
 
@@ -45,7 +45,7 @@ macro_rules! number {
 }
 
 number!(
-    /// A position in the raft log; the first entry is 1, 0 stands before it.
+    /// A position in the raft log. The first entry is 1, and 0 is the position before it.
     Index(u64), "{}"
 );
 number!(

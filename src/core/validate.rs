@@ -91,8 +91,8 @@ pub fn delete_range(request: &pb::DeleteRangeRequest) -> Result<(), CheckError> 
     if request.key.is_empty() { Err(CheckError::EmptyKey) } else { Ok(()) }
 }
 
-/// Checks a transaction. Each of its lists holds at most `ops_max` operations. A nested list holds at most the number
-/// that its parent leaves.
+/// Checks a transaction. Each of its lists holds at most `ops_max` operations. A nested
+/// transaction's limit is what remains after its parent's longest list.
 pub fn txn(request: &pb::TxnRequest, ops_max: usize) -> Result<(), CheckError> {
     shape(request, ops_max)?;
     for ops in [&request.success, &request.failure] {
@@ -140,8 +140,9 @@ fn shape(request: &pb::TxnRequest, ops_max: usize) -> Result<(), CheckError> {
 struct Writes<'r> {
     puts: HashSet<&'r [u8]>,
     deleted: HashSet<&'r [u8]>,
-    /// Half-open, from start to end. No two ranges overlap or touch, so a single look-up finds the only range that can
-    /// hold a key: a transaction may hold a hundred thousand operations.
+    /// The deleted ranges, half-open, keyed by start. No two ranges overlap or touch, so a single
+    /// look-up finds the only range that can hold a key. That matters because a transaction may
+    /// hold a hundred thousand operations.
     deleted_ranges: BTreeMap<&'r [u8], &'r [u8]>,
 }
 
@@ -218,7 +219,8 @@ pub fn puts_after_open_delete(request: &pb::TxnRequest) -> bool {
     deleted_from(request, None).is_err()
 }
 
-/// The lowest key from which on everything may be deleted after `request`, given that key `before` it.
+/// Returns the lowest start of an open-ended delete that may have run by the end of `request`.
+/// `before` is that key at the start of `request`. Fails if a put may follow such a delete.
 fn deleted_from<'r>(
     request: &'r pb::TxnRequest,
     before: Option<&'r [u8]>,
@@ -346,7 +348,7 @@ mod tests {
         }
     }
 
-    /// Quadratic work on a request of the greatest size would hold up everyone else for minutes.
+    /// Quadratic work on a request of the maximum size would block other clients for minutes.
     #[test]
     #[expect(clippy::disallowed_types)]
     fn a_transaction_full_of_deletes_and_puts_is_checked_at_once() {

@@ -1,13 +1,13 @@
 //! Divides the connections' share of the memory budget.
 //!
 //! Half is a pool for long requests, a quarter is for other requests, and a quarter for small
-//! replies. Calls that wait for capacity for their replies keep their requests, so a common limit
-//! could deadlock.
+//! replies. A call keeps its request in memory while it waits for reply capacity, so a single
+//! shared limit could deadlock.
 
-/// Bytes of requests or replies with which a connection never waits.
+/// A connection that holds at most this many bytes of requests, or of replies, is never throttled.
 pub const HELD_LITTLE: usize = 128 << 10;
 
-/// Bytes that no pool accounts for.
+/// Buffered bytes that are not charged to any pool.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Held {
     pub requests: usize,
@@ -16,7 +16,7 @@ pub struct Held {
 
 /// Limits for all connections of a port together, in bytes.
 ///
-/// In the methods, `own` is what a connection holds, and `all` is the sum of the port.
+/// In the methods, `own` is what one connection holds, and `all` is the total for the port.
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionLimits {
     pub long_requests: usize,
@@ -25,7 +25,8 @@ pub struct ConnectionLimits {
 }
 
 impl ConnectionLimits {
-    /// Flow control cannot delay the first window of a stream, so only refusals bound the sum of these windows.
+    /// Hard limit on buffered request bytes. Flow control cannot withhold a stream's initial
+    /// window, so only refusing requests bounds the sum of these windows.
     pub const REQUESTS_MAX: usize = 240 << 20;
 
     pub fn new(share: usize) -> Self {
@@ -47,7 +48,8 @@ impl ConnectionLimits {
         own.requests > assured && all.requests > Self::REQUESTS_MAX
     }
 
-    /// Whether a connection holds memory of a kind that is short.
+    /// Whether a connection holds request or reply memory while the port is over its limit for that
+    /// kind.
     pub fn is_needed(&self, own: Held, all: Held) -> bool {
         (own.requests > 0 && all.requests > self.requests)
             || (own.replies > 0 && all.replies > self.replies)

@@ -9,7 +9,8 @@ pub struct Cost {
     pub bytes: u64,
 }
 
-/// Each lane has queues of its own. So small requests never wait behind bulk work, and cannot starve it either.
+/// The scheduling class of a request. Each lane has its own queues, so small requests never wait
+/// behind bulk work, and cannot starve it either.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lane {
     Small,
@@ -17,19 +18,21 @@ pub enum Lane {
 }
 
 impl Cost {
-    /// The most that a request does on a transport thread.
+    /// The most work that a request may do on a transport thread.
     pub const SMALL: Cost = Cost { keys: 1000, bytes: 64 << 10 };
-    /// A turn of bulk work: under a millisecond of CPU, and far more than the thread switches around it.
+    /// One scheduling slice of bulk work: under a millisecond of CPU, but far more than the cost of
+    /// the context switches around it.
     pub const SLICE: Cost = Cost { keys: 20_000, bytes: 256 << 10 };
 
-    /// A visit of a key takes about as long as reading and sending this many bytes.
+    /// Visiting a key takes about as long as reading and sending this many bytes.
     const KEY_WEIGHT: u64 = 16;
-    /// The memory of a proposal beside its entry: the call, the decoded request and the reply.
+    /// The memory that a proposal needs besides its entry: the call, the decoded request and the
+    /// reply.
     const PROPOSAL_OVERHEAD: u64 = 2 << 10;
     /// The memory of a deleted key: its tombstone and its event.
     const CHANGE_OVERHEAD: u64 = 128;
 
-    /// Whether the keys or the bytes are above those of `limit`.
+    /// Whether either the keys or the bytes exceed `limit`.
     pub fn exceeds(self, limit: Cost) -> bool {
         self.keys > limit.keys || self.bytes > limit.bytes
     }

@@ -1,15 +1,17 @@
 //! Shares a limited resource, such as bytes of memory or reader threads, with max-min fairness.
 //!
-//! The next grant goes to the user who holds least, and there to the connection that holds least. Among equals, whoever
-//! has waited longest since their last grant goes first. The requests of a connection keep their order.
+//! The next grant goes to the user who holds least, and within that user to the connection that
+//! holds least. On a tie, whoever has waited longest since their last grant goes first. The
+//! requests of a connection keep their order.
 //!
-//! If the chosen request does not fit, no other is chosen in its place: small requests would starve it. A request above
-//! the capacity is granted when nothing else is held.
+//! If the chosen request does not fit, no other request overtakes it, or small requests would
+//! starve it. A request larger than the capacity is granted when nothing else is held.
 //!
-//! What a slow client holds can be moved to an *overdraft*. There it still counts for its flow, but not against the capacity.
+//! The amount that a slow client holds can be moved to an *overdraft*, where it still counts
+//! towards the limit of its flow, but not against the capacity.
 //!
-//! Fairness goes by what a client holds, because the cost of a read is known only afterwards.
-//! Slices cost about the same, so turns are fair in CPU time too.
+//! Fairness is based on the amount that a client holds, because the cost of a read is known only
+//! afterwards. All slices cost about the same, so CPU time is shared fairly too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,14 +24,14 @@ pub struct Flow {
     pub connection: u64,
 }
 
-/// Names a request that waits.
+/// Identifies a queued request.
 #[derive(Clone, Copy, Debug)]
 pub struct Ticket {
     flow: Flow,
     number: u64,
 }
 
-/// A request whose turn has come. Its flow holds `amount` until [`FairQueue::release`].
+/// A granted request. Its flow holds `amount` until [`FairQueue::release`].
 #[derive(Debug)]
 pub struct Grant<T> {
     pub flow: Flow,
@@ -37,7 +39,7 @@ pub struct Grant<T> {
     pub request: T,
 }
 
-/// The least rank goes first.
+/// Scheduling priority. The lowest rank is served first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     held: usize,
@@ -47,7 +49,7 @@ struct Rank {
 
 struct User {
     rank: Rank,
-    /// Its connections that wait and may be served.
+    /// The user's connections that have queued requests and are below `flow_max`.
     ready: BTreeSet<(Rank, u64)>,
 }
 
@@ -55,18 +57,18 @@ struct Connection<T> {
     rank: Rank,
     /// The part of `rank.held` that is in the overdraft.
     overdraft: usize,
-    /// Amounts and requests, by the numbers of their tickets.
+    /// The queued requests and their amounts, by ticket number.
     waiting: BTreeMap<u64, (usize, T)>,
 }
 
-/// Who holds how much, and who waits. A flow that neither holds nor waits takes no memory.
+/// Tracks the amount that each flow holds, and its queued requests. An idle flow takes no memory.
 pub struct FairQueue<T> {
     capacity: usize,
     flow_max: usize,
     held: usize,
     overdraft: usize,
     waiting: usize,
-    /// Counts changes.
+    /// A logical clock that advances with every change.
     clock: u64,
     users: FxHashMap<u64, User>,
     connections: FxHashMap<Flow, Connection<T>>,
@@ -75,7 +77,8 @@ pub struct FairQueue<T> {
 }
 
 impl<T> FairQueue<T> {
-    /// A flow that holds `flow_max` or more waits. That leaves room for others if it stalls.
+    /// Creates a queue. A flow that holds `flow_max` or more has to wait, so a stalled flow leaves
+    /// room for others.
     pub fn new(capacity: usize, flow_max: usize) -> Self {
         FairQueue {
             capacity,
@@ -100,7 +103,8 @@ impl<T> FairQueue<T> {
         self.waiting
     }
 
-    /// Whether a request waits for the capacity, and not just for its own flow.
+    /// Whether any request is waiting for shared capacity, rather than only for its own flow's
+    /// limit.
     pub fn is_contended(&self) -> bool {
         !self.ready.is_empty()
     }
@@ -117,7 +121,7 @@ impl<T> FairQueue<T> {
         self.overdraft
     }
 
-    /// What `connection` holds, unless all of it is in the overdraft.
+    /// Returns the total that `connection` holds, or `None` if all of it is in the overdraft.
     pub fn held_against_capacity(&self, connection: u64) -> Option<usize> {
         let own = || self.flows_of(connection).map(|flow| &self.connections[&flow]);
         own().any(|own| own.rank.held > own.overdraft).then(|| own().map(|own| own.rank.held).sum())
@@ -127,7 +131,8 @@ impl<T> FairQueue<T> {
         self.flows_of(connection).any(|flow| self.connections[&flow].overdraft > 0)
     }
 
-    /// Moves all that `connection` holds to the overdraft. It is the last that the connection releases.
+    /// Moves everything that `connection` holds to the overdraft. Later releases reduce the
+    /// overdraft last.
     pub fn move_to_overdraft(&mut self, connection: u64) {
         for flow in self.flows_of(connection).collect::<Vec<_>>() {
             self.update(flow, |connection| connection.overdraft = connection.rank.held);
@@ -139,7 +144,7 @@ impl<T> FairQueue<T> {
         flows.filter(|flow| self.connections.contains_key(flow))
     }
 
-    /// Takes `amount` if it fits and overtakes nobody.
+    /// Takes `amount` if it fits and no queued request would be overtaken.
     pub fn try_take(&mut self, flow: Flow, amount: usize) -> bool {
         let held = self.connections.get(&flow).map_or(0, |connection| connection.rank.held);
         let fits = !self.is_contended() && held < self.flow_max && self.has_room(amount);
@@ -154,7 +159,7 @@ impl<T> FairQueue<T> {
         self.update(flow, |connection| connection.rank.held += amount);
     }
 
-    /// Gives back what `flow` has taken or was granted.
+    /// Releases an amount that `flow` has taken or was granted.
     pub fn release(&mut self, flow: Flow, amount: usize) {
         self.update(flow, |connection| {
             let left = connection.rank.held.checked_sub(amount);
@@ -162,7 +167,7 @@ impl<T> FairQueue<T> {
         });
     }
 
-    /// Gives back all that is held.
+    /// Releases everything that any flow holds.
     pub fn release_all(&mut self) {
         let held = self.connections.iter().map(|(flow, connection)| (*flow, connection.rank.held));
         for (flow, amount) in held.collect::<Vec<_>>() {
@@ -178,14 +183,14 @@ impl<T> FairQueue<T> {
         Ticket { flow, number }
     }
 
-    /// Removes a request. `None` if it has been granted.
+    /// Removes a queued request. Returns `None` if it has already been granted.
     pub fn cancel(&mut self, Ticket { flow, number }: Ticket) -> Option<T> {
         let (_, request) = self.update(flow, |connection| connection.waiting.remove(&number))?;
         self.waiting -= 1;
         Some(request)
     }
 
-    /// The request whose turn it is.
+    /// Returns the next request in line.
     pub fn peek(&self) -> Option<Grant<&T>> {
         let &(_, user) = self.ready.first()?;
         let &(_, connection) = self.users[&user].ready.first()?;
@@ -194,7 +199,7 @@ impl<T> FairQueue<T> {
         Some(Grant { flow, amount: *amount, request })
     }
 
-    /// Grants the request whose turn it is, if it fits.
+    /// Grants the next request in line, if it fits.
     pub fn pop(&mut self) -> Option<Grant<T>> {
         let Grant { flow, amount, .. } = self.peek()?;
         if self.held > self.overdraft && !self.has_room(amount) {
@@ -213,7 +218,7 @@ impl<T> FairQueue<T> {
         (self.held - self.overdraft).saturating_add(amount) <= self.capacity
     }
 
-    /// Changes a connection, and keeps its user, the sum and the ranks in step with it.
+    /// Applies `change` to a connection, and updates its user, the totals and the ranks to match.
     fn update<R>(&mut self, flow: Flow, change: impl FnOnce(&mut Connection<T>) -> R) -> R {
         let rank = Rank { held: 0, since: self.clock };
         self.clock += 1;

@@ -1,12 +1,14 @@
 //! Divides the memory budget.
 //!
-//! The shares are fixed. So lists cannot take the memory that writes need, and no part waits for another's memory.
+//! The shares are fixed, so large range reads cannot take the memory that writes need, and no
+//! component waits for another's memory.
 
-/// The shares of the memory budget, in bytes. Each is a limit; a part that gains nothing from more memory takes less.
+/// The shares of the memory budget, in bytes. Each is an upper limit: a component that gains
+/// nothing from more memory uses less.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MemoryPlan {
     pub total: usize,
-    /// Large replies, from their read until they are sent.
+    /// Large replies, from when they are read from the store until they are sent.
     pub replies: usize,
     /// Requests until they are answered, and small replies.
     pub connections: usize,
@@ -16,16 +18,17 @@ pub struct MemoryPlan {
     pub proposals: usize,
     /// Writes that are applied and not yet in the engine.
     pub overlay: usize,
-    /// The end of the raft log, for followers that lag.
+    /// The tail of the raft log, for lagging followers.
     pub raft_log: usize,
     pub engine_cache: usize,
     pub value_cache: usize,
 }
 
 impl MemoryPlan {
-    /// With less, a share would not hold two requests of etcd's default size limit.
+    /// The smallest budget. With less, a share would not hold two requests of etcd's default
+    /// maximum size.
     pub const TOTAL_MIN: usize = 64 << 20;
-    /// Memory beyond this serves the member better as page cache.
+    /// The largest default budget. Further memory serves the member better as page cache.
     const DERIVED_MAX: usize = 1 << 30;
 
     /// Divides `total` bytes.
@@ -44,24 +47,27 @@ impl MemoryPlan {
         }
     }
 
-    /// The default for a process that may use `limit` bytes. Three quarters are left to the index and the page cache.
+    /// Returns the default plan for a process that may use `limit` bytes. Three quarters are left
+    /// to the index and the page cache.
     pub fn within(limit: u64) -> Self {
         let quarter = usize::try_from(limit / 4).unwrap_or(usize::MAX);
         MemoryPlan::new(quarter.clamp(Self::TOTAL_MIN, Self::DERIVED_MAX))
     }
 
-    /// The bytes that slow clients may keep beside the shares, so that others need not wait for them.
+    /// The bytes that slow clients may hold on top of the shares, so that they do not block other
+    /// clients.
     pub fn overdraft(&self) -> usize {
         self.total / 2
     }
 
-    /// Raft's window of appends to a follower, each of up to 1 MiB. It bounds the send queue without dropping any: after
-    /// a drop raft resends all that is queued, which starves a slow link. Small appends count too, hence the minimum.
+    /// The maximum number of in-flight appends per follower, each of up to 1 MiB. This window
+    /// bounds the send queue without dropping messages: after a drop, raft resends everything
+    /// queued, which starves a slow link. Small appends use up the window too, hence the minimum.
     pub fn appends_in_flight(&self) -> usize {
         (self.raft_log >> 20).clamp(32, 512)
     }
 
-    /// Each share with its name in metrics.
+    /// Returns each share with its name in the metrics.
     pub fn shares(&self) -> [(&'static str, usize); 8] {
         [
             ("replies", self.replies),

@@ -1,10 +1,12 @@
-//! Admission control: what a request costs, how the memory budget is divided, and whose turn it is.
+//! Admission control: what a request costs, how the memory budget is divided, and which request
+//! runs next.
 //!
-//! All of it is decided before a request is proposed, so members with different settings still apply the same log.
+//! Admission is decided before a request is proposed, so members with different settings still
+//! apply the same log.
 //!
 //! Small and bulk work have separate lanes, each with its own reader threads and window of
 //! proposals. Bulk reads run in slices of 256 KiB. A large JSON watch response is encoded in the
-//! bulk lane and held whole until it is sent; HTTP/1 and WebSocket copy it once more.
+//! bulk lane and buffered in full until it is sent; HTTP/1 and WebSocket copy it once more.
 
 mod connection_limits;
 mod cost;

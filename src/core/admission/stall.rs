@@ -1,21 +1,23 @@
-//! Tells a client that has stopped from one that is slow, and both from one that keeps up.
+//! Classifies a client as stalled, slow or keeping up.
 //!
 //! Time is counted in samples, which the connection's own thread takes once a second. A late sample still counts once,
 //! so the server's delays are never held against a client.
 
-/// Samples without progress after which a connection has stalled. TCP and HTTP/2 open their windows in steps of some
-/// 100 KiB, so a slow reader shows no progress for seconds.
+/// A connection counts as stalled after this many samples without progress. TCP and HTTP/2 open
+/// their windows in steps of some 100 KiB, so a slow reader shows no progress for seconds.
 const CONNECTION_STALL: u32 = 10;
-/// Samples after which a single stream has stalled. Its window opens in larger steps, and other calls end with it.
+/// A single stream counts as stalled after this many samples. The limit is higher because a
+/// stream's window opens in larger steps, and disconnecting also ends the connection's other calls.
 const STREAM_STALL: u32 = 30;
-/// Bytes that count as progress: more than the answers to pings.
+/// The fewest bytes that count as progress. Ping acknowledgements alone stay below this.
 const PROGRESS_MIN: u64 = 4 << 10;
 
-/// Samples within which a client that keeps up transfers as much as it holds.
+/// A client that keeps up transfers as many bytes as it holds within this many samples.
 const SLOW: usize = 2;
-/// The same for a client that is not [`Pace::VerySlow`].
+/// The corresponding number of samples for [`Pace::VerySlow`].
 const VERY_SLOW: usize = 5;
-/// Bytes per sample with which a client is not very slow, if it frees its memory within [`WAIT_MAX`] samples.
+/// A client that transfers this many bytes per sample is not very slow, provided that it frees its
+/// memory within [`WAIT_MAX`] samples.
 const RATE_ASSURED: usize = 1 << 20;
 const WAIT_MAX: usize = 20;
 
@@ -23,9 +25,9 @@ const WAIT_MAX: usize = 20;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Pace {
     KeepsUp,
-    /// Others should not wait for it.
+    /// Other clients should not have to wait for this client's memory.
     Slow,
-    /// It may be disconnected if nothing else lets others go on.
+    /// The client may be disconnected if there is no other way to unblock other clients.
     VerySlow,
 }
 
@@ -34,22 +36,23 @@ pub enum Pace {
 pub struct Sample {
     /// Bytes transferred since the connection began.
     pub transferred: u64,
-    /// The socket or the connection's window refuses bytes.
+    /// Whether the socket or the connection's flow-control window is full.
     pub is_blocked: bool,
-    /// Since the last sample, the connection could have carried more. So what waited then, waited for its own stream.
+    /// Whether the connection had spare capacity since the last sample. If so, any pending data was
+    /// blocked by its own stream.
     pub had_room: bool,
 }
 
-/// Names a wait for the client.
+/// A handle for one period in which the server waits for the client.
 #[derive(Clone, Copy, Debug)]
 pub struct Wait {
     generation: usize,
 }
 
-/// Watches one direction of a connection.
+/// Monitors one direction of a connection.
 ///
-/// Waits are counted in two generations. A new generation begins when the older one has ended, so `age` is a lower
-/// bound for the longest wait, without a list of waits.
+/// Waits are counted in two generations. A new generation begins when all waits of the older one
+/// have ended, so `age` is a lower bound for the longest wait, and no list of waits is needed.
 #[derive(Default, Debug)]
 pub struct StallDetector {
     waits: [usize; 2],
@@ -60,12 +63,13 @@ pub struct StallDetector {
     samples_without_progress: u32,
     /// [`Sample::transferred`] of the last samples, the newest first.
     recent: [u64; VERY_SLOW + 1],
-    /// Successive samples at which the server waited for the client.
+    /// The number of consecutive samples at which the server was waiting for the client.
     samples_waiting: usize,
 }
 
 impl StallDetector {
-    /// The server begins to wait for the client: to take a chunk, or to send more of a message.
+    /// Records that the server starts waiting for the client to accept a chunk or to send more of a
+    /// message.
     pub fn begin(&mut self) -> Wait {
         self.waits[self.young] += 1;
         Wait { generation: self.young }
@@ -75,8 +79,8 @@ impl StallDetector {
         self.waits[wait.generation] -= 1;
     }
 
-    /// Takes a sample. Returns whether the server waits for the client, so that another sample is
-    /// due.
+    /// Records a sample. Returns whether the server is still waiting for the client, in which case
+    /// another sample is due.
     pub fn sample(&mut self, sample: Sample) -> bool {
         let is_waiting = sample.is_blocked || self.waits != [0, 0];
         self.recent.rotate_right(1);
@@ -121,7 +125,7 @@ impl StallDetector {
 mod tests {
     use super::*;
 
-    /// The number of the first sample that finds a stall.
+    /// Returns the number of the first sample that detects a stall.
     fn stalls_at(mut sample: impl FnMut(&mut StallDetector, u64) -> Sample) -> Option<u32> {
         let mut detector = StallDetector::default();
         (1..1000).find(|&nth| {

@@ -18,12 +18,13 @@ const SETS: usize = 16;
 const WAYS: usize = 16;
 /// A report covers the current interval and the one before it.
 const INTERVAL_SECONDS: u64 = 30;
-/// Even an empty request takes about as much CPU as sending this many bytes. Without this, a flood
-/// of gets would not show.
+/// Even an empty request takes about as much CPU as sending this many bytes. Without this fixed
+/// weight, a flood of gets would not show.
 pub const REQUEST_WEIGHT: u64 = 4 << 10;
 /// Longer names are truncated.
 const NAME_MAX: usize = 64;
-/// Path segments of a prefix. Two name a resource of Kubernetes, and all pages of a list have the same two.
+/// The number of path segments in a prefix. Two segments identify a Kubernetes resource type, and
+/// are the same for all pages of a list.
 const PREFIX_SEGMENTS: usize = 2;
 
 /// A user, an address or a prefix, stored inline.
@@ -42,7 +43,7 @@ impl Name {
         Name { bytes, len: name.len() as u8, hash: FxBuildHasher.hash_one(name) as u32 }
     }
 
-    /// The first two directories of `key`. A key that is in no directory is its own prefix.
+    /// Returns the first two directories of `key`, or the key itself if it has no directory.
     pub fn prefix_of(key: &[u8]) -> Self {
         let key = &key[..key.len().min(NAME_MAX)];
         let slashes = (1..key.len()).filter(|&at| key[at] == b'/');
@@ -64,7 +65,7 @@ impl Default for Name {
     }
 }
 
-/// The names that a piece of work is attributed to. An unknown one is empty.
+/// The names that a piece of work is attributed to. An unknown name is empty.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Labels {
     pub user: Name,
@@ -97,13 +98,13 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// A request of this many bytes, before any work for it.
+    /// The usage of receiving a request of this many bytes, before it is executed.
     pub fn request(bytes: usize) -> Self {
         let cost = Cost { keys: 0, bytes: bytes as u64 };
         Usage { requests: 1, weight: REQUEST_WEIGHT + cost.weight(), ..Usage::more(cost) }
     }
 
-    /// Work for a request that is counted already: its reply, or a message of its stream.
+    /// Further usage of a request that is already counted: its reply, or a message of its stream.
     pub fn more(cost: Cost) -> Self {
         Usage { keys: cost.keys, bytes: cost.bytes, weight: cost.weight(), ..Usage::default() }
     }
@@ -119,11 +120,11 @@ impl AddAssign for Usage {
     }
 }
 
-/// The arrays are parallel, so that a search reads few cache lines.
+/// One set of the sketch. It uses parallel arrays, so that a search reads few cache lines.
 #[derive(Clone, Default)]
 struct Set {
     hashes: [u32; WAYS],
-    /// Upper bounds: each entry's weight plus what it has inherited.
+    /// Upper bounds: each entry's weight plus the weight inherited from the entries it evicted.
     bounds: [u64; WAYS],
     entries: [(Name, Usage); WAYS],
 }
@@ -148,7 +149,7 @@ impl Set {
         self.entries[way].1 += usage;
     }
 
-    /// The most weight that `name` can have had.
+    /// Returns an upper bound for the weight of `name`.
     fn bound(&self, name: &Name) -> u64 {
         self.bounds[self.find(name).unwrap_or_else(|| self.cheapest())]
     }
@@ -167,16 +168,16 @@ impl Default for Sketch {
 struct Interval {
     number: u64,
     total: Usage,
-    /// Of users, addresses and prefixes.
+    /// One sketch each for users, addresses and prefixes.
     sketches: [Sketch; 3],
 }
 
-/// The recent work of one thread, in some 175 KiB. [`Report::of`] merges those of all threads.
+/// The recent work of one thread, in some 175 KiB. [`Report::of`] merges the data of all threads.
 #[derive(Clone, Default)]
 pub struct Top([Interval; 2]);
 
 impl Top {
-    /// Adds work that was done at the uptime `now`, which must not go back.
+    /// Records work that was done at uptime `now`, which must never decrease.
     pub fn record(&mut self, now: Duration, labels: &Labels, usage: Usage) {
         let number = now.as_secs() / INTERVAL_SECONDS;
         let interval = &mut self.0[(number % 2) as usize];
@@ -205,7 +206,7 @@ pub struct Row {
 #[derive(Debug)]
 pub struct Report {
     pub window: Duration,
-    /// All work in the window, exactly.
+    /// The exact total of all work in the window.
     pub total: Usage,
     pub users: Vec<Row>,
     pub addresses: Vec<Row>,
@@ -213,7 +214,8 @@ pub struct Report {
 }
 
 impl Report {
-    /// The last 30 to 60 seconds before the uptime `now`, with at most `limit` rows in each list.
+    /// Reports on the last 30 to 60 seconds before uptime `now`, with at most `limit` rows in each
+    /// list.
     pub fn of(threads: &[Top], now: Duration, limit: usize) -> Report {
         let first = (now.as_secs() / INTERVAL_SECONDS).saturating_sub(1);
         let recent = threads.iter().flat_map(|top| &top.0).filter(|each| each.number >= first);
@@ -251,7 +253,8 @@ mod tests {
         Labels { user: Name::new(name.as_bytes()), ..Labels::default() }
     }
 
-    /// The report and the exact sums of requests on three threads, in two intervals.
+    /// Records random requests on three threads, over two intervals. Returns the report and the
+    /// exact sums.
     fn run(
         seed: u64,
         pick: impl Fn(&mut fastrand::Rng, u64) -> u64,
@@ -280,7 +283,8 @@ mod tests {
     #[test]
     fn heavy_hitters_among_many_names_are_found_within_their_bounds() {
         for seed in 0..5 {
-            // A Zipf distribution, and a name that comes only when the sketches are full.
+            // The names follow a Zipf distribution, plus one that appears only once the sketches
+            // are full.
             let (report, exact) = run(seed, |random, ms| match ms > 45_000 && random.bool() {
                 true => 0,
                 false => 1e6_f64.powf(random.f64()) as u64,

@@ -1,7 +1,8 @@
 //! Executes the request of an entry.
 //!
-//! The order of the checks is etcd's: the CORRUPT alarm, the NOSPACE alarm, the user's permission. Then the request
-//! runs. It changes the state in memory, adds the changed rows to the next engine batch, and notes its effects.
+//! The checks run in etcd's order: the CORRUPT alarm, the NOSPACE alarm, the user's permission.
+//! Then the request runs. It changes the state in memory, adds the changed rows to the next engine
+//! batch, and records its effects.
 
 use engine_api::{Batch, Table};
 use quorate_proto::etcdserverpb as pb;
@@ -81,7 +82,8 @@ impl StateMachine {
                 Ok(Reply::Done)
             }
             Command::DowngradeVersionTest(_) => Ok(Reply::Done),
-            // A read of users and roles costs little, so it also runs on members that have no caller.
+            // Reading users and roles is cheap, so it runs even on members where no caller is
+            // waiting.
             Command::AuthStatus(_) => Ok(self.auth_status()),
             Command::AuthUserGet(get) => self.user_get(&get.name),
             Command::AuthUserList(_) => Ok(self.user_list()),
@@ -145,7 +147,7 @@ impl StateMachine {
         Ok(())
     }
 
-    /// The header of a reply about the state after the request.
+    /// Returns a response header with the current revision.
     fn header(&self) -> Option<pb::ResponseHeader> {
         header(self.store.now().revision())
     }
@@ -159,7 +161,7 @@ impl StateMachine {
         Ok(Reply::V2(self.v2.apply(request, self.now)?))
     }
 
-    /// Begins to change keys.
+    /// Begins a write transaction on the key-value store.
     fn begin_txn<'a, 'e>(
         &'a mut self,
         values: &'a ValueReader<'e>,
@@ -247,8 +249,9 @@ impl StateMachine {
             let (id, remaining) = (LeaseId(checkpoint.id), checkpoint.remaining_ttl);
             if self.leases.checkpoint(id, remaining) {
                 effects.leases.push(LeaseChange::Checkpointed { id, remaining });
-                // The engine may hold an older checkpoint, from before a downgrade or from etcd 3.5 with the gate
-                // `LeaseCheckpointPersist`. After a restart, it would end a lease early that was kept alive.
+                // The engine may hold an older checkpoint, from before a downgrade or from etcd 3.5
+                // with the feature gate `LeaseCheckpointPersist`. Unless it is cleared, a renewed
+                // lease would expire early after a restart.
                 let ends = remaining <= 0;
                 if ends || self.members.cluster_version >= Some(storage_version::FIRST_NAMED) {
                     self.store_lease(id);
@@ -379,10 +382,11 @@ impl StateMachine {
         effects: &mut Effects,
     ) -> Result<Reply, ApplyError> {
         self.auth.check_login(&login.name)?;
-        // Without a token if the proposer signs its tokens itself.
+        // The token is empty if the proposer issues signed tokens.
         let mut token = login.simple_token;
         if !token.is_empty() {
-            // All members must name the token alike. From 3.5 on, etcd takes the index of the entry before this one.
+            // All members must derive the same token. From 3.5 on, etcd appends the index of the
+            // previous entry.
             let before = u64::from(cluster_version::settled(self.members.cluster_version));
             token = format!("{token}.{}", index.0 - before);
             let (username, token) = (login.name, token.clone());
@@ -431,7 +435,8 @@ impl StateMachine {
     }
 }
 
-/// Separates refusals, which are equal on all members, from failures of this member.
+/// Separates refusals, which are deterministic across members, from fatal errors local to this
+/// member.
 fn split_fatal<T>(result: Result<T, TxnError>) -> Result<Result<T, ApplyError>, Fatal> {
     Ok(match result {
         Ok(value) => Ok(value),
@@ -446,7 +451,8 @@ fn sort_read(error: ReadError) -> Result<ApplyError, Fatal> {
         ReadError::Compacted { asked, compacted } => Ok(ApplyError::Compacted { asked, compacted }),
         ReadError::Future { asked, current } => Ok(ApplyError::FutureRevision { asked, current }),
         ReadError::Storage(error) => Err(Fatal::Storage(error)),
-        // The applier reads its own newest state, from which no compaction removes anything.
+        // The applier reads its own latest state, which compaction never touches, so these errors
+        // are fatal.
         ReadError::Superseded(_) | ReadError::Damaged(_) | ReadError::NotInMemory => {
             Err(Fatal::Read(error))
         }

@@ -1,14 +1,15 @@
-//! Derives the members from the snapshot and the raft log, and finds the differences in an engine.
+//! Rebuilds the membership from the snapshot and the raft log, and finds where an engine differs
+//! from it.
 //!
-//! The voters are stored in two places: in the engine's tables, and in the snapshot's configuration with the conf
-//! changes behind it. Raft uses the second place, and so do the other members. So the tables are compared with it at
-//! each start.
+//! The voters are stored in two places: in the engine's tables, and in the snapshot's configuration
+//! plus the conf changes after it. Raft and the other members rely on the latter, so the tables are
+//! checked against it at each start.
 //!
-//! An older etcd leaves wrong tables. In 3.5.1 to 3.5.19, they still call a promoted member a learner, and 3.5
-//! keeps client URLs only in its v2 store. A database that etcdctl 3.4 has restored lists the members of the cluster
-//! that it was saved from.
+//! Older etcd releases leave wrong tables. 3.5.1 to 3.5.19 still list a promoted member as a
+//! learner, and 3.5 keeps client URLs only in its v2 store. A database restored by etcdctl 3.4
+//! lists the members of the cluster that it was saved from.
 //!
-//! A vote that is lost this way can lose acknowledged writes.
+//! Treating a voter as a non-voter because of such tables can lose acknowledged writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -24,7 +25,7 @@ use crate::raft::confchange::{self, ConfChangeError};
 use crate::snap::V2Membership;
 use crate::types::{Index, MemberId};
 
-/// Why an engine cannot be given the members that snapshot and log make.
+/// Why an engine's membership cannot be repaired from the snapshot and the raft log.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 pub enum FromLogError {
     #[error("log entry {index}: {source}")]
@@ -44,7 +45,7 @@ pub enum FromLogError {
     Unexplained { index: Index, engine: Votes, log: Votes },
 }
 
-/// Voters and learners, for people.
+/// The IDs of voters and learners, formatted for messages.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Votes {
     voters: Box<[u64]>,
@@ -71,15 +72,15 @@ impl fmt::Display for Votes {
 pub struct MembershipRepair {
     /// The batch to commit; empty if the engine is correct.
     pub batch: Batch,
-    /// The members after `batch`, if the engine had others.
+    /// The membership after `batch`, if it differs from the engine's.
     pub members: Option<Membership>,
 }
 
 /// Compares the members in an engine with the raft log, and returns the changes that the engine
-/// needs. The raft log's members come from `snapshot` and the `entries` behind it, up to the entry
-/// that the engine has applied. `snapshot` is the beginning of the raft log, without metadata for
-/// the very beginning. `keeps_members` says that a release wrote the tables which reads its members
-/// from them, 3.6 or later.
+/// needs. The raft log's members come from `snapshot` and the `entries` after it, up to the
+/// engine's applied index. `snapshot` is where the raft log starts; it has no metadata if the log
+/// starts at the first entry. `keeps_members` is true if the tables were written by a release that
+/// reads its members from them (3.6 or later).
 ///
 /// Adds the term of the applied entry too, which releases before 3.5 do not store.
 pub fn repair(
@@ -92,8 +93,8 @@ pub fn repair(
     let done = &entries[..entries.partition_point(|entry| entry.index <= applied.0)];
     let begin = snapshot.metadata.clone().unwrap_or_default();
     let term = done.last().map_or(begin.term, |entry| entry.term);
-    // etcdctl 3.4 gives a database that it restores a new log of its founders alone, and leaves the term, the
-    // storage version and the members of the cluster that it was saved from.
+    // A restore by etcdctl 3.4 writes a new log that only adds the founding members. It leaves the
+    // term, storage version and members of the source cluster in the database.
     let founders = begin.conf_state.as_ref().map_or(0, |state| state.voters.len() as u64);
     let restored = founders > 0 && (begin.term, begin.index, applied.0) == (1, founders, founders);
     let mut membership_repair = MembershipRepair::default();
@@ -105,7 +106,8 @@ pub fn repair(
     };
     let is_whole = done.last().map_or(begin.index, |entry| entry.index) == applied.0;
     settle_attributes(&mut members, &stored.members, done, is_whole && !keeps_members);
-    // Client URLs would tell the other founders that they have run in this cluster before.
+    // Stale client URLs would make the other founding members conclude that they have already run
+    // in this cluster.
     let is_stale = |member: &&MemberRecord| restored && !member.client_urls.is_empty();
     let stale: Vec<MemberRecord> = members.members().filter(is_stale).cloned().collect();
     for member in &stale {
@@ -120,7 +122,7 @@ pub fn repair(
     }
     let ids = |members: &Membership| members.members().map(|member| member.id).collect::<Vec<_>>();
     let same_ids = ids(&stored.members) == ids(&members);
-    // A database of another log has another term there.
+    // A database that belongs to another raft log has a different term at the applied index.
     let same_log = stored.term.0 == 0 || stored.term.0 == term;
     if !restored && (!same_log || keeps_members && !same_ids) {
         let (engine, log) = (Votes::of(&stored.members), Votes::of(&members));
@@ -141,7 +143,8 @@ fn agree(stored: &Membership, made: &Membership) -> bool {
         && stored.removed().eq(made.removed())
 }
 
-/// The members after `done`, the applied entries behind `snapshot`; `None` if the members before are unknown.
+/// Returns the membership after `done`, the applied entries that follow `snapshot`, or `None` if
+/// the membership at the snapshot is unknown.
 fn members_after(
     stored: &Membership,
     snapshot: &raftpb::Snapshot,
@@ -149,7 +152,8 @@ fn members_after(
 ) -> Result<Option<Membership>, FromLogError> {
     let begin = snapshot.metadata.clone().unwrap_or_default();
     let told = V2Membership::from_v2_store(&snapshot.data).ok();
-    // The configuration is raft's own; the members beside it, which etcd has written, say where they are.
+    // Raft's configuration decides who votes. The member records in the snapshot's v2 store supply
+    // the URLs.
     let learners: BTreeMap<u64, bool> = match (&begin.conf_state, &told) {
         (Some(conf_state), _) => {
             let voters = conf_state.voters.iter().map(|id| (*id, false));
@@ -193,20 +197,20 @@ fn members_after(
         let bad = |source| FromLogError::BadChange { index: Index(entry.index), source };
         let change = confchange::decode(&entry.data).map_err(bad)?;
         let id = MemberId(change.node_id);
-        // The maximal number of learners is a setting of that time. The engine knows whether the cluster took another
-        // learner.
+        // The learner limit in force at the time is unknown, so the engine's tables decide whether
+        // this learner was accepted.
         let learner = change.r#type == raftpb::ConfChangeType::AddLearnerNode as i32;
         if learner && stored.get(id).is_none() && stored.removed().all(|gone| gone != id) {
             continue;
         }
-        // A change that was refused then is refused now.
+        // A change that was refused originally is refused again here, so the error is ignored.
         let _ = members.apply(&change);
     }
     if let Some(id) = unknown.into_iter().find(|id| members.get(*id).is_some()) {
         return Err(FromLogError::Unknown { index: Index(begin.index), id });
     }
 
-    // A removal that is older than the snapshot, and was not in its file.
+    // Keep the removals that predate the snapshot but are missing from its file.
     let older = stored.removed().filter(|id| members.get(*id).is_none());
     let gone: BTreeSet<MemberId> = members.removed().chain(older).collect();
     let all: Vec<MemberRecord> = members.members().cloned().collect();
@@ -215,8 +219,9 @@ fn members_after(
     Ok(Some(members))
 }
 
-/// Gives `members`, which have the names and client URLs of the snapshot, those that were published last. The
-/// engine's count unless it has none, or `prefers_log`.
+/// Updates `members`, which start with the snapshot's names and client URLs, to the most recently
+/// published ones. The engine's values win over the log's, unless they are empty or `prefers_log`
+/// is set.
 fn settle_attributes(
     members: &mut Membership,
     stored: &Membership,
@@ -291,7 +296,8 @@ mod tests {
         raftpb::Entry { r#type, term, index, data: confchange::encode(&change) }
     }
 
-    /// Two founders, a learner that is promoted, a founder that goes; the last entry is not applied in any test.
+    /// A log that adds two founding members, promotes a learner and removes a founder. No test
+    /// applies the last entry.
     fn entries() -> Vec<raftpb::Entry> {
         vec![
             change(1, 1, Type::AddNode, 1, false),
@@ -304,7 +310,8 @@ mod tests {
         ]
     }
 
-    /// A snapshot at entry 4 of term 2, with these voters and learners, and what its file says of members.
+    /// A snapshot at entry 4 of term 2 with these voters and learners. `told` lists the members in
+    /// its v2 store.
     fn snapshot(voters: &[u64], learners: &[u64], told: &[MemberRecord]) -> raftpb::Snapshot {
         let members = told.iter().cloned().map(|member| V2Member {
             id: member.id,
@@ -321,7 +328,8 @@ mod tests {
         raftpb::Snapshot { data: told.to_v2_store().into(), metadata: Some(metadata) }
     }
 
-    /// The members and removed members that an engine has after it was repaired, read from what is committed.
+    /// Returns the members and removed members after the repair, and checks that the batch writes
+    /// them.
     fn repaired(membership_repair: &MembershipRepair) -> (Vec<MemberRecord>, Vec<u64>) {
         let members = membership_repair.members.as_ref().expect("the engine had others");
         let mut batch = Batch::default();
@@ -388,7 +396,8 @@ mod tests {
             let membership_repair = repair(&stale, keeps_members, &begin, &entries()).unwrap();
             assert_eq!(repaired(&membership_repair), (right.to_vec(), vec![]));
         }
-        // The promotion lies before the newest snapshot, whose file may lack it or be wrong too.
+        // The promotion precedes the newest snapshot, whose v2 store may lack the members or be
+        // wrong too.
         let behind = [raftpb::Entry { r#type: 0, term: 3, index: 5, data: "".into() }];
         for told in [&right[..], &stale, &[]] {
             let snapshot = snapshot(&[3, 2, 1], &[], told);
@@ -398,7 +407,8 @@ mod tests {
                 assert_eq!(repaired(&membership_repair), (right.to_vec(), vec![9]));
             }
         }
-        // A member that is a learner to raft does not vote either. Up to 3.5.30, an update of its URLs hid that.
+        // Conversely, a learner in raft's configuration does not vote. Up to 3.5.30, updating a
+        // learner's URLs cleared its learner flag in the tables.
         let snapshot = snapshot(&[1, 2], &[3], &right);
         let membership_repair = repair(&stored(4, 2, &right, &[9]), true, &snapshot, &[]).unwrap();
         assert_eq!(repaired(&membership_repair).0, stale);
@@ -413,8 +423,8 @@ mod tests {
         let membership_repair =
             repair(&stored(6, 3, &stale, &[]), false, &begin, &entries()).unwrap();
         assert_eq!(repaired(&membership_repair), right);
-        // A backup that etcdctl 3.4 restored: the members are those of the old cluster, and one of them has become a
-        // member again.
+        // A backup restored by etcdctl 3.4 lists the old cluster's members, and one of its removed
+        // IDs is a member again.
         let old = stored(6, 0, &[member(7, false, "seven"), member(2, false, "two")], &[3, 8]);
         let membership_repair = repair(&old, false, &begin, &entries()).unwrap();
         let unnamed = vec![member(1, false, ""), member(3, false, "")];
@@ -442,7 +452,8 @@ mod tests {
         let mut begin = snapshot(&[1, 2], &[], &founders);
         begin.metadata.as_mut().unwrap().term = 1;
         begin.metadata.as_mut().unwrap().index = 2;
-        // The database tells of the cluster that it was saved from, its term and storage version included.
+        // The database still describes the cluster that it was saved from, including its term and
+        // storage version.
         let old = stored(2, 5, &[member(7, false, "seven")], &[]);
         let membership_repair = repair(&old, true, &begin, &[]).unwrap();
         assert_eq!(repaired(&membership_repair), (founders.to_vec(), vec![9]));
@@ -453,7 +464,7 @@ mod tests {
         };
         assert!(membership_repair.batch.ops.contains(&term));
 
-        // With the old token, the founders have their old IDs.
+        // If the restore reuses the cluster token, the founding members keep their old IDs.
         let published = founders
             .clone()
             .map(|member| MemberRecord { client_urls: vec!["http://c:1".into()], ..member });
@@ -468,7 +479,7 @@ mod tests {
             repair(stored, keeps_members, snapshot, &entries()).unwrap_err().to_string()
         };
         let one = [member(1, false, "one")];
-        // A database of another log has another term.
+        // A database that belongs to another raft log has a different term.
         for (term, keeps_members) in [(2, true), (7, false)] {
             let other = stored(3, term, &one, &[]);
             assert_eq!(
@@ -483,7 +494,8 @@ mod tests {
             "by the snapshot at entry 4 the cluster has member ab, but neither the snapshot's file nor the \
              engine says where that is"
         );
-        // Without file and configuration the engine is all there is.
+        // If the snapshot has neither a v2 store nor a configuration, the engine's members are
+        // kept.
         let metadata = raftpb::SnapshotMetadata { index: 4, term: 2, conf_state: None };
         let nothing = raftpb::Snapshot { data: "".into(), metadata: Some(metadata) };
         let membership_repair =

@@ -5,12 +5,13 @@
 //! the next engine batch. The result is an [`Outcome`] for the caller, and [`Effects`] for the other parts of the
 //! member.
 //!
-//! [`StateMachine::cut`] hands out the batch, with the applied index in it. So a crash can neither repeat nor lose a change.
-//! At the next start, [`StateMachine::restore`] reads the state from the engine.
+//! [`StateMachine::cut`] returns the batch, which includes the applied index, so a crash can
+//! neither repeat nor lose a change. At the next start, [`StateMachine::restore`] reads the state
+//! from the engine.
 //!
 //! **Invariant**: everything here depends only on the raft log, and not on the clock, the disk's
-//! size or the member. There are two exceptions. `has_waiter` decides whether a reply is made at
-//! all. [`StateMachine::now`] is the time from which replies of the v2 API count remaining seconds.
+//! size or the member. There are two exceptions. `has_waiter` decides whether a reply is built at
+//! all. [`StateMachine::now`] is the time from which replies of the v2 API compute remaining TTLs.
 
 mod execute;
 pub mod membership_recovery;
@@ -43,25 +44,25 @@ pub struct StateMachine {
     pub alarms: Alarms,
     pub auth: AuthStore,
     pub members: Membership,
-    /// The state of the v2 API. No engine holds it. The caller of `restore` has to put it here, as of the last applied
-    /// entry.
+    /// The state of the v2 API, which is not stored in the engine. The caller of `restore` must set
+    /// it to the state as of the last applied entry.
     pub v2: v2::Store,
-    /// The time of this member when it applies the next entries.
+    /// This member's wall-clock time for the entries that are applied next.
     pub now: v2::Timestamp,
     applied: Index,
     term: Term,
-    /// The changes since the last cut, without those of the table `key`.
+    /// The changes since the last cut, except those to the `key` table.
     ops: Batch,
     /// Whether the next batch has anything to record.
     dirty: bool,
-    /// Live keys that named a missing lease when this machine was restored.
+    /// The number of live keys that referred to a missing lease when this machine was restored.
     orphans: usize,
     /// The version of this server. The cluster's version must not be higher.
     server: Version,
 }
 
 impl StateMachine {
-    /// A machine over an empty engine.
+    /// Creates the state machine for an empty engine.
     pub fn new(members: Membership, ttl_min_s: i64, server: Version) -> Self {
         StateMachine {
             store: Store::default(),
@@ -90,18 +91,21 @@ impl StateMachine {
         self.term
     }
 
-    /// The number of changes that wait for a cut, and whether the next batch has anything to record.
+    /// Returns the number of changes since the last cut, and whether the next batch has anything to
+    /// record.
     pub fn waiting(&self) -> (usize, bool) {
         (self.store.pending() + self.ops.len(), self.dirty)
     }
 
-    /// Hands out all changes since the last cut as an engine batch. The index is the applied index in the batch.
+    /// Returns all changes since the last cut as an engine batch, and the applied index that the
+    /// batch records.
     pub fn cut(&mut self) -> (Batch, Index) {
-        // With space for the rows below, and for a mark.
+        // Reserve space for the meta rows below and for the mark of an index file.
         let room = self.store.pending() + self.ops.len() + 4;
         let mut batch = Batch { ops: Vec::with_capacity(room) };
         self.store.take_batch(&mut batch);
-        // After the changes, because a compaction may delete some that the engine never had.
+        // These operations go after the key changes, because a compaction may delete rows that this
+        // same batch puts.
         batch.ops.append(&mut self.ops.ops);
         let number = |n: u64| Bytes::copy_from_slice(&n.to_be_bytes());
         if self.applied.0 > 0 {
@@ -114,11 +118,12 @@ impl StateMachine {
         (batch, self.applied)
     }
 
-    /// The index of the store for a file. Adds a mark to `batch`, which was cut just now. The mark binds the file to
-    /// the engine. `before` is the mark of the last complete file.
+    /// Returns an encoder that saves the store's index to a file. Adds a mark, which binds the file
+    /// to the engine, to `batch`; that batch must have just been cut. `before` is the mark of the
+    /// last complete file.
     ///
-    /// `None` if keys name a missing lease. Such a lease may be granted later, and a start then attaches the keys to
-    /// it. The file would lack these keys.
+    /// Returns `None` if any keys refer to a missing lease. That lease may be granted later, and a
+    /// restart would then attach the keys to it, but the file would lack these attachments.
     pub fn save_index(&self, id: u64, before: Option<Mark>, batch: &mut Batch) -> Option<Encoder> {
         if self.orphans > 0 {
             return None;
@@ -128,21 +133,22 @@ impl StateMachine {
         Some(Encoder::new(mark, self.store.now(), &self.leases))
     }
 
-    /// The store and the next batch, for a compaction. It drops revisions without an entry of the
-    /// raft log.
+    /// Returns the store and the next batch for background compaction, which drops revisions
+    /// without a raft log entry.
     pub fn maintenance(&mut self) -> (&mut Store, &mut Batch) {
         self.dirty = true;
         (&mut self.store, &mut self.ops)
     }
 
-    /// Applies the next entry. `None` if the engine already holds the entry.
+    /// Applies the next entry. Returns `None` if the engine already holds the entry.
     ///
-    /// `values` reads the values that the store has handed to the engine. So it must be opened after the last call of
-    /// [`Store::committed`]. `has_waiter` says whether a caller on this member waits for the request with an ID. Only for
-    /// such a caller, `sizes` of the engine are compared with `quota`.
+    /// `values` reads the values that the store has handed to the engine, so it must be opened
+    /// after the last call of [`Store::committed`]. `has_waiter` returns whether a caller on this
+    /// member is waiting for a given request ID. The engine's `sizes` are checked against `quota`
+    /// only for such requests.
     ///
     /// # Errors
-    /// The member cannot go on, and must stop.
+    /// Every error is fatal: the member must stop.
     pub fn apply(
         &mut self,
         values: &ValueReader<'_>,
@@ -196,7 +202,8 @@ impl StateMachine {
             .map_err(|error| Fatal::Entry { index, source: CommandError::Malformed(error) })?;
         let id = change.id;
         let done = self.members.apply(&change);
-        // The tree has no limit of learners.
+        // The v2 store does not enforce the learner limit, so it must not see a change refused for
+        // that reason.
         if !matches!(done, Err(MembershipError::TooManyLearners(_))) {
             self.v2.follow_change(&change);
             effects.v2 = true;

@@ -28,7 +28,7 @@ pub enum ApplyError {
     LeaseNotFound(LeaseId),
     #[error(transparent)]
     Lease(#[from] LeaseError),
-    /// A NOSPACE alarm is in force, or this request filled the quota.
+    /// A NOSPACE alarm is active, or this request exceeded the quota.
     #[error("space quota is exceeded")]
     NoSpace,
     #[error("a CORRUPT alarm is in force")]
@@ -43,7 +43,7 @@ pub enum ApplyError {
     V2(#[from] v2::Error),
 }
 
-/// Why this member cannot go on.
+/// An error that forces this member to stop.
 #[derive(thiserror::Error, Debug)]
 pub enum Fatal {
     #[error(transparent)]
@@ -54,7 +54,7 @@ pub enum Fatal {
         #[source]
         source: CommandError,
     },
-    /// No release of etcd writes such an entry, and every release stops at it.
+    /// No etcd release writes such an entry, and every release stops when it encounters one.
     #[error(
         "log entry {0} is a joint configuration change, which no server of this cluster can apply"
     )]
@@ -80,12 +80,13 @@ pub enum Reply {
     Txn(pb::TxnResponse),
     Compact(pb::CompactionResponse),
     LeaseGrant(pb::LeaseGrantResponse),
-    /// With the keys that were deleted.
+    /// The response and the keys that were deleted.
     LeaseRevoke(pb::LeaseRevokeResponse, Vec<Bytes>),
     LeaseCheckpoint(pb::LeaseCheckpointResponse),
     Alarm(pb::AlarmResponse),
     AuthStatus(pb::AuthStatusResponse),
-    /// The simple token, which is empty if the entry has no token, and the revision of users and roles at the login.
+    /// The simple token, which is empty if the entry has no token, and the auth revision at the
+    /// login.
     Authenticate {
         token: String,
         auth_revision: u64,
@@ -95,11 +96,11 @@ pub enum Reply {
     RoleGet(pb::AuthRoleGetResponse),
     RoleList(pb::AuthRoleListResponse),
     V2(v2::Reply),
-    /// A reply that consists of the header.
+    /// A reply that has only a header.
     Done,
 }
 
-/// A change of a lease, for the part that keeps the deadlines of leases.
+/// A lease change, for the component that tracks lease deadlines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LeaseChange {
     /// `remaining` is 0 without a checkpoint.
@@ -115,7 +116,7 @@ pub enum LeaseChange {
     },
 }
 
-/// A change of simple tokens, for the parts that identify users by tokens.
+/// A change to simple tokens, for the components that authenticate requests by token.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TokenChange {
     /// A user has logged in with its password.
@@ -137,14 +138,14 @@ pub struct Effects {
     pub alarms: bool,
     /// Whether users or roles have changed, or authentication was switched on or off.
     pub auth: bool,
-    /// In the order of the raft log.
+    /// Token changes, in log order.
     pub tokens: Vec<TokenChange>,
     /// Whether members have changed.
     pub members: bool,
     pub cluster_version: bool,
     /// Whether the state of the v2 API has changed.
     pub v2: bool,
-    /// The cluster's version was lowered, so members of the release before may join.
+    /// The cluster's version was lowered, so members of the previous release may join.
     pub cluster_version_lowered: bool,
     /// A downgrade was enabled or has ended.
     pub downgrade: bool,
@@ -156,7 +157,8 @@ pub struct Outcome {
     /// The request's ID; 0 if the entry has no ID.
     pub id: u64,
     pub result: Result<Reply, ApplyError>,
-    /// The limit of the quota that the executed request has exceeded. An alarm is due.
+    /// The quota limit that the executed request exceeded, if any. The caller should raise an
+    /// alarm.
     pub over_quota: Option<Limit>,
     pub kind: Kind,
 }

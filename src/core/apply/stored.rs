@@ -13,7 +13,7 @@ use crate::meta::{CONSISTENT_INDEX, TERM};
 use crate::mvcc::{self, Store};
 use crate::types::{Index, MemberId, Term};
 
-/// The position of an engine in the raft log, and the members at this position.
+/// An engine's applied index and term, and the membership as of that entry.
 pub struct StoredState {
     pub applied: Index,
     /// The term of the last applied entry; 0 in a file of a release before 3.5.
@@ -22,7 +22,8 @@ pub struct StoredState {
 }
 
 impl StoredState {
-    /// Reads position and members from `view`. `blank` is a membership without members.
+    /// Reads the applied index, term and members from `view`. `blank` is a membership without
+    /// members.
     ///
     /// # Errors
     /// `Corrupt`, which names table and key.
@@ -63,8 +64,8 @@ pub struct RestoredMachine {
     pub machine: StateMachine,
     /// A compaction that has to be resumed.
     pub unfinished: Option<i64>,
-    /// Live keys that name a missing lease. Quorate leaves no such keys, but a file of another server may hold some. As
-    /// in etcd, they stay without a lease.
+    /// The number of live keys that refer to a missing lease. Quorate leaves no such keys, but a
+    /// file written by another server may hold some. As in etcd, they stay without a lease.
     pub orphans: usize,
 }
 
@@ -82,7 +83,7 @@ impl StateMachine {
         StateMachine::with_store(view, Store::restore(view)?, members, ttl_min_s, server)
     }
 
-    /// As [`StateMachine::restore`], with the store that was read from `view`.
+    /// Like [`StateMachine::restore`], but takes a store that has already been read from `view`.
     pub fn with_store(
         view: &dyn View,
         restored: mvcc::restore::RestoredStore,
@@ -110,7 +111,8 @@ impl StateMachine {
         Ok(RestoredMachine { machine, unfinished: restored.unfinished, orphans })
     }
 
-    /// Reads the state that replaces this machine on the same member.
+    /// Restores a replacement for this machine from `view`, keeping this member's identity and
+    /// settings.
     pub fn replaced_by(&self, view: &dyn View) -> Result<RestoredMachine, EngineError> {
         let Membership { cluster_id, local, learners_max, .. } = self.members;
         let blank = Membership::new(cluster_id, local, learners_max);

@@ -1,11 +1,12 @@
-//! etcd's answers for ranges that end before they begin.
+//! Reproduces etcd's permission checks for inverted ranges, which end before they begin.
 //!
-//! etcd keeps permissions in a tree of intervals and searches the tree for a range. The result is right as long as each
-//! range begins before it ends. For other ranges, the search skips branches, and the skipped branches depend on how the
-//! tree has grown. A transaction may name such a range, and so may a permission from a release that did not check it.
+//! etcd keeps permissions in an interval tree and searches it for the requested range. The result
+//! is correct as long as each range begins before it ends. For other ranges, the search skips
+//! subtrees, and which ones depends on the shape of the tree. A transaction may contain such a
+//! range, and so may a permission from a release that did not validate it.
 //!
-//! All members must agree whether the transaction is executed. So this module grows the same tree: the red-black tree
-//! of the textbooks, with the greatest end below each node.
+//! All members must agree whether the transaction is executed, so this module builds the same tree:
+//! a textbook red-black tree, augmented with the greatest end in each subtree.
 
 use std::cmp::Ordering;
 
@@ -22,10 +23,10 @@ fn compare(a: &[u8], b: &[u8]) -> Ordering {
     }
 }
 
-/// An interval from the first up to, but not with, the second.
+/// A half-open interval: the start is included and the end is not.
 type Interval<'a> = (&'a [u8], &'a [u8]);
 
-/// The place of an interval relative to another interval; `Equal` if they overlap.
+/// Returns the position of interval `a` relative to `b`, or `Equal` if they overlap.
 fn place(a: Interval<'_>, b: Interval<'_>) -> Ordering {
     if compare(a.0, b.0).is_lt() && compare(a.1, b.0).is_le() {
         Ordering::Less
@@ -189,7 +190,8 @@ impl Tree {
         self.update_max(up);
     }
 
-    /// Sets the greatest end of `at` and of those above it, up to the first that does not change.
+    /// Recomputes `max` for `at` and its ancestors, stopping at the first node that does not
+    /// change.
     fn update_max(&mut self, mut at: u32) {
         while at != NIL {
             let node = self.node(at);
@@ -208,7 +210,8 @@ impl Tree {
         }
     }
 
-    /// Whether the intervals in the tree cover another interval together. An empty end lies beyond all keys.
+    /// Whether the union of the tree's intervals covers the given interval. An empty end lies
+    /// beyond all keys.
     pub fn cover(&self, begin: &[u8], end: &[u8]) -> bool {
         let mut found = None;
         let whole = self.visit(self.root, (begin, end), &mut found);
@@ -239,7 +242,7 @@ impl Tree {
     }
 }
 
-/// Returns false if there is a gap before `next`.
+/// Extends `found` with `next`. Returns false if there is a gap between them.
 fn join<'a>(found: &mut Option<Interval<'a>>, next: Interval<'a>) -> bool {
     match found {
         None => *found = Some(next),

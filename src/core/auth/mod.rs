@@ -1,14 +1,14 @@
-//! Users, roles and the permissions of roles, as the raft log makes them (docs/etcd/api.md, "Users
+//! Users, roles and role permissions, as replicated through the raft log (docs/etcd/api.md, "Users
 //! and roles").
 //!
 //! They can be changed while authentication is off, so a cluster can prepare them first. Each change raises the auth
 //! revision by 1 and leaves the revision of the keys alone.
 //!
-//! The permissions of a user follow from all its roles. They are kept ready for each user, so a check costs a single
-//! look-up. [`access`] decides who may do what.
+//! A user's permissions are the union of its roles' permissions. They are precomputed for each
+//! user, so a check costs a single look-up. [`access`] decides who may do what.
 //!
-//! **Invariant**: a change is checked whole before any part of it is done, so a refused request changes neither the
-//! store nor the batch.
+//! **Invariant**: a change is fully validated before any part of it is applied, so a refused
+//! request changes neither the store nor the batch.
 
 pub mod access;
 mod inverted_ranges;
@@ -35,9 +35,9 @@ use ranges::RangePermissions;
 /// in this role.
 pub const ROOT: &str = "root";
 
-/// Key of the `auth` bucket for one byte, 0 or 1.
+/// The key in the `auth` bucket of the enabled flag: one byte, 0 or 1.
 pub const ENABLED: &[u8] = b"authEnabled";
-/// Key of the `auth` bucket for a big-endian u64.
+/// The key in the `auth` bucket of the auth revision: a big-endian u64.
 pub const REVISION: &[u8] = b"authRevision";
 
 /// A range end that stands for the end of all keys.
@@ -58,8 +58,8 @@ pub enum AuthError {
     UserAlreadyExist,
     #[error("user does not exist")]
     UserNotFound,
-    /// The user has no password. etcd also gives this answer if the hash in the raft log is not
-    /// valid text.
+    /// The user has no password. etcd also returns this error if the hash in the raft log is not
+    /// valid base64.
     #[error("user cannot have this password")]
     NoPasswordUser,
     #[error("role name is empty")]
@@ -79,10 +79,11 @@ pub enum AuthError {
     AuthFailed,
     #[error("permission is denied")]
     PermissionDenied,
-    /// Users or roles have changed since the credential was looked at.
+    /// Users or roles have changed since the credential was checked.
     #[error("the credential is older than the last change of users and roles")]
     OldRevision,
-    /// Authentication would be left without its root, or a permission is for no key.
+    /// The change would remove the root user or role while authentication is on, or a permission's
+    /// range contains no key.
     #[error("change of users or roles is not allowed")]
     InvalidManagement,
 }
@@ -94,7 +95,7 @@ pub struct AuthStore {
     revision: u64,
     users: OrdMap<String, Arc<User>>,
     roles: OrdMap<String, Arc<Role>>,
-    /// The permissions of every user, which follow from users and roles.
+    /// The merged permissions of each user, derived from `users` and `roles`.
     permitted: GenericHashMap<String, Arc<RangePermissions>, FxBuildHasher, DefaultSharedPtr>,
 }
 
@@ -111,18 +112,18 @@ impl Default for AuthStore {
 }
 
 impl AuthStore {
-    /// Whether requests need a user.
+    /// Whether authentication is on.
     pub fn enabled(&self) -> bool {
         self.enabled
     }
 
-    /// Begins at 1.
+    /// The auth revision, which starts at 1.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// Takes over the state in the `auth` bucket, after all users and roles. A revision of 0 means that the bucket has
-    /// none.
+    /// Restores the state from the `auth` bucket. Call this after restoring all users and roles. A
+    /// revision of 0 means that the bucket has none.
     pub fn restore_state(&mut self, enabled: bool, revision: u64) {
         self.enabled = enabled;
         self.revision = revision.max(1);
@@ -132,7 +133,7 @@ impl AuthStore {
     /// Adds a user read from the bucket.
     ///
     /// # Errors
-    /// If the value is not a `User`, or its name not text.
+    /// If the value is not a `User`, or its name is not UTF-8.
     pub fn restore_user(&mut self, value: &[u8]) -> Result<(), String> {
         let user = User::decode(value).map_err(|error| error.to_string())?;
         self.users.insert(name(&user.name)?, Arc::new(user));
@@ -142,14 +143,14 @@ impl AuthStore {
     /// Adds a role read from the bucket.
     ///
     /// # Errors
-    /// If the value is not a `Role`, or its name not text.
+    /// If the value is not a `Role`, or its name is not UTF-8.
     pub fn restore_role(&mut self, value: &[u8]) -> Result<(), String> {
         let role = Role::decode(value).map_err(|error| error.to_string())?;
         self.roles.insert(name(&role.name)?, Arc::new(role));
         Ok(())
     }
 
-    /// Whether authentication can be switched on: user root must be there and have role root.
+    /// Checks that authentication can be switched on: user root must exist and have role root.
     ///
     /// # Errors
     /// `RootUserNotExist`, `RootRoleNotExist`.
@@ -161,7 +162,7 @@ impl AuthStore {
         Ok(())
     }
 
-    /// Switches authentication on; nothing happens if it is on. No revision is counted.
+    /// Switches authentication on, unless it is on already. The auth revision does not change.
     ///
     /// # Errors
     /// `RootUserNotExist`, `RootRoleNotExist`.
@@ -213,8 +214,9 @@ impl AuthStore {
         }
     }
 
-    /// Whether the tokens that `user` got under this store stay valid under the store `under`, whose history is
-    /// unknown. They end if the user is gone or has another password.
+    /// Whether the tokens issued to `user` under this store stay valid under the store `under`,
+    /// whose history is unknown. They become invalid if the user is deleted or has a different
+    /// password.
     pub fn tokens_last(&self, user: &str, under: &AuthStore) -> bool {
         let password = |store: &AuthStore| store.users.get(user).map(|user| user.password.clone());
         under.enabled && password(self).is_some_and(|old| password(under) == Some(old))
@@ -222,14 +224,15 @@ impl AuthStore {
 
     /// Whether `user` still has the password that had `stamp` at `revision`.
     ///
-    /// An unchanged revision is proof enough. It has to be: each member of etcd 3.4 drew its own salt, so the members
-    /// that took over their data have different stamps for the same password.
+    /// An unchanged auth revision is sufficient. It must be, because each etcd 3.4 member generated
+    /// its own salt, so members migrated from that data have different stamps for the same
+    /// password.
     pub fn has_password(&self, user: &str, stamp: Stamp, revision: u64) -> bool {
         revision == self.revision
             || self.users.get(user).is_some_and(|user| Stamp::of(&user.password) == stamp)
     }
 
-    /// Adds a user. A password in the clear, as members before 3.5 propose it, is hashed with `salt`.
+    /// Adds a user. A plaintext password, which members before 3.5 propose, is hashed with `salt`.
     ///
     /// # Errors
     /// `UserEmpty`, `UserAlreadyExist`, `NoPasswordUser`.
@@ -245,7 +248,8 @@ impl AuthStore {
         if self.users.contains_key(&request.name) {
             return Err(AuthError::UserAlreadyExist);
         }
-        // The options are stored even if none is chosen: etcd reads them without checking whether they exist.
+        // The options are stored even if none is set, because etcd reads them without checking that
+        // they exist.
         let options = request.options.unwrap_or_default();
         let password = if options.no_password {
             Bytes::new()
@@ -278,8 +282,8 @@ impl AuthStore {
         Ok(())
     }
 
-    /// Changes the password of a user. A user without a password stays without a password, which counts as a change
-    /// too.
+    /// Changes the password of a user. A user without a password stays without one, but the auth
+    /// revision still increases.
     ///
     /// # Errors
     /// `UserNotFound`, `NoPasswordUser`.
@@ -300,7 +304,8 @@ impl AuthStore {
         Ok(())
     }
 
-    /// Puts a user into a role; a user that has the role already keeps it. Role root need not exist in the store.
+    /// Grants a role to a user; does nothing if the user already has it. Role root need not exist
+    /// in the store.
     ///
     /// # Errors
     /// `UserNotFound`, `RoleNotFound`.
@@ -323,7 +328,7 @@ impl AuthStore {
         Ok(())
     }
 
-    /// Takes a role from a user.
+    /// Revokes a role from a user.
     ///
     /// # Errors
     /// `InvalidManagement`, `UserNotFound`, `RoleNotGranted`.
@@ -372,7 +377,7 @@ impl AuthStore {
         Ok(())
     }
 
-    /// Removes a role, and takes it from all users.
+    /// Deletes a role, and revokes it from all users.
     ///
     /// # Errors
     /// `InvalidManagement`, `RoleNotFound`.
@@ -414,7 +419,8 @@ impl AuthStore {
         self.roles.keys().cloned().collect()
     }
 
-    /// Lets a role read, write or both in a range of keys; changes which, if the range is permitted.
+    /// Grants a role read or write access, or both, to a key range. If the role already has a
+    /// permission for that range, replaces its type.
     ///
     /// # Errors
     /// `PermissionNotGiven`, `InvalidManagement`, `RoleNotFound`.
@@ -446,8 +452,9 @@ impl AuthStore {
         Ok(())
     }
 
-    /// Whether the role would keep an access to the granted range that `request` does not name, because
-    /// [`AuthStore::role_grant_permission`] does not replace it. Such a grant must not be proposed.
+    /// Whether the role would keep wider access to the range than `request` grants, because
+    /// [`AuthStore::role_grant_permission`] would not replace an existing permission. Such a grant
+    /// must not be proposed.
     pub fn grant_leaves_wider(&self, request: &pb::AuthRoleGrantPermissionRequest) -> bool {
         let (Some(given), Ok(role)) = (&request.perm, self.role(&request.name)) else {
             return false;

@@ -15,23 +15,25 @@ use super::AuthError;
 /// The longest password, because bcrypt ignores further bytes.
 pub const BYTES_MAX: usize = 72;
 
-/// The cost of hashing a password that the raft log holds in clear: the default of `--bcrypt-cost`.
-/// The member's own setting does not count, because all members have to store the same hash.
+/// The bcrypt cost for a password that the raft log holds in plaintext: the default of
+/// `--bcrypt-cost`. The member's own setting is ignored, because all members have to store the same
+/// hash.
 const LOGGED_COST: u32 = 10;
 
-/// The source of the salt for a password that the raft log holds in clear. Older releases of etcd
-/// draw a random salt on each member. Here the salt follows from the entry, so applying the entry
-/// again gives the same hash.
+/// The source of the salt for a password that the raft log holds in plaintext. Older releases of
+/// etcd generate a random salt on each member. Here the salt is derived from the entry, so applying
+/// the entry again gives the same hash.
 #[derive(Clone, Copy, Debug)]
 pub struct Salt {
-    /// The ID of the request. It comes from time and member, so other clusters have other IDs.
+    /// The request ID. It is derived from the time and the member ID, so it differs between
+    /// clusters.
     pub id: u64,
-    /// Of the raft log entry.
+    /// The index of the raft log entry.
     pub index: u64,
 }
 
 impl Salt {
-    /// The password has no part in the salt, because the salt is stored in clear.
+    /// Derives the salt. The password is not an input, because the salt is stored in plaintext.
     fn bytes(self) -> [u8; 16] {
         let digest = Sha256::new()
             .chain_update(b"auth salt")
@@ -42,10 +44,12 @@ impl Salt {
     }
 }
 
-/// Tells a user's password from its earlier ones, so that a signed token can end with it.
+/// Distinguishes a user's password from earlier ones, so that a password change can invalidate
+/// signed tokens.
 ///
-/// It is a digest of bcrypt's salt, which is new for each password. The hash itself stays out: the holder of a token
-/// could otherwise test guesses against it wherever the salt is predictable, as that of a [`Salt`] is.
+/// It is a digest of bcrypt's salt, which is new for each password. The hash itself is excluded: a
+/// token holder could otherwise test password guesses against the stamp whenever the salt is
+/// predictable, as a [`Salt`] is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stamp(pub u64);
 
@@ -60,10 +64,12 @@ impl Stamp {
     }
 }
 
-/// The stored form of a password. A request has its hash, or the password itself.
+/// Returns the hash to store for a request, which carries either the hash or the plaintext
+/// password.
 pub(crate) fn chosen(clear: &str, hashed: &str, salt: &Salt) -> Result<Bytes, AuthError> {
     if clear.is_empty() || !hashed.is_empty() {
-        // A change to an empty password comes with an empty text. It becomes an empty hash, which no password matches.
+        // A change to an empty password arrives with both fields empty. The result is an empty
+        // hash, which no password matches.
         return match STANDARD.decode(hashed) {
             Ok(hash) => Ok(hash.into()),
             Err(_) => Err(AuthError::NoPasswordUser),
@@ -78,12 +84,12 @@ pub(crate) fn chosen(clear: &str, hashed: &str, salt: &Salt) -> Result<Bytes, Au
     }
 }
 
-/// The text that is stored, with the version that etcd writes.
+/// Formats a hash for storage, with the bcrypt version that etcd writes.
 pub fn stored(hash: &HashParts) -> String {
     hash.format_for_version(Version::TwoA)
 }
 
-/// A hash as it is proposed.
+/// Formats a hash for a proposal.
 pub fn proposed(hash: &HashParts) -> String {
     STANDARD.encode(stored(hash))
 }
@@ -101,7 +107,7 @@ mod tests {
         let text = std::str::from_utf8(&stored).unwrap();
         assert!(text.starts_with("$2a$04$") && text.len() == 60, "{text}");
         assert!(bcrypt::verify("pw", text).unwrap());
-        // If a request has both, the hash counts.
+        // If a request has both a password and a hash, the hash wins.
         assert_eq!(chosen("other", &proposed(&hash), &SALT), Ok(stored));
     }
 

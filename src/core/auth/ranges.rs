@@ -59,7 +59,7 @@ impl Range {
     fn permitted(key: &Bytes, range_end: &Bytes) -> Range {
         let end = match &range_end[..] {
             [] => {
-                // The next key there can be.
+                // A single key's range ends at the next possible key.
                 let mut end = Vec::with_capacity(key.len() + 1);
                 end.extend_from_slice(key);
                 end.push(0);
@@ -71,7 +71,8 @@ impl Range {
         Range { begin: key.clone(), end }
     }
 
-    /// Whether the range contains a key. Some releases of etcd have stored ranges that contain no key.
+    /// Whether the range contains any key. Some releases of etcd have stored ranges that contain
+    /// none.
     fn has_a_key(&self) -> bool {
         !self.begin.is_empty() && (self.end.is_empty() || self.begin < self.end)
     }
@@ -82,14 +83,14 @@ impl Range {
 pub struct Ranges {
     /// The ranges in ascending order, with a gap between each and the next.
     merged: Vec<Range>,
-    /// The ranges as they were granted, for questions that `merged` cannot answer.
+    /// The ranges as they were granted, for checks that `merged` cannot decide the way etcd does.
     tree: Tree,
     /// Whether some ranges contain no key. etcd then misses other ranges when a request covers more than one key.
     muddled: bool,
 }
 
 impl Ranges {
-    /// Makes the set from the ranges, in the order in which roles and permissions come.
+    /// Builds the set. `ranges` must be in the stored order of the roles and their permissions.
     fn of(mut ranges: Vec<Range>) -> Ranges {
         let mut tree = Tree::default();
         for range in &ranges {
@@ -116,14 +117,15 @@ impl Ranges {
         Ranges { merged, tree, muddled }
     }
 
-    /// The end of the gapless part of the set that begins at `key`; `None` if `key` is not in the set.
+    /// Returns the end of the contiguous range that contains `key`, or `None` if `key` is not in
+    /// the set.
     fn end_from(&self, key: &[u8]) -> Option<&Bytes> {
         let after = self.merged.partition_point(|range| range.begin <= key);
         let range = &self.merged[after.checked_sub(1)?];
         (range.end.is_empty() || key < &range.end[..]).then_some(&range.end)
     }
 
-    /// The first key and the end of each gapless part, in order. An empty end stands for none.
+    /// Returns the start and end of each contiguous range, in order. An empty end means unbounded.
     pub fn spans(&self) -> impl Iterator<Item = (&Bytes, &Bytes)> {
         self.merged.iter().map(|range| (&range.begin, &range.end))
     }
@@ -133,8 +135,8 @@ impl Ranges {
         self.end_from(key).is_some()
     }
 
-    /// Whether all keys of a range are in the set. A range without a key gets the answer for the key that it names,
-    /// except where etcd overlooks a permission.
+    /// Whether all keys of a range are in the set. An empty range gets the result for its start
+    /// key, except where etcd overlooks a permission.
     pub fn cover(&self, key: &[u8], range_end: &[u8]) -> bool {
         match range_end {
             [] => self.has(key),
@@ -145,9 +147,10 @@ impl Ranges {
         }
     }
 
-    /// Whether all of many ordered keys are in the set. `any_in` tells whether any of the keys lies at or after its
-    /// first argument, and before its second if there is one. It is called for each gap. This avoids a walk over all
-    /// keys, of which there can be far more than ranges.
+    /// Whether all of `count` sorted keys are in the set. `any_in` returns whether any of the keys
+    /// lies at or after its first argument, and before its second if there is one. It is called for
+    /// each gap between ranges. This avoids iterating over the keys, which can far outnumber the
+    /// ranges.
     pub fn have_all<'k>(
         &self,
         count: usize,
@@ -175,8 +178,9 @@ impl Ranges {
 mod tests {
     use super::*;
 
-    /// Permissions, and whether they cover ranges, from the tree of etcd 3.7.1. Every third line has
-    /// permissions without a key; all have questions for ranges without one.
+    /// Permissions, and whether they cover certain ranges, recorded from the interval tree of etcd
+    /// 3.7.1. Every third line has permissions with empty ranges, and every line queries some empty
+    /// ranges.
     const RECORDED: &str = include_str!("ranges.txt");
 
     fn bytes(hex: &str) -> Bytes {
@@ -204,7 +208,7 @@ mod tests {
                 let (key, range_end) = range(text);
                 let found = ranges.cover(&key, &range_end);
                 assert_eq!(found, answer == "y", "line {}: {text}", number + 1);
-                // The tree is also right for ranges that do not need it.
+                // The tree also gives the right result in the cases that `merged` handles.
                 if !ranges.muddled && !range_end.is_empty() {
                     let end = if range_end == OPEN_END { &[][..] } else { &range_end };
                     assert_eq!(ranges.tree.cover(&key, end), found, "line {}: {text}", number + 1);

@@ -10,7 +10,7 @@ const SALT: Salt = Salt { id: 1, index: 1 };
 /// A hash as requests carry it. Its password does not matter here.
 const HASH: &str = "aGFzaA==";
 
-/// A store, and everything it has asked to be kept.
+/// A store, and the batch of all its writes.
 #[derive(Default)]
 struct Rig {
     store: AuthStore,
@@ -18,7 +18,8 @@ struct Rig {
 }
 
 impl Rig {
-    /// A change that is made: the revision counts it, or not, as `counts` says.
+    /// Asserts that a change succeeds, and that it increments the auth revision exactly if `counts`
+    /// is set.
     fn make(
         &mut self,
         counts: bool,
@@ -32,7 +33,7 @@ impl Rig {
         }
     }
 
-    /// A change that is refused, and leaves no trace.
+    /// Asserts that a change fails with `error` and modifies nothing.
     fn refuse(
         &mut self,
         error: AuthError,
@@ -244,7 +245,7 @@ fn a_role_that_is_deleted_is_taken_from_all_users() {
     rig.refuse(AuthError::RoleEmpty, |s, b| s.role_add("", b));
     rig.refuse(AuthError::RoleAlreadyExist, |s, b| s.role_add("a", b));
     rig.refuse(AuthError::RoleNotFound, |s, b| s.role_delete("missing", b));
-    // A single change, for any number of users.
+    // The deletion counts as a single change, however many users have the role.
     rig.make(true, |s, b| s.role_delete("a", b));
     assert_eq!(rig.store.role_names(), ["b"]);
     assert_eq!(rig.kept(Table::AuthRoles, b"a"), None);
@@ -259,7 +260,7 @@ fn permissions_are_for_ranges_that_hold_a_key() {
     let none = pb::AuthRoleGrantPermissionRequest { name: "missing".into(), perm: None };
     rig.refuse(AuthError::PermissionNotGiven, |s, b| s.role_grant_permission(&none, b));
     for (key, range_end) in [("", ""), ("", "a"), ("", "\0"), ("b", "a"), ("b", "b")] {
-        // Found out before the role is looked for.
+        // The range is validated before the role is looked up.
         let grant = grant("missing", Read, key, range_end);
         rig.refuse(AuthError::InvalidManagement, |s, b| s.role_grant_permission(&grant, b));
     }
@@ -292,10 +293,11 @@ fn permissions_are_sorted_by_key_and_replaced_by_range() {
         permission(Read, "z", ""),
     ];
     assert_eq!(rig.store.role_permissions("r").unwrap(), expected);
-    // A permission that the role has already counts as a change.
+    // Granting a permission that the role already has still counts as a change.
     rig.make(true, |s, b| s.role_grant_permission(&grant("r", Write, "m", "n"), b));
     assert_eq!(rig.store.role_permissions("r").unwrap(), expected);
-    // A range behind another one of the same key is not found again; taking it away takes both.
+    // A range stored after another with the same key is duplicated rather than replaced. Revoking
+    // it removes both copies.
     rig.make(true, |s, b| s.role_grant_permission(&grant("r", Write, "m", ""), b));
     let held = rig.store.role_permissions("r").unwrap();
     assert_eq!(held[2..4], [permission(Read, "m", ""), permission(Write, "m", "")]);
@@ -377,7 +379,7 @@ fn a_user_that_a_release_without_options_left_has_a_password() {
     assert!(rig.store.restore_role(b"\x0a\x05r").is_err());
 }
 
-/// Every history of five steps, also those that only a member of etcd would propose.
+/// Tries every sequence of five steps, including those that only an etcd member would propose.
 #[test]
 fn a_grant_leaves_a_wider_permission_exactly_if_it_is_predicted() {
     let mut wider = 0;

@@ -1,4 +1,5 @@
-//! The applied entries that are not known to be shipped. Every member keeps them, because any member may ship next.
+//! Buffers the applied entries that are not yet known to be shipped to the backup. Every member
+//! keeps them, because any member may be the next to ship.
 
 use std::collections::VecDeque;
 
@@ -9,23 +10,25 @@ use crate::apply::StateMachine;
 use crate::command::LoggedCommand;
 use crate::event::Event;
 
-/// What an entry costs besides its data, in memory and in a replay.
+/// The cost of an entry besides its data, both in memory and during a replay.
 const ENTRY_OVERHEAD: usize = 256;
-/// This many entries before the backlog are still recognised, at 16 bytes each.
+/// The IDs of this many entries before the backlog are kept, at 16 bytes each, so that those
+/// entries can still be recognised.
 const IDS_KEPT: usize = 1 << 16;
 
-/// An entry, and what it has led to.
+/// A log entry and the result of applying it.
 #[derive(Clone, PartialEq, Debug)]
 pub struct AppliedEntry {
     pub entry: raftpb::Entry,
-    /// As [`EntryId::request`], once the entry is in a [`Backlog`].
+    /// Equals [`EntryId::request`] once the entry is in a [`Backlog`].
     pub request: u64,
-    /// The revision after the entry. Without `changes`, it may be a later one.
+    /// The revision after the entry. If `changes` is `None`, this may be a later revision.
     pub revision: i64,
-    /// [`digest::of_changes`]; `None` if the entry was applied before the member's start.
+    /// The result of [`digest::of_changes`], or `None` if the entry was applied before this member
+    /// started.
     pub changes: Option<u32>,
     pub time: UnixMs,
-    /// Whether it has changed anything that a restore would bring back.
+    /// Whether the entry changed any state that a restore would bring back.
     pub is_write: bool,
 }
 
@@ -43,7 +46,7 @@ impl AppliedEntry {
     }
 }
 
-/// Describes each entry right after it was applied.
+/// Builds an `AppliedEntry` for each entry, right after it is applied.
 pub struct Recorder {
     revision: i64,
     counters: [u64; 5],
@@ -52,7 +55,8 @@ pub struct Recorder {
 impl Recorder {
     pub fn new(machine: &StateMachine) -> Self {
         let now = machine.store.now();
-        // Each write changes one of them. Logins, lease checkpoints and the v2 API's clock do not.
+        // Every write changes the revision or one of these counters. Logins, lease checkpoints and
+        // the v2 API's clock updates do not.
         let counters = [
             now.compact_revision() as u64,
             machine.leases.len() as u64,
@@ -63,7 +67,8 @@ impl Recorder {
         Recorder { revision: now.revision(), counters }
     }
 
-    /// `events` end with those of `entry`. `request` is its ID, or 0.
+    /// Records `entry`. The entry's events must be the last ones in `events`. `request` is its
+    /// request ID, or 0.
     pub fn record(
         &mut self,
         machine: &StateMachine,
@@ -84,34 +89,35 @@ impl Recorder {
     }
 }
 
-/// How an entry of some history relates to this member's log.
+/// How an entry of a backup history compares with this member's log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Relation {
     Same,
     Differs,
-    /// This member has not applied this many entries.
+    /// This member has not applied up to that index yet.
     Ahead,
     /// This member no longer knows its entry at this index.
     Forgotten,
 }
 
-/// The newest applied entries, within a bound.
+/// The most recently applied entries, up to a limit in bytes.
 pub struct Backlog {
-    /// They end at `newest`.
+    /// The buffered entries, ending at `newest`.
     entries: VecDeque<AppliedEntry>,
-    /// Term and request of the entries up to `newest`.
+    /// The term and request ID of each entry, ending at `newest`.
     ids: VecDeque<(u64, u64)>,
     newest: Head,
     bytes: usize,
     bytes_max: usize,
     /// The number of `entries` that are writes.
     writes: usize,
-    /// The time of the first and the index of the last write that the bound has pushed out.
+    /// The time of the first and the index of the last write that was evicted to stay within the
+    /// limit.
     dropped: Option<(UnixMs, u64)>,
 }
 
 impl Backlog {
-    /// An empty backlog behind the state of `machine`.
+    /// Creates an empty backlog that starts after the last entry applied by `machine`.
     pub fn new(machine: &StateMachine, bytes_max: usize, now: UnixMs) -> Self {
         let entry = EntryId { index: machine.applied().0, term: machine.term().0, request: 0 };
         let revision = machine.store.now().revision();
@@ -123,12 +129,14 @@ impl Backlog {
         Backlog { entries, ids, newest, bytes: 0, bytes_max, writes: 0, dropped: None }
     }
 
-    /// The backlog of a start. `log` is the end of the WAL. With its applied entries, a restart leaves no gap.
+    /// Fills the backlog at startup with the applied entries of `log`, the tail of the WAL, so that
+    /// a restart leaves no gap in the backup.
     #[must_use]
     pub fn with_log(self, log: &[raftpb::Entry]) -> Self {
         let Head { entry: applied, revision, time, .. } = self.newest;
         let log = &log[..log.partition_point(|entry| entry.index <= applied.index)];
-        // A received database may be ahead of a WAL that ends in entries which were never committed.
+        // After a snapshot is received, the database may be ahead of a WAL that ends in entries
+        // which were never committed.
         if log.last().is_none_or(|last| (last.index, last.term) != (applied.index, applied.term)) {
             return self;
         }
@@ -148,7 +156,7 @@ impl Backlog {
         backlog
     }
 
-    /// Adds the next entry. Beyond the bound, the oldest entries go.
+    /// Appends the next entry, and evicts the oldest entries if the backlog exceeds its limit.
     pub fn push(&mut self, mut applied: AppliedEntry) {
         assert_eq!(applied.entry.index, self.newest.entry.index + 1, "entries come in order");
         if applied.request == 0 {
@@ -178,7 +186,7 @@ impl Backlog {
         oldest
     }
 
-    /// The start of a history that begins now.
+    /// Returns the newest entry's position, which is where a new history would start.
     pub fn newest(&self) -> Head {
         self.newest
     }
@@ -191,7 +199,8 @@ impl Backlog {
         self.bytes_max
     }
 
-    /// Whether a segment is worth its request. Other entries than writes wait, so that an idle cluster ships nothing.
+    /// Whether it is worth uploading a segment. Entries other than writes are held back, so that an
+    /// idle cluster ships nothing.
     pub fn is_due(&self) -> bool {
         self.writes > 0 || self.dropped.is_some() || self.bytes > self.bytes_max / 4
     }
@@ -214,13 +223,14 @@ impl Backlog {
         }
     }
 
-    /// Whether all entries after `index` are here.
+    /// Whether the backlog holds all entries after `index`.
     pub fn continues(&self, index: u64) -> bool {
         let after = self.newest.entry.index.checked_sub(index);
         after.is_some_and(|after| after <= self.entries.len() as u64)
     }
 
-    /// The entries after `index` and up to `last`, until they cost `bytes`. `None` if some are gone.
+    /// Returns the entries after `index` and up to `last`, stopping once their cost reaches
+    /// `bytes`. Returns `None` if some are no longer held.
     pub fn between(&self, index: u64, last: u64, bytes: usize) -> Option<Vec<AppliedEntry>> {
         let after = self.continues(index).then(|| (self.newest.entry.index - index) as usize)?;
         let mut spent = 0;
@@ -232,8 +242,8 @@ impl Backlog {
         Some(taken.cloned().collect())
     }
 
-    /// Notes that the entries up to `index` are shipped. Returns them, so that the caller frees
-    /// them without its lock.
+    /// Removes the entries up to `index`, which have been shipped. Returns them, so that the caller
+    /// can free them outside its lock.
     pub fn release(&mut self, index: u64) -> Vec<AppliedEntry> {
         self.dropped = self.dropped.filter(|(_, last)| *last > index);
         let shipped = self.entries.partition_point(|applied| applied.entry.index <= index);

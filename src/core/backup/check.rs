@@ -1,4 +1,4 @@
-//! What the cluster remembers between checks of its backup, and how much a check may download.
+//! The state that is kept between checks of a backup, and the download budget of a check.
 
 use std::collections::BTreeMap;
 
@@ -8,19 +8,20 @@ use super::clock::RetentionClock;
 use super::layout::SnapshotName;
 use super::{DAY, EntryId, UnixMs};
 
-/// An object whose checksums were right.
+/// A record of an object that was read with valid checksums.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Reading {
     pub bytes: u64,
     pub time: UnixMs,
-    /// For an object of the log: the entry before its first, and its last.
+    /// For a log object: the entry that precedes its first entry, and its last entry.
     pub entries: Option<(EntryId, EntryId)>,
 }
 
-/// By the objects' names within their history.
+/// The readings, by the object's name within its history.
 pub type Readings = BTreeMap<String, Reading>;
 
-/// A check that has found no flaw. It is stored, so that the rotation outlasts a leader.
+/// The record of a check that found no flaw. It is stored, so that the next leader continues the
+/// rotation through the objects.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CheckRecord {
     pub time: UnixMs,
@@ -29,16 +30,18 @@ pub struct CheckRecord {
     pub snapshot: SnapshotName,
     /// The last entry that could be restored.
     pub index: u64,
-    /// The flaws that were found in this history before.
+    /// The number of flaws that earlier checks found in this history.
     pub flaws: u64,
-    /// The snapshots with a bad part, the newest first. Retention must not rely on them, and sizes need not show it.
+    /// The snapshots with a damaged part, newest first. Retention must not rely on them, and object
+    /// sizes may not reveal the damage.
     pub damaged: Vec<SnapshotName>,
-    /// Release 0.4.0 needs it, and has stored it only here.
+    /// Kept for release 0.4.0, which requires this field and stores the clock only here.
     pub clock: RetentionClock,
     pub readings: Readings,
 }
 
-/// Spreads a daily number of bytes over the checks. An object is read whole, so it may leave a debt.
+/// Spreads a daily download budget over the checks. Objects are read in full, so the credit may go
+/// negative.
 #[derive(Clone, Copy, Debug)]
 pub struct Budget {
     daily_bytes: i128,
@@ -46,7 +49,7 @@ pub struct Budget {
     credit: i128,
 }
 
-/// Credit is saved up for an hour at most.
+/// At most an hour's worth of credit accumulates.
 const SAVED_MS: i128 = DAY as i128 / 24;
 
 impl Budget {

@@ -1,18 +1,20 @@
-//! Finds the history that holds a moment.
+//! Chooses the history to restore for a given moment.
 
 use std::collections::BTreeMap;
 
 use super::layout::HistoryId;
 use super::{Cause, Origin, Point, UnixMs};
 
-/// Histories that were written side by side and end closer together leave the choice to the operator.
+/// If two histories overlap in time and end less than this far apart, the operator has to choose
+/// between them.
 pub(super) const RIVALS_WITHIN_MS: i64 = 3_600_000;
-/// No cluster makes more revisions in a millisecond.
+/// An upper bound for the number of revisions that any cluster creates per millisecond.
 const REVISIONS_PER_MS: i64 = 1000;
-/// Allows for clocks that differ by a quarter of an hour.
+/// The smallest revision bump. It allows for a quarter of an hour of clock skew.
 const BUMP_MIN: i64 = 1_000_000_000;
 
-/// A moment, as an operator names it. It stands for the last state that is not beyond it.
+/// A restore target given by an operator. It selects the last state at or before that revision,
+/// time or index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Moment {
     Newest,
@@ -22,7 +24,7 @@ pub enum Moment {
 }
 
 impl Moment {
-    /// Whether `point` is not beyond this moment.
+    /// Whether `point` is at or before this moment.
     pub fn includes(self, point: Point) -> bool {
         match self {
             Moment::Newest => true,
@@ -32,7 +34,8 @@ impl Moment {
         }
     }
 
-    /// Whether `point`, which this moment includes, will do if later entries cannot be read.
+    /// Whether `point`, which this moment includes, is an exact match, so that it suffices even if
+    /// later entries cannot be read.
     pub fn is_met_by(self, point: Point) -> bool {
         match self {
             Moment::Newest => false,
@@ -43,11 +46,11 @@ impl Moment {
     }
 }
 
-/// What a history holds.
+/// The range of states that a history covers.
 #[derive(Clone, Debug)]
 pub struct Span {
     pub id: HistoryId,
-    /// `None` if its object is damaged or missing.
+    /// `None` if the origin object is damaged or missing.
     pub origin: Option<Origin>,
     /// The oldest snapshot. Without one, nothing can be restored.
     pub first: Option<Point>,
@@ -60,7 +63,7 @@ impl Span {
         start.or(self.first).unwrap_or(self.last).time
     }
 
-    /// Whether the same cluster has gone on from `other` with this history.
+    /// Whether this history continues `other` for the same cluster after a gap.
     pub fn follows_gap_in(&self, other: &Span) -> bool {
         self.before_gap() == Some(&other.id)
     }
@@ -69,14 +72,16 @@ impl Span {
         self.origin.as_ref().filter(|origin| origin.cause == Cause::Gap)?.parent.as_ref()
     }
 
-    /// The earliest history that only gaps separate from this one. It may have expired.
+    /// Returns the earliest ancestor that is connected to this history only through gaps. That
+    /// ancestor may have expired.
     fn before_gaps<'a>(&'a self, spans: &'a [Span]) -> &'a HistoryId {
         let before = |id: &&HistoryId| spans.iter().find(|span| span.id == **id)?.before_gap();
         let line = std::iter::successors(Some(&self.id), before);
         line.take(spans.len() + 1).last().unwrap_or(&self.id)
     }
 
-    /// Whether this cluster is a copy of that of `other`, which has still written afterwards.
+    /// Whether this history's cluster was forked from the cluster of `other`, and `other` was still
+    /// written after the fork.
     fn has_left_behind(&self, other: &Span, spans: &[Span]) -> bool {
         let parent = |span: &Span| {
             let id = span.origin.as_ref()?.parent.as_ref()?;
@@ -104,19 +109,21 @@ impl Span {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum NoChoice {
     NotHeld,
-    /// Two clusters have each had this moment.
+    /// The histories of two different clusters both contain this moment.
     Ambiguous(HistoryId, HistoryId),
-    /// The latest history is that of a cluster that never had a key, as after a start on lost disks.
+    /// The latest history belongs to a cluster that never had a key, for example one that restarted
+    /// after losing its disks.
     Empty {
         latest: HistoryId,
         earlier: HistoryId,
     },
 }
 
-/// The histories that an operator may mean by `moment`: one for each cluster that has it.
+/// Returns the histories that `moment` could refer to: one for each cluster whose backup contains
+/// it.
 pub fn candidates(spans: &[Span], moment: Moment) -> Vec<&Span> {
-    // Histories that gaps connect have one log. The latest need not be the longest: a member that still had the entries
-    // may have continued the one before.
+    // Histories connected by gaps share one raft log. The latest need not be the longest: a member
+    // that still had the entries may have continued its predecessor.
     let mut longest: BTreeMap<&HistoryId, &Span> = BTreeMap::new();
     for span in spans.iter().filter(|span| span.holds(moment)) {
         let best = longest.entry(span.before_gaps(spans)).or_insert(span);
@@ -127,7 +134,7 @@ pub fn candidates(spans: &[Span], moment: Moment) -> Vec<&Span> {
     longest.into_values().collect()
 }
 
-/// The history that was written last at `moment`.
+/// Returns the most recently written history as of `moment`.
 pub fn choose(spans: &[Span], moment: Moment) -> Result<&Span, NoChoice> {
     let mut holding = candidates(spans, moment);
     let end = |span: &Span| match moment {
@@ -157,8 +164,9 @@ pub fn choose(spans: &[Span], moment: Moment) -> Result<&Span, NoChoice> {
     }
 }
 
-/// A revision above all that clients may have seen by `now`. Any of the clusters may have run on without shipping. It
-/// grows with `now`, so it is also above the revisions of an earlier restore that has shipped nothing.
+/// Returns a revision above any that clients may have seen by `now`, given that any of the clusters
+/// may have kept running without shipping. The result grows with `now`, so it is also above the
+/// revisions of an earlier restore that has shipped nothing.
 pub fn safe_revision(spans: &[Span], now: UnixMs) -> i64 {
     let reach = |span: &Span| {
         let unshipped = now.saturating_sub(span.last.time).max(0).saturating_mul(REVISIONS_PER_MS);
@@ -178,7 +186,7 @@ pub(super) mod tests {
         HistoryId::new(0, number)
     }
 
-    /// Revisions and indexes equal times.
+    /// Builds a span whose revisions and indexes equal its times.
     pub fn span(number: u32, cause: Cause, parent: Option<u32>, from: i64, to: i64) -> Span {
         let point = |time| Point { index: time as u64, revision: time, time };
         let start = Head { time: from, ..Head::default() };

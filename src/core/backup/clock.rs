@@ -1,26 +1,28 @@
-//! The time that retention goes by. A wrong date must not delete anything.
+//! The clock that retention uses. A wrong system date must not cause deletions.
 
 use serde::{Deserialize, Serialize};
 
 use super::{DAY, UnixMs};
 
-/// Advances with the running time, and is never ahead of the system's clock. It follows a forward jump of that clock
-/// once the jump has lasted for a whole probation of 24 hours, so after one to two days.
+/// A clock that advances with the member's running time, and is never ahead of the system clock. It
+/// follows a forward jump of the system clock only once the jump has persisted for a full probation
+/// period of 24 hours, which takes one to two days.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RetentionClock {
     trusted: UnixMs,
-    /// The lowest reading of this probation, advanced by the running time since.
+    /// The lowest system time seen in this probation period, plus the running time since then.
     candidate: UnixMs,
     probation_ms: i64,
 }
 
 impl RetentionClock {
-    /// `last` is the last time in the history.
+    /// Creates a clock. `last` is the latest time recorded in the history.
     pub fn new(last: UnixMs, now: UnixMs) -> Self {
         RetentionClock { trusted: last.min(now), candidate: now, probation_ms: 0 }
     }
 
-    /// The clock after `running_ms`, when the system's clock reads `now`.
+    /// Returns the clock after `running_ms` more of running time, when the system clock reads
+    /// `now`.
     #[must_use]
     pub fn advanced(self, running_ms: i64, now: UnixMs) -> Self {
         let advance = |time: UnixMs| time.saturating_add(running_ms).min(now);
@@ -36,20 +38,21 @@ impl RetentionClock {
     }
 }
 
-/// The clock as retention has stored it, so that it outlasts a leader.
+/// The stored form of the retention clock, which lets it survive a leader change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClockRecord {
-    /// By the system's clock of the member that has written it.
+    /// When the record was written, by the writer's system clock.
     pub time: UnixMs,
     pub clock: RetentionClock,
 }
 
-/// The time that a change of leaders may take.
+/// The time that a leader change may take.
 const HAND_OVER_MS: i64 = 60_000;
 
 impl ClockRecord {
-    /// The clock of a member that takes over at `now`, if a record is written every `interval_ms`. A
-    /// longer time since this one is a stop of the cluster, or a jump of the system's clock.
+    /// Returns the clock for a member that takes over at `now`, given that a record is written
+    /// every `interval_ms`. A longer time since this record is not counted, because it means that
+    /// the cluster was down or the system clock jumped.
     pub fn resumed(self, interval_ms: i64, now: UnixMs) -> RetentionClock {
         let since = now.saturating_sub(self.time);
         let is_plausible = (0..=interval_ms + HAND_OVER_MS).contains(&since);
@@ -63,7 +66,8 @@ mod tests {
 
     const HOUR: i64 = DAY / 24;
 
-    /// The first hour at which retention is ahead of the true time, if the system is 30 days ahead during `wrong`.
+    /// Returns the first hour at which the retention clock is ahead of the true time, if the system
+    /// clock is 30 days ahead during the hours `wrong`.
     fn first_hour_ahead(wrong: std::ops::Range<i64>) -> Option<i64> {
         let system = |hour| hour * HOUR + if wrong.contains(&hour) { 30 * DAY } else { 0 };
         let mut clock = RetentionClock::new(0, system(0));

@@ -1,4 +1,4 @@
-//! The digests that a member records in its backup, and that a replay has to arrive at.
+//! The digests that a member records in its backup, and that a replay must reproduce.
 //!
 //! Every later release replays old segments, so these digests are part of the format.
 
@@ -14,7 +14,8 @@ pub type StateDigests = BTreeMap<String, u32>;
 /// The name of the digest of the v2 API.
 pub const V2: &str = "v2";
 
-/// A digest of the keys, values and revisions that an entry has written. With these, no digest has to read all keys.
+/// Returns a digest of the keys, values and revisions that an entry has written. Because of these
+/// per-entry digests, no digest has to scan all keys.
 pub fn of_changes(events: &[Event]) -> u32 {
     events.iter().fold(0, |digest, event| crc32c::crc32c_append(digest, &event.kv.0))
 }
@@ -34,7 +35,7 @@ pub fn of_state(state: &State, v2: &Tree) -> StateDigests {
     all.map(|(name, digest)| (name.to_owned(), digest)).collect()
 }
 
-/// The names of the recorded digests that `found` does not have.
+/// Returns the names of the recorded digests that are missing or different in `found`.
 pub fn differences<'a>(recorded: &'a StateDigests, found: &StateDigests) -> Vec<&'a str> {
     let differing = recorded.iter().filter(|(name, digest)| found.get(*name) != Some(digest));
     differing.map(|(name, _)| name.as_str()).collect()

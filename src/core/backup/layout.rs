@@ -1,4 +1,5 @@
-//! The names of objects (docs/formats.md, "Continuous backup"). A name that does not parse is not Quorate's.
+//! The names of backup objects (docs/formats.md, "Continuous backup"). An object whose name does
+//! not parse was not written by Quorate.
 
 use std::fmt;
 use std::str::FromStr;
@@ -63,11 +64,12 @@ impl fmt::Display for HistoryId {
     }
 }
 
-/// An object with entries.
+/// The name of an object that holds log entries.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LogName {
     pub first: u64,
-    /// For a segment it is `first`. Its name cannot have the end: all who continue a history must race for one name.
+    /// Equals `first` for a segment. A segment's name cannot include its end, because all members
+    /// that continue a history must race for the same name.
     pub last: u64,
     /// 0 for a segment, and one more with each merge.
     pub level: u8,
@@ -79,11 +81,12 @@ impl LogName {
     }
 }
 
-/// A complete snapshot. The name has all that retention and the choice of a moment need.
+/// The name of a complete snapshot. It holds everything needed for retention and for choosing a
+/// restore point.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SnapshotName {
     pub point: Point,
-    /// Tells apart the snapshots that two members take at one index.
+    /// Distinguishes snapshots that two members take at the same index.
     pub id: u32,
 }
 
@@ -110,12 +113,12 @@ pub enum Name {
 }
 
 impl Name {
-    /// The name within the store.
+    /// Returns the object's full name in the object store.
     pub fn of(self, history: &HistoryId) -> String {
         format!("{history}/{self}")
     }
 
-    /// Reads a name within a history.
+    /// Parses a name relative to its history.
     pub fn parse(text: &str) -> Option<Self> {
         let (folder, file) = text.split_once('/').unwrap_or((text, ""));
         let hex = |text| u32::from_str_radix(text, 16).ok();

@@ -1,7 +1,8 @@
 //! The decisions of continuous backup. The crate `quorate-backup` carries them out.
 //!
-//! A *history* is an unbroken run of one cluster's committed entries in an object store, with snapshots to replay them
-//! on. A founding, a restore and a gap each begin a new history.
+//! A *history* is an unbroken run of one cluster's committed entries in an object store, with
+//! snapshots to replay them on. A new cluster, a restore and a gap in the entries each begin a new
+//! history.
 //!
 //! | module | decides |
 //! | --- | --- |
@@ -41,8 +42,8 @@ const DAY: i64 = 24 * 3_600_000;
 pub struct EntryId {
     pub index: u64,
     pub term: u64,
-    /// The ID of the last request up to this entry; 0 if it is not known. Members begin to count these IDs at a random
-    /// number, and they tell nothing about keys or values.
+    /// The ID of the last request at or before this entry; 0 if it is not known. Members start
+    /// these IDs at a random number, and the IDs reveal nothing about keys or values.
     pub request: u64,
 }
 
@@ -87,7 +88,7 @@ pub enum Cause {
     Restore,
     /// The entries after the parent's end were no longer in memory.
     Gap,
-    /// Another cluster has continued the parent.
+    /// Another cluster has appended to the parent history.
     Conflict,
 }
 
@@ -97,6 +98,6 @@ pub struct Origin {
     pub cluster: u64,
     pub cause: Cause,
     pub parent: Option<HistoryId>,
-    /// The first segment follows it.
+    /// The position that the first segment follows.
     pub start: Head,
 }

@@ -1,4 +1,4 @@
-//! Takes secrets out of entries, so that their replay has the same result.
+//! Removes secrets from entries without changing the result of replaying them.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -8,8 +8,9 @@ use quorate_proto::raftpb;
 use crate::auth::password::{self, Salt};
 use crate::command::{Command, LoggedCommand};
 
-/// The data of `entry` for a backup. A login holds its token, and changes no state, so it becomes an empty entry. A
-/// password that a member before etcd 3.5 has logged in clear becomes its hash.
+/// Returns the data of `entry` for a backup. A login contains its token and changes no state, so it
+/// becomes an empty entry. A plaintext password, as logged by members before etcd 3.5, is replaced
+/// by its hash.
 pub fn redacted(entry: &raftpb::Entry) -> Bytes {
     let is_request = entry.r#type() == raftpb::EntryType::EntryNormal;
     let Some(Ok(mut logged)) = is_request.then(|| LoggedCommand::decode(entry.data.clone())) else {
@@ -26,7 +27,7 @@ pub fn redacted(entry: &raftpb::Entry) -> Bytes {
     };
     *hashed = match password::chosen(&std::mem::take(clear), hashed, &salt) {
         Ok(hash) => STANDARD.encode(hash),
-        // No base64, so the replay refuses the request too.
+        // This is invalid base64, so the replay refuses the request too.
         Err(_) => "!".to_owned(),
     };
     logged.encode()

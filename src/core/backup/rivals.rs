@@ -1,5 +1,6 @@
-//! Finds the histories of other clusters that have the same past as this one, as after a restore at
-//! a second site. If both are written, clients are split between two clusters.
+//! Finds the histories of other clusters that share an ancestor with this cluster's history, as
+//! after a restore at a second site. If both are being written, clients are split between two
+//! clusters.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,8 @@ use super::{Cause, Origin, UnixMs};
 pub struct Origins(pub BTreeMap<HistoryId, Origin>);
 
 impl Origins {
-    /// The earliest history that `id` descends from by causes that `counts` accepts. It may have expired.
+    /// Returns the earliest ancestor of `id`, following only the causes that `counts` accepts. That
+    /// ancestor may have expired.
     fn root<'a>(&'a self, id: &'a HistoryId, counts: fn(Cause) -> bool) -> &'a HistoryId {
         let parent =
             |id: &&HistoryId| self.0.get(*id).filter(|it| counts(it.cause))?.parent.as_ref();
@@ -21,7 +23,7 @@ impl Origins {
         self.root(id, |cause| cause == Cause::Gap)
     }
 
-    /// The histories of other clusters that share a past with `own`.
+    /// Returns the histories of other clusters that share an ancestor with `own`.
     pub fn relatives<'a>(
         &'a self,
         own: &'a HistoryId,
@@ -32,10 +34,12 @@ impl Origins {
         })
     }
 
-    /// A relative that was written after this time counts as running beside `own`.
+    /// Returns the cutoff time: a related history written after it counts as running concurrently
+    /// with `own`.
     ///
-    /// That is the last hour. For an hour after its start, a member also looks back to `first_head`,
-    /// the end of its history then: an old site that returns may find an idle successor.
+    /// The cutoff is normally an hour ago. For an hour after its start, a member also looks back to
+    /// `first_head`, the end of its history at that start, because an old site that comes back may
+    /// find its successor idle.
     pub fn rivals_after(
         &self,
         own: &HistoryId,

@@ -1,24 +1,27 @@
-//! Finds the entry that a time means. Entries have the times of the members that shipped them, and a clock may have
-//! been wrong for a while, so the first later time does not end the search.
+//! Finds the log entry that corresponds to a time. Each entry is timestamped by the member that
+//! shipped it, whose clock may have been wrong for a while, so the search does not stop at the
+//! first later timestamp.
 
 use super::layout::LogName;
 use super::upkeep::Inventory;
 use super::{Point, UnixMs};
 
-/// Clocks that differ by less are not worth a word.
+/// Clock skew up to this much is ignored.
 const SKEW_MS: i64 = 5000;
 /// A search reads at least this much of the log.
 const SEARCH_BYTES: u64 = 64 << 20;
 
-/// Whether the time goes back from `earlier` to the entry `later`.
+/// Whether the timestamp goes backwards from `earlier` to `later`, by more than the tolerated skew.
 pub fn goes_back(earlier: Point, later: Point) -> bool {
     earlier.time.saturating_sub(later.time) > SKEW_MS
 }
 
-/// The snapshot at which a search for `time` begins, and the objects that it reads. `last` is the history's end.
+/// Returns the snapshot at which a search for `time` begins, and the log objects that it reads.
+/// `last` is the history's end.
 ///
-/// The log of a week is too much to read. So the search ends at the second later snapshot whose time nothing
-/// contradicts: a clock that jumps ahead causes one snapshot by itself.
+/// A week of log is too much to read, so the search ends at the second snapshot after `time` whose
+/// timestamp is consistent with all later ones. One snapshot is not enough, because a forward clock
+/// jump itself triggers a snapshot.
 pub fn scope(
     inventory: &Inventory,
     last: Point,
@@ -41,32 +44,35 @@ pub fn scope(
     Some((start, &log[..read.count()]))
 }
 
-/// What a time means.
+/// The result of resolving a time to an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Meaning {
     /// All entries have later times.
     Nothing,
-    /// The last entry that is not beyond the time.
+    /// The last entry whose timestamp is at or before the requested time.
     Entry {
         point: Point,
-        /// The first entry before it that has a later time.
+        /// The first preceding entry whose timestamp is after the requested time, if any.
         included: Option<Point>,
-        /// The next entry, if the time goes back below its own afterwards.
+        /// The next entry, if its timestamp is doubtful because a subsequent entry has an earlier
+        /// one.
         excluded: Option<Point>,
     },
-    /// The first is nearer to the time, and the second is later in the log: its clock may have been behind.
+    /// Two entries match. The first is closer to the requested time. The second is later in the
+    /// log, but its member's clock may have been behind.
     Either(Point, Point),
 }
 
-/// Is shown the entries in the order of the log.
+/// A search for a time. The caller feeds it the entries in log order.
 pub struct Search {
     time: UnixMs,
-    /// The last entry that is not beyond the time, and the one after it.
+    /// The last entry at or before the requested time, and the entry after that.
     last: Option<Point>,
     next: Option<Point>,
     is_next_doubtful: bool,
     included: Option<Point>,
-    /// Of the earlier entries that a later time has followed, the one that is nearest to the time.
+    /// The closest of the earlier matches that were followed by a timestamp after the requested
+    /// time.
     rival: Option<Point>,
 }
 

@@ -1,4 +1,4 @@
-//! Keeps a history short to restore and cheap to store: snapshots, merges and retention.
+//! Keeps a history quick to restore and cheap to store: snapshots, merges and retention.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -10,11 +10,11 @@ use super::{Cause, DAY, Head, UnixMs};
 /// The thresholds of upkeep. Tests lower them.
 #[derive(Clone, Copy, Debug)]
 pub struct Thresholds {
-    /// A shorter log replays in a moment, and needs no new snapshot.
+    /// A log shorter than this replays quickly, and needs no new snapshot.
     pub replay_bytes: u64,
     /// This many objects are merged into one.
     pub merge_objects: usize,
-    /// The size of an object that is large enough.
+    /// The target size of a merged object.
     pub object_bytes: usize,
 }
 
@@ -24,7 +24,7 @@ impl Default for Thresholds {
     }
 }
 
-/// After two merges, an object holds half an hour.
+/// The highest merge level. After two merges, an object holds half an hour of log.
 const LEVEL_MAX: u8 = 2;
 
 /// The newest snapshot of a history.
@@ -38,8 +38,9 @@ pub struct LastSnapshot {
 }
 
 impl LastSnapshot {
-    /// Whether a new snapshot is due. An entry takes some three times as long to replay as its row to load. An old
-    /// snapshot is renewed too, because retention keeps all entries behind it.
+    /// Whether a new snapshot is due. Replaying an entry takes about three times as long as loading
+    /// its row from a snapshot. An old snapshot is also replaced, because retention has to keep all
+    /// entries after it.
     pub fn is_outdated(&self, head: &Head, retention_ms: Option<i64>, at: Thresholds) -> bool {
         let behind = head.log_bytes.saturating_sub(self.log_bytes);
         let age_max = retention_ms.map_or(DAY, |retention| (retention / 2).min(DAY));
@@ -51,17 +52,18 @@ impl LastSnapshot {
 /// The log and the snapshots of a history, as a listing shows them.
 #[derive(Default, Debug)]
 pub struct Inventory {
-    /// With their sizes, in the order of their entries. Neighbours overlap only if two members have merged at once.
+    /// The log objects and their sizes, in log order. Neighbours overlap only if two members have
+    /// merged concurrently.
     pub log: Vec<(LogName, u64)>,
     /// Objects that a merge has copied, and not yet deleted.
     pub superseded: Vec<LogName>,
-    /// The oldest comes first.
+    /// The snapshots, oldest first.
     pub snapshots: Vec<SnapshotName>,
-    /// In the order of their names.
+    /// The snapshot parts and their sizes, sorted by name.
     pub parts: Vec<(Name, u64)>,
-    /// The numbers of the records of checks, in order.
+    /// The sequence numbers of the check records, ascending.
     pub checks: Vec<u64>,
-    /// The same for the records of retention's clock.
+    /// The sequence numbers of the retention clock records, ascending.
     pub clocks: Vec<u64>,
     pub has_origin: bool,
 }
@@ -116,8 +118,9 @@ impl Inventory {
         Some(self.parts[at.ok()?].1)
     }
 
-    /// An entry up to which no segment begins that a replay from `index` needs, judged by the merged objects. The
-    /// sources of the last of them lie after it, in case its merge was interrupted.
+    /// Returns an index such that a replay from `index` needs no segment that begins at or before
+    /// it, judging by the merged objects. The source segments of the last such object lie after
+    /// that index, in case its merge was interrupted.
     pub fn segment_floor(&self, index: u64) -> u64 {
         let (mut floor, mut reached) = (0, index);
         for (name, _) in self.log.iter().filter(|(name, _)| name.level > 0) {
@@ -128,8 +131,9 @@ impl Inventory {
         floor
     }
 
-    /// The next objects to merge, none of them `damaged`. The newest segments stay: their names are what stops a
-    /// member that continues the history from an outdated head.
+    /// Returns the next objects to merge, skipping the `damaged` ones. The newest segments are not
+    /// merged, because the existence of their names is what stops a member from continuing the
+    /// history from an outdated head.
     pub fn next_merge(&self, damaged: &BTreeSet<LogName>, at: Thresholds) -> Option<Vec<LogName>> {
         let settled = self.log.len().saturating_sub(at.merge_objects.div_ceil(2));
         let (mut run, mut sum) = (Vec::<LogName>::new(), 0);
@@ -154,15 +158,16 @@ impl Inventory {
         None
     }
 
-    /// The oldest snapshot that the moments from `cutoff` on need, if it is not later than that.
+    /// Returns the oldest snapshot needed to restore any moment from `cutoff` on, or `None` if the
+    /// first snapshot is later than `cutoff`.
     pub fn base(&self, cutoff: UnixMs) -> Option<SnapshotName> {
-        // A snapshot with a wrong date must not take those before it along.
+        // A snapshot with a wrong date must not cause the snapshots before it to be deleted.
         let old = self.snapshots.iter().take_while(|name| name.point.time <= cutoff);
         old.max_by_key(|name| name.point.time).copied()
     }
 
-    /// The objects that no moment from `cutoff` on needs. Snapshots come first, so that an interrupted deletion leaves
-    /// none without its parts or its log.
+    /// Returns the objects that are not needed to restore any moment from `cutoff` on. Snapshots
+    /// come first, so that an interrupted deletion leaves no snapshot without its parts or its log.
     pub fn expired(&self, cutoff: UnixMs) -> Vec<Name> {
         let Some(base) = self.base(cutoff) else { return Vec::new() };
         let base = base.point.index;
@@ -175,7 +180,8 @@ impl Inventory {
         snapshots.map(|name| Name::Snapshot(*name)).chain(log).chain(parts).collect()
     }
 
-    /// All objects but the origin, each before those that it refers to.
+    /// Returns all objects except the origin, ordered so that each comes before the objects it
+    /// refers to.
     pub fn content(&self) -> Vec<Name> {
         let log = self.log.iter().map(|(name, _)| name).chain(&self.superseded);
         let snapshots = self.snapshots.iter().map(|name| Name::Snapshot(*name));
@@ -186,7 +192,8 @@ impl Inventory {
     }
 }
 
-/// `id`, and the histories that only gaps separate from it, backwards. The last may have expired.
+/// Returns `id` and its ancestors that are connected only through gaps, newest first. The last may
+/// have expired.
 fn line<'a>(spans: &'a [Span], id: &'a HistoryId) -> impl Iterator<Item = &'a HistoryId> {
     let before = move |id: &&HistoryId| {
         let origin = spans.iter().find(|span| span.id == **id)?.origin.as_ref()?;
@@ -199,9 +206,10 @@ fn share_a_log(spans: &[Span], one: &HistoryId, other: &HistoryId) -> bool {
     line(spans, one).last() == line(spans, other).last()
 }
 
-/// The histories that retention on behalf of `own` deletes whole, the oldest first: those of the same log whose
-/// successor has been restorable since `cutoff`. A restore, a conflict or a founding replaces nothing, because the
-/// cluster before it may still run, or be the one that matters.
+/// Returns the histories that the retention of `own` deletes entirely, oldest first: those of the
+/// same raft log whose successor has been restorable since `cutoff`. A history begun by a restore,
+/// a conflict or a new cluster replaces nothing, because the earlier cluster may still be running,
+/// or may be the one that matters.
 pub fn expired_histories<'a>(spans: &'a [Span], own: &HistoryId, cutoff: UnixMs) -> Vec<&'a Span> {
     let successor = line(spans, own).find_map(|id| {
         let span = spans.iter().find(|span| span.id == *id)?;
@@ -221,7 +229,8 @@ pub fn expired_histories<'a>(spans: &'a [Span], own: &HistoryId, cutoff: UnixMs)
     expired
 }
 
-/// The histories without a snapshot that no restorable history has overtaken. They hold the newest state.
+/// Returns the histories that have no snapshot and that no restorable history has overtaken. They
+/// hold the newest state, but cannot be restored.
 pub fn unrestorable_ends(spans: &[Span]) -> impl Iterator<Item = &Span> {
     spans.iter().filter(move |span| {
         let overtakes = |other: &Span| match share_a_log(spans, &span.id, &other.id) {

@@ -1,7 +1,8 @@
-//! bbolt files: etcd's database, and the form of every snapshot. The reader trusts nothing in a file. The writer makes
-//! compact files and holds a few pages at a time.
+//! bbolt files: etcd's database, and the format of every snapshot. The reader treats a file as
+//! untrusted input. The writer makes compact files and holds only a few pages in memory.
 //!
-//! The bytes of pages are the engine's: [`engine_bbolt::format`], which is as pure as this module.
+//! The page format is shared with the engine: see [`engine_bbolt::format`], which is as free of I/O
+//! as this module.
 //!
 //! A snapshot file is a bbolt file followed by its SHA-256.
 
@@ -18,13 +19,13 @@ pub use reader::{BboltError, Bucket, Reader};
 pub use tables::{ExportTarget, HEAD_BYTES, write_tables, write_tables_without_head};
 pub use writer::{BucketSource, Layout, PairVisitor, Pairs, WriteError, write_compact};
 
-/// The source of a reader.
+/// A random-access source of bytes for a reader.
 pub trait ReadAt {
     /// Length in bytes.
     fn size(&self) -> io::Result<u64>;
 
-    /// Reads what there is from `at` on into `buffer`; fewer bytes than asked for means that the
-    /// source ends.
+    /// Reads into `buffer` from offset `at`. A short read means that the end of the source was
+    /// reached.
     fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<usize>;
 }
 
@@ -51,10 +52,11 @@ impl<T: ReadAt + ?Sized> ReadAt for Box<T> {
     }
 }
 
-/// Length of the digest behind the database in a snapshot file.
+/// The length of the digest that follows the database in a snapshot file.
 pub const DIGEST_BYTES: usize = 32;
 
-/// A SHA-256 under way. The core has its own. Callers may bring a faster one from a library that the core does without.
+/// An incremental SHA-256 hasher. The core has its own implementation. Callers may supply a faster
+/// one from a library that the core does not depend on.
 pub trait Sha {
     /// Hashes the next bytes.
     fn add(&mut self, bytes: &[u8]);
@@ -73,7 +75,8 @@ impl Sha for Sha256 {
     }
 }
 
-/// Passes bytes on and appends their digest at the end: makes a snapshot file of a database.
+/// A writer that turns a database into a snapshot file: it passes bytes through and appends their
+/// digest at the end.
 pub struct DigestWriter<W> {
     out: W,
     sha: Sha256,
@@ -104,7 +107,7 @@ impl<W: Write> Write for DigestWriter<W> {
     }
 }
 
-/// Why a file is not a whole snapshot.
+/// Why a file is not an intact snapshot.
 #[derive(thiserror::Error, Debug)]
 pub enum DigestError {
     #[error("read at byte {at}: {source}")]
@@ -123,12 +126,13 @@ pub enum DigestError {
     Mismatch { computed: [u8; DIGEST_BYTES], stored: [u8; DIGEST_BYTES] },
 }
 
-/// Two lower-case digits for each byte.
+/// Formats bytes as lower-case hexadecimal.
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Whether a file of this length ends in a digest: databases are whole numbers of sectors.
+/// Whether a file of this length ends in a digest. A database alone is always a multiple of 512
+/// bytes.
 pub const fn has_digest(file_bytes: u64) -> bool {
     file_bytes % 512 == DIGEST_BYTES as u64
 }
@@ -141,7 +145,7 @@ pub fn verify_digest(file: &impl ReadAt) -> Result<u64, DigestError> {
     verify_digest_with(file, Sha256::new())
 }
 
-/// As [`verify_digest`], with this SHA-256, which has hashed nothing yet.
+/// Like [`verify_digest`], but uses `sha`, which must be a fresh hasher.
 pub fn verify_digest_with(file: &impl ReadAt, mut sha: impl Sha) -> Result<u64, DigestError> {
     let bytes = file.size().map_err(|source| DigestError::Read { at: 0, source })?;
     if !has_digest(bytes) {

@@ -1,10 +1,12 @@
-//! Reads any bbolt file, page by page. Each page is checked when it is read: its number, its kind, the place of every
-//! element, the order of the keys, and their range, which the branch above gives.
+//! Reads any bbolt file, page by page. Each page is validated when it is read: its number, its
+//! type, the offset of every element, the order of the keys, and that the keys lie in the range
+//! given by the parent branch.
 //!
-//! Keys only ascend over a scan, so no page is visited twice. All pages that are read are counted, with their overflow
-//! pages. So a file that is made to mislead costs at most its own size.
+//! Keys strictly ascend during a scan, so no page is visited twice. All pages that are read are
+//! counted, with their overflow pages, so a malicious file cannot cause more reading than its own
+//! size.
 //!
-//! [`Reader::check`] also finds pages that belong to two places or to no place.
+//! [`Reader::check`] also finds pages that are referenced twice or not at all.
 
 use std::borrow::Cow;
 use std::io;
@@ -41,7 +43,7 @@ pub enum BboltError {
     Page { page: u64, at: u64, damage: PageDamage },
 }
 
-/// An open bbolt file. It must not be written meanwhile.
+/// An open bbolt file. The file must not be modified while it is open.
 #[derive(Debug)]
 pub struct Reader<R> {
     source: R,
@@ -59,12 +61,12 @@ pub struct Bucket<'a, R> {
 #[derive(Clone, Debug)]
 enum Root {
     Page(u64),
-    /// The image of a leaf, and the page that it stands in.
+    /// The bytes of an inline bucket's leaf, and the page that contains them.
     Inline(Bytes, u64),
 }
 
 impl Root {
-    /// The root in the value of a bucket's element, which stands in `page`.
+    /// Decodes the root from the value of a bucket's element, which is stored in `page`.
     fn of(value: &[u8], page: u64) -> Self {
         match u64_at(value, 0) {
             0 => Root::Inline(Bytes::copy_from_slice(&value[BUCKET_BYTES..]), page),
@@ -72,7 +74,7 @@ impl Root {
         }
     }
 
-    /// Its page, and its bytes if it stands in a page of another bucket.
+    /// Returns the root's page number, and its bytes if the bucket is inline.
     fn place(&self) -> (u64, Option<&[u8]>) {
         match self {
             Root::Page(page) => (*page, None),
@@ -81,11 +83,12 @@ impl Root {
     }
 }
 
-/// The wanted keys, and the pages that may be read for them.
+/// The bounds of a scan, and its page budget.
 struct Range<'a> {
     from: Bound<&'a [u8]>,
     to: Bound<&'a [u8]>,
-    /// Pages that may still be read: no more than there are, as each belongs to one place.
+    /// How many more pages may be read. The budget starts at the file's page count, since each page
+    /// is referenced only once.
     pages: u64,
     /// The pages that were read, for a check of the whole file.
     used: Option<&'a mut PageSet>,
@@ -98,11 +101,12 @@ impl<'a> Range<'a> {
     }
 }
 
-/// Takes index, flags, key and value of a leaf's element.
+/// A callback that receives the index, flags, key and value of each leaf element.
 type Visit<'v> = dyn FnMut(usize, u32, &[u8], &[u8]) -> Result<ControlFlow<()>, PageDamage> + 'v;
 
 impl<R: ReadAt> Reader<R> {
-    /// Opens a file, from the newer of its two meta pages. A digest behind the last page is ignored.
+    /// Opens a file, using the newer of its two meta pages. A digest after the last page is
+    /// ignored.
     ///
     /// # Errors
     /// `NoMeta` for a file that is not bbolt's, `CutShort`, `Read`.
@@ -111,7 +115,8 @@ impl<R: ReadAt> Reader<R> {
         let first = read_meta(&source, 0)?;
         let second = match first {
             Some(meta) => read_meta(&source, u64::from(meta.page_bytes))?,
-            // The first meta page is damaged, and with it the page size. The second meta page stands at this offset.
+            // The first meta page is damaged, so the page size is unknown. Look for the second meta
+            // page at each possible page size.
             None => {
                 let mut found = None;
                 for shift in PAGE_SHIFTS {
@@ -133,7 +138,7 @@ impl<R: ReadAt> Reader<R> {
         Ok(Reader { source, meta })
     }
 
-    /// Bytes of a page.
+    /// The page size in bytes.
     pub fn page_bytes(&self) -> u32 {
         self.meta.page_bytes
     }
@@ -166,7 +171,7 @@ impl<R: ReadAt> Reader<R> {
         Ok(found.map(|(root, sequence)| Bucket { reader: self, root, sequence }))
     }
 
-    /// Visits name, value and page of the buckets wanted.
+    /// Calls `visit` with the name, value and page of each bucket within the bounds.
     fn walk_root(
         &self,
         from: Bound<&[u8]>,
@@ -232,7 +237,7 @@ impl<R: ReadAt> Reader<R> {
             )
             .map(|_| ())?;
         }
-        // Without a list, every page that is not used is free.
+        // Without a freelist, every page that is not used is free.
         let Some(free) = free else { return Ok(()) };
         for page in free {
             used.add(page, 1).map_err(|page| self.error(page, PageDamage::InUseAndFree))?;
@@ -273,8 +278,8 @@ impl<R: ReadAt> Reader<R> {
         BboltError::Page { page, at, damage }
     }
 
-    /// Visits the elements wanted under `page`, whose keys are `bounds.0` or above and below
-    /// `bounds.1`. An inline page comes along as `inline`.
+    /// Visits the elements in `range` under `page`, whose keys must be at least `bounds.0` and
+    /// below `bounds.1`. For an inline bucket, `inline` holds the page's bytes.
     fn walk(
         &self,
         page: u64,
@@ -327,8 +332,8 @@ impl<R: ReadAt> Reader<R> {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// The bytes of a page with its overflow pages. Its number and length are checked, and its pages count as read in
-    /// `range`.
+    /// Reads a page with its overflow pages, checks its number and length, and charges the pages to
+    /// the budget in `range`.
     fn read_page(&self, page: u64, range: &mut Range<'_>) -> Result<Vec<u8>, BboltError> {
         let Meta { pages, page_bytes, .. } = self.meta;
         if page < 2 || page >= pages {
@@ -387,7 +392,7 @@ impl<R: ReadAt> Bucket<'_, R> {
     /// Calls `visit` with every key in the bounds in ascending order and its value, until it breaks.
     ///
     /// # Errors
-    /// `Page` or `Read`; the rows that were visited before are sound.
+    /// `Page` or `Read`. The rows visited before the error are valid.
     pub fn scan(
         &self,
         from: Bound<&[u8]>,
@@ -422,7 +427,7 @@ fn is_above(key: &[u8], to: Bound<&[u8]>) -> bool {
     }
 }
 
-/// The meta in the page at byte `at`, if there is a valid one.
+/// Reads the meta page at byte offset `at`. Returns `None` if it is not valid.
 fn read_meta(source: &impl ReadAt, at: u64) -> Result<Option<Meta>, BboltError> {
     let mut bytes = [0; HEADER_BYTES + META_BYTES];
     let read = source.read_at(&mut bytes, at).map_err(|source| BboltError::Read { at, source })?;

@@ -1,4 +1,5 @@
-//! The tables of an engine in a bbolt file: written as a new file, and read without an engine.
+//! Writes an engine's tables to a new bbolt file, and reads them from such a file without an
+//! engine.
 
 use std::io::Write;
 use std::ops::{Bound, ControlFlow};
@@ -16,19 +17,19 @@ use crate::cluster::downgrade::{self, DOWNGRADE};
 use crate::cluster::membership::Version;
 use crate::mvcc::saved_index::MARKS;
 
-/// The receiver of a file.
+/// Who an exported file is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ExportTarget {
-    /// A client, who may restore the file with another release. So the file lacks a downgrade, and has the cluster
-    /// version only if that [`outlives_restore`]. The storage version stays: 3.5 ignores it, and `etcdutl migrate`
-    /// changes it for 3.6.
+    /// A client, who may restore the file with another release. The file therefore omits the
+    /// downgrade record, and has the cluster version only if that [`outlives_restore`]. The storage
+    /// version is kept: 3.5 ignores it, and `etcdutl migrate` changes it for 3.6.
     Client,
-    /// A member of this cluster, which runs at these versions.
+    /// A member of this cluster. The file keeps the cluster version and the downgrade record.
     Member,
 }
 
-/// Writes all that `view` shows as a bbolt file; returns its length in bytes. The marks of saved
-/// indexes are left out, because they are the engine's own.
+/// Writes the contents of `view` as a bbolt file; returns its length in bytes. The marks of saved
+/// index files are left out, because they apply only to this engine.
 pub fn write_tables(
     view: &dyn View,
     whom: ExportTarget,
@@ -39,11 +40,11 @@ pub fn write_tables(
     write_compact(out, &sources, PAGE_BYTES)
 }
 
-/// The length of the pages that begin a file, and depend on all others.
+/// The length of the file's first pages, whose content depends on all the other pages.
 pub const HEAD_BYTES: u64 = FIXED_PAGES * PAGE_BYTES as u64;
 
-/// As [`write_tables`], but reads each row only once. So it returns the first [`HEAD_BYTES`]
-/// instead of writing them.
+/// Like [`write_tables`], but reads each row only once. It therefore returns the first
+/// [`HEAD_BYTES`] instead of writing them.
 pub fn write_tables_without_head(
     view: &dyn View,
     whom: ExportTarget,
@@ -117,7 +118,8 @@ impl From<BboltError> for EngineError {
     }
 }
 
-/// The tables as the file has them. [`LONG_KEYS`] makes a view of the keys from this view.
+/// Exposes the tables as they are stored in the file. Wrap this view with [`LONG_KEYS`] to get the
+/// original keys.
 impl<R: ReadAt> View for Reader<R> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         match self.bucket(table.name().as_bytes())? {

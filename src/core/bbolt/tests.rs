@@ -1,4 +1,5 @@
-//! Reader and writer against each other. tests/compatibility/formats.rs compares them with etcd.
+//! Round-trip tests of the reader and the writer. tests/compatibility/formats.rs compares them with
+//! etcd.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -44,7 +45,8 @@ fn read(bytes: &[u8]) -> Result<Content, BboltError> {
     Ok(content)
 }
 
-/// Every page is reached once, or is a meta or freelist page; every branch has two children.
+/// Asserts that the pages are numbered consecutively, that no page has two parents, and that every
+/// branch has at least two children.
 fn check_pages(bytes: &[u8], page_bytes: usize) {
     let mut children = BTreeMap::new();
     let mut id = 0;
@@ -261,7 +263,8 @@ fn damage_is_reported_with_its_page() {
     ));
     assert!(matches!(damaged(3 * 1024 + 24, &[0]), (3, PageDamage::KeyLength { bytes: 0, .. })));
     assert_eq!(damaged(3 * 1024 + 16, &[1]), (3, PageDamage::Nested { index: 0 }));
-    // The first key of page 4 becomes less than its branch says, in a place that keeps the order.
+    // Make the first key of page 4 smaller than its branch key, while keeping the keys within the
+    // page sorted.
     let key = 4 * 1024 + 16 + u32_at(&file, 4 * 1024 + 20) as usize;
     assert_eq!(damaged(key, &[0, 0, 0, 0]), (4, PageDamage::Misplaced { index: 0 }));
 }
@@ -282,7 +285,8 @@ fn a_tree_that_leads_back_to_itself_ends() {
     }
 }
 
-/// Each leaf claims to go on to the end of the file. Reading them all would take time quadratic in the file's size.
+/// Each leaf claims to overflow to the end of the file. Reading them all would take time quadratic
+/// in the file's size.
 #[test]
 fn pages_that_lie_over_each_other_are_not_all_read() {
     let pairs = (0u32..500).map(|n| (n.to_be_bytes().to_vec(), vec![7; 20])).collect();
@@ -313,7 +317,7 @@ fn no_mutation_makes_the_reader_panic_or_loop() {
     for _ in 0..25_000 {
         let mut file = file.clone();
         for _ in 0..1 + random.index(3) {
-            // Mostly headers and elements, where structure is.
+            // Mutate mostly the page headers and elements, which hold the structure.
             let page = random.index(file.len() / 1024);
             let offset = if random.index(4) == 0 { random.index(1024) } else { random.index(96) };
             let at = page * 1024 + offset;
@@ -369,7 +373,7 @@ fn a_check_visits_all_rows_and_finds_pages_in_two_places() {
     let last = Reader::open(&bytes[..]).unwrap().bucket(b"a").unwrap().unwrap().last().unwrap();
     assert_eq!(last.unwrap().0, 2999_u32.to_be_bytes()[..]);
 
-    // A free page that a tree uses: the list of free pages is page 2.
+    // Add a page that a tree uses to the freelist, which is page 2.
     let mut damaged = bytes.clone();
     damaged[2 * 4096 + 10] = 1;
     damaged[2 * 4096 + 16] = 4;

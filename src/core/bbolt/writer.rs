@@ -1,8 +1,9 @@
 //! Writes a bbolt file from front to back, without gaps or free pages.
 //!
-//! The meta pages come first, and hold the root's number and the page count. So the writer goes through the content
-//! twice: first to count, then to write. Between the two passes it keeps only these numbers. During a pass it keeps a
-//! leaf, and a branch for each level. A caller that can seek saves the first pass, and writes the meta pages last.
+//! The meta pages come first, and hold the root's page number and the page count, so the writer
+//! makes two passes over the content: one to count, and one to write. Between the passes it keeps
+//! only these numbers. During a pass it keeps one leaf, and one branch for each level. A caller
+//! that can seek skips the first pass, and writes the meta pages last.
 
 use std::io::{self, Write};
 
@@ -11,10 +12,10 @@ use engine_bbolt::format::{
     Meta, VALUE_BYTES_MAX, put_header,
 };
 
-/// The first pages: two metas and an empty list of free pages.
+/// The first pages of a file: two meta pages and an empty freelist.
 pub(super) const FIXED_PAGES: u64 = 3;
 
-/// Pages that a leaf goes on over at most, unless a single element takes more.
+/// The most pages that a leaf spans, unless a single element needs more.
 const LEAF_PAGES_MAX: usize = 8;
 
 /// Why a file cannot be written.
@@ -78,8 +79,8 @@ impl<K: AsRef<[u8]>, V: AsRef<[u8]>> BucketSource for Pairs<'_, K, V> {
 /// multiple of `page_bytes`.
 ///
 /// # Errors
-/// `Io` from `out`; whatever the buckets answer; `Order`, `KeyLength`, `ValueLength` for content that
-/// bbolt cannot hold; `PageSize`.
+/// `Io` from `out`; any error from the buckets; `Order`, `KeyLength`, `ValueLength` for content
+/// that bbolt cannot hold; `PageSize`.
 pub fn write_compact(
     out: &mut dyn Write,
     buckets: &[&dyn BucketSource],
@@ -90,7 +91,7 @@ pub fn write_compact(
     Ok(layout.bytes())
 }
 
-/// The size and places of a file, known before its first byte is written.
+/// The page size, root page and page count of a file, known before its first byte is written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Layout {
     page_bytes: usize,
@@ -104,7 +105,8 @@ impl Layout {
         Layout::pass(None, buckets, page_bytes)
     }
 
-    /// Goes through `buckets` once, and writes all pages behind [`Layout::head`] if there is an `out`.
+    /// Makes one pass over `buckets`. If `out` is given, writes all the pages that follow
+    /// [`Layout::head`].
     pub(super) fn pass(
         out: Option<&mut dyn Write>,
         buckets: &[&dyn BucketSource],
@@ -126,8 +128,8 @@ impl Layout {
     /// Writes the file that was planned.
     ///
     /// # Errors
-    /// As [`write_compact`]; `Changed` if `buckets` differ from the plan. A part of the file or all of it is written
-    /// then.
+    /// As [`write_compact`]; `Changed` if `buckets` differ from the plan. In that case, part or all
+    /// of the file has already been written.
     pub fn write(
         &self,
         out: &mut dyn Write,
@@ -141,14 +143,15 @@ impl Layout {
         Ok(())
     }
 
-    /// The fixed pages.
+    /// Returns the fixed pages at the start of the file.
     pub(super) fn head(&self) -> Vec<u8> {
         let mut freelist = vec![0; self.page_bytes];
         put_header(&mut freelist, 2, FREELIST, 0, 0);
         [self.meta_page(0), self.meta_page(1), freelist].concat()
     }
 
-    /// The transaction is the page's own number, as in a file that bbolt has just made.
+    /// Encodes a meta page. Its transaction ID is its page number, as in a file that bbolt has just
+    /// created.
     fn meta_page(&self, id: u64) -> Vec<u8> {
         let Layout { root, pages, .. } = *self;
         let page_bytes = self.page_bytes as u32;
@@ -168,7 +171,7 @@ fn write_buckets(pages: &mut Pages<'_>, buckets: &[&dyn BucketSource]) -> Result
     root.finish_root(pages)
 }
 
-/// Numbers pages in the order in which they are finished, and writes them if there is somewhere to.
+/// Numbers pages in the order in which they are finished, and writes them if `out` is set.
 struct Pages<'a> {
     page_bytes: usize,
     next: u64,
@@ -180,7 +183,8 @@ impl Pages<'_> {
         self.add_sized(kind, Some(content), content.len(), count)
     }
 
-    /// `content` follows the header; `None` when only counting.
+    /// Adds a page and returns its number. `content` follows the page header, and is `None` in the
+    /// counting pass.
     fn add_sized(
         &mut self,
         kind: u16,
@@ -212,7 +216,7 @@ impl Pages<'_> {
 
 static ZEROS: [u8; 4096] = [0; 4096];
 
-/// A tree under construction, from the left.
+/// A B+tree that is built from left to right.
 struct Tree {
     /// The name of this tree's keys in errors.
     what: &'static str,
@@ -287,8 +291,8 @@ impl Tree {
         Ok(())
     }
 
-    /// The bucket's value: its root's number, or the whole of a small bucket. When only counting, a
-    /// value of the same length.
+    /// Returns the bucket's value: its root's page number, or the inline content of a small bucket.
+    /// In the counting pass, returns a placeholder of the same length.
     fn finish(self, pages: &mut Pages<'_>) -> Result<Vec<u8>, WriteError> {
         let image_bytes = HEADER_BYTES + self.leaf.bytes;
         if !self.levels.is_empty() || image_bytes > pages.page_bytes / 4 {
@@ -311,8 +315,8 @@ impl Tree {
     fn finish_root(mut self, pages: &mut Pages<'_>) -> Result<u64, WriteError> {
         self.flush_leaf(pages)?;
         let mut level = 0;
-        // A level is left with two children or more whenever there is one above it, so that no
-        // branch page has a single child: bbolt does not survive taking the last one away.
+        // Every level below the top still has at least two children, so no branch page gets a
+        // single child. bbolt crashes when the last child of a branch is removed.
         while self.levels[level].children.len() > 1 {
             let count = self.levels[level].children.len();
             self.flush_branch(pages, level, count)?;
@@ -333,7 +337,7 @@ impl Tree {
         self.raise(pages, 0, first_key, id)
     }
 
-    /// Puts a finished page under the level above it.
+    /// Adds a finished page as a child to the branch level above it.
     fn raise(
         &mut self,
         pages: &mut Pages<'_>,
@@ -347,7 +351,7 @@ impl Tree {
         let bytes = ELEMENT_BYTES + key.len();
         let children = self.levels[level].children.len();
         if children > 2 && HEADER_BYTES + self.levels[level].bytes + bytes > pages.page_bytes {
-            // The last child stays, so that the new child does not become an only child.
+            // Keep the last child back, so that the new child cannot end up alone in its branch.
             self.flush_branch(pages, level, children - 1)?;
         }
         let level = &mut self.levels[level];
@@ -383,9 +387,9 @@ impl Tree {
 }
 
 impl Leaf {
-    /// Whether an element of this many bytes goes into the next leaf. A leaf that would leave much
-    /// of its last page empty continues over another page. Otherwise few elements would fit that
-    /// are a little larger than half a page, or a page.
+    /// Whether an element of this many bytes must start a new leaf. A leaf that would leave much of
+    /// its last page empty overflows into another page instead. Otherwise, elements slightly larger
+    /// than half a page, or than a page, would pack poorly.
     fn is_full(&self, bytes: usize, page_bytes: usize) -> bool {
         let used = HEADER_BYTES + self.bytes;
         let held = used.next_multiple_of(page_bytes);

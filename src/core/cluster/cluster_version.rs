@@ -1,4 +1,4 @@
-//! Decides the version of the cluster, and the form in which its raft log can store this version.
+//! Decides the cluster version, and which request format the raft log must use to store it.
 
 use crate::cluster::downgrade;
 use crate::cluster::membership::{Version, server_version};
@@ -8,14 +8,15 @@ pub const CLUSTER_VERSION: &[u8] = b"clusterVersion";
 
 /// The version of a cluster while the versions of some members are unknown.
 const LOWEST: Version = Version { major: 3, minor: 0, patch: 0 };
-/// The first release that applies the requests of the v3 API about members and versions.
+/// The first release that applies v3 requests for member attributes and the cluster version.
 const FIRST_WITH_REQUESTS: Version = Version { major: 3, minor: 5, patch: 0 };
 
-/// The new version of the cluster; `None` if the version stays. `servers` has the version of each member, or `None` for
-/// a member that did not answer.
+/// Returns the new cluster version, or `None` if it does not change. `servers` has the version of
+/// each member, or `None` for a member that did not answer.
 ///
-/// A cluster without a version gets the lowest of its members', or 3.0 if one did not tell. Otherwise all have to tell.
-/// The version is raised, or while the cluster is being downgraded to `target`, lowered to it.
+/// A cluster without a version gets the lowest version of its members, or 3.0 if a member did not
+/// answer. Any later change needs an answer from every member. The version only rises, except
+/// during a downgrade, which lowers it to `target`.
 pub fn decide(
     decided: Option<Version>,
     target: Option<Version>,
@@ -37,8 +38,8 @@ pub fn decide(
 /// Returns the server version that a member with `--hold-cluster-version` reports to its peers.
 /// No leader, of etcd or of Quorate, raises the cluster above the lowest reported version.
 ///
-/// A member that is not `caught_up` may not know the cluster version yet, so it allows no raise.
-/// A new cluster has no version to hold, and gets that of its members.
+/// A member that is not `caught_up` may not know the cluster version yet, so it blocks any
+/// increase. A new cluster has no version to hold, and gets its members' version.
 pub fn held(decided: Option<Version>, caught_up: bool, own: Version) -> Version {
     if !caught_up {
         return LOWEST;
@@ -51,17 +52,19 @@ pub fn is_older(decided: Option<Version>, own: Version) -> bool {
     decided.is_some_and(|version| LOWEST < version && version < Version { patch: 0, ..own })
 }
 
-/// Whether a snapshot or a restore keeps the cluster version, so that `--hold-cluster-version` finds
-/// it. The newest version is dropped, because it would only keep an older etcd from starting. So is
-/// that of a cluster with a downgrade `target`, which is on its way to an older etcd.
+/// Whether a snapshot or a restore keeps the cluster version, so that `--hold-cluster-version`
+/// finds it. The newest version is dropped, because it would only keep an older etcd from starting.
+/// The version is also dropped if there is a downgrade `target`, since the cluster is moving to an
+/// older etcd.
 pub fn outlives_restore(decided: Option<Version>, target: Option<Version>) -> bool {
     target.is_none() && is_older(decided, server_version())
 }
 
-/// Whether any versions of the members could change the cluster's version. If not, no member need be asked.
+/// Whether the members' versions could change the cluster version at all. If not, there is no need
+/// to query the members.
 pub fn may_change(decided: Option<Version>, target: Option<Version>, own: Version) -> bool {
     match target {
-        // The cluster's version cannot be higher than that of the leader.
+        // The cluster version cannot be higher than the leader's version.
         None => decided < Some(Version { patch: 0, ..own }),
         Some(_) => decided != target,
     }
@@ -88,7 +91,7 @@ mod tests {
     use super::*;
 
     fn versions(texts: &[&str]) -> Vec<Option<Version>> {
-        // A text that is not a version stands for a member that did not answer.
+        // A string that is not a version stands for a member that did not answer.
         texts.iter().map(|text| Version::parse(text)).collect()
     }
 
@@ -115,7 +118,7 @@ mod tests {
             ("3.6.0", &["3.7.1", "3.7.1", "3.6.2"], ""),
             ("3.6.0", &["3.7.1", "3.7.1", "?"], ""),
             ("3.7.0", &["3.7.1", "3.7.9"], ""),
-            // Never lowered.
+            // The version is never lowered without a downgrade.
             ("3.6.0", &["3.7.1", "3.5.21"], ""),
         ] {
             let decided = Version::parse(decided);
@@ -130,11 +133,11 @@ mod tests {
         let own = Version::parse("3.7.1").expect("a version");
         for (decided, target, servers, expected) in [
             ("3.7.0", "3.6.0", &["3.7.1", "3.7.1"][..], "3.6.0"),
-            // A member was replaced before the leader came to it.
+            // A member was replaced before the leader lowered the version.
             ("3.7.0", "3.6.0", &["3.7.1", "3.6.14"], "3.6.0"),
             ("3.7.0", "3.6.0", &["3.7.1", "?"], ""),
             ("3.7.0", "3.6.0", &["3.7.1", "3.5.30"], ""),
-            // Not raised again while it lasts.
+            // The version is not raised again during the downgrade.
             ("3.6.0", "3.6.0", &["3.7.1", "3.7.1"], ""),
             ("3.7.0", "3.5.0", &["3.7.1"], ""),
             ("3.6.0", "3.7.0", &["3.7.1"], ""),

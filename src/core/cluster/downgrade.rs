@@ -1,4 +1,4 @@
-//! Decides about downgrades, which prepare a cluster for members of the release before it.
+//! The rules for downgrades, which prepare a cluster for members of the previous release.
 //!
 //! An entry of the raft log enables a downgrade. The leader then lowers the version of the cluster
 //! to the target ([`cluster_version`](crate::cluster::cluster_version)), and every member is replaced by a
@@ -12,9 +12,9 @@ use crate::types::MemberId;
 /// Key of the `cluster` table.
 pub const DOWNGRADE: &[u8] = b"downgrade";
 
-/// The first release that reads the entries of a downgrade.
+/// The first release that understands the log entries of a downgrade.
 const OLDEST: Version = Version { major: 3, minor: 5, patch: 0 };
-/// The first release that does not start over keys of the v2 API.
+/// The first release that refuses to start if the store has keys of the v2 API.
 const WITHOUT_V2: Version = Version { major: 3, minor: 6, patch: 0 };
 
 /// Why a cluster cannot be downgraded.
@@ -49,17 +49,17 @@ struct Record {
     enabled: bool,
 }
 
-/// The row for a cluster that is being downgraded to `target`, or with `None` is not being downgraded.
+/// Encodes the row for a downgrade to `target`, or for no downgrade if `target` is `None`.
 pub fn to_record(target: Option<Version>) -> Vec<u8> {
     let target_version = target.map_or(String::new(), |version| version.to_string());
     let record = Record { target_version, enabled: target.is_some() };
     serde_json::to_vec(&record).expect("a record is always JSON")
 }
 
-/// The target in a row.
+/// Decodes the downgrade target from a row.
 ///
 /// # Errors
-/// If no server wrote this row.
+/// If the row is malformed.
 pub fn from_record(row: &[u8]) -> Result<Option<Version>, String> {
     let record: Record = serde_json::from_slice(row).map_err(|error| error.to_string())?;
     if !record.enabled {
@@ -69,9 +69,9 @@ pub fn from_record(row: &[u8]) -> Result<Option<Version>, String> {
     target.map(Some).ok_or_else(|| format!("{:?} is not a version", record.target_version))
 }
 
-/// The release that a client asks for. Its patch version does not count.
+/// Parses the target release that a client requests. The patch version is ignored.
 pub fn target(text: &str) -> Result<Version, DowngradeError> {
-    // A version of three numbers may name a candidate or a build: 3.6.0-rc.1.
+    // A three-part version may have a pre-release or build suffix, as in 3.6.0-rc.1.
     let numbers = match text.split_once(['-', '+']) {
         Some((numbers, _)) if numbers.matches('.').count() == 2 => numbers,
         _ => text,
@@ -104,8 +104,9 @@ pub fn check(members: &Membership, target: Version, v2_keys: usize) -> Result<()
     Ok(())
 }
 
-/// Checks that the other members read the entries of a downgrade. Quorate 0.1 stops at such an entry, and again at each
-/// start. `told` has the answer of each member, and `None` for a member that did not answer.
+/// Checks that the other members understand the log entries of a downgrade. Quorate 0.1 stops at
+/// such an entry, and again at each start. `told` has the answer of each member, or `None` for a
+/// member that did not answer.
 pub fn check_members(told: &[(MemberId, Option<bool>)]) -> Result<(), DowngradeError> {
     let names = |answer: Option<bool>| {
         let ids = told.iter().filter(|(_, told)| *told == answer).map(|(id, _)| id.to_string());

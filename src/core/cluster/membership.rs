@@ -12,8 +12,8 @@ fn first_eight_bytes(digest: impl AsRef<[u8]>) -> u64 {
     u64::from_be_bytes(digest.as_ref()[..8].try_into().expect("SHA-1 has 20 bytes"))
 }
 
-/// The identity of a member: a hash of its peer URLs and the cluster's token. For a member added at run
-/// time the token is empty, and the Unix time in seconds is hashed too.
+/// Computes a member ID: a hash of the member's peer URLs and the cluster token. For a member added
+/// at run time the token is empty, and the Unix time in seconds is hashed too.
 pub fn member_id(peer_urls: &[String], token: &str, added_s: Option<u64>) -> MemberId {
     let mut urls: Vec<&str> = peer_urls.iter().map(String::as_str).collect();
     urls.sort_unstable();
@@ -28,7 +28,7 @@ pub fn member_id(peer_urls: &[String], token: &str, added_s: Option<u64>) -> Mem
     MemberId(first_eight_bytes(hash.finalize()))
 }
 
-/// The identity of a cluster: of the members that it was founded with.
+/// Computes a cluster ID: a hash of the IDs of the founding members.
 pub fn cluster_id(members: impl IntoIterator<Item = MemberId>) -> ClusterId {
     let ids: BTreeSet<MemberId> = members.into_iter().collect();
     let mut hash = Sha1::new();
@@ -63,7 +63,7 @@ pub struct MemberRecord {
     pub client_urls: Vec<String>,
 }
 
-/// Go writes an empty list as `null`.
+/// Reads `null` as an empty list, because Go writes an unset list as `null`.
 pub(crate) fn null_is_empty<'de, D: serde::Deserializer<'de>>(
     from: D,
 ) -> Result<Vec<String>, D::Error> {
@@ -84,13 +84,13 @@ pub struct ChangeContext {
     pub is_promote: bool,
 }
 
-/// The way out for a member whose data is damaged or lost. It needs a new ID, because it may have forgotten votes and
-/// acknowledged entries.
+/// Recovery instructions for a member whose data is damaged or lost. The member needs a new ID,
+/// because it may have forgotten votes and acknowledged entries.
 pub const REPLACE_MEMBER: &str = "remove this member from its cluster (`etcdctl member remove`), add it again \
     (`etcdctl member add`), and start it with an empty data directory, no WAL in --wal-dir, and \
     --initial-cluster-state=existing; if it is the only member, restore a backup";
 
-/// The release of etcd whose behaviour is kept.
+/// The etcd release whose behaviour Quorate reproduces.
 pub const ETCD_VERSION: &str = "3.7.5";
 
 /// [`ETCD_VERSION`] as other members compare it.
@@ -181,7 +181,7 @@ impl Membership {
         }
     }
 
-    /// Takes over stored records.
+    /// Replaces the members and the removed IDs with stored records.
     pub fn restore(
         &mut self,
         members: impl IntoIterator<Item = MemberRecord>,
@@ -196,12 +196,12 @@ impl Membership {
         self.members.values()
     }
 
-    /// The members that are no learners.
+    /// Returns the IDs of the members that are not learners.
     pub fn voters(&self) -> Vec<MemberId> {
         self.conf_state().voters.into_iter().map(MemberId).collect()
     }
 
-    /// IDs that may never return.
+    /// Returns the IDs of removed members, which may never rejoin.
     pub fn removed(&self) -> impl Iterator<Item = MemberId> + '_ {
         self.removed.iter().copied()
     }
@@ -211,12 +211,12 @@ impl Membership {
         self.members.get(&id)
     }
 
-    /// Whether the member is a learner, which does not vote.
+    /// Whether the local member is a learner, which does not vote.
     pub fn is_learner(&self) -> bool {
         self.get(self.local).is_some_and(|member| member.is_learner)
     }
 
-    /// The raft configuration that these members make, sorted.
+    /// Returns the raft configuration for these members, with sorted IDs.
     pub fn conf_state(&self) -> raftpb::ConfState {
         let ids = |learner: bool| {
             self.members.values().filter(|m| m.is_learner == learner).map(|m| m.id).collect()
@@ -224,10 +224,11 @@ impl Membership {
         raftpb::ConfState { voters: ids(false), learners: ids(true), ..Default::default() }
     }
 
-    /// Checks a committed change and makes it.
+    /// Validates a committed conf change and applies it.
     ///
     /// # Errors
-    /// The members stay as they are. The caller then gives raft a change of node 0.
+    /// On error, the members are unchanged. The caller then gives raft a conf change with node ID
+    /// 0, which is a no-op.
     pub fn apply(
         &mut self,
         change: &raftpb::ConfChange,

@@ -1,7 +1,8 @@
-//! Decides which membership changes may enter the raft log, and which member is a fit leader.
+//! Decides which membership changes may be proposed, and why a proposal timed out.
 //!
-//! The strict check keeps an operator from a change that would cost the cluster its quorum. It uses the state that the
-//! asked member can see. The change itself is checked again when it is applied, in the same way on every member.
+//! The strict reconfiguration check refuses a change that would cost the cluster its quorum. It
+//! uses the view of the member that received the request. The change itself is checked again when
+//! it is applied, in the same way on every member.
 
 use crate::cluster::membership::Membership;
 use crate::types::{Index, MemberId};
@@ -21,14 +22,15 @@ pub enum Connectivity {
     None,
     /// The connection is younger than [`STABLE_AFTER`].
     Recent,
-    /// The connection has stood for 5 s without interruption, or the member is the deciding member itself.
+    /// The connection has been up for 5 s without interruption, or the member is the deciding
+    /// member itself.
     Stable,
 }
 
 /// The age at which a connection counts as stable, so that a change may rely on it.
 pub const STABLE_AFTER: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// A learner may be promoted when it has this share, in percent, of the leader's log.
+/// A learner may be promoted when it has this percentage of the leader's log.
 const READY_PERCENT: u128 = 90;
 
 /// The majority of `n` voters.
@@ -40,7 +42,7 @@ fn voters(members: &Membership) -> impl Iterator<Item = &crate::cluster::members
     members.members().filter(|member| !member.is_learner)
 }
 
-/// Voters that have published their name: the others have never run.
+/// Counts the voters, other than `but`, that have published their name. The others have never run.
 fn started(members: &Membership, but: Option<MemberId>) -> usize {
     voters(members).filter(|m| !m.name.is_empty() && Some(MemberId(m.id)) != but).count()
 }
@@ -54,7 +56,8 @@ fn stable(members: &Membership, contact: impl Fn(MemberId) -> Connectivity) -> u
 /// Whether a member may be added.
 ///
 /// # Errors
-/// `NotEnoughStarted` for a voter that the enlarged cluster might wait for in vain; `Unhealthy`.
+/// `NotEnoughStarted` if too few voters have started for a quorum of the enlarged cluster;
+/// `Unhealthy`.
 pub fn may_add(
     members: &Membership,
     learner: bool,
@@ -106,7 +109,7 @@ pub fn may_remove(
 /// # Errors
 /// `NotEnoughStarted`.
 pub fn may_promote(members: &Membership) -> Result<(), ReconfigError> {
-    // The learner runs: it has caught up.
+    // The learner counts as started, because it has caught up.
     if started(members, None) + 1 < quorum(voters(members).count() + 1) {
         return Err(ReconfigError::NotEnoughStarted);
     }
@@ -118,7 +121,7 @@ pub fn is_ready(matched: Index, leader: Index) -> bool {
     u128::from(matched.0) * 100 >= u128::from(leader.0) * READY_PERCENT
 }
 
-/// Why a proposal that raft may have taken was not answered in time.
+/// Why a proposal that raft may have accepted timed out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TimeoutCause {
     /// There was no known leader at any time, so the proposal did not reach the raft log.
@@ -130,7 +133,7 @@ pub enum TimeoutCause {
     Slow,
 }
 
-/// The leader's state when a proposal is given up, with times in milliseconds of a single clock.
+/// The leadership state when a proposal times out. All times are milliseconds on the same clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Leadership {
     /// The leader; 0 if there is no known leader.
@@ -141,8 +144,8 @@ pub struct Leadership {
     pub lost_ms: Option<u64>,
 }
 
-/// Why a proposal made at `start_ms` is silent. `since` returns from when on, without interruption,
-/// a member could be reached.
+/// Returns why a proposal made at `start_ms` timed out. `since` returns the time since which a
+/// member has been continuously reachable.
 pub fn timeout_cause(
     members: &Membership,
     now: Leadership,
@@ -182,7 +185,8 @@ mod tests {
     use crate::cluster::membership::MemberRecord;
     use crate::types::ClusterId;
 
-    /// Members from 1 on; this member is 1. `s` is a started voter, `n` a voter that never ran, `l` a learner.
+    /// Builds members with IDs from 1; the local member is 1. `s` is a started voter, `n` a voter
+    /// that never ran, `l` a learner.
     fn members(kinds: &str) -> Membership {
         let mut members = Membership::new(ClusterId(1), MemberId(1), 8);
         let list = kinds.chars().zip(1..).map(|(kind, id)| MemberRecord {
@@ -212,7 +216,7 @@ mod tests {
     fn additions() {
         for (kinds, seen, voter, learner) in [
             ("s", "-", Ok(()), Ok(())),
-            // A single voter that has not published itself yet.
+            // A single voter that has not published its name yet.
             ("n", "-", STARTED, Ok(())),
             ("ss", "-S", Ok(()), Ok(())),
             ("ss", "-R", UNHEALTHY, UNHEALTHY),
@@ -228,7 +232,7 @@ mod tests {
             ("ssss", "-SS-", Ok(()), Ok(())),
             ("sssn", "-SS-", Ok(()), Ok(())),
             ("ssss", "-S--", UNHEALTHY, UNHEALTHY),
-            // Learners neither count nor help.
+            // Learners count neither towards the cluster's size nor towards its quorum.
             ("sl", "--", Ok(()), Ok(())),
             ("ssl", "-RS", UNHEALTHY, UNHEALTHY),
             ("sssl", "-SS-", Ok(()), Ok(())),
@@ -242,7 +246,7 @@ mod tests {
     fn removals() {
         for (kinds, seen, id, result) in [
             ("s", "-", 1, STARTED),
-            // The ID is not a member's. The log reports this error.
+            // The ID is not a member's. That error is reported when the change is applied.
             ("s", "-", 9, Ok(())),
             ("sl", "--", 2, Ok(())),
             ("ss", "-S", 1, Ok(())),
@@ -303,7 +307,7 @@ mod tests {
         for (now, start, reached, why) in [
             (led(0, None, None), 1, true, TimeoutCause::NeverProposed),
             (led(0, elected, Some(20_000)), 21_000, true, TimeoutCause::NeverProposed),
-            // The leader went while the proposal waited, so its outcome is unknown.
+            // The leader was lost while the proposal waited, so its outcome is unknown.
             (led(0, elected, Some(20_000)), 19_000, true, TimeoutCause::Slow),
             (led(2, elected, Some(9_000)), 9_500, true, TimeoutCause::LeaderFailed),
             (led(2, elected, Some(9_000)), 8_001, false, TimeoutCause::LeaderFailed),
@@ -316,7 +320,7 @@ mod tests {
             let since = |id: MemberId| if reached { always(id) } else { never(id) };
             assert_eq!(timeout_cause(&three, now, start, 1000, since), why, "{now:?} {start}");
         }
-        // Connected, but only since the proposal was made.
+        // The leader is connected, but the connection is younger than the proposal.
         let late = |_| Some(11_500);
         let now = led(2, elected, None);
         assert_eq!(timeout_cause(&three, now, 11_000, 1000, late), TimeoutCause::ConnectionLost);

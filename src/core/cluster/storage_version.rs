@@ -1,6 +1,6 @@
-//! The version of the tables in an engine, and the steps from one version to another.
+//! The storage version of an engine's tables, and the migration steps between versions.
 //!
-//! The only difference between the releases is the row that names the version: 3.6 was the first release with it. A
+//! The releases differ only in the row that records the storage version, which 3.6 introduced. A
 //! release refuses tables of a later version.
 
 use engine_api::{Batch, EngineError, Table, View};
@@ -13,14 +13,15 @@ use crate::meta::TERM;
 /// Key of the table `meta`. A member writes the row for itself, once the cluster's version is 3.6 or later.
 pub const STORAGE_VERSION: &[u8] = b"storageVersion";
 
-/// The first release whose tables name their version, and keep the checkpoints of leases.
+/// The first release whose tables record their storage version and persist lease checkpoints.
 pub const FIRST_NAMED: Version = Version { major: 3, minor: 6, patch: 0 };
-/// The release before it. Its tables are known by the term of the last applied entry.
+/// The last release without a storage version row. Its tables are recognised by the row with the
+/// term of the last applied entry.
 const UNNAMED: Version = Version { major: 3, minor: 5, patch: 0 };
 /// The last release whose tables this server knows.
 const LAST: Version = Version { major: 3, minor: 7, patch: 0 };
 
-/// Why tables do not get another version. The texts are those of `etcdutl migrate`.
+/// Why the storage version cannot be migrated. The messages are the same as in `etcdutl migrate`.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 pub enum MigrationError {
     #[error("cannot create migration plan: changing major storage version is not supported")]
@@ -34,10 +35,11 @@ pub enum MigrationError {
     NewerLog { target: Version, needed: Version },
 }
 
-/// The way to another version.
+/// A plan for migrating to another storage version.
 #[derive(Default, Debug)]
 pub struct Migration {
-    /// The versions on the way, the target last; empty if the tables have this version already.
+    /// The versions to pass through, ending with the target; empty if the tables have that version
+    /// already.
     pub steps: Vec<Version>,
     /// The changes of the tables.
     pub batch: Batch,
@@ -58,7 +60,7 @@ pub fn detect(view: &dyn View) -> Result<Option<Version>, EngineError> {
     })
 }
 
-/// Gives the tables `version`, whatever their version and the raft log are.
+/// Sets the storage version to `version`, without checking the current version or the raft log.
 pub fn store(version: Version, batch: &mut Batch) {
     if version >= FIRST_NAMED {
         let version = Version { patch: 0, ..version };
@@ -68,22 +70,22 @@ pub fn store(version: Version, batch: &mut Batch) {
     }
 }
 
-/// The oldest release that can read these entries of the raft log, if not every release since 3.5
-/// can.
+/// Returns the oldest release that can read these raft log entries, or `None` if every release
+/// since 3.5 can.
 pub fn needed_by(entries: &[raftpb::Entry]) -> Option<Version> {
     let normal = raftpb::EntryType::EntryNormal as i32;
     let requests = entries.iter().filter(|entry| entry.r#type == normal && !entry.data.is_empty());
     requests
         .filter_map(|entry| match LoggedCommand::decode(entry.data.clone()).ok()?.command {
-            // The request names its release.
+            // The request states the release that it needs.
             Command::DowngradeVersionTest(test) => Version::parse(&test.ver).max(Some(FIRST_NAMED)),
             _ => None,
         })
         .max()
 }
 
-/// Plans the change of tables from version `current` to `target`. `needed` is the oldest release
-/// that can read the raft log behind the last snapshot ([`needed_by`]).
+/// Plans the migration of the tables from version `current` to `target`. `needed` is the oldest
+/// release that can read the raft log after the last snapshot ([`needed_by`]).
 pub fn migrate(
     current: Version,
     target: Version,
@@ -96,7 +98,7 @@ pub fn migrate(
     let mut steps = Vec::new();
     let mut at = current;
     while at != target {
-        // A step is named by the higher of its two versions.
+        // A step is identified by the higher of its two versions.
         let (next, higher) = if at < target {
             let next = Version { minor: at.minor + 1, ..at };
             (next, next)

@@ -1,4 +1,4 @@
-//! Digests that are equal on all sound members, whatever their engines, flags and pasts.
+//! Digests that are equal on all healthy members, whatever their engine, flags and history.
 //!
 //! Members of different releases compare them, and backups record them. So a change of any digest needs a new path on
 //! the peer port, and a new version of the backup format.
@@ -18,13 +18,13 @@ use crate::lease::LeaseTable;
 use crate::mvcc::encoding::peek;
 use crate::mvcc::{ReadError, Snapshot};
 
-/// Each member raises short TTLs to a minimum that follows from its own election timeout, and stores the result. This is
-/// the minimum for the longest timeout, 50 s.
+/// Each member raises short TTLs to a minimum that follows from its own election timeout, and
+/// stores the result. This is that minimum for the longest election timeout, 50 s.
 const TTL_MIN_MAX: i64 = 75;
-/// What a row counts towards the budget of a slice besides its bytes.
+/// The fixed cost that each row adds to a slice's budget, on top of its bytes.
 const ROW_COST: usize = 256;
 
-/// A CRC-32C over fields whose boundaries count.
+/// A CRC-32C over length-prefixed fields, so that field boundaries affect the result.
 #[derive(Default)]
 pub(crate) struct Hasher(pub u32);
 
@@ -49,7 +49,8 @@ impl Hasher {
     }
 }
 
-/// The state that has no history, at one applied index. It shares the machine's memory.
+/// The replicated state other than the MVCC history, at one applied index. It shares memory with
+/// the state machine.
 pub struct State {
     pub revision: i64,
     pub leases: LeaseTable,
@@ -71,15 +72,16 @@ impl State {
 
     /// The digests of [`Part::OF_STATE`].
     pub fn digests(&self) -> Digests {
-        // While authentication is off, its revision decides nothing.
+        // The auth revision has no effect while authentication is off.
         let auth = if self.auth.enabled() { self.auth.revision() } else { 0 };
         let [mut leases, mut users, mut roles, mut members, mut alarms]: [Hasher; 5] =
             Default::default();
-        // No checkpoints: before cluster version 3.6, a restart forgets them.
+        // Checkpoints are left out, because a restart loses them below cluster version 3.6.
         for (id, lease) in self.leases.iter() {
             leases.number(id.0 as u64).number(lease.ttl.max(TTL_MIN_MAX) as u64);
         }
-        // No passwords: before 3.5, each member of etcd hashed them with a salt of its own, and such hashes last.
+        // Passwords are left out, because before 3.5 each etcd member hashed them with its own
+        // salt, and such hashes persist.
         for name in self.auth.user_names() {
             users.bytes(name.as_bytes()).set(&self.auth.user_roles(&name).unwrap_or_default());
         }
@@ -93,7 +95,8 @@ impl State {
                 roles.bytes(key).bytes(end).number(kind as u64);
             }
         }
-        // No names, client URLs or removed members: a restore or an older etcd may leave them out of date.
+        // Names, client URLs and removed members are left out, because a restore or an older etcd
+        // may leave them stale.
         for member in self.members.members() {
             members.number(member.id).number(member.is_learner.into()).set(&member.peer_urls);
         }
@@ -112,8 +115,9 @@ impl State {
     }
 }
 
-/// The changes of main revisions `from..=to` that a reader at `floor` or later can see. They depend neither on later
-/// writes nor on how far a compaction up to `floor` has got. So no engine view stays open between two slices.
+/// The changes of main revisions `from..=to` that a reader at `floor` or later can see. They depend
+/// neither on later writes nor on the progress of a compaction up to `floor`, so no engine view has
+/// to stay open between two slices.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Slice {
     pub from: i64,
@@ -122,8 +126,9 @@ pub struct Slice {
 }
 
 impl Slice {
-    /// Hashes whole transactions until it has read about `budget` bytes. Returns the digest and the last revision that
-    /// it covers. No compaction above `floor` may have touched `store` or `view`.
+    /// Hashes complete transactions until it has read about `budget` bytes. Returns the digest and
+    /// the last revision that it covers. No compaction above `floor` may have touched `store` or
+    /// `view`.
     pub fn digest(
         self,
         store: &Snapshot,

@@ -1,4 +1,4 @@
-//! The default comparison of members: what their digests say about who has diverged.
+//! The default consistency check: compares the members' digests to find who has diverged.
 //!
 //! A member is blamed only if a majority of the voters agree with each other against it, twice in a row. Learners are
 //! compared, but have no vote: each is a copy of some leader.
@@ -45,7 +45,7 @@ impl Part {
 
 pub type Parts = BTreeSet<Part>;
 pub type Digests = BTreeMap<Part, u32>;
-/// The answers of the members to the same question.
+/// Each member's digests from one round of a comparison.
 pub type Votes = BTreeMap<MemberId, Digests>;
 
 /// The names of `parts`, for a log line.
@@ -58,7 +58,7 @@ pub fn is_majority(group: &[MemberId], voters: &[MemberId]) -> bool {
     group.len() > 1 && group.iter().filter(|id| voters.contains(id)).count() > voters.len() / 2
 }
 
-/// Whether any two members differ, so that the question has to be asked a second time.
+/// Whether any two members' digests differ, in which case a second round is needed.
 pub fn differ(votes: &Votes) -> bool {
     votes.values().zip(votes.values().skip(1)).any(|(one, next)| one != next)
 }
@@ -70,9 +70,9 @@ pub struct Report {
     voters: Vec<MemberId>,
     /// The members that differ from the majority.
     pub outvoted: BTreeMap<MemberId, Parts>,
-    /// Parts in which members differ, and nobody can be blamed.
+    /// The parts in which members differ, but no member can be blamed.
     pub disputed: Parts,
-    /// Parts of which a majority has not confirmed all of this member's data.
+    /// The parts in which a majority has not confirmed all of this member's data.
     pub unconfirmed: Parts,
 }
 
@@ -80,7 +80,7 @@ pub struct Report {
 struct Tally {
     groups: usize,
     majority: Vec<MemberId>,
-    /// Empty without a majority.
+    /// The members outside the majority; empty if there is no majority.
     minority: Vec<MemberId>,
 }
 
@@ -111,7 +111,8 @@ impl Report {
         }
     }
 
-    /// Counts the answers to a question about `parts`, and those to its repetition. Only a difference in both counts.
+    /// Tallies the digests of `parts` from the first round and the optional second round. A
+    /// difference counts only if it shows in both.
     pub fn count(&mut self, parts: &[Part], first: &Votes, second: Option<&Votes>) {
         for &part in parts {
             let first = self.tally(part, first);
@@ -134,7 +135,8 @@ impl Report {
         !self.outvoted.is_empty() || !self.disputed.is_empty()
     }
 
-    /// The parts in which this member has diverged. Those from `before` stay until a majority confirms them.
+    /// Returns the parts in which this member has diverged. The parts in `before` remain diverged
+    /// until a majority confirms them.
     pub fn diverged(&self, before: &Parts) -> Parts {
         let now = self.outvoted.get(&self.local).into_iter().flatten();
         now.chain(before.intersection(&self.unconfirmed)).copied().collect()

@@ -7,7 +7,8 @@ use crate::cluster::membership::{MemberRecord, Membership, server_version};
 use crate::lease::min_ttl;
 use crate::types::{ClusterId, LeaseId};
 
-/// The report of member 1. Each letter is the digest of a member, `-` its silence. The voters come first.
+/// Builds the report of member 1. Each letter is a member's digest, and `-` means that the member
+/// did not answer. The voters come first.
 fn report(voters: u64, first: &str, second: &str) -> Report {
     let votes = |text: &str| -> Votes {
         let given = (1..).zip(text.bytes()).filter(|(_, digest)| *digest != b'-');

@@ -1,5 +1,5 @@
-//! The leader's clock of all leases. It finds the leases that have expired, and the leases that are due for a
-//! checkpoint.
+//! The leader's lease timers. They find the leases that have expired, and the leases that are due
+//! for a checkpoint.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -9,8 +9,8 @@ use crate::types::{LeaseId, Uptime};
 /// Settings of a [`Lessor`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LessorOptions {
-    /// Milliseconds after which a lease whose revoke was asked for but not applied is handed out
-    /// again: the request timeout, 5 s and 2 election timeouts. At least 1.
+    /// Milliseconds after which an expired lease is reported again if its revoke has not been
+    /// applied. This is the request timeout: 5 s plus 2 election timeouts. At least 1.
     pub retry_ms: u64,
     /// Milliseconds between two checkpoints of a lease that has more time left than this; `None` switches checkpoints
     /// off (feature gate `LeaseCheckpoint`). At least 1.
@@ -23,39 +23,40 @@ impl Default for LessorOptions {
     }
 }
 
-/// The interval of checkpoints where the feature is on, in milliseconds.
+/// The checkpoint interval when the feature is on, in milliseconds.
 pub const CHECKPOINT_INTERVAL_MS: u64 = 5 * 60 * 1000;
 /// The largest number of checkpoints in a log entry.
 pub const CHECKPOINT_BATCH: usize = 1000;
 /// How often a leader looks for expired leases, in milliseconds.
 pub const EXPIRY_TICK_MS: u64 = 500;
 
-/// The least number of leases whose expiries a new leader spreads.
+/// A new leader spreads out the expiry times if there are at least this many leases.
 const SPREAD_FROM: usize = 1000;
-/// The largest number of leases, restarted by a new leader, that end within `SPREAD_WINDOW_MS`: 750 a second, which
-/// leaves a quarter of etcd's revoke rate to leases that end in their own time.
+/// A new leader lets at most this many of the leases that it restarts expire within
+/// `SPREAD_WINDOW_MS`. That is 750 a second, which leaves a quarter of etcd's revoke rate for
+/// leases that expire normally.
 const SPREAD_PER_WINDOW: usize = 75;
 const SPREAD_WINDOW_MS: u64 = 100;
 
-/// Stands for the time of the next checkpoint while a checkpoint without remaining time is on its
-/// way. Another checkpoint would come behind it in the raft log.
+/// Replaces the time of the next checkpoint while a withdrawal (a checkpoint with no remaining
+/// time) is in flight. A new checkpoint would land after the withdrawal in the raft log.
 const WITHDRAWN: Option<Uptime> = Some(Uptime(u64::MAX));
 
 /// The result of a keep-alive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Renewal {
-    /// The full TTL, in seconds, runs again.
+    /// The lease's full TTL, in seconds, has restarted.
     Renewed { ttl: i64 },
-    /// The raft log holds a checkpoint of this lease or is about to get it, which would make a new
-    /// leader end it early. Propose a checkpoint without remaining time, and renew again after the
-    /// call of [`Lessor::checkpointed`] for it.
+    /// The raft log holds a checkpoint of this lease, or is about to, which would make a new leader
+    /// expire it early. The caller must propose a checkpoint with no remaining time, and renew
+    /// again once [`Lessor::checkpointed`] has been called for it.
     Checkpointed,
-    /// The lease has run out but is not revoked yet. The caller waits for [`Lessor::revoked`], and then answers TTL 0,
-    /// or for the loss of leadership (`NotPrimary`).
+    /// The lease has expired but is not revoked yet. The caller waits for [`Lessor::revoked`] and
+    /// then answers with TTL 0, unless leadership is lost first (`NotPrimary`).
     Expired,
     /// There is no such lease: the answer is TTL 0.
     Unknown,
-    /// This member is not the leader. The caller has to ask the leader.
+    /// This member is not the leader. The caller has to forward the request to the leader.
     NotPrimary,
 }
 
@@ -70,34 +71,36 @@ pub enum LessorError {
 
 /// The deadlines of all leases while this member leads.
 ///
-/// Each lease has one alarm in a heap, at or before its deadline. A renewal only moves the
-/// deadline; the alarm, when it comes up, is set anew. So a keep-alive costs one look-up, and a
+/// Each lease has one timer in the heap `alarms`, at or before its deadline. A renewal only moves
+/// the deadline, and the timer is re-armed when it fires. So a keep-alive costs one look-up, and a
 /// lease that is kept alive passes through the heap once per TTL.
 #[derive(Debug)]
 pub struct Lessor {
     options: LessorOptions,
     primary: bool,
     leases: BTreeMap<LeaseId, LeaseTimers>,
-    /// An alarm counts only if its lease exists and names the same time: others are remains.
+    /// An entry is valid only if its lease exists and has the same `alarm` time. Other entries are
+    /// stale.
     pub(super) alarms: BinaryHeap<Reverse<(Uptime, LeaseId)>>,
     /// Like `alarms`, for `LeaseTimers::checkpoint`.
     pub(super) checkpoints: BinaryHeap<Reverse<(Uptime, LeaseId)>>,
 }
 
-/// The times mean nothing while this member does not lead.
+/// The timers of one lease. They are meaningless while this member is not the leader.
 #[derive(Clone, Copy, Debug)]
 struct LeaseTimers {
     ttl: i64,
-    /// The seconds in the last checkpoint that was applied.
+    /// The remaining seconds recorded by the last applied checkpoint.
     remaining: i64,
-    /// Whether a checkpoint was handed out since then. It may get lost.
+    /// Whether a checkpoint has been issued since the last applied one. Its proposal may be lost.
     noted: bool,
     /// Whether other members may know of a checkpoint that this member has forgotten.
     is_unsure: bool,
-    /// Until then, the previous leader may renew it too.
+    /// The time until which the previous leader may also renew this lease.
     overlap_ends: Uptime,
     expiry: Uptime,
-    /// Never later than `expiry`, except while a revoke is under way: then when to ask again.
+    /// When the lease's timer fires. This is never later than `expiry`, except while a revoke is in
+    /// flight, when it is the time to retry.
     alarm: Uptime,
     checkpoint: Option<Uptime>,
 }
@@ -133,10 +136,11 @@ fn plus_seconds(now: Uptime, seconds: i64) -> Uptime {
 }
 
 impl Lessor {
-    /// A lessor that knows no lease and does not lead.
+    /// Creates a lessor that has no leases and is not the leader.
     ///
     /// # Panics
-    /// If an interval of the options is 0: the lessor would hand out the same lease for ever.
+    /// If an interval in the options is 0, because the lessor would then return the same lease for
+    /// ever.
     pub fn new(options: LessorOptions) -> Self {
         assert!(options.retry_ms > 0, "the retry interval of revokes is at least 1 ms");
         assert!(options.checkpoint_interval_ms != Some(0), "checkpoints are at least 1 ms apart");
@@ -149,7 +153,7 @@ impl Lessor {
         }
     }
 
-    /// A grant was applied: `ttl` and `remaining` in seconds as the table has them.
+    /// Records an applied grant. `ttl` and `remaining` are in seconds, as in the lease table.
     pub fn granted(&mut self, id: LeaseId, ttl: i64, remaining: i64, now: Uptime) {
         self.leases.insert(id, LeaseTimers::new(ttl, remaining));
         if self.primary {
@@ -159,15 +163,15 @@ impl Lessor {
         self.sweep();
     }
 
-    /// A revoke was applied. Returns whether the lease was known; keep-alives that wait for it are
-    /// released.
+    /// Records an applied revoke. Returns whether the lease was known; keep-alives that wait for it
+    /// are released.
     pub fn revoked(&mut self, id: LeaseId) -> bool {
         let known = self.leases.remove(&id).is_some();
         self.sweep();
         known
     }
 
-    /// A checkpoint was applied: lease `id` has `remaining` seconds noted in the table.
+    /// Records an applied checkpoint: the lease table has `remaining` seconds for lease `id`.
     pub fn checkpointed(&mut self, id: LeaseId, remaining: i64, now: Uptime) {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.remaining = remaining;
@@ -181,12 +185,13 @@ impl Lessor {
         self.sweep();
     }
 
-    /// Takes over the leases of a snapshot, which has replaced the table: `(id, ttl, remaining)` of each. A leader
-    /// receives no snapshot, so this also ends any leadership.
+    /// Replaces the leases with those of a snapshot that has replaced the table, each given as
+    /// `(id, ttl, remaining)`. A leader never receives a snapshot, so this also demotes the lessor.
     ///
-    /// Below the cluster version 3.6, a stored table lacks the checkpoints that other members still have in memory. As the
-    /// next leader, one of them would end a lease early that was renewed here. So the first renewal withdraws them.
-    /// It does so at any version, because the version may have risen since a checkpoint.
+    /// Below cluster version 3.6, a stored table lacks the checkpoints that other members still
+    /// have in memory. If such a member became leader, it would expire a lease early although the
+    /// lease was renewed here. The first renewal therefore withdraws any checkpoint. It does so at
+    /// every cluster version, because the version may have risen since the checkpoint.
     pub fn restored(&mut self, leases: impl IntoIterator<Item = (LeaseId, i64, i64)>) {
         self.demote();
         let interval_ms = self.options.checkpoint_interval_ms;
@@ -212,7 +217,8 @@ impl Lessor {
         }
         let ttl = lease.ttl;
         lease.expiry = plus_seconds(now.max(lease.overlap_ends), ttl);
-        // A deadline that a new leader had put off comes forward again.
+        // If a new leader had postponed the deadline, the renewal can move it earlier than its
+        // timer.
         if lease.expiry < lease.alarm {
             lease.alarm = lease.expiry;
             self.alarms.push(Reverse((lease.alarm, id)));
@@ -221,8 +227,8 @@ impl Lessor {
         Renewal::Renewed { ttl }
     }
 
-    /// The leases that have run out, oldest deadline first, at most `limit`. A lease is handed out again only if its
-    /// revoke is not applied within the retry interval.
+    /// Returns up to `limit` expired leases, oldest deadline first. A lease is returned again only
+    /// if its revoke is not applied within the retry interval.
     pub fn expired(&mut self, now: Uptime, limit: usize) -> Vec<LeaseId> {
         let mut expired = Vec::new();
         while expired.len() < limit
@@ -244,9 +250,10 @@ impl Lessor {
         alarm.into_iter().chain(checkpoint).min()
     }
 
-    /// Leadership begins. Every lease restarts at its TTL, or at the remaining time from a checkpoint, plus `extend_ms`
-    /// (one or two election timeouts), because its last renewal is unknown. If there are very many leases, some run longer, so
-    /// that no more than 750 end in the same second.
+    /// Makes this lessor the primary. Every lease restarts at its TTL, or at the remaining time
+    /// from a checkpoint, plus `extend_ms` (one or two election timeouts), because its last renewal
+    /// is unknown. If there are very many leases, some run longer, so that no more than 750 expire
+    /// in the same second.
     pub fn promote(&mut self, now: Uptime, extend_ms: u64) {
         self.demote();
         self.primary = true;
@@ -260,8 +267,9 @@ impl Lessor {
         }
     }
 
-    /// The previous leader may renew the current leases `until` then. A client can reach it after
-    /// this leader, so a renewal here must not take the extension back.
+    /// Records that the previous leader may still renew the current leases `until` the given time.
+    /// A client may reach that leader after this one, so a renewal here must not undo the
+    /// extension.
     pub fn expect_overlap(&mut self, until: Uptime) {
         self.leases.values_mut().for_each(|lease| lease.overlap_ends = until);
     }
@@ -283,8 +291,8 @@ impl Lessor {
         self.alarms = order.into_iter().map(Reverse).collect();
     }
 
-    /// Leadership ends: no lease runs out here any more, and keep-alives that wait are sent
-    /// elsewhere.
+    /// Ends this lessor's leadership: leases no longer expire here, and waiting keep-alives are
+    /// forwarded to the new leader.
     pub fn demote(&mut self) {
         self.primary = false;
         self.alarms.clear();
@@ -296,8 +304,8 @@ impl Lessor {
         self.primary
     }
 
-    /// Whole seconds left of a lease, cut towards zero; negative if it ran out longer than a second
-    /// ago and is not revoked yet.
+    /// Returns the seconds that a lease has left, truncated towards zero. The result is negative if
+    /// the lease expired more than a second ago and is not revoked yet.
     ///
     /// # Errors
     /// `NotPrimary`, `Unknown`.
@@ -310,7 +318,7 @@ impl Lessor {
         Ok(i64::try_from(left).unwrap_or(i64::MAX) - i64::try_from(over).unwrap_or(i64::MAX))
     }
 
-    /// All leases: on the leader by deadline, elsewhere by id.
+    /// Returns all leases, sorted by deadline on the leader and by ID on other members.
     pub fn list(&self) -> Vec<LeaseId> {
         if !self.primary {
             return self.leases.keys().copied().collect();
@@ -331,8 +339,9 @@ impl Lessor {
         self.leases.is_empty()
     }
 
-    /// Checkpoints to propose now, at most `limit`: the lease and the seconds it has left, rounded
-    /// up. A lease comes again after the interval, whether or not its checkpoint was applied.
+    /// Returns up to `limit` checkpoints to propose, each as a lease and its remaining seconds,
+    /// rounded up. A lease is due again after the interval, whether or not its checkpoint was
+    /// applied.
     pub fn checkpoints_due(&mut self, now: Uptime, limit: usize) -> Vec<(LeaseId, i64)> {
         let mut due = Vec::new();
         let Some(interval_ms) = self.options.checkpoint_interval_ms else { return due };
@@ -348,7 +357,7 @@ impl Lessor {
             }
             let left_ms = lease.expiry.since_ms(now);
             let remaining = i64::try_from(left_ms.div_ceil(1000)).unwrap_or(i64::MAX);
-            // A lease that was renewed a moment ago has nothing to note yet.
+            // A lease that was just renewed still has its full TTL, and needs no checkpoint.
             if remaining < lease.ttl {
                 // A keep-alive that is answered before the checkpoint is applied would be forgotten by the next leader.
                 lease.noted = true;
@@ -363,7 +372,8 @@ impl Lessor {
 
     fn start(&mut self, id: LeaseId, now: Uptime, extend_ms: u64) {
         let lease = self.leases.get_mut(&id).expect("started when present");
-        // What this member handed out in an earlier term is applied by now, or lost.
+        // Any checkpoint that this member issued in an earlier term has by now been applied or
+        // lost.
         lease.noted = false;
         lease.expiry = plus_seconds(now, lease.run_seconds()).plus_ms(extend_ms);
         let at = lease.expiry;
@@ -389,7 +399,8 @@ impl Lessor {
         self.checkpoints.push(Reverse((at, id)));
     }
 
-    /// The first alarm that counts, brought up to date: it is at the lease's deadline or a retry.
+    /// Returns the earliest valid timer, which is at a lease's deadline or retry time. Drops stale
+    /// timers and re-arms those of renewed leases on the way.
     fn next_alarm(&mut self) -> Option<(Uptime, LeaseId)> {
         while let Some(&Reverse((at, id))) = self.alarms.peek() {
             match self.leases.get_mut(&id) {
@@ -415,7 +426,7 @@ impl Lessor {
         None
     }
 
-    /// Drops the alarms of revoked leases from the heaps, once they are more than all others.
+    /// Drops stale timers from the heaps once they outnumber the valid ones.
     fn sweep(&mut self) {
         let bound = 2 * self.leases.len() + 64;
         if self.alarms.len() > bound {

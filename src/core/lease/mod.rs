@@ -1,8 +1,8 @@
-//! Leases: the table that every member has, and the deadlines that only the leader has.
+//! Leases: the table that every member has, and the deadlines that only the leader tracks.
 //!
-//! [`LeaseTable`] is replicated state. It changes only through applied log entries and holds no time. It is equal on
-//! all members at the same applied index, up to the minimum TTL, which each member derives from its own election
-//! timeout, as etcd does.
+//! [`LeaseTable`] is replicated state. It changes only through applied log entries and holds no
+//! timestamps. It is equal on all members at the same applied index, except for the minimum TTL,
+//! which each member derives from its own election timeout, as etcd does.
 //!
 //! [`Lessor`] belongs to the leader alone. It keeps the deadlines, which never enter the raft log.
 //! When a lease expires, the lessor proposes a revoke. The lease ends when this revoke is applied

@@ -3,13 +3,13 @@
 use super::{LeaseTable, Lessor};
 use crate::types::{LeaseId, Uptime};
 
-/// The most revokes in flight. A client's write waits for no more than these.
+/// The most revokes in flight, and so the most that a client's write has to wait behind.
 pub const REVOKES_IN_FLIGHT: usize = 64;
 /// No further revoke starts while those in flight delete this many keys.
 const KEYS_IN_FLIGHT: usize = 1000;
-/// The most revokes between two ticks in a cluster with a member of etcd, which is etcd's own rate. etcd syncs its
-/// database for each revoke, and no leader learns how far a follower has applied. So a window alone would let it fall
-/// behind until it refuses its clients.
+/// The most revokes per tick if the cluster has an etcd member; this is etcd's own rate. etcd
+/// fsyncs its database for each revoke, and a leader does not learn how far a follower has applied.
+/// With only the in-flight window, the etcd member would fall behind until it refuses its clients.
 pub const EXPIRED_PER_TICK: usize = 500;
 
 /// Revokes that are proposed together.
@@ -19,22 +19,23 @@ pub struct RevokeBatch {
     keys: usize,
 }
 
-/// The revokes in flight. None starts before the first tick.
+/// Tracks the revokes in flight. No revoke starts before the first tick.
 #[derive(Default, Debug)]
 pub struct RevokeWindow {
     leases: usize,
     keys: usize,
-    /// This many more may start before the next tick.
+    /// The number of revokes that may still start before the next tick.
     allowance: usize,
 }
 
 impl RevokeWindow {
-    /// To be called every [`EXPIRY_TICK_MS`](super::EXPIRY_TICK_MS).
+    /// Refills the allowance. Call this every [`EXPIRY_TICK_MS`](super::EXPIRY_TICK_MS).
     pub fn tick(&mut self, has_etcd_member: bool) {
         self.allowance = if has_etcd_member { EXPIRED_PER_TICK } else { usize::MAX };
     }
 
-    /// The expired leases to revoke now, the oldest first. To be called after each tick and each finished batch.
+    /// Returns the expired leases to revoke next, oldest first. Call this after each tick and each
+    /// finished batch.
     pub fn start(
         &mut self,
         lessor: &mut Lessor,
@@ -56,11 +57,12 @@ impl RevokeWindow {
         (!batch.leases.is_empty()).then_some(batch)
     }
 
-    /// All revokes of `batch` are answered or have timed out.
+    /// Records that all revokes of `batch` have been answered or have timed out.
     pub fn finish(&mut self, batch: RevokeBatch, any_applied: bool) {
         self.leases -= batch.leases.len();
         self.keys -= batch.keys;
-        // Raft refuses at once during a transfer of the leadership. Each refused lease waits for its retry.
+        // Raft rejects proposals immediately during a leadership transfer, and each rejected lease
+        // then waits for its retry interval. So pause until the next tick.
         if !any_applied {
             self.allowance = 0;
         }
@@ -100,7 +102,7 @@ mod tests {
             self.window.start(&mut self.lessor, &self.table, NOW)
         }
 
-        /// The sizes of the batches up to the next tick.
+        /// Runs batches until the next tick is needed, and returns their sizes.
         fn drain(&mut self, applied: bool) -> Vec<usize> {
             let mut sizes = Vec::new();
             while let Some(batch) = self.start() {

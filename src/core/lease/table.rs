@@ -86,8 +86,9 @@ fn bounds(from: &[u8]) -> (Bound<&[u8]>, Bound<&[u8]>) {
     (Bound::Included(from), Bound::Unbounded)
 }
 
-/// A sorted set of keys. A lease commonly has one key, for which a tree node would waste a kilobyte. A set with very
-/// many keys must not be copied whole when a single key is added.
+/// A sorted set of keys. A small set is a vector, because a lease commonly has one key, for which a
+/// tree node would waste a kilobyte. A large set is a persistent tree, so that adding a key does
+/// not copy all the others.
 #[derive(Clone, Default, Debug)]
 struct Keys {
     /// The keys in ascending order; empty once `many` is in use.
@@ -95,7 +96,7 @@ struct Keys {
     many: OrdSet<Bytes>,
 }
 
-/// Compares the keys, because the form of a set depends on its past.
+/// Compares only the keys, because equal sets may have different representations.
 impl PartialEq for Keys {
     fn eq(&self, other: &Self) -> bool {
         self.iter().eq(other.iter())
@@ -174,8 +175,8 @@ impl LeaseTable {
         Ok(ttl)
     }
 
-    /// Forgets a lease; returns the keys that were attached to it, ascending, for the caller to
-    /// delete in one revision. They are detached already.
+    /// Removes a lease. Returns its keys, already detached and in ascending order, for the caller
+    /// to delete in one revision.
     ///
     /// # Errors
     /// `NotFound`.
@@ -202,7 +203,8 @@ impl LeaseTable {
             return Ok(());
         }
         let lease = self.leases.get_mut(&id).ok_or(LeaseError::NotFound(id))?;
-        // A copy: a slice of the request would keep its value in memory as long as the lease lives.
+        // Copy the key, because a slice of the request would keep the request's value in memory for
+        // as long as the lease lives.
         let key = Bytes::copy_from_slice(key);
         Arc::make_mut(lease).keys.insert(key.clone());
         if let Some(before) = before {
@@ -212,9 +214,10 @@ impl LeaseTable {
         Ok(())
     }
 
-    /// Frees `key` of its lease; returns which it was.
+    /// Detaches `key` from its lease, and returns that lease's ID.
     pub fn detach(&mut self, key: &[u8]) -> Option<LeaseId> {
-        // Removing an absent key would still copy every node on the way that a reader shares.
+        // Look the key up first: removing an absent key would still copy every node on its path
+        // that a reader shares.
         let id = self.lease_of(key)?;
         self.attached.remove(key);
         self.drop_key(id, key);
@@ -256,7 +259,8 @@ impl LeaseTable {
         self.attached.keys()
     }
 
-    /// The attached keys after `after` with their leases, ascending; all of them if there is no such key.
+    /// Returns the attached keys after `after` with their leases, in ascending order; all of them
+    /// if `after` is `None`.
     pub fn attached_after(&self, after: Option<&[u8]>) -> impl Iterator<Item = (&Bytes, LeaseId)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let rest = self.attached.range::<_, [u8]>((from, Bound::Unbounded));
@@ -284,8 +288,8 @@ impl LeaseTable {
         self.leases.is_empty()
     }
 
-    /// Notes how many seconds lease `id` had left; 0 or less withdraws the note. Returns false if
-    /// there is no such lease, which is no error: it may have been revoked meanwhile.
+    /// Records how many seconds lease `id` had left; 0 or less withdraws the checkpoint. Returns
+    /// false if there is no such lease, which is not an error: it may have been revoked meanwhile.
     pub fn checkpoint(&mut self, id: LeaseId, remaining: i64) -> bool {
         let Some(lease) = self.leases.get_mut(&id) else { return false };
         if lease.remaining != remaining {
@@ -299,16 +303,16 @@ impl LeaseTable {
         Bytes::copy_from_slice(&id.0.to_be_bytes())
     }
 
-    /// The value of lease `id` in the lease bucket: after a grant, and after a checkpoint where
-    /// those are to be persisted.
+    /// Returns the value to store for lease `id` in the lease bucket, after a grant or a persisted
+    /// checkpoint.
     pub fn record(&self, id: LeaseId) -> Option<Bytes> {
         let lease = self.get(id)?;
         let record = leasepb::Lease { id: id.0, ttl: lease.ttl, remaining_ttl: lease.remaining };
         Some(record.encode_to_vec().into())
     }
 
-    /// Takes a pair of the lease bucket into the table. A TTL below the minimum is raised to the minimum. The keys are
-    /// attached afterwards with [`LeaseTable::attach`].
+    /// Loads a key-value pair of the lease bucket into the table. A TTL below the minimum is raised
+    /// to the minimum. The keys are attached afterwards with [`LeaseTable::attach`].
     ///
     /// # Errors
     /// [`RecordError`] if neither etcd nor Quorate would write this pair; the table is unchanged.

@@ -335,8 +335,8 @@ fn checkpoints_come_every_interval_and_a_renewal_withdraws_them_first() {
     assert_eq!(lessor.checkpoints_due(at(9000), 1000), []);
 }
 
-/// The raft log takes a checkpoint some time after it was made. A lease that is renewed in between
-/// would end early under the next leader, which knows only the raft log.
+/// A checkpoint is committed some time after it is issued. A lease that is renewed in between would
+/// expire early under the next leader, which knows only the raft log.
 #[test]
 fn a_renewal_withdraws_the_checkpoints_on_their_way() {
     let options = LessorOptions { checkpoint_interval_ms: Some(1000), ..Default::default() };
@@ -345,7 +345,7 @@ fn a_renewal_withdraws_the_checkpoints_on_their_way() {
     lessor.granted(id, 100, 0, at(0));
     assert_eq!(lessor.checkpoints_due(at(1), 1000), [(id, 99)]);
     assert_eq!(lessor.renew(id, at(1)), Renewal::Checkpointed);
-    // No checkpoint may come behind the withdrawal.
+    // No checkpoint may be proposed after the withdrawal.
     assert_eq!(lessor.checkpoints_due(at(5), 1000), []);
     lessor.checkpointed(id, 99, at(5));
     assert_eq!(lessor.checkpoints_due(at(9), 1000), []);
@@ -354,8 +354,8 @@ fn a_renewal_withdraws_the_checkpoints_on_their_way() {
     assert_eq!(lessor.checkpoints_due(at(10), 1000), [(id, 99)]);
 }
 
-/// A leader may be replaced before the raft log has its checkpoint. The next leader then renews the
-/// lease without an entry.
+/// A leader may be replaced before its checkpoint is committed. The next leader then renews the
+/// lease without proposing an entry.
 #[test]
 fn a_lost_checkpoint_does_not_shorten_a_later_term() {
     let options = LessorOptions { checkpoint_interval_ms: Some(300_000), ..Default::default() };
@@ -417,7 +417,7 @@ fn what_revoked_leases_leave_behind_is_bounded() {
     assert!(lessor.alarms.len() <= 64 && lessor.checkpoints.len() <= 64);
 }
 
-/// The simplest lessor there is: looks at every lease each time.
+/// A naive model of the lessor, which scans every lease each time.
 #[derive(Default)]
 struct Twin {
     leases: BTreeMap<LeaseId, TwinLease>,
@@ -427,7 +427,7 @@ struct TwinLease {
     ttl: i64,
     /// The seconds of the last checkpoint that was applied, or 0.
     remaining: i64,
-    /// Whether a checkpoint was handed out since then.
+    /// Whether a checkpoint has been issued since the last applied one.
     noted: bool,
     expiry: u64,
     asked: Option<u64>,
@@ -441,7 +441,7 @@ impl TwinLease {
         seconds as u64 * 1000
     }
 
-    /// When the lease is handed out.
+    /// The time at which the lease is next reported as expired.
     fn alarm(&self) -> u64 {
         self.expiry.max(self.asked.unwrap_or(0))
     }
@@ -539,7 +539,7 @@ fn deadlines_and_checkpoints_agree_with_a_simple_twin() {
                         lease.checkpoint = next.map(|interval| now + interval);
                     }
                     assert_eq!(lessor.checkpoints_due(Uptime(now), limit), due, "{what}");
-                    // Some are lost on the way.
+                    // Some of the proposed checkpoints are lost.
                     due.retain(|_| random.bool());
                     for (id, seconds) in due {
                         lessor.checkpointed(id, seconds, Uptime(now));

@@ -1,15 +1,15 @@
 //! Reads sizes, counts and rates as people type them: `512Mi`, `1.5 GB`, `25%`, `10k`, `600/min`.
 //!
-//! A spelling that means different things in different countries is refused, and never guessed.
+//! A notation whose meaning depends on the locale is refused rather than guessed.
 
 use super::Measure;
 
-/// Floats hold whole numbers exactly up to here.
+/// An `f64` represents integers exactly up to this value.
 const AMOUNT_MAX: f64 = (1_u64 << 53) as f64;
 const SPACES: [char; 4] = [' ', '\u{a0}', '\u{2009}', '\u{202f}'];
 
-/// The value of a limit, in bytes, keys, watches, or their number a second. A percentage is one of
-/// `quota`. The error says what is wrong with `text`.
+/// Parses the value of a limit: a number of bytes, keys or watches, or a rate per second. A
+/// percentage is relative to `quota`. The error describes what is wrong with `text`.
 pub(super) fn parse(measure: Measure, text: &str, quota: Option<u64>) -> Result<f64, String> {
     let lower = text.trim().to_lowercase();
     let (amount, seconds) = split_period(measure, &lower)?;
@@ -31,7 +31,8 @@ pub(super) fn parse(measure: Measure, text: &str, quota: Option<u64>) -> Result<
     }
 }
 
-/// Rounds what is no rate. A number that `is_whole` must need no rounding.
+/// Checks the range of `value`, and rounds it unless it is a rate. If `is_whole` is set, a value
+/// that would need rounding is an error.
 fn finished(measure: Measure, value: f64, is_whole: bool) -> Result<f64, String> {
     if value > AMOUNT_MAX {
         return Err("it is too large; leave the limit out instead".to_owned());
@@ -69,7 +70,8 @@ fn split_period(measure: Measure, text: &str) -> Result<(&str, f64), String> {
     Ok((amount.trim_end(), seconds))
 }
 
-/// In an amount that `is_whole`, a comma can only separate thousands.
+/// Parses a number with optional thousands separators. If `is_whole` is set, a comma can only
+/// separate thousands.
 fn number(digits: &str, is_whole: bool) -> Result<f64, String> {
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
     let is_first_group = |text: &str| (1..=3).contains(&text.len()) && !text.starts_with('0');
@@ -97,7 +99,7 @@ fn percent(measure: Measure, number: f64, quota: Option<u64>) -> Result<f64, Str
     }
 }
 
-/// As in Kubernetes, `M` is 1000², and `Mi` is 1024².
+/// Returns the multiplier for `unit`. As in Kubernetes, `M` is 1000², and `Mi` is 1024².
 fn scale(measure: Measure, unit: &str) -> Result<f64, String> {
     let endings: &[&str] = if measure.is_bytes() { &["bytes", "byte", "b"] } else { &[] };
     let prefix = endings.iter().find_map(|ending| unit.strip_suffix(ending)).unwrap_or(unit);
@@ -105,7 +107,7 @@ fn scale(measure: Measure, unit: &str) -> Result<f64, String> {
         Some(letter) if !letter.is_empty() => (letter, 1024_f64),
         _ => (prefix, 1000_f64),
     };
-    // Beside a number of requests, `m` could also mean a thousandth or a minute.
+    // After a request rate, `m` could also mean a thousandth or a minute.
     let is_unclear = letter == "m" && measure.is_rate() && !measure.is_bytes();
     match ["", "k", "m", "g", "t"].iter().position(|known| *known == letter) {
         Some(power) if !is_unclear => Ok(base.powi(power as i32)),

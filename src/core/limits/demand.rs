@@ -1,4 +1,4 @@
-//! What a request asks for, and which names of a rule are charged for it.
+//! Breaks a request into operations, and finds the names under which a rule charges them.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -9,8 +9,8 @@ use smallvec::SmallVec;
 
 use super::{Each, NAME_BYTES_MAX, Rule};
 
-/// Kubernetes compacts only after it has updated the first key. `etcdctl endpoint health` and
-/// kube-apiserver read the others to check health.
+/// Kubernetes compacts only after it has updated this key. `etcdctl endpoint health` and
+/// kube-apiserver read `HEALTH_KEYS` to check health.
 const COMPACTION_KEY: &[u8] = b"compact_rev_key";
 const HEALTH_KEYS: [&[u8]; 2] = [b"health", b"/registry/health"];
 
@@ -23,7 +23,8 @@ pub struct Client<'a> {
     pub address: Option<IpAddr>,
 }
 
-/// In ascending order of what decides the kind of a request that has several.
+/// The kind of an operation. A request with several operations counts as the greatest of their
+/// kinds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Action {
     Read,
@@ -35,10 +36,10 @@ pub enum Action {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Operation<'a> {
     pub action: Action,
-    /// The key, or the first key of a range. A call about a lease has none.
+    /// The key, or the first key of a range. `None` for a lease request.
     pub key: Option<&'a [u8]>,
     pub range_end: &'a [u8],
-    /// The bytes that it writes.
+    /// The number of bytes that the operation writes.
     pub bytes: u64,
 }
 
@@ -86,7 +87,7 @@ pub fn is_exempt(operations: &[Operation<'_>]) -> bool {
         && each.all(|op| op.range_end.is_empty() && op.key.is_some_and(|it| is_exempt(op, it)))
 }
 
-/// What a request asks of one name of a rule.
+/// What a request costs under one name of a rule.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Charge<'a> {
     pub name: Cow<'a, [u8]>,
@@ -95,8 +96,8 @@ pub struct Charge<'a> {
     pub written_bytes: u64,
 }
 
-/// The directory right below a prefix of this length that holds `key`. The keys that are in no
-/// directory share the prefix as their name.
+/// Returns the directory that holds `key`, directly below a prefix of this length. For a key in no
+/// such directory, returns the prefix itself.
 pub(super) fn directory(key: &[u8], prefix_length: usize) -> &[u8] {
     let rest = &key[prefix_length..key.len().min(prefix_length + NAME_BYTES_MAX)];
     &key[..prefix_length + memchr::memchr(b'/', rest).map_or(0, |slash| slash + 1)]
@@ -108,7 +109,8 @@ impl Rule {
             && self.address.is_none_or(|net| client.address.is_some_and(|it| net.contains(&it)))
     }
 
-    /// The name under which this rule counts an operation on `key`, if it applies to that.
+    /// Returns the name under which this rule counts an operation on `key`, or `None` if the rule
+    /// does not apply.
     pub fn name_of<'a>(&self, client: Client<'a>, key: Option<&'a [u8]>) -> Option<Cow<'a, [u8]>> {
         let prefix = self.prefix.as_deref().map(str::as_bytes);
         let is_within = prefix.is_none_or(|prefix| key.is_some_and(|key| key.starts_with(prefix)));

@@ -1,11 +1,12 @@
-//! Counts the current keys and bytes of each storage limit, in slices.
+//! Tracks the current keys and bytes under each storage limit, working in bounded slices.
 //!
-//! The key index holds no sizes, and the applier must not read old values for this. So the ledger
-//! scans each prefix once, and then follows the MVCC history. It looks the old size of a changed key
-//! up in the store, so it needs no memory for each key.
+//! The key index holds no sizes, and the applier must not read old values just for accounting. So
+//! the ledger scans each prefix once, and then follows the MVCC history. It looks up the old size
+//! of a changed key in the store, so it needs no per-key memory.
 //!
 //! **Invariant**: a tally has the exact sums of the keys below its cursor, after all changes below
-//! `next`. So the sums are lower bounds during a scan, and a refusal by them is always right.
+//! `next`. During a scan the sums are therefore lower bounds, so a refusal based on them is always
+//! correct.
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -18,13 +19,14 @@ use crate::admission::Cost;
 use crate::mvcc::{ReadError, Snapshot, ValueReader};
 use crate::types::Revision;
 
-/// The changes in one slice of history. Their values are not copied.
+/// The most changes that are read in one slice of history. Their values are not copied.
 const FOLLOW_SLICE: Cost = Cost { keys: 4096, bytes: 16 << 20 };
-/// The fields of `mvccpb.KeyValue`.
+/// Field numbers of `mvccpb.KeyValue`.
 const KEY_FIELD: u32 = 1;
 const VALUE_FIELD: u32 = 5;
 
-/// The key of an encoded `KeyValue`, and the bytes of key and value. Decoding would copy both.
+/// Returns the key of an encoded `KeyValue`, and the total size of its key and value. Decoding
+/// would copy both.
 fn measured(mut stored: &[u8]) -> Option<(&[u8], u64)> {
     let (mut key, mut bytes) = (&[][..], 0);
     while !stored.is_empty() {
@@ -44,7 +46,8 @@ fn bytes_at(store: &Snapshot, values: &ValueReader<'_>, at: Revision) -> Result<
     measured(&stored.0).map(|(_, bytes)| bytes).ok_or(ReadError::Damaged(at))
 }
 
-/// The bytes of `key` and its value at main revision `at`. `None` if it did not exist.
+/// Returns the total size of `key` and its value at main revision `at`, or `None` if the key did
+/// not exist.
 pub fn stored_bytes(
     store: &Snapshot,
     values: &ValueReader<'_>,
@@ -54,13 +57,13 @@ pub fn stored_bytes(
     store.find(key, at).map(|found| bytes_at(store, values, found.modified)).transpose()
 }
 
-/// The sums of one scope. A clone shares its memory.
+/// The usage of one scope, by name. A clone shares its memory.
 #[derive(Clone, Debug)]
 pub struct Tally {
     scope: Arc<Scope>,
     sums: OrdMap<Arc<[u8]>, u64>,
-    /// The sum of the names for which there was no room. While it is not 0, no name is added,
-    /// because its earlier keys could be in here.
+    /// The total usage of the names that did not fit into `sums`. While it is not 0, no name is
+    /// added, because some of that name's keys could be counted here.
     uncounted: u64,
     /// The first key that is not scanned yet. `None` after the scan.
     cursor: Option<Arc<[u8]>>,
@@ -81,7 +84,7 @@ impl Tally {
         self.cursor.is_none()
     }
 
-    /// Whether it takes no further name.
+    /// Whether the tally accepts no more names.
     pub fn is_full(&self) -> bool {
         self.uncounted > 0 || self.sums.len() >= NAMES_MAX
     }
@@ -119,7 +122,7 @@ impl Tally {
     fn scan(&mut self, store: &Snapshot, values: &ValueReader<'_>) -> Result<(), ReadError> {
         let Some(from) = self.cursor.clone() else { return Ok(()) };
         let scope = self.scope.clone();
-        // A prefix is UTF-8, so its last byte has a successor.
+        // A prefix is UTF-8, so its last byte is never 0xFF and can be incremented.
         let end = scope.prefix.split_last().map(|(last, rest)| [rest, &[last + 1]].concat());
         let (mut read, mut stopped_at, mut failure) = (0, None, None);
         let (from, keys) = (Bound::Included(&*from), Cost::SLICE.keys as usize);
@@ -157,7 +160,8 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// The main revision up to which all changes are counted. The history from it on has to stay.
+    /// The main revision up to which all changes are counted. The history from this revision on
+    /// must be kept.
     pub fn revision(&self) -> i64 {
         self.next.main - 1
     }
@@ -175,7 +179,7 @@ impl Ledger {
         self.revision() >= revision && self.tallies.iter().all(Tally::is_complete)
     }
 
-    /// Counts these scopes from now on. Those that were counted before keep their sums.
+    /// Replaces the counted scopes. Scopes that were already counted keep their sums.
     pub fn set_scopes(&mut self, scopes: impl Iterator<Item = Arc<Scope>>) {
         let before = Ledger { tallies: std::mem::take(&mut self.tallies), next: self.next };
         for scope in scopes {
@@ -192,7 +196,8 @@ impl Ledger {
         self.tallies.iter_mut().for_each(|tally| *tally = Tally::new(tally.scope.clone()));
     }
 
-    /// Counts a slice of the history, and then, if that has reached `store`, a slice of a scan.
+    /// Counts one slice of the history. If the ledger has then caught up with `store`, also runs
+    /// one slice of a scan.
     ///
     /// # Errors
     /// If the store cannot be read. The ledger then needs a [`Ledger::restart`].
@@ -208,7 +213,7 @@ impl Ledger {
                 *tally = Tally::new(tally.scope.clone());
             }
         }
-        // Keys come first, because they are counted without reading values.
+        // Key-count limits are scanned first, because they need no values to be read.
         let unfinished = self.tallies.iter_mut().filter(|tally| !tally.is_complete());
         let next = unfinished.min_by_key(|tally| tally.scope.measure != Measure::Keys);
         next.map_or(Ok(()), |tally| tally.scan(store, values))
@@ -246,7 +251,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Counts that `key` has `new` bytes from revision `main` on.
+    /// Updates the tallies for a change of `key` at revision `main`. `new` is its new size, or
+    /// `None` if it was deleted.
     fn count(
         &mut self,
         store: &Snapshot,

@@ -1,14 +1,16 @@
 //! Limits by prefix, user and address (docs/limits.md).
 //!
-//! A [`Rule`] selects requests, and bounds some [`Measure`]s of them. With [`Each`], it counts every
-//! directory, user or address under its own *name*. A rule has at most [`NAMES_MAX`] names.
+//! A [`Rule`] selects requests, and limits some [`Measure`]s of them. With [`Each`], it counts
+//! every directory, user or address separately, under its own *name*. A rule has at most
+//! [`NAMES_MAX`] names.
 //!
-//! - `rule.rs` and `amount.rs` read rules as people write them.
-//! - `demand.rs` says what a request asks of a rule.
+//! - `rule.rs` and `amount.rs` parse rules as people write them.
+//! - `demand.rs` computes what a request costs under a rule.
 //! - `rates.rs` has the token buckets.
 //! - `ledger.rs` counts stored keys and bytes, and `storage.rs` judges a write by these counts.
 //!
-//! Every verdict comes before the proposal, so members with different rules apply the same log.
+//! Every limit is checked before the request is proposed, so members with different rules apply the
+//! same log.
 
 mod amount;
 mod demand;
@@ -31,14 +33,15 @@ pub use storage::{Growth, Put, Reservations, Scope};
 pub const RULES_MAX: usize = 100;
 /// The most directories, users or addresses that one rule counts at a time.
 pub const NAMES_MAX: usize = 10_000;
-/// The bytes of a user or a directory that tell it from others, without the rule's prefix.
+/// Only this many bytes of a user or directory name, after the rule's prefix, distinguish it from
+/// others.
 pub const NAME_BYTES_MAX: usize = 256;
 /// The longest life of a temporary rule.
 pub const DURATION_MAX: std::time::Duration = std::time::Duration::from_hours(30 * 24);
-/// From this share of a limit on, it needs attention.
+/// The fraction of a limit at which it needs an operator's attention.
 pub const NEARLY_FULL: f64 = 0.85;
 
-/// The share of `max` that `used` is. Any use of a limit of 0 fills it.
+/// Returns `used` as a fraction of `max`. With a limit of 0, any usage counts as full.
 pub fn share(used: f64, max: f64) -> f64 {
     if max > 0.0 { used / max } else { f64::from(used > 0.0) }
 }

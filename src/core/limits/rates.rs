@@ -1,8 +1,8 @@
 //! The token buckets of one rule, one set for each name.
 //!
-//! A bucket holds one second of its rate. It is stored as the time at which it will be full again
-//! (the generic cell rate algorithm), so a call learns at once how long it has to wait for its turn.
-//! It waits instead of failing, because etcd's Go client does not retry a refused write.
+//! A bucket holds one second's worth of tokens. It is stored as the time at which it will be full
+//! again (the generic cell rate algorithm), so a call's delay is known immediately. A call waits
+//! instead of failing, because etcd's Go client does not retry a refused write.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -12,14 +12,14 @@ use super::{Charge, Excess, Measure, NAMES_MAX, Rule};
 /// A call that would wait longer is refused.
 pub const WAIT_MAX: Duration = Duration::from_secs(5);
 const BURST: Duration = Duration::from_secs(1);
-/// Waiting calls hold memory that all clients share, so each name may have only so many.
+/// The most waiting calls per name. Waiting calls hold memory that all clients share.
 const WAITING_CALLS_MAX: usize = 1000;
 const WAITING_BYTES_MAX: u64 = 4 << 20;
-/// No single request empties a bucket for longer.
+/// The longest time for which a single request can drain a bucket.
 const COST_MAX: Duration = Duration::from_hours(24);
 /// A reported rate covers the current interval and the one before it.
 const INTERVAL_SECONDS: u64 = 5;
-/// The pause between two searches for idle names that have found few.
+/// The pause before the next sweep for idle names, after a sweep that removed few.
 const SWEEP_PAUSE: Duration = Duration::from_millis(100);
 const RATES: [Measure; 4] =
     [Measure::Reads, Measure::Writes, Measure::ReadBytes, Measure::WriteBytes];
@@ -31,7 +31,8 @@ fn slot(measure: Measure) -> usize {
 fn amounts(charge: &Charge<'_>) -> [(Measure, u64); 2] {
     match charge.is_write {
         true => [(Measure::Writes, 1), (Measure::WriteBytes, charge.written_bytes)],
-        // The bytes of a response are charged afterwards. Until they are paid off, reads wait.
+        // A response's bytes are charged after it is built. Later reads wait until that debt is
+        // repaid.
         false => [(Measure::Reads, 1), (Measure::ReadBytes, 0)],
     }
 }
@@ -43,11 +44,11 @@ fn cost(amount: u64, rate: f64) -> Duration {
 #[derive(Default, Debug)]
 struct Bucket {
     full_at: [Duration; RATES.len()],
-    /// When each waiting call goes on, and its bytes.
+    /// The time at which each waiting call resumes, and its bytes.
     waiting: VecDeque<(Duration, u64)>,
     waiting_bytes: u64,
     interval: u64,
-    /// What was asked for in `interval` and in the one before it, also if it was refused.
+    /// The demand in `interval` and in the previous interval, including refused requests.
     asked: [[u64; RATES.len()]; 2],
 }
 
@@ -70,7 +71,7 @@ impl Bucket {
         }
     }
 
-    /// Whether a new bucket would give the same verdicts.
+    /// Whether the bucket is full, and so behaves like a new one.
     fn is_full(&self, now: Duration) -> bool {
         self.full_at.iter().all(|full_at| *full_at <= now)
     }
@@ -107,8 +108,8 @@ impl Buckets {
         Some(bucket)
     }
 
-    /// How long a call has to wait, if that is less than its `patience`. It takes no tokens yet,
-    /// because another rule may refuse it.
+    /// Returns how long a call has to wait, or an error if that is not less than its `patience`.
+    /// Takes no tokens yet, because another rule may refuse the call.
     pub fn wait(
         &mut self,
         now: Duration,
@@ -128,7 +129,7 @@ impl Buckets {
         let mut longest = Duration::ZERO;
         for (measure, amount) in amounts(charge) {
             let Some(rate) = rule.max(measure) else { continue };
-            // A request that is larger than the bucket needs a full one, and leaves a debt.
+            // A request that is larger than the bucket waits for a full bucket, and leaves a debt.
             let due = bucket.full_at[slot(measure)].saturating_add(cost(amount, rate).min(BURST));
             let wait = due.saturating_sub(now + BURST);
             let is_too_long = !wait.is_zero() && (is_crowded || wait >= patience.min(WAIT_MAX));
@@ -140,7 +141,7 @@ impl Buckets {
         Ok(longest)
     }
 
-    /// Takes the tokens of a call that goes on after `wait`.
+    /// Takes the tokens for a call that proceeds after `wait`.
     pub fn take(&mut self, now: Duration, rule: &Rule, charge: &Charge<'_>, wait: Duration) {
         let Some(bucket) = self.by_name.get_mut(&*charge.name) else { return };
         for (measure, amount) in amounts(charge) {
@@ -169,7 +170,7 @@ impl Buckets {
         });
     }
 
-    /// What each name has asked for in a second, on average over the last 5 to 10 seconds.
+    /// Returns each name's demand per second, averaged over the last 5 to 10 seconds.
     pub fn rates(&mut self, now: Duration, measure: Measure) -> impl Iterator<Item = (&[u8], f64)> {
         self.tidy(now);
         let first = (now.as_secs() / INTERVAL_SECONDS).saturating_sub(1) * INTERVAL_SECONDS;

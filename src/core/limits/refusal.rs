@@ -1,19 +1,19 @@
-//! Why a rule refuses a request, in the words that the client gets.
+//! Why a rule refuses a request, and the error message for the client.
 
 use std::fmt;
 
 use super::{Each, Measure, NAMES_MAX, Rule};
 
-/// The bound that a request would pass.
+/// The limit that a request would exceed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Excess {
     Blocked,
     Over(Measure),
-    /// The request needs a new name, and the rule has [`NAMES_MAX`].
+    /// The request needs a new name, but the rule already has [`NAMES_MAX`] names.
     TooManyNames,
 }
 
-/// A refusal, with all that its text needs.
+/// A refusal, with everything needed to format its message.
 #[derive(Clone, Copy, Debug)]
 pub struct Refusal<'a> {
     pub rule: &'a Rule,

@@ -1,4 +1,4 @@
-//! A rule, and how it is read from its settings. Files, flags and messages all take this way.
+//! A rule, and how it is parsed from its settings. Files, flags and messages all use this parser.
 
 use std::net::IpAddr;
 
@@ -9,10 +9,10 @@ use super::amount;
 const NAME_MAX: usize = 63;
 /// The most bytes in the value of a setting.
 const VALUE_MAX: usize = 1024;
-/// The settings that are no [`Measure`].
+/// The settings that are not a [`Measure`].
 const SELECTORS: [&str; 7] = ["name", "prefix", "user", "address", "each", "mode", "block"];
 
-/// What a limit bounds.
+/// The quantity that a limit applies to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Measure {
     /// The bytes of current keys and values.
@@ -71,7 +71,7 @@ pub enum Each {
     Address,
 }
 
-/// A valid rule. It applies to a request that fits all of `prefix`, `user` and `address`.
+/// A valid rule. It applies to a request that matches all of `prefix`, `user` and `address`.
 #[derive(Clone, PartialEq, Default, Debug)]
 pub struct Rule {
     pub name: String,
@@ -79,18 +79,18 @@ pub struct Rule {
     pub user: Option<String>,
     pub address: Option<IpNet>,
     pub each: Option<Each>,
-    /// Whether it only counts what it would refuse.
+    /// Whether the rule only counts violations instead of refusing requests.
     pub warns: bool,
     pub blocks: bool,
     limits: [Option<f64>; Measure::ALL.len()],
     settings: Vec<(&'static str, String)>,
 }
 
-/// Why settings are no rule.
+/// Why settings do not form a valid rule.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 #[error("{what}")]
 pub struct RuleError {
-    /// The position of the wrong setting, unless the settings are wrong together.
+    /// The position of the invalid setting, or `None` if the combination of settings is invalid.
     pub setting: Option<usize>,
     pub what: String,
 }
@@ -99,7 +99,8 @@ fn keys() -> impl Iterator<Item = &'static str> {
     SELECTORS.into_iter().chain(Measure::ALL.map(Measure::key))
 }
 
-/// `max_bytes`, `maxBytes` and `Max Bytes` are all `max-bytes`.
+/// Returns the canonical name of a setting: `max_bytes`, `maxBytes` and `Max Bytes` are all
+/// `max-bytes`.
 fn known_key(typed: &str) -> Option<&'static str> {
     let letters = |text: &str| text.replace(['-', '_', ' '], "").to_ascii_lowercase();
     keys().find(|key| letters(key) == letters(typed))
@@ -188,7 +189,7 @@ impl Rule {
         })
     }
 
-    /// The settings as they were typed, from which [`Rule::parse`] makes this rule again.
+    /// The settings as they were typed, from which [`Rule::parse`] can rebuild this rule.
     pub fn settings(&self) -> &[(&'static str, String)] {
         &self.settings
     }
@@ -205,14 +206,14 @@ impl Rule {
         Measure::ALL.into_iter().filter_map(|measure| Some((measure, self.max(measure)?)))
     }
 
-    /// Whether it tells clients apart, so that a client uses up only its own allowance.
+    /// Whether the rule distinguishes clients, so that a client uses up only its own allowance.
     pub fn is_per_client(&self) -> bool {
         self.user.is_some()
             || self.address.is_some()
             || matches!(self.each, Some(Each::User | Each::Address))
     }
 
-    /// What the rule does, however it was spelled.
+    /// Returns a canonical text for the rule that does not depend on how it was spelled.
     fn meaning(&self) -> String {
         let Rule { name, prefix, user, address, each, warns, blocks, limits, settings: _ } = self;
         let texts = [prefix.clone(), user.clone(), address.map(|network| network.to_string())];
@@ -223,14 +224,15 @@ impl Rule {
     }
 }
 
-/// A number that is equal for equal rules in any order, and 0 only for none.
+/// Returns a checksum of the rules that ignores their order and spelling. It is 0 only if there are
+/// no rules.
 pub fn digest<'r>(rules: impl Iterator<Item = &'r Rule>) -> u32 {
     let mut meanings = Vec::from_iter(rules.map(Rule::meaning));
     meanings.sort();
     if meanings.is_empty() { 0 } else { crc32c::crc32c(meanings.concat().as_bytes()).max(1) }
 }
 
-/// Names become labels of metrics and words of commands.
+/// Validates a rule name. Names are used as metric labels and command arguments.
 fn name(text: &str) -> Result<String, String> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     let begins_well = text.starts_with(|c: char| c.is_ascii_alphanumeric());
@@ -242,7 +244,8 @@ fn name(text: &str) -> Result<String, String> {
     ))
 }
 
-/// A prefix or a user. A slip in these would make a rule that silently applies to nothing.
+/// Validates a prefix or a user name. A typo in either would make a rule that silently matches
+/// nothing.
 fn literal(text: &str) -> Result<String, String> {
     let is_invisible = |c: char| {
         c.is_control()
@@ -265,11 +268,12 @@ fn literal(text: &str) -> Result<String, String> {
 fn network(text: &str) -> Result<IpNet, String> {
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
     let one = bare.parse::<IpAddr>().map(|address| IpNet::from(address.to_canonical()));
-    // ipnet reads `010` as ten, and other programs as eight.
+    // Reject leading zeros: ipnet reads `010` as ten, and other programs read it as eight.
     let is_plain = text.split('/').next().is_some_and(|host| host.parse::<IpAddr>().is_ok());
     let many = || text.parse::<IpNet>().ok().filter(|_| is_plain);
     match one.ok().or_else(many) {
-        // `ip addr` prints a single host like this.
+        // An address with host bits and a prefix length is ambiguous, because `ip addr` prints a
+        // single host like this.
         Some(network) if network != network.trunc() => Err(format!(
             "write {} for the host, or {} for its network",
             network.addr(),

@@ -1,7 +1,7 @@
-//! The verdict on a write under `max-bytes` or `max-keys`.
+//! Decides whether a write fits under `max-bytes` or `max-keys`.
 //!
-//! At the limit, creations are refused. Overwrites go on for another quarter, because Kubernetes
-//! updates many objects in order to delete them.
+//! At the limit, new keys are refused. Overwrites are allowed up to 25 % above it, because
+//! Kubernetes updates many objects in order to delete them.
 
 use std::collections::BTreeMap;
 
@@ -10,16 +10,17 @@ use smallvec::SmallVec;
 use super::demand::directory;
 use super::{Each, Excess, Measure, Rule, Tally};
 
-/// The share of a limit up to which values may grow.
+/// The multiple of a limit up to which overwrites may grow existing values.
 const OVERWRITE_SHARE: f64 = 1.25;
-/// More than Kubernetes adds to an object when it marks it for deletion.
+/// An upper bound for the bytes that Kubernetes adds to an object when it marks it for deletion.
 const MARK_BYTES: u64 = 256;
-/// More than the members of any usual cluster.
+/// The remaining room is divided into this many parts, which is more than the members of any usual
+/// cluster.
 const ROOM_PARTS: f64 = 8.0;
-/// Less would hold ordinary writes up near a limit.
+/// The smallest window of bytes in flight. A smaller one would delay ordinary writes near a limit.
 const WINDOW_BYTES_MIN: f64 = (2 << 20) as f64;
 
-/// The keys that one limit counts, and what it counts of them.
+/// The keys that one limit covers, and the measure that it counts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Scope {
     pub measure: Measure,
@@ -33,13 +34,13 @@ pub struct Scope {
 #[derive(Clone, Copy, Debug)]
 pub struct Put<'a> {
     pub key: &'a [u8],
-    /// Of the key and the new value.
+    /// The total size of the key and the new value.
     pub bytes: u64,
-    /// Of the key and its current value. `None` for a creation.
+    /// The total size of the key and its current value, or `None` if the put creates the key.
     pub old_bytes: Option<u64>,
 }
 
-/// What a request adds to one name of a limit.
+/// How much a request adds to the usage of one name under a limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Growth<'a> {
     pub name: &'a [u8],
@@ -48,8 +49,9 @@ pub struct Growth<'a> {
 }
 
 impl Scope {
-    /// The scope of a storage limit of `rule`. The longest prefix among `all` decides on a key. A
-    /// rule that only warns takes no key from one that refuses, or adding it would lift a limit.
+    /// Returns the scope of a storage limit of `rule`. Each key belongs to the rule in `all` with
+    /// the longest matching prefix. A rule that only warns takes no keys from an enforcing rule, or
+    /// adding it would lift a limit.
     pub fn of<'r>(rule: &Rule, measure: Measure, all: impl Iterator<Item = &'r Rule>) -> Scope {
         let prefix = rule.prefix.as_deref().unwrap_or_default();
         let rivals = all.filter(|it| it.max(measure).is_some() && (rule.warns || !it.warns));
@@ -62,19 +64,20 @@ impl Scope {
         Scope { measure, prefix: prefix.into(), is_per_directory, except }
     }
 
-    /// The name under which `key` is counted, if it is.
+    /// Returns the name under which `key` is counted, or `None` if it is outside this scope.
     pub fn name_of<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
         let length = self.prefix.len();
         (key.starts_with(&self.prefix) && !self.except.iter().any(|it| key.starts_with(it)))
             .then(|| if self.is_per_directory { directory(key, length) } else { &key[..length] })
     }
 
-    /// What a key of this size counts as. `None` is a key that does not exist.
+    /// Returns how much a key of this size counts towards the limit. `None` stands for a key that
+    /// does not exist.
     pub(super) fn amount(&self, bytes: Option<u64>) -> u64 {
         bytes.map_or(0, |bytes| if self.measure == Measure::Bytes { bytes } else { 1 })
     }
 
-    /// The growth of each name by `puts`, whose keys are distinct.
+    /// Returns how much `puts` add to each name. Their keys must be distinct.
     pub fn growth<'a>(&self, puts: &[Put<'a>]) -> SmallVec<[Growth<'a>; 1]> {
         let of_put = |put: &Put<'a>| {
             let amount = self.amount(Some(put.bytes)).saturating_sub(self.amount(put.old_bytes));
@@ -100,12 +103,13 @@ impl Scope {
 #[derive(Default, Debug)]
 pub struct Reservations {
     in_flight: BTreeMap<Box<[u8]>, u64>,
-    /// For each name that is too full even for overwrites: how far small ones may still take it.
+    /// For each name that is too full even for overwrites, the usage up to which small updates are
+    /// still allowed.
     ceilings: BTreeMap<Box<[u8]>, f64>,
 }
 
 impl Reservations {
-    /// The use of a name after `growth` and all writes in flight.
+    /// Returns the usage of a name after `growth` and all writes in flight.
     pub fn use_after(&self, tally: &Tally, growth: Growth<'_>) -> f64 {
         let in_flight = self.in_flight.get(growth.name).copied().unwrap_or(0);
         (tally.used(growth.name) + in_flight + growth.amount) as f64
@@ -113,8 +117,8 @@ impl Reservations {
 
     /// Whether a further write to `name` should wait for those in flight.
     ///
-    /// No member sees the writes in flight on another, and each could fill all the room that is left.
-    /// So each takes only a part of that room at a time.
+    /// No member sees another's writes in flight, so each could fill all the remaining room. Each
+    /// member therefore uses only a part of that room at a time.
     pub fn is_busy(&self, tally: &Tally, max: f64, name: &[u8]) -> bool {
         let window = ((max - tally.used(name) as f64) / ROOM_PARTS).max(WINDOW_BYTES_MIN);
         tally.scope().measure == Measure::Bytes
@@ -123,9 +127,9 @@ impl Reservations {
 
     /// Decides whether `growth` fits under `max`.
     ///
-    /// A prefix can be far above a limit that came after the flood. Kubernetes still has to mark
-    /// its objects for deletion, each in a transaction. So such small updates get another quarter
-    /// of what the prefix held when the first one came.
+    /// A prefix can be far above a limit that was added after a flood of writes. Kubernetes still
+    /// has to mark its objects for deletion, each in a transaction. Such small updates may
+    /// therefore add another quarter of what the prefix held when the first one arrived.
     pub fn judge(
         &mut self,
         tally: &Tally,

@@ -7,7 +7,7 @@ use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Reads `key=value` words. The quota is 1000 bytes.
+/// Parses a rule from `key=value` pairs separated by semicolons. The quota is 1000 bytes.
 fn try_rule(words: &str) -> Result<Rule, String> {
     let settings = words.split(';').map(|word| word.split_once('=').expect(words));
     Rule::parse(&Vec::from_iter([("name", "r")].into_iter().chain(settings)), Some(1000))
@@ -248,7 +248,8 @@ fn creations_end_at_the_limit_and_overwrites_a_quarter_later() {
     assert!(fits(&mut room, 100, None, false) && !fits(&mut room, 101, None, true));
     assert!(fits(&mut room, 360, Some(10), false) && !fits(&mut room, 361, Some(10), true));
 
-    // Far above the limit, only small updates in transactions go on, and not for ever.
+    // Far above the limit, only small updates in transactions are allowed, and only up to a
+    // ceiling.
     room.reserve(b"/a/", 7000);
     assert!(fits(&mut room, 10, Some(10), false) && !fits(&mut room, 11, Some(10), false));
     assert!(fits(&mut room, 110, Some(10), true));
@@ -257,7 +258,8 @@ fn creations_end_at_the_limit_and_overwrites_a_quarter_later() {
     room.release(b"/a/", 9901);
     assert!(fits(&mut room, 1000, None, false));
 
-    // The bytes in flight are bounded by a part of the room, but never below the least window.
+    // The bytes in flight are limited to a part of the remaining room, but the minimum window is
+    // always allowed.
     let is_busy = |room: &Reservations, mebibytes: i32| {
         room.is_busy(&tally, f64::from(mebibytes << 20), b"/a/")
     };

@@ -2,22 +2,23 @@
 //!
 //! It does so if a quarter of the file can be freed and the space is needed, or if a large file has
 //! been mostly free for half an hour. Under steady traffic, compactions free pages that the next
-//! writes use again, and a defragmentation would gain nothing.
+//! writes reuse, and a defragmentation would gain nothing.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::types::Uptime;
 
-/// The share of `--quota-physical-bytes` from which the space is needed.
+/// Above this percentage of `--quota-physical-bytes`, the space counts as needed.
 const QUOTA_PERCENT: u64 = 80;
 /// A smaller file is not worth the work, unless the space is needed.
 pub const FILE_BYTES_MIN: u64 = 256 << 20;
-/// How far back the use of the file counts.
+/// How long past usage of the file is remembered.
 const MEMORY_MS: u64 = 30 * 60_000;
 const PAUSE_MS: u64 = 6 * 3_600_000;
 const PAUSE_MAX_MS: u64 = 32 * PAUSE_MS;
-/// The time between the turns of two members. It covers a notice to the peers, and unequal clocks.
+/// The time between the turns of two members. It allows for notifying the peers, and for clock
+/// skew.
 const TURN_MS: u64 = 5000;
 
 #[derive(Clone, Copy, Default, Debug)]
@@ -27,7 +28,7 @@ pub struct Sample {
     pub file: u64,
     pub used: u64,
     pub physical_quota: Option<u64>,
-    /// What the copy may take of the disk. `None` if that is unknown.
+    /// The disk space available for the defragmented copy, or `None` if that is unknown.
     pub copy_bytes_max: Option<u64>,
     pub is_disk_short: bool,
     /// Whether NOSPACE is raised, so that no traffic uses the free pages.
@@ -39,11 +40,11 @@ pub struct AutoDefrag {
     /// The samples of `used` in the last [`MEMORY_MS`].
     uses: VecDeque<(Uptime, u64)>,
     started: Uptime,
-    /// The size of the file, and its least use since it had that size.
+    /// The size of the file, and its lowest usage since it reached that size.
     trough: (u64, u64),
-    /// When writes had last filled a quarter of the file again.
+    /// The last time at which writes had refilled a quarter of the file.
     reused: Option<Uptime>,
-    /// Whether the file has grown since the start. Otherwise its earlier use is unknown.
+    /// Whether the file has grown since startup. If not, its earlier usage is unknown.
     has_grown: bool,
     not_before: Uptime,
     pause_ms: u64,
@@ -83,7 +84,8 @@ impl AutoDefrag {
     fn note(&mut self, Sample { now, file, used, .. }: Sample) {
         while self.uses.pop_front_if(|(at, _)| now.since_ms(*at) > MEMORY_MS).is_some() {}
         self.uses.push_back((now, used));
-        // A file whose free pages are used again may still grow a little.
+        // A file whose free pages are being reused may still grow a little, so slight growth is
+        // ignored.
         let (size, least) = self.trough;
         let has_grown = file > size.saturating_add(size / 8);
         self.has_grown |= has_grown && size > 0;
@@ -93,7 +95,8 @@ impl AutoDefrag {
         }
     }
 
-    /// A defragmentation has ended or failed, and has left `after` of the file's `before` bytes.
+    /// Records that a defragmentation has finished or failed. `before` and `after` are the file's
+    /// sizes in bytes.
     pub fn finished(&mut self, now: Uptime, before: u64, after: u64) {
         let has_gained = before.saturating_sub(after) >= before / 10;
         self.pause_ms = if has_gained { PAUSE_MS } else { (2 * self.pause_ms).min(PAUSE_MAX_MS) };
@@ -101,7 +104,8 @@ impl AutoDefrag {
     }
 }
 
-/// The time until a member may next begin. `rank` is the number of members with a lower ID.
+/// Returns the time until this member's next turn to defragment. `rank` is the number of members
+/// with a lower ID.
 pub fn until_turn(unix_ms: u64, rank: usize, members: usize) -> Duration {
     let period = TURN_MS * members.max(rank + 1) as u64;
     Duration::from_millis(period - (unix_ms % period + period - TURN_MS * rank as u64) % period)
@@ -113,7 +117,8 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// Feeds one sample a minute, with the use in MiB. Returns the minutes at which one is due.
+    /// Feeds one sample a minute, with the usage in MiB. Returns the minutes at which a
+    /// defragmentation is due.
     fn due(minutes: u64, base: Sample, used: impl Fn(u64) -> u64) -> Vec<u64> {
         let mut rule = AutoDefrag::new(Uptime(0));
         let sample = |at| Sample { now: Uptime(at * 60_000), used: used(at) * MIB, ..base };

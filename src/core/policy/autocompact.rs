@@ -17,20 +17,21 @@ pub enum Retention {
     Revisions(i64),
 }
 
-/// The compactor's memory of past revisions.
+/// The state of auto-compaction, including its samples of past revisions.
 ///
-/// With a period, the compactor notes the current revision ten times an interval. The interval is the period, but at
-/// most an hour. Once an interval, it compacts up to the revision that was current a period ago.
+/// In periodic mode, the compactor samples the current revision ten times per interval. The
+/// interval is the period, but at most an hour. Once per interval, it compacts up to the revision
+/// that was current a period ago.
 #[derive(Clone, Debug)]
 pub struct AutoCompaction {
     retention: Retention,
     noted: VecDeque<i64>,
     next: Option<Uptime>,
-    /// The last step that asked for a compaction.
+    /// The time of the last step that requested a compaction.
     asked: Uptime,
-    /// The step that asked for the last compaction that succeeded.
+    /// The time of the step that requested the last successful compaction.
     last_success: Uptime,
-    /// Milliseconds that must lie between two successes.
+    /// The minimum time between two successful compactions, in milliseconds.
     between_ms: u64,
     last_compacted: i64,
 }
@@ -75,8 +76,8 @@ impl AutoCompaction {
         self.next
     }
 
-    /// Notes the current revision; returns the revision to compact at, if it is time and this
-    /// member leads. The outcome comes back by [`AutoCompaction::done`].
+    /// Samples the current revision. Returns the revision to compact at, if a compaction is due and
+    /// this member is the leader. The caller reports the outcome with [`AutoCompaction::done`].
     pub fn step(&mut self, now: Uptime, revision: i64, leading: bool) -> Option<i64> {
         match self.retention {
             Retention::Off => None,
@@ -89,7 +90,7 @@ impl AutoCompaction {
                 while self.noted.len() > window {
                     self.noted.pop_front();
                 }
-                // This step's pause came after the oldest note, but before the newest note.
+                // The candidate is the oldest sample from before this step's sample was added.
                 let candidate = candidate.filter(|_| leading)?;
                 let due = now.since_ms(self.last_success) >= self.between_ms;
                 if !due || candidate == self.last_compacted {
@@ -107,11 +108,12 @@ impl AutoCompaction {
         }
     }
 
-    /// A compaction that [`AutoCompaction::step`] asked for has ended. A failed one is tried again
-    /// at the next step.
+    /// Records the outcome of a compaction that [`AutoCompaction::step`] requested. A failed
+    /// compaction is retried at the next step.
     ///
-    /// The interval begins with the step and not with this call. The steps go on while a compaction waits for the
-    /// cluster, so the tenth step after it would come a moment too early, and the compaction a step late.
+    /// The interval is measured from the step, not from this call. Steps continue while a
+    /// compaction waits for the cluster, so the tenth step would otherwise come a moment too early,
+    /// and the next compaction a step late.
     pub fn done(&mut self, at: i64, success: bool) {
         if success {
             self.last_success = self.asked;
@@ -141,8 +143,8 @@ mod tests {
 
     #[test]
     fn a_short_period_compacts_every_period_to_a_period_ago() {
-        // The oldest of the eleven notes kept was made a period and one step before: etcd notes the
-        // revision, keeps eleven notes, sleeps a step, then takes the oldest.
+        // The oldest of the eleven samples is a period plus one step old: etcd samples the
+        // revision, keeps eleven samples, sleeps for a step, then takes the oldest.
         assert_eq!(run(Retention::Periodic(600_000), 1900), [(600, 1), (1200, 541), (1800, 1141)]);
     }
 

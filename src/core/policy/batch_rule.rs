@@ -1,10 +1,10 @@
 //! Decides when applied writes are cut into a batch for the storage engine.
 //!
 //! By default that is after 100 ms, 10,000 writes or 4 MiB, whichever comes first. While a commit
-//! is running, only the byte limit cuts, since a new batch could only wait.
+//! is running, only the byte limit triggers a cut, since a new batch could only wait.
 //!
-//! No client waits for this: a majority has synced the writes, and reads find them in the
-//! overlay. `durability.rs` decides which batches are synced.
+//! No client waits for a batch: a majority has already fsynced the writes, and reads find them in
+//! the overlay. `durability.rs` decides which batches are synced.
 
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ pub struct Unbatched {
     pub bytes: usize,
     /// Also set without writes, if only the applied index has advanced.
     pub is_dirty: bool,
-    /// Whether something waits for the next batch, such as a snapshot. It is cut even if empty.
+    /// Whether something, such as a snapshot, is waiting for the next batch. The batch is then cut
+    /// even if empty.
     pub is_awaited: bool,
     /// Whether the engine is still committing an earlier batch.
     pub is_committing: bool,
@@ -45,7 +46,7 @@ impl BatchRule {
         BatchRule { interval, writes_max, has_timer: false }
     }
 
-    /// Call this after each change, and after each commit.
+    /// Decides what to do next. Call this after each change, and after each commit.
     pub fn decide(&mut self, now: Unbatched) -> Action {
         if !now.is_dirty && !now.is_awaited {
             Action::Wait
@@ -63,7 +64,8 @@ impl BatchRule {
         }
     }
 
-    /// Returns whether to cut. During a commit it does not: the commit's end leads to `decide`.
+    /// Returns whether to cut a batch. Returns false during a commit, because `decide` is called
+    /// when the commit ends.
     pub fn timer_fired(&mut self, now: Unbatched) -> bool {
         self.has_timer = false;
         now.is_dirty && !now.is_committing

@@ -26,19 +26,19 @@ pub const DURABLE_AFTER_DELETES: usize = 5_000;
 pub struct DurabilityPolicy {
     /// When the last durable batch was cut.
     whole: Uptime,
-    /// Whether a buffered batch has followed it.
+    /// Whether a buffered batch has been cut since the last durable batch.
     buffered: bool,
-    /// The rows that compaction has deleted since.
+    /// The number of rows that compaction has deleted since the last durable batch.
     deletes: usize,
 }
 
 impl DurabilityPolicy {
-    /// Everything in the engine must be durable at `now`.
+    /// Creates the policy. Everything in the engine must be durable at `now`.
     pub fn new(now: Uptime) -> Self {
         DurabilityPolicy { whole: now, buffered: false, deletes: 0 }
     }
 
-    /// Records that the next batch has this many more deletes of a compaction.
+    /// Records that compaction has added this many deletes to the next batch.
     pub fn add_deletes(&mut self, deletes: usize) {
         self.deletes += deletes;
     }

@@ -5,12 +5,13 @@ use std::time::Duration;
 /// After a restart of all members, their overdue scrubs are spread over this time.
 const CATCH_UP: Duration = Duration::from_mins(15);
 
-/// The members of a cluster take turns: each has a fixed time in every interval, which no restart moves.
+/// The scrub schedule. The members of a cluster take turns: each has a fixed slot in every
+/// interval, which restarts do not move.
 #[derive(Clone, Copy, Debug)]
 pub struct Schedule {
     /// Not zero.
     pub interval: Duration,
-    /// Sets clusters apart that share their disks.
+    /// Offsets the schedule, so that clusters that share disks scrub at different times.
     pub cluster_id: u64,
     /// The number of members with a lower ID.
     pub rank: u32,
@@ -18,7 +19,8 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// The time until the next scrub. `now` and the end of the `last` scrub count from 1970.
+    /// Returns the time until the next scrub. `now` and `last`, the end of the last scrub, are Unix
+    /// times.
     pub fn wait(&self, now: Duration, last: Option<Duration>) -> Duration {
         let share = |of: Duration| of / self.members.max(self.rank + 1) * self.rank;
         let interval = self.interval.as_nanos();
@@ -36,16 +38,18 @@ impl Schedule {
 /// What a running member does about a damaged WAL or snapshot file. Its memory and its engine still have everything.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Response {
-    /// Makes the file unnecessary by a snapshot, and moves it aside.
+    /// Takes a snapshot that makes the file unnecessary, and moves the file aside.
     RepairLocally,
-    /// Gives up its state for a copy from a peer.
+    /// Replaces the member's state with a copy from a peer.
     RepairFromPeer,
-    /// Goes on and logs an error. After a stop it would not come back, and it may have the only copy of the data.
+    /// Keeps running and logs an error. The member could not restart if it stopped, and it may have
+    /// the only copy of the data.
     Report,
 }
 
 impl Response {
-    /// `reachable` of the `voters` are other members that this one is connected to.
+    /// Chooses the response. `reachable` is the number of other voters that this member is
+    /// connected to, out of `voters`.
     pub fn choose(auto_repair: bool, is_local: bool, reachable: usize, voters: usize) -> Self {
         match auto_repair {
             true if is_local => Response::RepairLocally,

@@ -7,17 +7,18 @@ use crate::types::Index;
 
 /// Writing this many v2 nodes takes a few milliseconds, so they do not delay a snapshot.
 const FEW_V2_NODES: u64 = 2000;
-/// With this many entries for each further node, snapshots cost 1 % of the entries' CPU time.
+/// With this many entries between snapshots for each further v2 node, snapshots cost 1 % of the
+/// entries' CPU time.
 const ENTRIES_PER_V2_NODE: u64 = 10;
-/// The cap on that delay. A restart replays this many v2 entries in under a second, and etcd 3.4
-/// has as many between two snapshots.
+/// The most entries by which a large v2 tree normally delays a snapshot. A restart replays this
+/// many v2 entries in under a second, and etcd 3.4 has as many between two snapshots.
 const V2_ENTRIES: u64 = 100_000;
-/// A very large tree exceeds the cap, so that at most this many nodes are written for each entry.
-/// A restart then still spends most of its time on loading the snapshot.
+/// A very large tree may exceed `V2_ENTRIES`, so that at most this many nodes are written per
+/// entry. A restart then still spends most of its time on loading the snapshot.
 const V2_NODES_PER_ENTRY: u64 = 6;
 
-/// A snapshot contains the whole v2 tree, however little has changed, so a large tree makes
-/// snapshots rarer than `snapshot_count`.
+/// Returns the number of entries between two snapshots. A snapshot contains the entire v2 tree,
+/// however little has changed, so a large tree makes snapshots rarer than `snapshot_count`.
 fn entries_between(snapshot_count: u64, v2_nodes: u64) -> u64 {
     let further = v2_nodes.saturating_sub(FEW_V2_NODES);
     snapshot_count
@@ -78,14 +79,14 @@ impl SnapshotRule {
         becomes_due
     }
 
-    /// Makes a snapshot due that contains `index`. The caller has to cut a durable batch.
+    /// Requests a snapshot that contains `index`. The caller has to cut a durable batch.
     pub fn request(&mut self, index: Index) {
         self.floor = self.floor.max(index);
         self.is_due = true;
         self.bytes = 0;
     }
 
-    /// The engine is durable up to `index`. Returns whether to take the snapshot there.
+    /// Returns whether to take a snapshot at `index`, up to which the engine is durable.
     pub fn take_at(&mut self, index: Index) -> bool {
         let takes = self.is_due && index > self.last && index >= self.floor;
         if takes {
@@ -95,7 +96,7 @@ impl SnapshotRule {
         takes
     }
 
-    /// A leader's snapshot has replaced the state, which is now at `index`.
+    /// Records that a snapshot at `index` was installed, such as one from the leader.
     pub fn installed(&mut self, index: Index) {
         self.last = index;
         self.is_due = false;

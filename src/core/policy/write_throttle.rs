@@ -1,27 +1,27 @@
 //! Slows the applier down while the storage engine falls behind.
 //!
-//! If the applier only stopped at a limit, it would stay at that limit, and callers would wait for
-//! the whole of each long commit. So it pauses after each group of entries, and the longer the more
-//! bytes wait for the engine. It then goes as fast as the engine does on average, and there is
-//! space left for the changes that come during a long commit.
+//! If the applier only stopped at a hard limit, it would stay at that limit, and callers would wait
+//! out each long commit. Instead it pauses after each group of entries, for longer the more bytes
+//! are waiting for the engine. It then matches the engine's average speed, and there is room left
+//! for the changes that arrive during a long commit.
 
 use std::time::Duration;
 
-/// The time of a smaller batch says little about the time for a byte.
+/// Smaller batches are not timed, because their duration says little about the engine's throughput.
 const TIMED_BYTES_MIN: usize = 1 << 20;
-/// The part that the last batch has in the engine's speed.
+/// The weight of the latest batch in the moving averages.
 const WEIGHT: f64 = 1.0 / 8.0;
 
-/// Knows the speed of the engine.
+/// Estimates the engine's throughput, and derives the applier's pauses from it.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct WriteThrottle {
-    /// Moving averages of the large batches.
+    /// Moving averages of the duration and size of large batches.
     seconds: f64,
     bytes: f64,
 }
 
 impl WriteThrottle {
-    /// The engine has taken this time for a batch of this many bytes.
+    /// Records that the engine took this long to commit a batch of this many bytes.
     pub fn committed(&mut self, bytes: usize, took: Duration) {
         if bytes >= TIMED_BYTES_MIN {
             self.seconds += (took.as_secs_f64() - self.seconds) * WEIGHT;
@@ -29,8 +29,9 @@ impl WriteThrottle {
         }
     }
 
-    /// The time from a group of entries that has changed `changed` bytes to the next, while `waiting` bytes wait for the
-    /// engine. There is no pause up to a quarter of `limit`. At half of it, the applier goes as fast as the engine.
+    /// Returns the pause after a group of entries that changed `changed` bytes, while `waiting`
+    /// bytes wait for the engine. There is no pause up to a quarter of `limit`. At half of `limit`,
+    /// the applier runs as fast as the engine.
     pub fn pause(&self, changed: usize, waiting: usize, limit: usize) -> Duration {
         let quarter = limit / 4;
         if waiting <= quarter || self.bytes == 0.0 {
@@ -72,7 +73,8 @@ mod tests {
         }
     }
 
-    /// Clients always have another group of 4 MiB. Each twentieth commit takes five times as long as the others.
+    /// Clients always have another group of 4 MiB ready. Every twentieth commit takes five times as
+    /// long as the others.
     #[test]
     fn long_commits_do_not_stop_the_applier_whatever_the_speed_of_the_engine() {
         const GROUP: usize = 4 * MIB;

@@ -2,7 +2,7 @@
 //!
 //! A committed entry is on a majority's disks, so a member may apply it before its own WAL has it.
 //! An entry is *synced* once it is committed and in this member's WAL. Nothing else on the member's
-//! disk may depend on a later entry, or a start would find an engine that is ahead of its WAL.
+//! disk may depend on a later entry, or a restart would find the engine ahead of the WAL.
 //!
 //! ```text
 //! engine <= min(applied, synced)      applied <= handed out <= committed
@@ -22,9 +22,9 @@ pub(super) struct ApplyWindow {
     synced: Position,
     handed_out: u64,
     applied: u64,
-    /// The highest commit index that a leader has named in a read index.
+    /// The highest commit index that a leader has reported in a read index response.
     leaders_commit: u64,
-    /// The ticks for which committed entries have waited, and none was applied.
+    /// The number of ticks for which committed entries have been waiting without any being applied.
     stuck_ticks: usize,
 }
 
@@ -66,11 +66,11 @@ impl ApplyWindow {
         entries
     }
 
-    /// Whether the next `entry`, which is committed, may be handed out before it is synced.
-    /// `received` is the index of the last snapshot from a leader.
+    /// Whether the next `entry`, which is committed, may be handed to the applier before it is
+    /// synced. `received` is the index of the last snapshot from a leader.
     ///
-    /// A start takes the members from the WAL, so a membership change waits. So does whatever follows
-    /// a snapshot, which is installed only once the WAL has recorded it.
+    /// A restart reads the membership from the WAL, so a conf change has to wait for the sync. So
+    /// do the entries after a snapshot, which is installed only once the WAL has recorded it.
     pub(super) fn admits(&self, entry: &Entry, received: u64) -> bool {
         !self.is_full()
             && entry.get_entry_type() == EntryType::EntryNormal
@@ -83,12 +83,13 @@ impl ApplyWindow {
         self.ahead_bytes += size(entry);
     }
 
-    /// A leader's snapshot has replaced the raft log, with the entries that were not synced.
+    /// Records that a leader's snapshot has replaced the raft log, including the entries that were
+    /// not synced.
     pub(super) fn hand_out_snapshot(&mut self, index: u64) {
         (self.handed_out, self.ahead_bytes) = (index, 0);
     }
 
-    /// The WAL has recorded a snapshot.
+    /// Records that the WAL has persisted a snapshot.
     pub(super) fn sync_snapshot(&mut self, snapshot: Position) {
         self.synced = self.synced.max(snapshot);
     }
@@ -102,7 +103,8 @@ impl ApplyWindow {
         }
     }
 
-    /// The last entry that is both applied and synced. Only entries up to it may leave memory.
+    /// The last entry that is both applied and synced. Only entries up to it may be dropped from
+    /// memory.
     pub(super) fn settled(&self) -> u64 {
         self.applied.min(self.synced.index.0)
     }
@@ -116,8 +118,8 @@ impl ApplyWindow {
         self.stuck_ticks = if self.applied < committed { self.stuck_ticks + 1 } else { 0 };
     }
 
-    /// Whether the member cannot apply what is committed, be it for the bound, for an entry that has
-    /// to wait or does not arrive, or for an applier that waits for the same disk.
+    /// Whether the member cannot apply committed entries: the window is full, an entry must wait
+    /// for the WAL or has not arrived, or the applier is waiting for the same disk.
     pub(super) fn is_blocked(&self) -> bool {
         self.is_full() || self.stuck_ticks > 2
     }

@@ -1,6 +1,8 @@
-//! Joins messages that leave together, if the later message says all that the earlier one says.
+//! Merges messages that are sent together: consecutive appends, and messages that a later one makes
+//! redundant.
 //!
-//! Sender and receiver take each message through raft by itself, and answer each append and heartbeat.
+//! This saves work, because sender and receiver pass each message through raft separately, and
+//! answer each append and heartbeat.
 
 use quorate_proto::raftpb::Message;
 
@@ -9,7 +11,7 @@ use super::{MSG_APP, MSG_APP_RESP, MSG_HEARTBEAT, MSG_HEARTBEAT_RESP};
 /// The bytes of an entry in a message besides its data.
 const ENTRY_BYTES: u64 = 24;
 
-/// Joins `messages`, which leave in this order. No append of several messages gets larger than `bytes_max`.
+/// Merges `messages`, which are in sending order. No merged append grows beyond `bytes_max`.
 pub(super) fn join(messages: Vec<Message>, bytes_max: u64) -> Vec<Message> {
     if messages.len() < 2 {
         return messages;
@@ -45,12 +47,12 @@ fn goes_on(before: &Message, message: &Message, bytes_max: u64) -> bool {
             || bytes(before) + bytes(message) <= bytes_max)
 }
 
-/// Whether the receiver of `message` learns nothing from `before`, a message of the same type.
+/// Whether `message` makes `before`, an earlier message of the same type, redundant.
 fn makes_needless(message: &Message, before: &Message) -> bool {
     let says_more = match message.r#type {
-        // An acknowledgement holds for all entries up to its index.
+        // An acknowledgement covers all entries up to its index.
         MSG_APP_RESP => !before.reject && !message.reject && message.index >= before.index,
-        // The context of a read confirms all reads that were asked for before it.
+        // A heartbeat's read context also confirms all reads that were requested earlier.
         MSG_HEARTBEAT | MSG_HEARTBEAT_RESP => {
             before.context.is_empty() || !message.context.is_empty()
         }
@@ -69,7 +71,7 @@ mod tests {
         Message { r#type: kind, to: 2, from: 1, term: 5, index, ..Default::default() }
     }
 
-    /// An append of `count` entries behind `index`.
+    /// An append of `count` entries after `index`.
     fn append(index: u64, count: u64) -> Message {
         let entry = |index| Entry { term: 5, index, data: "12345678".into(), ..Default::default() };
         let entries = (index + 1..=index + count).map(entry).collect();
@@ -78,7 +80,8 @@ mod tests {
 
     #[test]
     fn appends_that_follow_each_other_are_one() {
-        // A new commit index travels with the entries, before or behind them.
+        // An empty append that carries a new commit index merges with the entries before or after
+        // it.
         let parts = vec![append(7, 0), append(7, 2), append(9, 1), append(10, 0)];
         assert_eq!(join(parts, 1000), [Message { commit: 10, ..append(7, 3) }]);
 

@@ -1,24 +1,25 @@
-//! Translates conf changes between etcd's numbers outside and the raft crate's numbers inside.
+//! Translates conf change types between etcd's numbering, used on disk and on the wire, and the
+//! raft crate's.
 //!
 //! | | add | remove | update | add learner |
 //! |---|---|---|---|---|
 //! | etcd, on disk and on the wire | 0 | 1 | 2 | 3 |
 //! | raft crate | 0 | 1 | - | 2 |
 //!
-//! The crate decodes a conf change in a single place: when a leader is asked to propose it, the crate checks whether it
-//! has changes at all. So entries are not rewritten but *veiled* on their way in. The bytes move from `data` to the
-//! crate's own field `context`. The crate then decodes the empty message, which is a change without a member. On the
-//! way out, the bytes move back.
+//! The crate decodes a conf change in a single place: when a leader proposes one, the crate checks
+//! whether it has any changes. So incoming entries are not rewritten but *veiled*: their bytes move
+//! from `data` to the crate's own field `context`. The crate then decodes an empty message, which
+//! is a change without a member. For outgoing entries, the bytes move back.
 //!
-//! So the bytes of a log entry are exactly the bytes that its proposer wrote, with unknown fields, and an update needs
-//! no number in the crate.
+//! The bytes of a log entry therefore stay exactly as its proposer wrote them, unknown fields
+//! included, and the update type needs no number in the crate.
 
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::raftpb::{ConfChange, ConfChangeType};
 use raft::eraftpb;
 
-/// Why a conf change cannot be taken.
+/// Why a conf change is invalid.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 pub enum ConfChangeError {
     #[error("conf change does not decode")]
@@ -36,7 +37,7 @@ pub fn decode(data: &Bytes) -> Result<ConfChange, ConfChangeError> {
     Ok(change)
 }
 
-/// The data of an `EntryConfChange` that stands for `change`.
+/// Encodes `change` as the data of an `EntryConfChange`.
 pub fn encode(change: &ConfChange) -> Bytes {
     change.encode_to_vec().into()
 }

@@ -47,7 +47,7 @@ pub(super) fn entries_out(entries: impl IntoIterator<Item = eraftpb::Entry>) -> 
     entries.into_iter().map(entry_out).collect()
 }
 
-/// `kind` is the message's type, already checked.
+/// Converts an incoming message for the raft crate. `kind` is its type, already validated.
 pub(super) fn message_in(message: raftpb::Message, kind: eraftpb::MessageType) -> eraftpb::Message {
     let mut inner = eraftpb::Message {
         to: message.to,
@@ -63,7 +63,8 @@ pub(super) fn message_in(message: raftpb::Message, kind: eraftpb::MessageType) -
     };
     inner.set_msg_type(kind);
     inner.mut_entries().extend(message.entries.into_iter().map(entry_in));
-    // etcd up to 3.5 puts an empty snapshot into every message: the type decides, not its presence.
+    // etcd up to 3.5 puts an empty snapshot into every message, so only the message type shows
+    // whether there is a real one.
     if kind == eraftpb::MessageType::MsgSnapshot
         && let Some(snapshot) = message.snapshot
     {
@@ -124,7 +125,8 @@ pub(super) fn conf_state_in(state: raftpb::ConfState) -> eraftpb::ConfState {
     }
 }
 
-/// Sorted, as etcd writes it: the raft crate keeps members in hash order.
+/// Converts a conf state and sorts its IDs, as etcd does. The raft crate keeps members in hash
+/// order.
 pub(super) fn conf_state_out(state: eraftpb::ConfState) -> raftpb::ConfState {
     let mut state = raftpb::ConfState {
         voters: state.voters,

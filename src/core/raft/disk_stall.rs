@@ -1,14 +1,15 @@
-//! Decides whether this member's own disk still answers, and what a leader does if it does not.
+//! Detects when this member's own disk has stalled, and decides how a leader reacts.
 //!
-//! It counts ticks and reads no clock. So a process that was paused as a whole does not blame its disk.
+//! The detector counts ticks and reads no clock, so a process that was paused entirely does not
+//! blame its disk.
 //!
-//! A disk is *stalled* when a write has waited for it longer than an election timeout, and no write was finished
-//! meanwhile. A disk that is only slow would be stalled again and again. So each stall that ends soon doubles the
-//! patience, until the disk has behaved for a while.
+//! A disk is *stalled* when a write has waited for it longer than an election timeout, and no write
+//! has finished meanwhile. A disk that is only slow would stall again and again, so each short
+//! stall doubles the threshold, until the disk has been healthy for a while.
 
-/// Election timeouts that a slow disk may come to be waited for.
+/// The highest stall threshold for a slow disk, in election timeouts.
 const PATIENCE_MAX: usize = 8;
-/// Election timeouts without a stall after which a disk is judged as at the start.
+/// The stall threshold is reset after this many election timeouts without a stall.
 const BEHAVED_AFTER: usize = 60;
 
 /// The end of a leader's log: in memory, and on its disk.
@@ -22,7 +23,7 @@ pub(super) struct Tail {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Voter {
     pub(super) id: u64,
-    /// The last entry that it has on disk.
+    /// The last entry that the voter has on disk.
     pub(super) matched: u64,
     /// Whether the leader has heard from the voter since the last check of the quorum.
     pub(super) active: bool,
@@ -32,22 +33,22 @@ pub(super) struct Voter {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LeaderAction {
     GoOn,
-    /// Let this voter lead.
+    /// Transfer leadership to this voter.
     HandOver(u64),
     /// Stop leading, so that the others elect another leader.
     StepDown,
 }
 
-/// Judges the disk by its open writes and the times of its answers.
+/// Detects disk stalls from the pending writes and their completions.
 pub(super) struct DiskStallDetector {
     election_ticks: usize,
-    /// Ticks of silence after which the disk is stalled.
+    /// The stall threshold: the disk is stalled after this many ticks without a completed write.
     patience: usize,
-    /// Ticks since the disk was last idle or finished something.
+    /// Ticks since the disk was last idle or completed a write.
     silent: usize,
     /// Ticks since the last stall.
     behaved: usize,
-    /// The length of the silence when another voter was asked to lead.
+    /// The value of `silent` when a leadership transfer was started.
     asked_at: Option<usize>,
 }
 
@@ -62,7 +63,7 @@ impl DiskStallDetector {
         }
     }
 
-    /// A tick has passed; `waits`: something is on its way to the disk.
+    /// Advances by one tick. `waits` is whether a write is pending.
     pub(super) fn tick(&mut self, waits: bool) {
         self.silent = if waits { self.silent + 1 } else { 0 };
         self.asked_at = self.asked_at.filter(|_| waits);
@@ -72,9 +73,9 @@ impl DiskStallDetector {
         }
     }
 
-    /// The disk has finished something.
+    /// Records that the disk has completed a write.
     pub(super) fn answered(&mut self) {
-        // The disk was slow, not dead: a little more patience would have been right.
+        // The disk was slow, not dead, so raise the threshold.
         if self.is_stalled() && self.silent <= 2 * self.patience {
             self.patience = (2 * self.patience).min(PATIENCE_MAX * self.election_ticks);
         }
@@ -91,11 +92,12 @@ impl DiskStallDetector {
         self.silent > self.patience
     }
 
-    /// The leader's reaction now, asked at each tick. `others` are all voters except the leader, the best
-    /// successor first.
+    /// Returns the leader's reaction; called at each tick. `others` are all voters except the
+    /// leader, the best successor first.
     ///
-    /// The leader goes on while no quorum of the others is known to have the entries on disk that its own disk has not
-    /// taken. Then no other member could lead either, and linearizable reads are still answered.
+    /// The leader keeps leading until a quorum of the others is known to have persisted the entry
+    /// that its own disk is stuck on. Until then no other member could lead either, and
+    /// linearizable reads are still answered.
     pub(super) fn decide(&mut self, tail: Tail, others: &[Voter]) -> LeaderAction {
         if !self.is_stalled() {
             return LeaderAction::GoOn;
@@ -132,7 +134,7 @@ mod tests {
         }
     }
 
-    /// The disk is stalled from the tick after `ticks` on, and not before.
+    /// Asserts that the disk counts as stalled on the tick after `ticks`, and not before.
     #[track_caller]
     fn stalls_after(watch: &mut DiskStallDetector, ticks: usize) {
         silent(watch, ticks);
@@ -154,7 +156,7 @@ mod tests {
             watch.tick(false);
         }
         assert!(!watch.lags() && !watch.is_stalled());
-        // Each answer begins the count anew, even if much is left to write.
+        // Each completed write restarts the count, even if much is left to write.
         for _ in 0..10 {
             silent(&mut watch, ELECTION);
             watch.answered();
@@ -171,7 +173,8 @@ mod tests {
             stalls_after(&mut watch, patience * ELECTION);
             watch.answered();
         }
-        // Sixty election timeouts of good behaviour, idle or not.
+        // Sixty election timeouts without a stall reset the threshold, whether or not the disk is
+        // idle.
         for _ in 0..30 * ELECTION {
             watch.tick(false);
             watch.tick(true);
@@ -198,7 +201,7 @@ mod tests {
         }
         watch.tick(true);
         assert_eq!(watch.decide(TAIL, &others), LeaderAction::StepDown);
-        // With an answer it begins again.
+        // A completed write resets the detector.
         watch.answered();
         assert_eq!(watch.decide(TAIL, &others), LeaderAction::GoOn);
     }
@@ -206,10 +209,10 @@ mod tests {
     #[test]
     fn a_leader_goes_on_where_nobody_else_could() {
         let cases: [(&[Voter], LeaderAction); 8] = [
-            // Alone; of two, both are needed.
+            // A sole voter has no successor, and a cluster of two needs both voters.
             (&[], LeaderAction::GoOn),
             (&[voter(2, 9)], LeaderAction::GoOn),
-            // The other disks have taken no more than this disk, or one of them has not.
+            // At least one of the other disks is no further than the leader's.
             (&[voter(2, 5), voter(3, 5)], LeaderAction::GoOn),
             (&[voter(2, 9), voter(3, 5)], LeaderAction::GoOn),
             (&[voter(3, 6), voter(2, 6)], LeaderAction::HandOver(3)),
@@ -222,14 +225,16 @@ mod tests {
             let mut watch = DiskStallDetector::new(ELECTION);
             silent(&mut watch, ELECTION + 1);
             assert_eq!(watch.decide(TAIL, others), expected, "{others:?}");
-            // The leader asks again with each tick, because the others may have become able to lead.
+            // The decision is repeated at each tick, because the others may have become able to
+            // lead.
             if expected == LeaderAction::GoOn {
                 watch.tick(true);
                 let able = [voter(2, 9), voter(3, 9)];
                 assert!(matches!(watch.decide(TAIL, &able), LeaderAction::HandOver(_)));
             }
         }
-        // The waiting write may be a term or a commit index. Then the others need the whole log on disk.
+        // The pending write may be only a term or a commit index. The others then need the entire
+        // log on disk.
         let mut watch = DiskStallDetector::new(ELECTION);
         silent(&mut watch, ELECTION + 1);
         let whole = Tail { last: 9, persisted: 9 };

@@ -1,4 +1,4 @@
-//! The values that the driver of a [`Node`](super::Node) gives and gets.
+//! The types that are passed between a [`Node`](super::Node) and its driver.
 
 use quorate_proto::raftpb;
 
@@ -12,22 +12,24 @@ use crate::types::{Index, MemberId, Term};
 pub struct Config {
     /// This member's ID; not 0.
     pub id: MemberId,
-    /// Ticks without a leader before an election, drawn anew from `[election_ticks, 2 * election_ticks)` each time.
-    /// Above `heartbeat_ticks`; etcd's default is 10 ticks of 100 ms.
+    /// The base election timeout in ticks. Each actual timeout is drawn from
+    /// `[election_ticks, 2 * election_ticks)`. Must exceed `heartbeat_ticks`; etcd's default is 10
+    /// ticks of 100 ms.
     pub election_ticks: usize,
     /// Ticks between a leader's heartbeats, at least 1; etcd's default is 1.
     pub heartbeat_ticks: usize,
-    /// Ask whether an election could be won before raising the term; etcd's default since 3.5.
+    /// Whether to run a pre-vote before raising the term; etcd's default since 3.5.
     pub pre_vote: bool,
-    /// Entries in one append message, in bytes; a larger entry travels alone. etcd: 1 MiB.
+    /// The most bytes of entries in one append message; a larger entry is sent alone. etcd uses 1
+    /// MiB.
     pub max_message_bytes: u64,
-    /// Append messages on their way to one follower, at least 1. etcd: 512.
+    /// The most append messages in flight to one follower, at least 1. etcd uses 512.
     pub max_inflight: usize,
-    /// Source of the election timeouts; members may share it.
+    /// The seed for the randomised election timeouts; members may share it.
     pub seed: u64,
     /// Enables fast elections, the detection of isolation, and moves away from a slow disk.
     pub fast_failover: bool,
-    /// A leader hands over to a voter with a higher one.
+    /// A leader transfers leadership to a voter with a higher priority.
     pub leader_priority: i64,
     pub ticks_per_minute: usize,
     /// The size of the committed entries that may be applied before this member has persisted them.
@@ -75,7 +77,8 @@ pub struct RestoredState {
     pub hard_state: raftpb::HardState,
     /// The members as of `applied`, not as of the snapshot.
     pub conf_state: raftpb::ConfState,
-    /// The position before the first of `entries`; `(0, 0)` if the raft log is whole.
+    /// The position before the first of `entries`; `(0, 0)` if the raft log starts at its first
+    /// entry.
     pub snapshot: (Index, Term),
     pub entries: Vec<raftpb::Entry>,
     /// The last entry that the state machine holds, in `[snapshot index, last index]`.
@@ -107,19 +110,20 @@ pub enum RaftError {
     Snapshot { index: Index, term: Term },
 }
 
-/// Why a proposal was not taken. A proposal that was taken may still be lost: only its commit says that it is not.
+/// Why a proposal was not accepted. An accepted proposal may still be lost until it is committed.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 pub enum ProposeError {
     /// Try again when a leader is known.
     #[error("no leader")]
     NoLeader,
-    /// The leader, which is this member, is handing over. Try again in a moment.
+    /// This member is the leader, and is transferring leadership. Try again in a moment.
     #[error("leadership is being transferred")]
     Transferring,
     /// The leader has not applied an earlier conf change yet. The caller may try again later.
     #[error("another conf change is not applied yet")]
     ConfChangePending,
-    /// This member leads, and too many bytes wait for its disk, its applier or a quorum.
+    /// This member is the leader, and too many bytes are waiting for its disk, its applier or a
+    /// quorum.
     #[error("too much waits for this member's disk")]
     DiskBehind,
     /// This member was removed from the cluster.
@@ -139,7 +143,8 @@ pub enum Role {
     Leader,
 }
 
-/// A read that may be answered: the state machine has to have applied `index`.
+/// The result of a read index request. The read may be served once the state machine has applied
+/// `index`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadState {
     pub index: Index,
@@ -147,7 +152,7 @@ pub struct ReadState {
     pub context: u64,
 }
 
-/// The current leader, term and role, given out when one of them changes.
+/// The current leader, term and role, reported whenever one of them changes.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct LeaderChange {
     /// The leader; 0 if there is no known leader.
@@ -160,23 +165,25 @@ pub struct LeaderChange {
 /// The work for the driver, in the order of the fields where it matters.
 #[derive(Clone, Default, Debug)]
 pub struct Output {
-    /// The number to pass to `Node::persisted` once `snapshot`, `entries` and `hard_state` are on disk. `None` if
-    /// nothing has to be. A `hard_state` without a number has only a new commit index. Raft finds this index again
-    /// after a crash, so it may reach the disk late.
+    /// The number to pass to `Node::persisted` once `snapshot`, `entries` and `hard_state` are on
+    /// disk, or `None` if nothing has to be synced. A `hard_state` without a number has only a new
+    /// commit index. Raft recovers this index after a crash, so it may reach the disk late.
     pub number: Option<u64>,
-    /// Replace the raft log from the first of these on.
+    /// The entries to persist. They replace the raft log from the first of them on.
     pub entries: Vec<raftpb::Entry>,
     pub hard_state: Option<raftpb::HardState>,
-    /// Received from the leader: replaces log and state machine. The entries of this output come after it.
+    /// A snapshot received from the leader. It replaces the log and the state machine, and the
+    /// entries of this output follow it.
     pub snapshot: Option<raftpb::Snapshot>,
-    /// The messages that may be sent now. Messages that depend on unpersisted state stay inside until it is persisted.
-    /// A `MsgSnap` must be answered by `Node::report_snapshot`.
+    /// The messages that may be sent now. The node holds back messages that depend on unpersisted
+    /// state until it is persisted. A `MsgSnap` must be answered by `Node::report_snapshot`.
     pub messages: Vec<raftpb::Message>,
     /// The entries to apply, in order, each once. Those after `Node::synced` are not on this member's disk yet.
     pub committed: Vec<raftpb::Entry>,
-    /// Reads that got their index, each context once.
+    /// The reads whose read index has arrived. Each context appears once.
     pub reads: Vec<ReadState>,
     pub leader: Option<LeaderChange>,
-    /// A follower needs a snapshot newer than `Node::set_snapshot` last offered: offer one.
+    /// A follower that needs a snapshot newer than the last one passed to `Node::set_snapshot`. The
+    /// driver should offer a new one.
     pub snapshot_wanted: Option<MemberId>,
 }

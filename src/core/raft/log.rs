@@ -1,8 +1,9 @@
 //! The tail of the raft log in memory, where the raft crate reads it.
 //!
-//! It holds all entries that were handed to the disk, persisted or not, back to the index where [`Log::compact`] cut
-//! it. The caller bounds it: the caller knows [`Log::len`] and [`Log::bytes`], and the applied index. An entry's data
-//! is the `Bytes` that was proposed or received, shared and never copied.
+//! It holds all entries that were handed to the disk, persisted or not, back to the index where
+//! [`Log::compact`] cut it. The caller limits its size, using [`Log::len`], [`Log::bytes`] and the
+//! applied index. An entry's data is the `Bytes` that was proposed or received, shared and never
+//! copied.
 //!
 //! ```text
 //! front (index, term)   first .......................... last
@@ -27,7 +28,8 @@ pub(super) struct Log {
     totals: VecDeque<u64>,
     /// The content of a snapshot message: index, term and members, no data. Index 0 means that there is no snapshot.
     offer: Snapshot,
-    /// A member that needs a snapshot newer than `offer`. A cell, because the crate asks through `&self`.
+    /// A member that needs a snapshot newer than `offer`. This is a `Cell` because the raft crate
+    /// requests snapshots through `&self`.
     wanted: Cell<Option<u64>>,
 }
 
@@ -59,17 +61,17 @@ impl Log {
         self.front.0 + self.entries.len() as u64
     }
 
-    /// Entries held.
+    /// The number of entries held.
     pub(super) fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Memory that the entries held occupy, approximately.
+    /// The approximate memory that the held entries occupy.
     pub(super) fn bytes(&self) -> usize {
         self.bytes_after(0)
     }
 
-    /// The same for the entries behind `index`.
+    /// The approximate memory that the entries after `index` occupy.
     pub(super) fn bytes_after(&self, index: u64) -> usize {
         let at = index.clamp(self.front.0, self.last()) - self.front.0;
         (self.total() - self.totals[at as usize]) as usize
@@ -94,7 +96,7 @@ impl Log {
     /// Appends `entries`. They replace all held entries from their first index on.
     ///
     /// # Panics
-    /// If `entries` would leave a gap or reach below the first held entry: raft never asks for that.
+    /// If `entries` would leave a gap or start before the first held entry. Raft never does either.
     pub(super) fn append(&mut self, entries: Vec<Entry>) {
         let Some(from) = entries.first().map(|entry| entry.index) else { return };
         assert!(
@@ -111,7 +113,7 @@ impl Log {
         }
     }
 
-    /// Forgets entries up to and including `to`, which must be held or gone already.
+    /// Drops the entries up to and including `to`, which must not be beyond the last entry.
     pub(super) fn compact(&mut self, to: u64) {
         assert!(to <= self.last(), "compaction to {to} beyond the last entry {}", self.last());
         while self.front.0 < to {
@@ -119,7 +121,7 @@ impl Log {
             self.totals.pop_front();
             self.front = (entry.index, entry.term);
         }
-        // A burst leaves a large ring behind: give it back once most of it is empty.
+        // A burst leaves the ring buffer large, so shrink it once it is mostly empty.
         if self.entries.capacity() > 1024 && self.entries.len() < self.entries.capacity() / 4 {
             self.entries.shrink_to(self.entries.len() * 2);
             self.totals.shrink_to(self.totals.len() * 2);
@@ -223,9 +225,9 @@ impl raft::Storage for Log {
         Ok(self.last())
     }
 
-    /// The offered snapshot. A snapshot that ends before the raft log begins would leave its
-    /// receiver a gap, and a receiver refuses a snapshot whose cluster does not include it. In both
-    /// cases the raft log asks for a newer snapshot instead.
+    /// Returns the offered snapshot. A snapshot that ends before the raft log begins would leave
+    /// its receiver with a gap, and a receiver refuses a snapshot whose membership does not include
+    /// it. In both cases this requests a newer snapshot instead.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let index = self.offered();
         let members = self.offer.get_metadata().get_conf_state();

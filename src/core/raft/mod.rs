@@ -1,8 +1,10 @@
-//! Consensus: a raft member as a value. Messages, ticks and acknowledgements go in, an [`Output`] comes out.
+//! Consensus: a raft member as a state machine without I/O. Messages, ticks and acknowledgements go
+//! in, an [`Output`] comes out.
 //!
-//! The algorithm is the `raft` crate's, which this module hides. The module adds everything that a member among etcd
-//! members needs: etcd's conf-change numbers ([`confchange`]), checks of everything that a peer sends (`validate`),
-//! repeatable election timeouts, reads that survive a change of leader, and the order *persist, then send* (`node`).
+//! The algorithm comes from the `raft` crate, which this module hides. The module adds everything
+//! needed to run alongside etcd members: etcd's conf-change numbering ([`confchange`]), validation
+//! of everything that a peer sends (`validate`), reproducible election timeouts, reads that survive
+//! a leader change, and the order *persist, then send* (`node`).
 //!
 //! The loop of a driver:
 //! 1. Feed inputs ([`Node::step`], [`Node::tick`], [`Node::propose`], ...), as many as are waiting.
@@ -11,11 +13,12 @@
 //! 3. When the disk has all of output `number`, call [`Node::persisted`]. When the applier is done with an entry, call
 //!    [`Node::applied`]. Conf changes go through [`Node::apply_conf_change`] before that.
 //!
-//! While its disk is behind, a driver takes [`Node::output_beside_disk`] instead of an output. If a leader's disk does
-//! not answer at all, another member becomes the leader (`disk_stall`).
+//! While its disk is behind, a driver calls [`Node::output_beside_disk`] instead of taking a full
+//! output. If a leader's disk stalls, another member becomes the leader (`disk_stall`).
 //!
-//! Committed entries may be applied before this member has persisted them (`apply_window`). The raft crate does not
-//! know of that: for it, `first - 1 <= applied <= min(committed, persisted) <= last`, always.
+//! Committed entries may be applied before this member has persisted them (`apply_window`). This is
+//! hidden from the raft crate, which always sees `first - 1 <= applied <= min(committed, persisted)
+//! <= last`.
 
 mod apply_window;
 mod coalesce;
@@ -43,9 +46,9 @@ pub const MSG_PROP: u32 = 2;
 pub const MSG_APP: u32 = 3;
 /// A follower's answer to [`MSG_APP`].
 pub const MSG_APP_RESP: u32 = 4;
-/// Type of a message with a snapshot; it is sent by itself, with the database.
+/// Type of a message with a snapshot; it is sent separately, together with the database.
 pub const MSG_SNAP: u32 = 7;
-/// Type of a heartbeat; without sender and receiver it keeps a stream alive.
+/// Type of a heartbeat. A heartbeat without sender and receiver is a keep-alive for a stream.
 pub const MSG_HEARTBEAT: u32 = 8;
 /// The answer to a [`MSG_HEARTBEAT`].
 pub const MSG_HEARTBEAT_RESP: u32 = 9;

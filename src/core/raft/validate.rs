@@ -1,9 +1,9 @@
 //! Checks every message from a peer before the raft crate sees it.
 //!
 //! The crate trusts its peers: an unknown enum, a gap between entries or a commit index beyond the
-//! raft log ends the process. Here such a message becomes a [`StepError`] that names the fault, and
-//! the member goes on. [`well_formed`] checks the message alone, and [`admit`] compares it with
-//! this member's state.
+//! raft log aborts the process. Here such a message becomes a [`StepError`] that describes the
+//! fault, and the member keeps running. [`well_formed`] checks the message alone, and [`admit`]
+//! compares it with this member's state.
 
 use quorate_proto::raftpb::{self, EntryType, Message};
 use raft::eraftpb::MessageType::{self, *};
@@ -44,8 +44,8 @@ pub enum StepError {
         "commit index {commit} is beyond the last entry {last}: this member's log was truncated or lost"
     )]
     CommitBeyondLog { commit: u64, last: u64 },
-    /// The same, but the raft log is long enough: it has older entries in their place, or does not
-    /// know the term.
+    /// Like `CommitBeyondLog`, but the raft log is long enough: it has older entries in place of
+    /// the acknowledged ones, or this member does not know the term.
     #[error(
         "this member has acknowledged entry {index} in term {term}, but its log is from before that: it was rolled back"
     )]
@@ -54,7 +54,7 @@ pub enum StepError {
     AckBeyondLog { from: u64, index: u64, last: u64 },
     #[error("response from member {from:x}, which is not in the cluster")]
     UnknownPeer { from: u64 },
-    /// A forwarded proposal found no leader, or a leader that is handing over.
+    /// A forwarded proposal found no leader, or a leader that is transferring leadership.
     #[error("forwarded proposal dropped")]
     ProposalDropped,
 }
@@ -86,7 +86,7 @@ pub(super) struct LocalState {
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum Verdict {
     Step,
-    /// Late or untimely: ignored without a word.
+    /// The message is stale or badly timed, and is dropped silently.
     Drop,
 }
 
@@ -95,7 +95,8 @@ pub(super) fn well_formed(message: &Message, id: u64) -> Result<MessageType, Ste
     let kind = message.r#type;
     let checked = convert::message_type(kind).ok_or(StepError::UnknownType(kind))?;
     match checked {
-        // etcd's server asks the leader over HTTP; a follower that gets this message aborts.
+        // These types are local. That includes `MsgTransferLeader`: etcd's server contacts the
+        // leader over HTTP instead, and a follower that gets this message aborts.
         MsgHup | MsgBeat | MsgUnreachable | MsgSnapStatus | MsgCheckQuorum | MsgTransferLeader => {
             return Err(StepError::Local(kind));
         }
@@ -104,8 +105,8 @@ pub(super) fn well_formed(message: &Message, id: u64) -> Result<MessageType, Ste
     if message.to != id {
         return Err(StepError::NotForUs { to: message.to, id });
     }
-    // A message without a term that travels towards the leader keeps its first sender, so it can come back to this
-    // sender.
+    // A message that is forwarded to the leader has no term and keeps its original sender, so it
+    // can come back to that sender.
     let forwarded = matches!(checked, MsgPropose | MsgReadIndex);
     if message.from == 0 || (message.from == id && !forwarded) {
         return Err(StepError::BadSender { kind, from: message.from });
@@ -152,7 +153,8 @@ fn append(message: &Message) -> Result<(), StepError> {
     entries(&message.entries, message.index, message.log_term, message.term)
 }
 
-/// Checks that `entries` follow `(index, term)` without a gap, their terms never falling nor above `term_max`.
+/// Checks that `entries` follow `(index, term)` without a gap, and that their terms neither
+/// decrease nor exceed `term_max`.
 pub(super) fn entries(
     entries: &[raftpb::Entry],
     mut index: u64,
@@ -217,8 +219,8 @@ fn snapshot(message: &Message) -> Result<(), StepError> {
     Ok(())
 }
 
-/// Checks that the raft crate can take `state`: no joint configuration, and each member once. A cluster that is not
-/// founded yet has no members.
+/// Checks that the raft crate can accept `state`: no joint configuration, and each member once. A
+/// cluster that is not bootstrapped yet has no members.
 pub(super) fn conf_state(state: &raftpb::ConfState) -> Result<(), &'static str> {
     if !state.voters_outgoing.is_empty() || !state.learners_next.is_empty() || state.auto_leave {
         return Err("joint conf states are not supported");
@@ -237,22 +239,25 @@ pub(super) fn conf_state(state: &raftpb::ConfState) -> Result<(), &'static str> 
     Ok(())
 }
 
-/// Compares a well-formed `message` of type `kind` with where this member stands.
+/// Checks a well-formed `message` of type `kind` against this member's state.
 pub(super) fn admit(
     message: &Message,
     kind: MessageType,
     facts: &LocalState,
 ) -> Result<Verdict, StepError> {
-    // A message of an older term only gets an answer. A message of a newer term first ends this member's leadership.
+    // A message of an older term only gets a response. A message of a newer term first ends this
+    // member's leadership.
     let current = message.term == facts.term;
     let followed = message.term > facts.term || (current && !facts.leading);
     match kind {
-        // Its sender retries a stamped proposal once the term is over, so no later term may have it.
+        // The sender retries a stamped proposal once its term is over, so it must not be appended
+        // in any later term.
         MsgPropose if message.term != 0 && !(current && facts.leading) => Ok(Verdict::Drop),
         MsgHeartbeat if followed && message.commit > facts.last => {
             Err(StepError::CommitBeyondLog { commit: message.commit, last: facts.last })
         }
-        // The index is at most what this member has acknowledged in that term, which it had persisted before.
+        // A heartbeat's commit index is at most what this member has acknowledged in that term, and
+        // it would have persisted that first.
         MsgHeartbeat if message.term > facts.term && message.commit > facts.committed => {
             Err(StepError::AcknowledgementLost { index: message.commit, term: message.term })
         }
@@ -267,8 +272,8 @@ pub(super) fn admit(
             Err(StepError::BadSnapshot { index: metadata.index, what })
         }
         MsgAppendResponse if current && facts.leading => acknowledgement(message, facts),
-        // Votes are asked for only once the whole log is on disk, so these answer an older question. To win by them
-        // would be to lead with a log that is not all persisted.
+        // Votes are requested only once the entire log is on disk, so these responses belong to an
+        // older request. Winning with them would make a leader whose log is not fully persisted.
         MsgRequestVoteResponse | MsgRequestPreVoteResponse
             if facts.campaigning && !facts.all_persisted && !message.reject =>
         {
@@ -279,8 +284,9 @@ pub(super) fn admit(
     }
 }
 
-/// A late rejection names an index below the sender's later acknowledgements. The crate would then resend entries that
-/// the sender has, from an index at or below its match index.
+/// Checks an append response, and drops a stale rejection, whose index is below the sender's later
+/// acknowledgements. The raft crate would otherwise resend entries that the sender has, from an
+/// index at or below its match index.
 fn acknowledgement(message: &Message, facts: &LocalState) -> Result<Verdict, StepError> {
     let Some(matched) = facts.matched else {
         return Err(StepError::UnknownPeer { from: message.from });

@@ -1,11 +1,11 @@
 //! Measures how far a member's WAL is behind the quorum: the time from a commit until this member
-//! has synced it. Clients do not notice such a disk, so the operator has to be told.
+//! has synced it. Clients do not notice such a slow disk, so it has to be reported to the operator.
 
 use std::collections::VecDeque;
 
 use crate::types::{Index, Uptime};
 
-/// Samples count for this long.
+/// Samples expire after this long.
 const WINDOW_MS: u64 = 10_000;
 /// With fewer samples, one pause of the disk would decide the median.
 const SAMPLES_MIN: usize = 3;
@@ -14,16 +14,16 @@ const SAMPLES_MIN: usize = 3;
 pub struct WalLag {
     /// The commit index of the last sample.
     sampled: Index,
-    /// Since when `sampled` has waited for the WAL.
+    /// The time since which `sampled` has been waiting for the WAL.
     waiting_since: Option<Uptime>,
-    /// Whether a sample has begun in this tick. One is enough.
+    /// Whether a sample has begun in this tick. One sample per tick is enough.
     has_sampled: bool,
-    /// When each sample ended, and its milliseconds.
+    /// The end time of each sample, and its lag in milliseconds.
     samples: VecDeque<(Uptime, u64)>,
 }
 
 impl WalLag {
-    /// Call this when either index may have moved.
+    /// Starts or finishes a sample. Call this whenever either index may have moved.
     pub fn observe(&mut self, committed: Index, synced: Index, now: impl Fn() -> Uptime) {
         if self.waiting_since.is_none() && !self.has_sampled && committed > self.sampled {
             (self.sampled, self.waiting_since, self.has_sampled) = (committed, Some(now()), true);
@@ -39,7 +39,8 @@ impl WalLag {
     pub fn tick(&mut self, now: Uptime) -> u64 {
         self.has_sampled = false;
         let is_old = |(ended, _): &(Uptime, u64)| now.since_ms(*ended) > WINDOW_MS;
-        // A very slow disk yields fewer samples than the window needs.
+        // A very slow disk yields too few samples per window, so some old ones are kept unless the
+        // member is idle.
         let is_idle = self.waiting_since.is_none() && self.samples.back().is_none_or(is_old);
         let kept = if is_idle { 0 } else { SAMPLES_MIN };
         while self.samples.len() > kept && self.samples.pop_front_if(|it| is_old(it)).is_some() {}

@@ -1,22 +1,23 @@
-//! The raise of the revision after a recovery that has given up writes.
+//! The revision bump after a recovery that has discarded writes.
 //!
-//! Clients may have seen later revisions than the surviving copy has. A raised revision with all
-//! below it compacted makes their watches fail, so that they list again.
+//! Clients may have seen later revisions than the surviving copy has. Bumping the revision and
+//! compacting everything below it makes their watches fail, so that they list again.
 
 use serde::{Deserialize, Serialize};
 
 use super::witness::Position;
 use crate::types::{Index, Term};
 
-/// The amount that printed commands use. A cluster at 10,000 writes a second takes a day for it.
+/// The bump amount in the commands suggested to operators. A cluster at 10,000 writes a second
+/// takes a day to use this many revisions.
 pub const ADVISED_AMOUNT: u64 = 1_000_000_000;
-/// Leaves room for thousands of recoveries in a revision's 63 bits.
+/// The largest bump. It leaves room for thousands of recoveries in a revision's 63 bits.
 pub const AMOUNT_MAX: u64 = 1_000_000_000_000_000;
 
-/// A bump that an operator has asked for, and that a start has yet to make.
+/// A bump that an operator has requested, and that the next start has to apply.
 ///
-/// It names the entry that ends the recovered raft log. So it lapses if the recovery never reached
-/// the WAL, and once the bump itself has moved the end.
+/// It records the last entry of the recovered raft log. So it lapses if the recovery never reached
+/// the WAL, or once the bump itself has extended the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PendingBump {
     pub amount: u64,
@@ -25,12 +26,12 @@ pub struct PendingBump {
 }
 
 impl PendingBump {
-    /// `None` for the amount 0.
+    /// Returns `None` if `amount` is 0.
     pub fn new(amount: u64, Position { term, index }: Position) -> Option<Self> {
         (amount > 0).then_some(PendingBump { amount, term, index })
     }
 
-    /// Whether it belongs to a log that ends at `end`, with this commit index.
+    /// Whether the bump applies to a log that ends at `end` and has this commit index.
     pub fn is_due(self, end: Position, commit: Index) -> bool {
         (self.term, self.index) == (end.term, end.index) && commit == end.index
     }

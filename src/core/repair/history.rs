@@ -4,16 +4,17 @@ use std::fmt;
 
 use super::DamageKind;
 
-/// This many repairs within [`WINDOW_S`] show a disk that no copy will cure.
+/// This many repairs within [`WINDOW_S`] indicate a failing disk, which another copy would not fix.
 pub const REPAIRS_MAX: usize = 3;
 pub const WINDOW_S: u64 = 3600;
 
-/// The Unix time and the kind of each repair. As text, each is a line.
+/// The Unix time and the kind of each repair. The text form has one line per repair.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct History(pub Vec<(u64, DamageKind)>);
 
 impl History {
-    /// Skips lines that are damaged: the file lies on a disk that is known to be bad.
+    /// Parses the history, skipping damaged lines, because the file is on a disk that is known to
+    /// be bad.
     pub fn parse(text: &str) -> Self {
         let repair = |line: &str| {
             let (time, name) = line.split_once(' ')?;
@@ -23,7 +24,8 @@ impl History {
         History(text.lines().filter_map(repair).collect())
     }
 
-    /// Whether no further repair may begin. Times far in the future do not count, because clocks are set back.
+    /// Whether no further repair may begin. Times far in the future do not count, because the clock
+    /// may have been set back.
     pub fn is_exhausted(&self, now_s: u64) -> bool {
         self.0.iter().filter(|(time, _)| time.abs_diff(now_s) < WINDOW_S).count() >= REPAIRS_MAX
     }

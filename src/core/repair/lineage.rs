@@ -1,6 +1,7 @@
 //! The restore and the accepted rollback that a member's raft log descends from.
 //!
-//! Both can keep the cluster ID and the member IDs, so these do not tell a member from a former one.
+//! Both can keep the cluster ID and the member IDs, so those IDs cannot distinguish a current
+//! member from a former one.
 
 use engine_api::View;
 use serde::{Deserialize, Serialize};
@@ -17,8 +18,8 @@ use crate::types::{MemberId, Term};
 pub struct RestoreId(pub u64);
 
 impl RestoreId {
-    /// Derives it from a restored member that has applied nothing yet. It depends neither on the
-    /// tool nor on the engine, nor on the progress of a pending compaction.
+    /// Derives the ID from a restored member that has applied nothing yet. The ID depends neither
+    /// on the restore tool nor on the engine, nor on the progress of a pending compaction.
     pub fn of(machine: &StateMachine, view: &dyn View) -> Result<Self, ReadError> {
         let keys = machine.store.now().hash_kv(view, 0)?;
         let mut sha = Sha256::new();
@@ -33,31 +34,35 @@ impl RestoreId {
     }
 }
 
-/// An operator's decision that the cluster continues from one member's copy. A later one is greater.
+/// An operator's decision that the cluster continues from one member's copy. A later decision
+/// compares greater.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct AcceptedRollback {
-    /// The term of the entry that ends this copy. No leader has it, and every later leader has a higher one.
+    /// The term of this copy's last entry. No leader has this term, and every later leader has a
+    /// higher one.
     pub term: Term,
     pub source: MemberId,
 }
 
 impl AcceptedRollback {
-    /// The least by which a decision raises the term.
+    /// The minimum by which a decision raises the term.
     pub const STEP: u64 = 1_000_000;
 
-    /// The decision for a copy in `term`.
+    /// Creates the decision for the copy of `source`, whose current term is `term`.
     ///
-    /// The new term has to exceed those of all other copies, which are unknown here and may
-    /// descend from an earlier rollback to the same copy. The time does. The step covers a clock
-    /// that was reset. In microseconds, a step leads only a second into the future, where it would
-    /// outrank later decisions.
+    /// The new term has to exceed the terms of all other copies, which are unknown here and may
+    /// descend from an earlier rollback to the same copy. Using the current time as the term
+    /// achieves that, and the minimum step covers a clock that was reset. The time is in
+    /// microseconds so that a step moves the term only a second into the future, since a term in
+    /// the future would outrank later decisions.
     pub fn new(source: MemberId, term: Term, unix_ms: u64) -> Self {
         let unix_us = unix_ms.saturating_mul(1000);
         AcceptedRollback { term: Term(unix_us.max(term.0.saturating_add(Self::STEP))), source }
     }
 }
 
-/// The default is that of a founded cluster, and all that is known of etcd or an older release.
+/// The default describes a cluster that was never restored or rolled back. It is also assumed for
+/// etcd and for older releases.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Lineage {
     pub restore: Option<RestoreId>,
@@ -65,27 +70,29 @@ pub struct Lineage {
 }
 
 impl Lineage {
-    /// Whether `entry` is from before the accepted rollback, so that its loss is no finding.
+    /// Whether `entry` is from before the accepted rollback, so that losing it does not count as
+    /// damage.
     pub fn has_given_up(self, entry: Position) -> bool {
         self.rollback.is_some_and(|rollback| entry.term < rollback.term)
     }
 }
 
-/// What a member tells its peers about its lineage.
+/// The lineage that a member reports to its peers.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Claim {
     pub lineage: Lineage,
-    /// The term of its last applied entry.
+    /// The term of the member's last applied entry.
     pub term: Term,
 }
 
 impl Claim {
-    /// Whether the peer has told it. etcd and older releases tell nothing.
+    /// Whether the peer has sent a claim. etcd and older releases send none.
     pub fn is_given(self) -> bool {
         self != Claim::default()
     }
 
-    /// Its accepted rollback, as long as it knows of no quorum that has gone on from there.
+    /// Returns the peer's accepted rollback, unless the peer knows that a quorum has since
+    /// continued from it.
     pub fn pending_rollback(self) -> Option<AcceptedRollback> {
         self.lineage.rollback.filter(|rollback| self.term <= rollback.term)
     }

@@ -1,23 +1,24 @@
-//! Damage, and the decisions of its repair. src/server/repair/mod.rs has the protocol and its
-//! safety argument.
+//! The kinds of damage, and the decisions involved in repairing it. src/server/repair/mod.rs has
+//! the protocol and its safety argument.
 //!
 //! A member needs this evidence before it acts by itself:
 //!
-//! - To mark itself damaged: a failed checksum or read, or a rollback that its own files or a
-//!   listed peer show.
-//! - To replace its engine: such a finding, and a listed donor of the same restore.
-//! - To replace its WAL too: also a committed barrier, or an accepted rollback.
-//! - To fill an empty directory: a peer knows that it has run, none misses its volume, and a
-//!   barrier is committed.
-//! - To stop as a lone founder: the member list of a peer that dials it has its URL as a member that
-//!   has run. To replace its data then: also that it holds nothing of a client's.
-//! - To delete the files of an earlier repair in advance: a donor is ready, only this frees enough
+//! - To mark itself damaged: a failed checksum or read, or a rollback shown by its own files or by
+//!   a peer in its member list.
+//! - To replace its engine: such a finding, and a donor in its member list that descends from the
+//!   same restore.
+//! - To replace its WAL too: in addition, a committed barrier entry, or an accepted rollback.
+//! - To fill an empty directory: a peer knows that the member has run before, no peer reports its
+//!   volume as missing, and a barrier entry is committed.
+//! - To stop as the sole founder of a cluster: a peer that dials it lists its URL as a member that
+//!   has run before. To replace its data then: in addition, it holds no client data.
+//! - To delete the files of an earlier repair early: a donor is ready, nothing else frees enough
 //!   space, and newer files exist.
-//! - To cut off a torn tail that a full disk cannot keep: a sync mark before it.
-//! - To start on a live copy: it is the sole voter, the sync mark is a copy, and the WAL has no
-//!   hole.
-//! - To refuse a peer without a lineage as a former member: its member list still has the client
-//!   URLs, which a restore drops.
+//! - To truncate a torn tail that a full disk has no room to keep: a sync mark before the tail.
+//! - To start on a copy of a running member's directory: it is the sole voter, the sync mark is a
+//!   copy, and the WAL has no hole.
+//! - To refuse a peer without a lineage as a former member: the peer's member list still has the
+//!   client URLs, which a restore drops.
 
 pub mod bump;
 pub mod history;
@@ -31,7 +32,7 @@ use std::fmt;
 
 use crate::types::{ClusterId, MemberId};
 
-/// What a member can no longer trust. A repair of a later kind includes the earlier kinds.
+/// What a member can no longer trust. Repairing a later variant also repairs the earlier ones.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize, serde::Deserialize,
 )]
@@ -39,7 +40,7 @@ use crate::types::{ClusterId, MemberId};
 pub enum DamageKind {
     /// The engine, or the snapshot that the WAL begins with, is unreadable or fails its checksums.
     Engine,
-    /// The engine is readable, but differs from that of a quorum.
+    /// The engine is readable, but differs from the engines of a quorum.
     Diverged,
     /// The WAL is damaged, missing or rolled back. Votes and acknowledged entries may be lost.
     Wal,
@@ -67,13 +68,15 @@ pub struct Finding {
     pub cause: String,
 }
 
-/// How the cause of a rollback begins. Marks keep a finding as text, so this is part of their format.
+/// The prefix of a rollback's cause. Damage marks on disk store a finding as text, so this is part
+/// of their format.
 const ROLLED_BACK: &str = "the data directory was rolled back";
-/// The same for a lone founder without data, which belongs to another cluster.
+/// The corresponding prefix for a sole founder without data that belongs to another cluster.
 const FOUNDED_APART: &str = "this member has founded a cluster in an empty directory";
 
 impl Finding {
-    /// A lone founder holds nothing of a client's, and has run in the `cluster` of `peer` before.
+    /// Creates the finding for a sole founder that holds no client data, and has run in the
+    /// `cluster` of `peer` before.
     pub fn founded_apart(cluster: ClusterId, peer: MemberId) -> Self {
         let cause = format_args!(
             "{FOUNDED_APART}, but member {peer} knows it as a member of cluster {cluster}: its WAL is \
@@ -82,17 +85,18 @@ impl Finding {
         Finding::new(DamageKind::Wal, cause)
     }
 
-    /// Whether [`Finding::founded_apart`] has made it.
+    /// Whether this finding was created by [`Finding::founded_apart`].
     pub fn is_founded_apart(&self) -> bool {
         self.kind == DamageKind::Wal && self.cause.starts_with(FOUNDED_APART)
     }
 
-    /// The files pass their checksums, but are older than what the member has acknowledged.
+    /// Creates the finding for files that pass their checksums, but are older than what the member
+    /// has acknowledged.
     pub fn rollback(evidence: impl fmt::Display) -> Self {
         Finding::new(DamageKind::Wal, format_args!("{ROLLED_BACK} or wiped: {evidence}"))
     }
 
-    /// Whether [`Finding::rollback`] has made it.
+    /// Whether this finding was created by [`Finding::rollback`].
     pub fn is_rollback(&self) -> bool {
         self.kind == DamageKind::Wal && self.cause.starts_with(ROLLED_BACK)
     }

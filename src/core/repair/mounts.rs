@@ -1,14 +1,16 @@
-//! Where a member's directories are mounted. Its peers remember that, to tell a missing mount from a new disk.
+//! Where a member's directories are mounted. Its peers remember this, to distinguish a missing
+//! mount from a new disk.
 
 use serde::{Deserialize, Serialize};
 
-/// The mount of a directory, compared with that of `/`.
+/// How a directory is mounted, relative to `/`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mount {
     #[default]
     Root,
-    /// Another mount of the root file system. systemd's sandbox makes one, whether a volume is there or not.
+    /// Another mount of the root file system. systemd's sandbox creates one, whether or not a
+    /// volume is mounted there.
     Bind,
     /// Another file system.
     Volume,
@@ -33,7 +35,7 @@ pub enum Directory {
 }
 
 impl Mounts {
-    /// The directory that lacks a mount which it had `before`.
+    /// Returns the directory that has lost a mount which it had `before`, if any.
     pub fn missing(self, before: Mounts) -> Option<Directory> {
         let data = (self.data < before.data).then_some(Directory::Data);
         data.or((self.wal < before.wal).then_some(Directory::Wal))

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::DamageKind;
 use crate::types::Term;
 
-/// What a sound peer has to give.
+/// What a healthy peer can offer as a donor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Offer {
     pub applied: u64,
@@ -24,7 +24,7 @@ pub enum Health {
     Damaged(DamageKind),
     /// etcd, a release of Quorate without repair, or a member of another lineage.
     Unsupported,
-    /// No answer, or a repair that is about to end.
+    /// The peer did not answer, or is about to finish its own repair.
     Unknown,
 }
 
@@ -38,7 +38,7 @@ pub struct Peer {
 /// What the damaged member needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Need {
-    /// A copy that the WAL can continue: not older than the snapshot at this index.
+    /// A copy that the WAL can continue from: one no older than the snapshot at this index.
     AtLeast(u64),
     /// A copy with an entry that was committed after the loss of the WAL.
     Barrier,
@@ -70,14 +70,14 @@ pub enum Obstacle {
 }
 
 impl Obstacle {
-    /// Whether it takes an operator to remove it.
+    /// Whether only an operator can remove this obstacle.
     pub fn is_final(self) -> bool {
         !matches!(self, Self::Unreachable | Self::NoLeader | Self::Behind)
     }
 }
 
-/// The positions in `peers` of the possible donors, the best first. The leader is best, because it can keep the entries
-/// that follow its copy.
+/// Returns the positions in `peers` of the possible donors, the best first. The leader is best,
+/// because it can keep the entries that follow its copy.
 pub fn donors(need: Need, is_voter: bool, peers: &[Peer]) -> Result<Vec<(usize, Offer)>, Obstacle> {
     let offers = peers.iter().enumerate().filter_map(|(at, peer)| match peer.health {
         Health::Sound(offer) => Some((at, offer)),
@@ -115,7 +115,8 @@ pub fn copy_bytes(live_bytes: u64) -> u64 {
     live_bytes.saturating_add(live_bytes / 4).saturating_add(8 << 20)
 }
 
-/// The disk space for a repair: the copy, the engine that is made of it, and the first segment of a new WAL.
+/// The disk space for a repair: the copy, the engine that is built from it, and the first segment
+/// of a new WAL.
 pub fn repair_bytes(need: Need, live_bytes: u64, segment_bytes: u64) -> u64 {
     let wal = if matches!(need, Need::AtLeast(_)) { 0 } else { segment_bytes };
     // An engine may round each value up to a power of two.

@@ -1,7 +1,7 @@
-//! Decides whose raft messages a member takes, and who may stop or overwrite it.
+//! Decides whose raft messages a member accepts, and which peers may stop it or overwrite its data.
 //!
 //! All such rules are here: [`may_stop_or_overwrite`] for the peers of a member, and
-//! [`Founder::is_contested_by`] for a cluster that a lone founder does not know.
+//! [`Founder::is_contested_by`] for a cluster that a sole founder does not know.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,18 +14,20 @@ use crate::types::{ClusterId, MemberId};
 /// The state of the member that decides, and what it knows of the peer in that state.
 #[derive(Clone, Copy, Debug)]
 pub enum Situation {
-    /// Its raft runs. `is_listed`: see [`is_listed`].
+    /// The member's raft is running. For `is_listed`, see [`is_listed`].
     Running { is_listed: bool },
-    /// It is damaged, and has no whole WAL. So it may know no peer but those that dial it.
+    /// The member is damaged and has no intact WAL, so it may know only the peers that dial it.
     WalLost,
-    /// It is damaged, but its WAL is whole. `has_run`: the peer lists it as a member that has run.
+    /// The member is damaged, but its WAL is intact. `has_run` is whether the peer lists it as a
+    /// member that has run.
     WalWhole { has_run: bool },
-    /// The same, but its WAL has only a restore, whose identity it has not derived yet.
+    /// Like `WalWhole`, but the WAL holds only a restore, whose identity the member has not derived
+    /// yet.
     JustRestored { has_run: bool },
 }
 
-/// Whether the word of a peer may stop this member, and whether its copy may replace this member's
-/// data. `ours` and `theirs` are the restores that the two descend from.
+/// Whether a peer's report may stop this member, and whether the peer's copy may replace this
+/// member's data. `ours` and `theirs` are the restores that the two descend from.
 pub fn may_stop_or_overwrite(
     ours: Option<RestoreId>,
     theirs: Option<RestoreId>,
@@ -38,27 +40,31 @@ pub fn may_stop_or_overwrite(
         Situation::Running { is_listed } => is_listed,
         _ if ours.is_some() => true,
         Situation::WalLost => true,
-        // Without an identity, the member goes by whether both agree that it has run.
+        // Without a restore identity, the member checks that both sides agree on whether it has
+        // run.
         Situation::WalWhole { has_run } => has_run || theirs.is_none(),
         Situation::JustRestored { has_run } => !has_run,
     }
 }
 
-/// Whether `peer` counts as a member for `own`. After a start without a WAL every peer does, until
-/// the raft log adds `own`.
+/// Whether member `own` counts `peer` as a member. After a start without a WAL every peer counts,
+/// until the raft log adds `own`.
 pub fn is_listed(members: &Membership, own: MemberId, peer: MemberId) -> bool {
     members.get(peer).is_some() || members.get(own).is_none()
 }
 
 /// What a member knows about having founded its cluster alone.
 ///
-/// Such a member may really be one of a larger cluster, whose directory was empty at a start.
+/// Such a member may really belong to a larger cluster, and have found its directory empty at a
+/// start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Founding {
-    /// It has done so in an empty directory, and was not restored or forced since.
+    /// The member founded its cluster in an empty directory, and has not been restored or forced
+    /// into a new cluster since.
     Alone,
-    /// Member `peer` of `cluster` has shown that it belongs there. It must not serve.
+    /// Member `peer` of `cluster` has shown that this member belongs to that cluster. This member
+    /// must not serve.
     Contested { cluster: ClusterId, peer: MemberId },
 }
 
@@ -70,34 +76,36 @@ pub struct Founder<'a> {
 }
 
 impl Founder<'_> {
-    /// Whether no operator has ever shown that this member is meant to be a cluster of its own, by a
-    /// restore, by force, or by adding a member.
+    /// Whether another cluster may claim this member. That is so unless an operator has shown that
+    /// it is meant to be its own cluster, by restoring it, forcing a new cluster, or adding a
+    /// member.
     pub fn may_be_contested(&self) -> bool {
         self.founding == Some(Founding::Alone)
             && self.members.members().count() + self.members.removed().count() == 1
     }
 
-    /// Whether `list`, the members of `peer`, shows that this member has run in that cluster before.
-    /// `is_own` tells the record with its peer URL. IDs do not count, because a founder computes new
-    /// ones.
+    /// Whether `list`, the member list of `peer`, shows that this member has run in that cluster
+    /// before. `is_own` recognises this member's record by its peer URL. IDs are not compared,
+    /// because a founder computes new ones.
     pub fn is_contested_by(
         &self,
         peer: MemberId,
         list: &[MemberRecord],
         is_own: impl Fn(&MemberRecord) -> bool,
     ) -> bool {
-        // A dial may name this member's own URL, and then gets its own list.
+        // The dialling peer may give this member's own URL, in which case `list` is this member's
+        // own list.
         let lists_peer = list.iter().any(|member| member.id == peer.0 && !is_own(member));
         let has_run = |member: &MemberRecord| is_own(member) && !member.client_urls.is_empty();
         self.may_be_contested() && lists_peer && list.iter().any(has_run)
     }
 }
 
-/// The member that decides.
+/// The member that judges a peer's messages.
 #[derive(Clone, Copy, Debug)]
 pub struct Receiver {
     pub lineage: Lineage,
-    /// The end of its raft log at the start.
+    /// The end of the receiver's raft log at startup.
     pub log_end: Position,
     pub is_sole_voter: bool,
 }
@@ -107,16 +115,16 @@ pub struct Receiver {
 pub struct Sender {
     pub id: MemberId,
     pub claim: Claim,
-    /// What it has witnessed of an earlier run of the receiver.
+    /// The report that the sender has kept from an earlier run of the receiver.
     pub report: Option<Report>,
     pub is_listed: bool,
-    /// Whether it is known to have joined since the receiver's restore, whatever it claims.
+    /// Whether the sender is known to have joined since the receiver's restore, whatever it claims.
     pub has_joined: bool,
-    /// Whether it has ever named the receiver's restore.
+    /// Whether the sender has ever claimed the receiver's restore.
     pub was_restored: bool,
 }
 
-/// Why a member takes no messages from a peer, and goes on.
+/// Why a member ignores a peer's messages while it keeps running.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Distrust {
     #[error(
@@ -171,7 +179,8 @@ impl Receiver {
         if let Err(distrust) = self.check_restore(sender) {
             return Verdict::Refuse(distrust);
         }
-        // Any other member may have missed the addition of its leader.
+        // Only a sole voter refuses unlisted senders. Any other member may have missed the addition
+        // of its leader.
         if self.is_sole_voter && !sender.is_listed {
             return Verdict::Refuse(Distrust::Unlisted);
         }
@@ -189,14 +198,15 @@ impl Receiver {
         }
     }
 
-    /// The finding that follows from the word of `peer`, if that counts.
+    /// Returns a rollback finding if the claim or report of `peer` shows one. The caller decides
+    /// whether to trust the peer.
     pub fn rollback(
         &self,
         peer: MemberId,
         claim: Claim,
         report: Option<Report>,
     ) -> Option<Finding> {
-        // Without a quorum on the other side, this side may be the one that serves.
+        // Until the other copy has a quorum, this side may be the one that is serving.
         if self.has_missed_rollback(claim.lineage) && claim.pending_rollback().is_none() {
             return Some(Finding::rollback(format_args!(
                 "member {peer} and a quorum have gone on from another copy, which an operator has accepted"
@@ -206,7 +216,7 @@ impl Receiver {
         report.check(peer, self.log_end).err()
     }
 
-    /// Whether this log may have committed entries that the rollback of `theirs` has given up.
+    /// Whether this log may have committed entries that the rollback in `theirs` has discarded.
     fn has_missed_rollback(&self, theirs: Lineage) -> bool {
         theirs.rollback > self.lineage.rollback
             && self.log_end.index.0 > 0
@@ -219,8 +229,8 @@ pub fn has_run(members: &[MemberRecord], id: MemberId) -> bool {
     members.iter().any(|member| member.id == id.0 && !member.client_urls.is_empty())
 }
 
-/// Whether `members`, the list of `peer`, is younger than the restore of `own`. In the list of a
-/// former member, both have run.
+/// Whether `members`, the member list of `peer`, dates from after the restore of `own`. A former
+/// member's list shows both as having run.
 pub fn is_after_restore(members: &[MemberRecord], peer: MemberId, own: MemberId) -> bool {
     let lists_own = members.iter().any(|member| member.id == own.0);
     !has_run(members, peer) || (lists_own && !has_run(members, own))
@@ -299,15 +309,16 @@ mod tests {
         let alone = Some(Founding::Alone);
         let own = (1, "own", true);
         let peer = (2, "peer", true);
-        // How it was founded, its members, its removed members, and the list of member 2.
+        // Each case has the founding, the founder's members and removed members, and the list of
+        // member 2.
         type Listed<'a> = &'a [(u64, &'a str, bool)];
         let cases: [(_, Listed, &[u64], Listed, _); 9] = [
             (alone, &[own], &[], &[own, peer], true),
             (alone, &[own], &[], &[(7, "own", true), peer], true),
-            // It was added there, or only its ID is the same.
+            // The founder was only just added to that cluster, or only its ID matches.
             (alone, &[own], &[], &[(7, "own", false), peer], false),
             (alone, &[own], &[], &[(1, "other", true), peer], false),
-            // The answer is not that of the member that has dialled.
+            // The list does not come from the member that dialled.
             (alone, &[own], &[], &[own], false),
             (alone, &[own], &[], &[(2, "own", true)], false),
             (None, &[own], &[], &[own, peer], false),
@@ -349,7 +360,7 @@ mod tests {
         assert_eq!(own.judge(&former), Refuse(Unconfirmed));
         let reverted = Sender { was_restored: true, ..sender(FOUNDED, None) };
         assert_eq!(own.judge(&reverted), Refuse(Reverted));
-        // It has gone back to etcd.
+        // The sender has been downgraded to etcd.
         assert_eq!(own.judge(&Sender { claim: Claim::default(), ..reverted }), Admit);
     }
 
@@ -359,7 +370,7 @@ mod tests {
         assert_eq!(receiver(FOUNDED).judge(&source), Refuse(OtherRollback));
         source.claim.term = Term(901);
         assert!(matches!(receiver(FOUNDED).judge(&source), RolledBack(_)));
-        // A new member, and one that has joined while it ran etcd.
+        // A new member, and one that joined while it ran etcd.
         for log_end in [at(0, 0), at(901, 7)] {
             assert_eq!(Receiver { log_end, ..receiver(FOUNDED) }.judge(&source), Admit);
         }

@@ -1,7 +1,8 @@
 //! What members remember of each other, to detect a data directory that was rolled back.
 //!
-//! A reported entry is committed, and synced in the member's WAL. No crash and no leader removes it, and a repair brings
-//! a state that includes it. So a member that starts without an entry that it has reported has lost data.
+//! A reported entry is committed, and synced in the member's WAL. Neither a crash nor a leader can
+//! remove it, and a repair installs a state that includes it. So a member that starts without an
+//! entry that it has reported has lost data.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,8 +25,8 @@ pub struct Position {
 }
 
 impl Position {
-    /// Whether a log that ends here can include the entry at `entry`. The term counts, because an old log may end in
-    /// many entries that were overwritten since.
+    /// Whether a log that ends at this position can include `entry`. The term is compared too,
+    /// because an old log may end in many entries that have since been overwritten.
     pub fn reaches(self, entry: Position) -> bool {
         self.index >= entry.index && self.term >= entry.term
     }
@@ -37,7 +38,7 @@ impl fmt::Display for Position {
     }
 }
 
-/// A member's statement of its last entry that is both applied and synced.
+/// A member's report of its last entry that is both applied and synced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Report {
     /// A random number, new with each start of the member.
@@ -46,11 +47,11 @@ pub struct Report {
 }
 
 impl Report {
-    /// Compares this member's report of an earlier run, which `witness` has kept, with the raft log
-    /// that it started with.
+    /// Checks this member's report from an earlier run, which `witness` has kept, against
+    /// `log_end`, the end of its raft log at startup.
     ///
     /// # Errors
-    /// The raft log has lost the reported entry.
+    /// If the raft log has lost the reported entry.
     pub fn check(self, witness: MemberId, log_end: Position) -> Result<(), Finding> {
         if log_end.reaches(self.applied) {
             return Ok(());
@@ -68,7 +69,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// A text is no [`Report`].
+/// The error for a string that is not a valid [`Report`].
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[error("expected RUN-TERM-INDEX, in decimal")]
 pub struct BadReport;
@@ -89,7 +90,8 @@ impl FromStr for Report {
 /// The reports that a member keeps (docs/formats.md, "Witness file").
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Ledger {
-    /// This member's own last applied entry. A log that does not reach it is a new one, or was rolled back.
+    /// This member's own last applied entry. A raft log that does not reach it is new, or was
+    /// rolled back.
     pub own: Position,
     pub reports: BTreeMap<MemberId, Report>,
     pub mounts: BTreeMap<MemberId, Mounts>,
@@ -100,12 +102,13 @@ pub struct Ledger {
 pub enum Recorded {
     Nothing,
     Progress,
-    /// The first report since the member's start. It outdates every copy of the stopped member.
+    /// The first report since the member restarted. It exposes a rollback to any copy that was
+    /// taken while the member was stopped.
     NewRun,
 }
 
 impl Ledger {
-    /// Keeps the highest report of `member`.
+    /// Records a report from `member`, unless an equal or higher one is already known.
     pub fn record(&mut self, member: MemberId, report: Report) -> Recorded {
         let recorded = match self.reports.get(&member) {
             Some(known) if known.applied >= report.applied => return Recorded::Nothing,
@@ -116,7 +119,8 @@ impl Ledger {
         recorded
     }
 
-    /// The mounts follow the reports with a CRC of their own, where older releases do not look.
+    /// Encodes the ledger. The mounts follow the reports, with their own CRC, so that older
+    /// releases ignore them.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = self.encode_reports();
         let start = bytes.len();
@@ -142,7 +146,8 @@ impl Ledger {
         bytes
     }
 
-    /// `None` if the bytes are damaged or of another version. The rest of a longer ledger may follow them.
+    /// Returns `None` if the bytes are damaged or have another version. Leftover bytes of a longer
+    /// ledger may follow.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut fields = bytes.strip_prefix(MAGIC)?;
         let mut next = || fields.try_get_u64_le().ok();

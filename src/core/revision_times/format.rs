@@ -1,7 +1,7 @@
-//! The bytes of the file of revision times, as in docs/formats.md.
+//! The file format of the revision times, as in docs/formats.md.
 //!
-//! Marks are appended. Each checksum continues the one before it, so a torn or damaged file reads
-//! as an earlier record, which is still true.
+//! Marks are appended. Each checksum continues the previous one, so a torn or damaged file reads as
+//! an earlier version of the record, which is still correct.
 
 use bytes::Buf;
 use prost::encoding::{decode_varint, encode_varint};
@@ -14,7 +14,8 @@ use crate::types::{ClusterId, Index, MemberId, Term};
 /// The last byte is the version.
 const MAGIC: &[u8; 8] = b"qrttime\x01";
 
-/// The history that a record is about. Another one has the same revisions for other changes.
+/// Identifies the history that a record belongs to. Another history uses the same revisions for
+/// different changes.
 #[derive(Clone, Copy, Debug)]
 pub struct Identity {
     pub cluster: ClusterId,
@@ -31,7 +32,7 @@ impl Identity {
     }
 }
 
-/// Bytes for the file. At offset 0 they replace it.
+/// Bytes to write to the file. At offset 0 they replace the file.
 #[derive(PartialEq, Eq, Debug)]
 pub struct FileWrite {
     pub offset: u64,
@@ -43,7 +44,7 @@ pub struct FileWrite {
 pub(super) struct Cursor {
     offset: usize,
     marks: usize,
-    /// Those of the last mark: the next one is stored as its differences from them.
+    /// The fields of the last mark. The next mark is delta-encoded against them.
     fields: [u64; 5],
     crc: u32,
 }
@@ -79,10 +80,10 @@ impl Cursor {
 }
 
 impl RevisionTimes {
-    /// No valid file is longer: a mark has five varints and a checksum.
+    /// The maximum size of a valid file. A mark has five varints and a checksum.
     pub const FILE_BYTES_MAX: usize = (CAPACITY + 1) * 54;
 
-    /// Reads a file up to its first damage. `None` if it has no mark of this `identity`.
+    /// Reads a file up to its first damage. Returns `None` if it has no mark for this `identity`.
     pub fn decode(identity: Identity, file: &[u8]) -> Option<Self> {
         let (header, mut times) = (identity.header(), RevisionTimes::new(identity));
         times.saved = file.starts_with(&header).then(|| Cursor::behind(&header))?;
@@ -101,7 +102,8 @@ impl RevisionTimes {
         Some(RevisionTimes { confirmed: after, presumed: after, ..times })
     }
 
-    /// Returns what the file lacks. If that cannot be written, call [`Self::rewrite`].
+    /// Returns the write that brings the file up to date. If that write fails, call
+    /// [`Self::rewrite`].
     pub fn take_write(&mut self) -> Option<FileWrite> {
         if self.saved.marks == self.marks.len() {
             return None;

@@ -1,9 +1,9 @@
-//! When this member applied which revision.
+//! Records when this member applied each revision.
 //!
-//! The raft log has no times, so the member samples its own revision. A sample that finds new
+//! The raft log has no timestamps, so the member samples its own revision. A sample that finds new
 //! revisions adds a mark with two bounds: the last time at which the member was up to date without
-//! them, and the time at which it had them. A WAL replay, a catch-up, a snapshot and a lost end of
-//! the file need no cases of their own: they all give a wide interval, whose times are unknown.
+//! them, and the time at which it had them. A WAL replay, a catch-up, a snapshot and a truncated
+//! file need no special handling: they all give a wide interval, whose times count as unknown.
 
 mod format;
 #[cfg(test)]
@@ -17,14 +17,14 @@ use crate::types::Uptime;
 
 /// The time between two samples.
 pub const SAMPLE_MS: u64 = 500;
-/// A wider interval does not count as a time. It leaves room for a late sample.
+/// The widest interval that still counts as a known time. It leaves room for a late sample.
 const WIDTH_MAX_MS: u64 = 3000;
-/// A larger step of the system's clock means that the earlier or the later times are wrong.
+/// A larger jump of the system clock means that the earlier or the later times are wrong.
 const CLOCK_STEP_MAX_MS: u64 = 2000;
-/// 3 MiB of memory. A full record drops its oldest eighth.
+/// The most marks, which take 3 MiB of memory. A full record drops its oldest eighth.
 const CAPACITY: usize = 1 << 17;
 
-/// A reading of both clocks, and of the applied state after them.
+/// A reading of both clocks, and of the applied state just after that.
 #[derive(Clone, Copy, Debug)]
 pub struct Sample {
     pub uptime: Uptime,
@@ -33,7 +33,8 @@ pub struct Sample {
     pub applied: Position,
 }
 
-/// The revisions above the previous mark, up to `revision`, came between `after` and `until`.
+/// The revisions above the previous mark, up to `revision`, were applied between `after` and
+/// `until`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Mark {
     revision: i64,
@@ -48,25 +49,25 @@ impl Mark {
     }
 }
 
-/// Why a question has no answer.
+/// Why a time or a revision is unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Unknown {
     BeforeRecord,
     /// The member was down, cut off or behind.
     Missed,
-    /// The record began again when the system's clock was set.
+    /// The record was restarted because the system clock jumped.
     ClockChanged,
     Future,
 }
 
-/// At some time, the store was at `revision`, at `latest`, or between them.
+/// The result of a look-up by time: the store was at `revision`, at `latest`, or between them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RevisionAt {
     pub revision: i64,
     pub latest: i64,
 }
 
-/// The record of a member.
+/// A member's record of when it applied its revisions.
 #[derive(Debug)]
 pub struct RevisionTimes {
     identity: Identity,
@@ -74,11 +75,12 @@ pub struct RevisionTimes {
     marks: Vec<Mark>,
     /// The applied entry at the last mark.
     applied: Position,
-    /// The answer for all that lies before the first mark.
+    /// The reason given for any look-up before the first mark.
     earlier: Unknown,
     /// The last time at which a read index showed that there was no later revision.
     confirmed: UnixMs,
-    /// The same for an idle member, which only knows that it has a leader.
+    /// Like `confirmed`, but also advanced while the member is idle and only knows that it has a
+    /// leader.
     presumed: UnixMs,
     is_following: bool,
     /// The system's time minus the uptime, at the last sample.
@@ -101,13 +103,14 @@ impl RevisionTimes {
         }
     }
 
-    /// The entry that a raft log has to contain for this record to be about it.
+    /// The entry that a raft log must contain for this record to belong to that log.
     pub fn applied(&self) -> Position {
         self.applied
     }
 
-    /// Takes a sample of a member that has a leader and nothing to apply. Returns false if it is
-    /// not idle or may have missed something: then it needs a read index and [`Self::confirm`].
+    /// Records a sample of a member that has a leader and nothing to apply. Returns false if the
+    /// member is not idle or may have missed something. It then needs a read index and
+    /// [`Self::confirm`].
     #[must_use]
     pub fn note_idle(&mut self, now: Sample) -> bool {
         self.check_clock(now);
@@ -119,16 +122,16 @@ impl RevisionTimes {
         self.is_following
     }
 
-    /// Notes that the member has no leader. It may have been cut off for `unnoticed_ms` before.
+    /// Records that the member has no leader. It may already have been cut off for `unnoticed_ms`.
     pub fn note_cut_off(&mut self, unnoticed_ms: u64) {
         if std::mem::take(&mut self.is_following) {
             self.presumed = self.presumed.saturating_sub_unsigned(unnoticed_ms).max(self.confirmed);
         }
     }
 
-    /// Takes a sample after a read index that was requested at `asked`.
+    /// Records a sample after a read index that was requested at `asked`.
     pub fn confirm(&mut self, asked: Uptime, now: Sample) {
-        // These revisions will be used again, for other changes.
+        // The revision went backwards, so the recorded revisions will be reused for other changes.
         if self.marks.last().is_some_and(|last| now.revision < last.revision) {
             *self = RevisionTimes::new(self.identity);
         }
@@ -137,7 +140,7 @@ impl RevisionTimes {
         (self.presumed, self.is_following) = (self.confirmed, true);
     }
 
-    /// Takes a sample of a member that may be behind.
+    /// Records a sample of a member that may be behind.
     pub fn note_applied(&mut self, now: Sample) {
         self.check_clock(now);
         let Some(mark) = self.next_mark(now) else { return };
@@ -145,8 +148,9 @@ impl RevisionTimes {
         (self.applied, self.is_following) = (now.applied, false);
     }
 
-    /// Takes the last sample of a run. A mark without new revisions keeps the quiet time before
-    /// the stop known, which the catch-up of the next start would otherwise cover.
+    /// Records the last sample before a shutdown. A mark without new revisions keeps the idle time
+    /// before the shutdown known; otherwise it would fall into the wide interval of the next
+    /// start's catch-up.
     pub fn note_stop(&mut self, now: Sample, unnoticed_ms: u64) {
         self.note_applied(now);
         self.note_cut_off(unnoticed_ms);
@@ -166,8 +170,8 @@ impl RevisionTimes {
         self.marks.push(mark);
     }
 
-    /// The record up to `now`, which is a sample after a read index. It adds no mark, so that
-    /// readers cannot push old marks out.
+    /// Returns a view of the record up to `now`, which is a sample after a read index. It adds no
+    /// mark, so that readers cannot evict old marks.
     pub fn view(&mut self, now: Sample) -> View<'_> {
         self.check_clock(now);
         View { marks: &self.marks, next: self.next_mark(now), earlier: self.earlier, now: now.time }
@@ -176,7 +180,8 @@ impl RevisionTimes {
     fn next_mark(&self, now: Sample) -> Option<Mark> {
         let last = self.marks.last();
         let until = last.map_or(now.time, |last| last.until.max(now.time));
-        // Below `until`, so that the time of a revision never leads back to this revision.
+        // Keep `after` below `until`, so that looking up a revision's time yields a revision before
+        // it.
         let after = self.presumed.min(until.saturating_sub(1));
         let mark = Mark { revision: now.revision, after, until };
         last.is_none_or(|last| last.revision < now.revision).then_some(mark)
@@ -194,10 +199,10 @@ impl RevisionTimes {
     }
 }
 
-/// Answers questions about a record.
+/// Looks up times and revisions in a record.
 pub struct View<'a> {
     marks: &'a [Mark],
-    /// The revisions since the last sample.
+    /// A provisional mark for the revisions since the last sample.
     next: Option<Mark>,
     earlier: Unknown,
     now: UnixMs,
@@ -223,7 +228,7 @@ impl View<'_> {
         Ok(found)
     }
 
-    /// Returns the last mark that `is_before`, and the marks behind it.
+    /// Returns the last mark for which `is_before` holds, and the marks after it.
     fn split(
         &self,
         is_before: impl Fn(&Mark) -> bool,

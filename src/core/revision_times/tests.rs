@@ -178,7 +178,7 @@ fn no_answer_is_wrong_after_crashes_and_damage() {
     let mut known = 0;
     for seed in 0..100 {
         let (mut random, mut member) = (fastrand::Rng::with_seed(seed), Member::new());
-        // By revision.
+        // The true time of each revision, indexed by revision.
         let mut truth = vec![-1, -1];
         for _ in 0..100 {
             let ms = if random.u8(..10) == 0 { random.u64(2..9000) } else { SAMPLE_MS };

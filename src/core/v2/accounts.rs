@@ -1,8 +1,9 @@
-//! Users and roles of the v2 API, which lie in the tree below `/2`, and what they permit.
+//! Users and roles of the v2 API, which are stored in the tree below `/2`, and their permissions.
 //!
-//! They protect the v2 API alone, and are apart from those of the v3 API. The member that takes a request looks at its
-//! own tree; nothing is checked when an entry is applied. A change of users or roles is one [`V2Request`] or several, and the
-//! directories that [`directories`] makes have to be there first.
+//! They protect only the v2 API, and are separate from the users and roles of the v3 API. The
+//! member that receives a request checks it against its own tree; nothing is checked when an entry
+//! is applied. A change of users or roles takes one [`V2Request`] or several, and the directories
+//! that [`directories`] creates have to exist first.
 
 use std::collections::BTreeSet;
 
@@ -14,12 +15,13 @@ use super::time::Timestamp;
 use super::tree::Tree;
 use crate::command::V2Request;
 
-/// The user without whom authentication cannot be on, and the role that permits everything.
+/// The user that must exist before authentication can be enabled, and the role that permits
+/// everything.
 pub const ROOT: &str = "root";
 /// The role of requests without a user.
 pub const GUEST: &str = "guest";
 
-/// Why a call about users or roles is refused, in etcd's words.
+/// Why a call about users or roles is refused. The messages are etcd's.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 pub enum AccountError {
     #[error("auth: User {0} does not exist.")]
@@ -90,13 +92,13 @@ pub struct User {
     /// A bcrypt hash of cost 10; empty where a reply leaves it out.
     #[serde(default)]
     pub password: String,
-    /// `None` until the user has been given a role: etcd tells it from an empty list.
+    /// `None` until the user has been given a role; etcd distinguishes this from an empty list.
     #[serde(default)]
     pub roles: Option<Vec<String>>,
 }
 
 impl User {
-    /// A new user, with the bcrypt `hash` of a password; `root` gets its role.
+    /// Creates a user with the bcrypt `hash` of a password. User `root` gets role `root`.
     ///
     /// # Errors
     /// If there is no password.
@@ -109,10 +111,11 @@ impl User {
         Ok(User { name: name.to_owned(), password, roles }.with_root_role())
     }
 
-    /// The user after a change: a new password `hash`, and roles granted, then revoked.
+    /// Returns the user with a new password `hash`, if given, and with roles granted and then
+    /// revoked.
     ///
     /// # Errors
-    /// If a role is granted or revoked that already is, or nothing changes.
+    /// If the user already has a granted role or lacks a revoked one, or nothing changes.
     pub fn changed(
         &self,
         hash: Option<String>,
@@ -141,7 +144,7 @@ impl User {
         if changed == *self { Err(AccountError::UserUnchanged) } else { Ok(changed) }
     }
 
-    /// The JSON that is stored; without `password` also the body of a reply.
+    /// Returns the stored JSON. With an empty `password`, this is also the body of a reply.
     pub fn to_json(&self) -> Vec<u8> {
         let mut out = vec![b'{'];
         json::text(&mut out, "user", self.name.as_bytes());
@@ -153,7 +156,7 @@ impl User {
         out
     }
 
-    /// `root` has its role whatever is stored.
+    /// Gives user `root` its role, whatever is stored.
     fn with_root_role(mut self) -> Self {
         if self.name == ROOT && !self.has_role(ROOT) {
             self.roles.get_or_insert_default().push(ROOT.to_owned());
@@ -166,8 +169,8 @@ impl User {
     }
 }
 
-/// What a role permits: patterns, each a whole path, or with `*` at the end the begin of paths. `None` and an empty
-/// list differ only in what clients see.
+/// A role's permission patterns. Each is an exact path, or a prefix followed by `*`. `None` and an
+/// empty list differ only in what clients see.
 #[derive(Clone, PartialEq, Eq, Default, Deserialize, Debug)]
 #[serde(default)]
 pub struct Patterns {
@@ -175,7 +178,7 @@ pub struct Patterns {
     pub write: Option<Vec<String>>,
 }
 
-/// The patterns of a role, as JSON wraps them.
+/// The JSON wrapper around a role's patterns.
 #[derive(Clone, PartialEq, Eq, Default, Deserialize, Debug)]
 #[serde(default)]
 pub struct Permissions {
@@ -199,10 +202,10 @@ impl Role {
         Role { name: name.to_owned(), permissions: Permissions { kv } }
     }
 
-    /// The role after a change: patterns granted, then revoked. One that is revoked need not be there.
+    /// Returns the role with patterns granted and then revoked. A revoked pattern need not exist.
     ///
     /// # Errors
-    /// If a pattern is granted that already is, or nothing changes, or the role is `root`.
+    /// If the role already has a granted pattern, or nothing changes, or the role is `root`.
     pub fn changed(
         &self,
         grant: Option<&Permissions>,
@@ -283,7 +286,7 @@ fn list(out: &mut Vec<u8>, field: &str, texts: Option<&[String]>) {
 /// The permission that a request for keys needs.
 #[derive(Clone, Copy, Debug)]
 pub struct RequiredPermission<'a> {
-    /// The path behind `/v2/keys` as it was sent, with a `/` at its end if it had one.
+    /// The path after `/v2/keys` as it was sent, including any trailing `/`.
     pub key: &'a [u8],
     pub write: bool,
     pub recursive: bool,
@@ -294,12 +297,12 @@ pub struct RequiredPermission<'a> {
 pub struct Accounts<'a>(pub &'a Tree);
 
 impl Accounts<'_> {
-    /// Whether [`directories`] have been made.
+    /// Whether [`directories`] have been created.
     pub fn have_directories(self) -> bool {
         self.0.find(&Path::new("/2/enabled")).is_ok()
     }
 
-    /// Whether users and roles count.
+    /// Whether v2 authentication is enabled.
     pub fn are_enabled(self) -> bool {
         self.read("enabled").unwrap_or(false)
     }
@@ -307,7 +310,7 @@ impl Accounts<'_> {
     /// The user with this name.
     ///
     /// # Errors
-    /// If there is none.
+    /// If there is no such user.
     pub fn user(self, name: &str) -> Result<User, AccountError> {
         let user: Option<User> = self.read(&format!("users/{name}"));
         user.map(User::with_root_role).ok_or_else(|| AccountError::NoUser(name.to_owned()))
@@ -316,7 +319,7 @@ impl Accounts<'_> {
     /// The role with this name; `root` is always there.
     ///
     /// # Errors
-    /// If there is none.
+    /// If there is no such role.
     pub fn role(self, name: &str) -> Result<Role, AccountError> {
         if name == ROOT {
             return Ok(Role::unlimited(ROOT));
@@ -337,7 +340,7 @@ impl Accounts<'_> {
         names
     }
 
-    /// Whether a request may be done. Without a `user` it is a guest's.
+    /// Whether a request is permitted. A request without a `user` has the guest role.
     pub fn permit(self, user: Option<&User>, need: RequiredPermission<'_>) -> bool {
         if !self.are_enabled() {
             return true;
@@ -345,7 +348,7 @@ impl Accounts<'_> {
         let permits = |role: &str, need| self.role(role).is_ok_and(|role| role.permits(need));
         match user {
             Some(user) => user.roles.iter().flatten().any(|role| permits(role, need)),
-            // For guests etcd does not look whether a request is recursive.
+            // For guests, etcd ignores whether a request is recursive.
             None => permits(GUEST, RequiredPermission { recursive: false, ..need }),
         }
     }
@@ -355,11 +358,11 @@ impl Accounts<'_> {
         !self.are_enabled() || user.is_some_and(|user| user.has_role(ROOT))
     }
 
-    /// Whether authentication can be turned on. `true`: the role `guest` has to be made before, with
-    /// [`Role::unlimited`].
+    /// Checks that authentication can be enabled. Returns `true` if the role `guest` has to be
+    /// created first, with [`Role::unlimited`].
     ///
     /// # Errors
-    /// If it is on, or there is no `root`.
+    /// If authentication is already enabled, or user `root` does not exist.
     pub fn check_enable(self) -> Result<bool, AccountError> {
         if self.are_enabled() {
             return Err(AccountError::Enabled);
@@ -368,10 +371,10 @@ impl Accounts<'_> {
         Ok(self.role(GUEST).is_err())
     }
 
-    /// Whether authentication can be turned off.
+    /// Checks that authentication can be disabled.
     ///
     /// # Errors
-    /// If it is off.
+    /// If authentication is already disabled.
     pub fn check_disable(self) -> Result<(), AccountError> {
         if self.are_enabled() { Ok(()) } else { Err(AccountError::Disabled) }
     }
@@ -379,19 +382,19 @@ impl Accounts<'_> {
     /// Checks that a user may be deleted. The user need not exist.
     ///
     /// # Errors
-    /// If it is `root`, because then no user could administer.
+    /// If the user is `root` and authentication is enabled, because then nobody could administer.
     pub fn check_delete_user(self, name: &str) -> Result<(), AccountError> {
         if name == ROOT && self.are_enabled() { Err(AccountError::RootUser) } else { Ok(()) }
     }
 
-    /// A value below `/2`; `None` also if it is not what belongs there.
+    /// Reads a value below `/2`. Returns `None` if it is missing or does not parse.
     fn read<T: for<'a> Deserialize<'a>>(self, at: &str) -> Option<T> {
         let node = self.0.find(&Path::new(format!("/2/{at}"))).ok()?;
         serde_json::from_slice(node.value.as_deref()?).ok()
     }
 
     fn names(self, directory: &str) -> Vec<String> {
-        // What is left of a TTL does not matter here.
+        // Remaining TTLs do not matter here, so any time will do.
         let listing = self.0.get(&Path::new(format!("/2/{directory}")), false, Timestamp(0));
         listing
             .map(|listing| listing.nodes().map(|node| node.path.name()).collect())
@@ -399,8 +402,9 @@ impl Accounts<'_> {
     }
 }
 
-/// The requests that make room for users and roles, to be proposed one after the other before the first of the others.
-/// Each may find that another member was faster: `KeyExists` is no failure here.
+/// Returns the requests that create the directories for users and roles. They must be proposed in
+/// order, before any other account request. Another member may have been faster, so `KeyExists` is
+/// not a failure.
 pub fn directories() -> [V2Request; 4] {
     let directory = |path| V2Request { dir: true, ..put(path, Vec::new(), false) };
     let enabled = put("/2/enabled", b"false".to_vec(), false);
@@ -412,12 +416,12 @@ pub fn put_enabled(enabled: bool) -> V2Request {
     put("/2/enabled", enabled.to_string().into(), true)
 }
 
-/// The request that stores a user. `exists`: the user is changed, not created.
+/// The request that stores a user. `exists` is true for an update, and false for a creation.
 pub fn put_user(user: &User, exists: bool) -> V2Request {
     put(&format!("/2/users/{}", user.name), user.to_json(), exists)
 }
 
-/// The request that stores a role. `exists`: the role is changed, not created.
+/// The request that stores a role. `exists` is true for an update, and false for a creation.
 pub fn put_role(role: &Role, exists: bool) -> V2Request {
     put(&format!("/2/roles/{}", role.name), role.to_json(), exists)
 }
@@ -469,7 +473,8 @@ mod tests {
         Role { name: name.to_owned(), permissions: Permissions { kv } }
     }
 
-    /// A store with `root`, `ann` with role `r1` and one that is missing, and authentication on.
+    /// Builds a store with authentication on, user `root`, and user `ann`, who has role `r1` and a
+    /// role that does not exist.
     fn protected() -> Store {
         let mut store = Store::new();
         assert_eq!(Accounts(store.tree()).check_enable(), Err(AccountError::NoRootUser));

@@ -1,4 +1,4 @@
-//! A log entry of the v2 API as an operation on the store.
+//! Applies a log entry of the v2 API to the store.
 
 use std::sync::Arc;
 
@@ -11,14 +11,15 @@ use super::time::{Deadline, Timestamp};
 use super::value::Value;
 use crate::command::V2Request;
 
-/// The answer of the member that proposed a request to its caller.
+/// The reply that the proposing member gives to a request's caller.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Reply {
-    /// A write was done.
+    /// The result of a write.
     Event(Arc<Event>),
-    /// A read was done.
+    /// The result of a read.
     Listing(Listing),
-    /// The request has no caller: the leader has proposed it, or a member that describes itself.
+    /// The request has no caller: the leader proposed it, or a member is publishing its own
+    /// attributes.
     Nothing,
 }
 
@@ -27,7 +28,7 @@ impl Store {
     /// order; `now` is this member's own time.
     ///
     /// # Errors
-    /// If the request is refused. It counts as applied, and has changed nothing in the tree.
+    /// If the request is refused. It still counts as applied, and has changed nothing in the tree.
     pub fn apply(&mut self, request: &V2Request, now: Timestamp) -> Result<Reply, Error> {
         let path = Path::new(&request.path);
         if matches!(&*request.method, "PUT" | "POST" | "DELETE") && !path.is_of_members() {
@@ -65,7 +66,8 @@ impl Store {
     ) -> Result<Reply, Error> {
         let deadline = Deadline::new(request.expiration);
         let expiry = Expiry { deadline, refresh: request.refresh.unwrap_or_default() };
-        // A directory may get a value here, which the operation judges.
+        // A request for a directory may carry a value here. The operation decides whether that is
+        // allowed.
         let value = |node: Option<Value>| node.unwrap_or_else(|| Value::from(&request.value[..]));
         let event = match request.prev_exist {
             Some(false) => self.create(path, node, deadline, now)?,
@@ -82,12 +84,14 @@ impl Store {
     }
 }
 
-/// The request that makes nodes expire whose deadline is at or before `now`, the leader's time.
+/// Returns the request that expires the nodes whose deadline is at or before `now`, the leader's
+/// time.
 pub fn expire(now: Timestamp) -> V2Request {
     V2Request { method: "SYNC".to_owned(), time: now.0, ..V2Request::default() }
 }
 
-/// The request for [`Store::renumber`]. To members of etcd, it is a request that makes nothing expire.
+/// Returns the request for [`Store::renumber`]. etcd members see it as a `SYNC` that expires
+/// nothing.
 pub fn renumber(index: u64) -> V2Request {
     V2Request { method: "SYNC".to_owned(), prev_index: index, ..V2Request::default() }
 }
@@ -107,7 +111,8 @@ mod tests {
         request
     }
 
-    /// The action of a write, the code of a refusal, or what else came back.
+    /// Applies a request. Returns the action of a write, the code of a refusal, or a description of
+    /// any other reply.
     fn outcome(store: &mut Store, request: &V2Request) -> String {
         match store.apply(request, Timestamp(0)) {
             Ok(Reply::Event(event)) => event.action.name().to_owned(),
@@ -164,7 +169,8 @@ mod tests {
         };
         let mut store = restarted(&Store::recover(&told.to_v2_store()).unwrap());
         assert_eq!(state(&store), (false, false, 4));
-        // What is agreed outlives a snapshot, and holds from then on, whatever is in the tree.
+        // The agreed index survives a snapshot, and is never renumbered again, whatever is in the
+        // tree.
         assert_eq!(outcome(&mut store, &renumber(40)), "nothing");
         store = restarted(&store);
         assert_eq!(state(&store), (true, true, 40));
@@ -184,7 +190,7 @@ mod tests {
         let mut store = Store::recover(&told.to_v2_store()).unwrap();
         assert_eq!(outcome(&mut store, &request("QGET", "/1", |_| ())), "listing at 3");
         assert!(!store.shown().is_astray());
-        // Even one that is refused here may have been done elsewhere.
+        // Even a write that is refused here may have succeeded on other members.
         assert_eq!(outcome(&mut store, &request("DELETE", "/1/a", |_| ())), "100");
         assert!(store.shown().is_astray());
         let mut store = Store::recover(&store.freeze().to_json()).unwrap();

@@ -4,7 +4,7 @@ use super::json;
 
 macro_rules! codes {
     ($($(#[$doc:meta])* $name:ident = $number:literal, $status:literal, $message:literal;)*) => {
-        /// The reason of a refusal. Clients know it by its number.
+        /// The reason for a refusal. Clients identify it by its number.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub enum Code {
             $($(#[$doc])* $name = $number),*
@@ -54,26 +54,27 @@ codes! {
 #[error("{} ({cause})", code.message())]
 pub struct Error {
     pub code: Code,
-    /// The path or the comparison that is to blame; empty if nothing is.
+    /// The path or comparison that caused the error; empty if there is none.
     pub cause: String,
     /// The tree's index when the request was refused; 0 if it never reached the tree.
     pub index: u64,
 }
 
 impl Error {
-    /// The refusal of a request that does not reach the tree.
+    /// Creates the error for a request that is refused before it reaches the tree.
     pub fn of_request(code: Code, cause: impl Into<String>) -> Self {
         Error { code, cause: cause.into(), index: 0 }
     }
 
-    /// The body of the HTTP response: paths are without the `/1` of clients' keys.
+    /// Returns the body of the HTTP response. Paths omit the `/1` prefix of client keys.
     pub fn to_json(&self) -> Vec<u8> {
         let mut out = vec![b'{'];
         json::number(&mut out, "errorCode", self.code as u16);
         json::text(&mut out, "message", self.code.message().as_bytes());
         let cause = self.cause.strip_prefix("/1").unwrap_or(&self.cause);
         if !cause.is_empty() {
-            // Bytes that are not UTF-8 are these letters by now, and etcd escapes them.
+            // Invalid UTF-8 has already been replaced by U+FFFD. etcd writes it as an escape, so
+            // turn it back into invalid bytes.
             let parts: Vec<&[u8]> = cause.split('\u{fffd}').map(str::as_bytes).collect();
             json::text(&mut out, "cause", &parts.join(&0xff));
         }

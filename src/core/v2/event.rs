@@ -46,7 +46,7 @@ pub struct View {
     pub value: Option<Value>,
     pub is_dir: bool,
     pub deadline: Option<Deadline>,
-    /// Seconds to the deadline, by the clock of the member that made the event.
+    /// Seconds until the deadline, by the clock of the member that created the event.
     pub ttl: i64,
     pub modified: u64,
     pub created: u64,
@@ -87,7 +87,7 @@ impl View {
     }
 }
 
-/// What a reply says of a node.
+/// The fields of a node in a reply.
 pub(super) struct Fields<'a> {
     parts: &'a [u8],
     value: Option<&'a Value>,
@@ -99,7 +99,7 @@ pub(super) struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    /// Those of the node at the path with these parts.
+    /// Collects the fields of `node`, whose path has these `parts`.
     pub fn new(parts: &'a [u8], node: &'a Node, now: Timestamp) -> Self {
         Fields {
             parts,
@@ -153,15 +153,16 @@ pub(super) fn close(out: &mut Vec<u8>, modified: u64, created: u64) {
     json::close(out, b'}');
 }
 
-/// The bytes of an event beside paths and values, about: the names of the fields, the indexes and a time.
+/// The approximate size of an event apart from paths and values: the field names, the indexes and a
+/// time.
 const FRAME: u64 = 200;
 
 /// The part of a path that is written.
 #[derive(Clone, Copy)]
 pub(super) enum Names {
-    /// The whole path, as in a snapshot.
+    /// The full path, as in a snapshot.
     Whole,
-    /// The path without the `/1` that the keys of clients lie in.
+    /// The path without the `/1` prefix of client keys.
     Client,
 }
 
@@ -169,12 +170,13 @@ pub(super) enum Names {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Event {
     pub action: Action,
-    /// The node after the change. Its `modified` is the event's index, also where the node itself is gone, or is a
-    /// directory that keeps its own.
+    /// The node after the change. Its `modified` is the event's index, even if the node was
+    /// removed, or is a directory, which keeps its own index in the tree.
     pub node: View,
     /// The node before the change, if there was any.
     pub prev_node: Option<View>,
-    /// Whether only the node's TTL changed: such an event is in the history, and no watcher gets it.
+    /// Whether only the node's TTL changed. Such an event is in the history, but no watcher gets
+    /// it.
     pub is_refresh: bool,
 }
 
@@ -184,7 +186,7 @@ impl Event {
         self.node.modified
     }
 
-    /// Whether the change made a node where there was none: the status of its reply is 201.
+    /// Whether the change created a new node, in which case the reply has status 201.
     pub fn has_created(&self) -> bool {
         match self.action {
             Action::Create => true,
@@ -204,7 +206,7 @@ impl Event {
     pub fn write_json(&self, out: &mut Vec<u8>) {
         let bytes =
             |node: &View| node.path.parts().len() + node.value.as_deref().map_or(0, <[u8]>::len);
-        // Enough if nothing has to be escaped.
+        // This capacity is enough if nothing has to be escaped.
         out.reserve(FRAME as usize + self.nodes().map(bytes).sum::<usize>());
         self.write(out, Names::Client);
         out.push(b'\n');
@@ -227,7 +229,7 @@ impl Event {
         std::iter::once(&self.node).chain(&self.prev_node)
     }
 
-    /// The bytes that the event takes in a snapshot, about.
+    /// The approximate size of the event in a snapshot, in bytes.
     pub(super) fn text_bytes(&self) -> u64 {
         let bytes = |node: &View| {
             let value = node.value.as_ref().map_or(0, Value::text_bytes);
@@ -236,7 +238,7 @@ impl Event {
         self.nodes().map(bytes).sum::<u64>() + FRAME
     }
 
-    /// Writes the event; with whole names, as the history in a snapshot has it.
+    /// Writes the event. With `Names::Whole`, this is the format of the history in a snapshot.
     pub(super) fn write(&self, out: &mut Vec<u8>, names: Names) {
         out.push(b'{');
         json::text(out, "action", self.action.name().as_bytes());

@@ -1,4 +1,4 @@
-//! The last events, for watchers that ask for the past.
+//! The most recent events, for watchers that start at a past index.
 
 use std::sync::Arc;
 
@@ -9,15 +9,18 @@ use super::path::{Path, text};
 
 /// How many events the history holds at most.
 pub const CAPACITY: usize = 1000;
-/// The bytes that events may take in a snapshot. Older events go, however few are left.
+/// The most bytes that events may take in a snapshot. Beyond this, older events are dropped,
+/// however few are left.
 const TEXT_BYTES_MAX: u64 = 64 << 20;
 
-/// The last events without gaps, as a ring: snapshots hold the place of each.
+/// The most recent events, without gaps. It acts as a ring buffer, because snapshots record each
+/// event's position.
 #[derive(Clone, Default, Debug)]
 pub(super) struct History {
-    /// Each event with its [`Event::text_bytes`]. Clones share nearly all of it, also after further events.
+    /// Each event with its [`Event::text_bytes`]. Clones share nearly all of this memory, even
+    /// after further events.
     events: Vector<(Arc<Event>, u64)>,
-    /// The place of the oldest event; below [`CAPACITY`].
+    /// The ring position of the oldest event; below [`CAPACITY`].
     front: usize,
     /// The index of the newest event.
     last: u64,
@@ -26,7 +29,8 @@ pub(super) struct History {
 }
 
 impl History {
-    /// The history of a snapshot: its events from the oldest on, and the place of that.
+    /// Restores the history from a snapshot. `events` are oldest first, and `front` is the ring
+    /// position of the oldest.
     pub fn restored(events: Vec<Arc<Event>>, front: usize, last: u64) -> Self {
         let with_bytes = |event: Arc<Event>| (event.clone(), event.text_bytes());
         let events: Vector<_> = events.into_iter().map(with_bytes).collect();
@@ -34,12 +38,12 @@ impl History {
         History { events, front: front % CAPACITY, last, text_bytes }
     }
 
-    /// The bytes that the history takes in a snapshot, about.
+    /// The approximate size of the history in a snapshot, in bytes.
     pub fn text_bytes(&self) -> u64 {
         self.text_bytes
     }
 
-    /// The events from the oldest on, and the place of that.
+    /// Returns the events, oldest first, and the ring position of the oldest.
     pub fn events(&self) -> (impl ExactSizeIterator<Item = &Arc<Event>>, usize) {
         (self.events.iter().map(|(event, _)| event), self.front)
     }
@@ -54,7 +58,7 @@ impl History {
         self.last
     }
 
-    /// Whether an event is about something else than a member.
+    /// Whether any event concerns a node outside the members' subtree.
     pub fn has_clients(&self) -> bool {
         self.events.iter().any(|(event, _)| !event.node.path.is_of_members())
     }
@@ -72,13 +76,15 @@ impl History {
         self.events.push_back((event, text_bytes));
     }
 
-    /// The first event from `since` on that a watcher of `path` gets; `None` if it is yet to come.
+    /// Returns the first event from `since` on that a watcher of `path` gets, or `None` if there is
+    /// none yet.
     ///
-    /// It differs from what a watcher sees live, as in etcd: hidden nodes are not left out, and after the deletion of a
-    /// directory every path matches whose text begins with the directory's, also `/pfoo` after `/pf`.
+    /// As in etcd, matching differs from a live watch: hidden nodes are included, and the deletion
+    /// of a directory matches every path that has the directory's path as a string prefix, so
+    /// deleting `/pf` also matches `/pfoo`.
     ///
     /// # Errors
-    /// With the index of the oldest event, if `since` is older.
+    /// Fails with the index of the oldest event if `since` is older.
     pub fn find(
         &self,
         path: &Path,
@@ -112,7 +118,8 @@ mod tests {
     use super::*;
     use crate::v2::{Expiry, Store, Timestamp, Value, Watch, WatchStart};
 
-    /// The index of the event that a watch finds in the history, 0 if it waits, or the cause of its refusal.
+    /// Returns the index of the event that a watch finds in the history, 0 if the watch waits, or
+    /// the cause of its refusal.
     fn find(store: &mut Store, path: &str, recursive: bool, since: u64) -> Result<u64, String> {
         match store.watch(Watch { path: Path::new(path), recursive, stream: false, since }) {
             Ok(WatchStart::Past(event)) => Ok(event.index()),
@@ -162,7 +169,7 @@ mod tests {
         for _ in 0..100 {
             store.set(&Path::new("/1/b"), Some(value.clone()), Expiry::default(), now).unwrap();
         }
-        // Each event has the value before it as well.
+        // Each event also holds the previous value.
         assert_eq!(store.history.events().0.len(), 31);
         assert!(store.history.text_bytes() <= TEXT_BYTES_MAX);
         assert_eq!(find(&mut store, "/1/b", false, 70), Ok(70));

@@ -1,10 +1,11 @@
-//! JSON as Go writes it, byte by byte, and a reader that does not care how deep it nests.
+//! A JSON writer whose output matches Go's byte for byte, and a reader without a nesting limit.
 
 use std::borrow::Cow;
 use std::io::Write;
 
-/// Writes the name of a field. Its value follows, and then a comma, which [`close`] removes behind the last field.
-// In its caller, the name is a constant, and its copy takes no call.
+/// Writes the name of a field. The caller then writes the value and a comma, which [`close`]
+/// removes after the last field.
+// Once inlined, the name is a constant, so copying it needs no function call.
 #[inline]
 pub(super) fn name(out: &mut Vec<u8>, name: &str) {
     out.push(b'"');
@@ -20,7 +21,7 @@ pub(super) fn number(out: &mut Vec<u8>, field: &str, value: impl itoa::Integer) 
     out.push(b',');
 }
 
-/// Whether a byte stands for itself in a JSON text.
+/// Whether a byte needs no escaping in a JSON string.
 pub(super) fn is_plain(byte: u8) -> bool {
     (0x20..0x80).contains(&byte)
         & (byte != b'"')
@@ -30,13 +31,13 @@ pub(super) fn is_plain(byte: u8) -> bool {
         & (byte != b'&')
 }
 
-/// Whether all bytes stand for themselves in a JSON text.
+/// Whether none of the bytes need escaping in a JSON string.
 pub(super) fn are_plain(text: &[u8]) -> bool {
-    // Without a branch for each byte, so that the compiler looks at many at a time.
+    // The inner loop has no branch per byte, so that the compiler can vectorise it.
     text.chunks(256).all(|part| part.iter().fold(true, |plain, byte| plain & is_plain(*byte)))
 }
 
-/// Writes a field with a text.
+/// Writes a field with a string value.
 pub(super) fn text(out: &mut Vec<u8>, field: &str, value: &[u8]) {
     name(out, field);
     string(out, value);
@@ -51,7 +52,7 @@ pub(super) fn close(out: &mut Vec<u8>, end: u8) {
     out.push(end);
 }
 
-/// Writes a text in quotes. Each byte that is not UTF-8 becomes `\ufffd`.
+/// Writes a quoted string. Each byte that is not valid UTF-8 becomes `\ufffd`.
 pub(super) fn string(out: &mut Vec<u8>, text: &[u8]) {
     out.push(b'"');
     if are_plain(text) {
@@ -98,7 +99,7 @@ fn escape(out: &mut Vec<u8>, text: &str) {
     out.extend_from_slice(&bytes[done..]);
 }
 
-/// How many bytes [`string`] writes for a text, give or take few.
+/// Returns approximately how many bytes [`string`] writes for `text`.
 pub(super) fn length(text: &[u8]) -> u64 {
     if are_plain(text) {
         return text.len() as u64 + 2;
@@ -116,7 +117,7 @@ pub(super) fn length(text: &[u8]) -> u64 {
     chunks.map(|part| length(part.valid().as_bytes()) + 6 * part.invalid().len() as u64).sum()
 }
 
-/// The text that a reader of [`string`] gets.
+/// Returns the string that results from parsing the output of [`string`].
 pub(super) fn lossy(text: &[u8]) -> String {
     let mut whole = String::with_capacity(text.len());
     for chunk in text.utf8_chunks() {
@@ -126,7 +127,7 @@ pub(super) fn lossy(text: &[u8]) -> String {
     whole
 }
 
-/// Why a text is not the JSON that was expected.
+/// Why the input is not the JSON that was expected.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 #[error("expected {expected} at byte {at}")]
 pub struct Malformed {
@@ -139,7 +140,7 @@ pub struct Malformed {
 pub(super) struct Reader<'a> {
     data: &'a [u8],
     at: usize,
-    /// The bytes of the text before `data`.
+    /// The number of input bytes before `data`, for the positions in errors.
     before: usize,
 }
 
@@ -148,7 +149,7 @@ impl<'a> Reader<'a> {
         Reader { data, at: 0, before: 0 }
     }
 
-    /// The same reader, for a part of a text behind this many bytes.
+    /// Returns this reader for data that starts `before` bytes into the input.
     pub fn behind(self, before: usize) -> Self {
         Reader { before, ..self }
     }
@@ -168,7 +169,7 @@ impl<'a> Reader<'a> {
         Malformed { expected, at: self.before + self.at }
     }
 
-    /// The next byte that is no white space.
+    /// Skips white space, and returns the next byte without consuming it.
     fn peek(&mut self) -> Option<u8> {
         loop {
             let next = *self.data.get(self.at)?;
@@ -179,7 +180,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Where the text ends whose quote is before `from`, and whether it has escapes. `None` if it does not end.
+    /// Returns the position of the closing quote of the string whose content starts at `from`, and
+    /// whether the string has escapes. Returns `None` if it is unterminated.
     fn end_of_text(&self, from: usize) -> Option<(usize, bool)> {
         let (mut at, mut has_escapes) = (from, false);
         loop {
@@ -210,7 +212,7 @@ impl<'a> Reader<'a> {
         rest.starts_with(b"\"").then(|| self.at += text.len() + 2)
     }
 
-    /// Reads a text in quotes if it comes next, and all its bytes stand for themselves.
+    /// Reads a quoted string if one comes next and none of its bytes need escaping.
     pub fn eat_plain(&mut self) -> Option<&'a [u8]> {
         let rest = self.data[self.at..].strip_prefix(b"\"")?;
         let text = &rest[..memchr::memchr(b'"', rest)?];
@@ -253,7 +255,7 @@ impl<'a> Reader<'a> {
     }
 
     /// # Errors
-    /// If no text comes next.
+    /// If no string comes next.
     pub fn string(&mut self) -> Result<Cow<'a, str>, Malformed> {
         if self.peek() != Some(b'"') {
             return Err(self.error("a text"));
@@ -280,10 +282,11 @@ impl<'a> Reader<'a> {
         number.ok_or_else(|| self.error("a number before this"))
     }
 
-    /// The bytes of the next value, whatever it is. It is not checked, only its end is found.
+    /// Returns the raw bytes of the next value of any type. This only finds the value's end, and
+    /// does not validate it.
     ///
     /// # Errors
-    /// If the text ends before the value.
+    /// If the input ends before the value does.
     pub fn value(&mut self) -> Result<&'a [u8], Malformed> {
         let first = self.peek().ok_or_else(|| self.error("a value"))?;
         let start = self.at;
@@ -299,7 +302,8 @@ impl<'a> Reader<'a> {
                     open += 1;
                     false
                 }
-                // A number or a word ends where the object or list around it goes on.
+                // A number or a literal ends at the next delimiter of the enclosing object or
+                // array.
                 b'}' | b']' | b',' if open == 0 => {
                     self.at = at;
                     let word = self.data[start..at].trim_ascii_end();

@@ -7,7 +7,8 @@ use super::time::Timestamp;
 use super::tree::{GET, Node, Tree};
 use crate::admission::Cost;
 
-/// The reply to a get. It holds the tree as it was, so that its text can be made later and elsewhere.
+/// The reply to a get. It holds a snapshot of the tree, so that it can be serialised later on
+/// another thread.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Listing {
     pub(super) tree: Tree,
@@ -22,19 +23,21 @@ impl Listing {
         self.tree.index
     }
 
-    /// The node that was asked for.
+    /// The requested node.
     pub fn node(&self) -> &View {
         &self.node
     }
 
-    /// The nodes in the directory, at every depth if the get was recursive. A directory stands before everything in
-    /// it, and names ascend. Hidden nodes are left out, with everything in them.
+    /// Returns the nodes in the directory, at every depth if the get was recursive. A directory
+    /// comes before its contents, and names are in ascending order. Hidden nodes are left out, with
+    /// everything in them.
     pub fn nodes(&self) -> impl Iterator<Item = View> {
         let shown = self.visit_from(&self.node.path).filter(|(path, _)| !path.is_hidden());
         shown.map(|(path, node)| View::new(path, node, self.now))
     }
 
-    /// The nodes in the directory from `first` on. Hidden nodes are among them, but nothing in these.
+    /// Returns the nodes in the directory from `first` on. Hidden nodes are included, but not their
+    /// contents.
     fn visit_from<'l>(
         &'l self,
         first: &Path,
@@ -60,7 +63,7 @@ impl Listing {
         })
     }
 
-    /// The whole body of the HTTP response.
+    /// Returns the complete body of the HTTP response.
     pub fn to_json(&self) -> Vec<u8> {
         ListingWriter::new(self.clone()).piece(Cost { keys: u64::MAX, bytes: u64::MAX }).0
     }
@@ -94,11 +97,11 @@ impl OpenNode {
 /// Writes the body of the HTTP response.
 pub struct ListingWriter {
     listing: Listing,
-    /// Where the next piece begins. `None` after the last.
+    /// The path at which the next piece begins, or `None` after the last piece.
     next: Option<Path>,
-    /// From the top.
+    /// The nodes that are still open, outermost first.
     open: Vec<OpenNode>,
-    /// The start of the next piece.
+    /// Bytes carried over to the start of the next piece.
     out: Vec<u8>,
 }
 
@@ -121,7 +124,8 @@ impl ListingWriter {
         for (path, node) in self.listing.visit_from(&first) {
             if cost.exceeds(limit) {
                 self.next = Some(path.clone());
-                // The last byte may be a comma that the end of an object takes back.
+                // Carry the last byte over, because it may be a comma that closing an object
+                // removes.
                 self.out.extend(out.pop());
                 return (out, cost);
             }

@@ -1,4 +1,4 @@
-//! Bulk-loads a tree from the nodes of a snapshot, which mostly ascend.
+//! Bulk-loads a tree from the nodes of a snapshot, which are mostly in ascending order.
 //!
 //! `imbl` splits a full leaf in the middle, so ascending inserts would leave every leaf half empty. The second half of each
 //! leaf is therefore inserted a little later, after the split.
@@ -19,8 +19,9 @@ pub(super) struct Loader {
 }
 
 impl Loader {
-    /// Adds a node. A snapshot can have a path twice, because it has the same character for each byte that is not UTF-8.
-    /// Then the later node wins, but no file replaces a directory, whose nodes would lose their parent.
+    /// Adds a node. A snapshot can contain a path twice, because it replaces every invalid UTF-8
+    /// byte with the same character. The later node then wins, except that a file never replaces a
+    /// directory, whose children would lose their parent.
     pub fn put(&mut self, path: Path, node: Node) {
         if self.count % LEAF >= LEAF / 2 || self.deferred.iter().any(|(other, _)| *other == path) {
             self.deferred.push_back((path, node));

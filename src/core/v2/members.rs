@@ -1,5 +1,5 @@
-//! The nodes below `/0` in which members describe themselves. Each write takes an index, so all members have to make
-//! the same writes.
+//! The nodes below `/0` that hold the cluster's membership. Each write increments the index, so all
+//! members have to make the same writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ use crate::types::{ClusterId, MemberId};
 /// No node of a member has a TTL, so no time is needed.
 const NOW: Timestamp = Timestamp(0);
 
-/// The role of a member in raft, by the tree.
+/// A member's raft attributes, as stored in the tree.
 #[derive(Deserialize)]
 struct RaftAttributes {
     #[serde(rename = "peerURLs")]
@@ -73,8 +73,9 @@ fn urls(out: &mut Vec<u8>, field: &str, urls: &[String]) {
 }
 
 impl Store {
-    /// Corrects what is said of members, to be called at a start. The index stays, so that it is still that of the other
-    /// members. Some releases of etcd leave a wrong word here, and read it again after a way back.
+    /// Makes the membership in the tree match `members`; called at startup. The index does not
+    /// change, so that it stays equal to the other members' index. Some etcd releases leave wrong
+    /// membership data here, and would read it again after a downgrade.
     pub fn correct_members(&mut self, members: &Membership) {
         let mut right = BTreeMap::new();
         for MemberRecord { id, peer_urls, is_learner, name, client_urls } in members.members() {
@@ -114,7 +115,8 @@ impl Store {
         }
     }
 
-    /// Turns the store into that of a restored cluster with these members. The index rises by `bump`.
+    /// Turns the store into the store of a restored cluster with these members. The index rises by
+    /// `bump`.
     pub fn refound(&mut self, members: &Membership, bump: u64) {
         let top = Path::new("/0");
         let all = self.tree.subtree(&top).map(|(path, _)| path);
@@ -126,7 +128,8 @@ impl Store {
         self.correct_members(members);
     }
 
-    /// Also drops the events, so that a watcher from before is told to read again.
+    /// Raises the index by `bump`. Also drops the event history, so that a watcher from before gets
+    /// an error and has to read again.
     pub fn raise_index(&mut self, bump: u64) {
         if bump > 0 {
             self.tree.index = self.tree.index.saturating_add(bump);
@@ -134,8 +137,8 @@ impl Store {
         }
     }
 
-    /// Applies a change of members, unless it is refused. The members in the tree decide about that, because an engine
-    /// that an etcd has written may already hold later changes.
+    /// Applies a conf change, unless it is refused. It is validated against the members in the
+    /// tree, because an engine written by etcd may already hold later changes.
     pub fn follow_change(&mut self, change: &raftpb::ConfChange) {
         let mut members = self.members();
         let id = MemberId(change.node_id);
@@ -154,7 +157,7 @@ impl Store {
         }
     }
 
-    /// The members that the tree has, without what they publish.
+    /// Returns the members in the tree, without their published attributes.
     fn members(&self) -> Membership {
         let names = |directory: &str| {
             let listing = self.tree.get(&Path::new(directory), false, NOW);
@@ -175,17 +178,17 @@ impl Store {
         members
     }
 
-    /// Enters a member that a change of the configuration has added. Its index rises by 1.
+    /// Records a member that a conf change has added. The index rises by 1.
     pub fn add_member(&mut self, id: MemberId, peer_urls: &[String], is_learner: bool) {
         let value = raft_attributes(peer_urls, is_learner);
-        // A member that is there stays: the configuration had it before.
+        // The error for an existing member is ignored: the configuration already had that member.
         let _ = self.create(&leaf(id, "raftAttributes"), Some(value), None, NOW);
     }
 
-    /// Enters the new peer URLs of a member, or its promotion. The index rises by 1.
+    /// Records a member's new peer URLs, or its promotion. The index rises by 1.
     pub fn update_member(&mut self, id: MemberId, peer_urls: &[String], is_learner: bool) {
         let value = raft_attributes(peer_urls, is_learner);
-        // A member that has been removed is not there, and stays away.
+        // The error for a removed member is ignored, and the member stays removed.
         let _ = self.update(&leaf(id, "raftAttributes"), value, Expiry::default(), NOW);
     }
 
@@ -197,8 +200,8 @@ impl Store {
         let _ = self.create(&mark, Some(Value::default()), None, NOW);
     }
 
-    /// Enters the name and the client URLs that a member has published. The index rises by 1, or not at all if the member
-    /// has been removed.
+    /// Records the name and the client URLs that a member has published. The index rises by 1, or
+    /// not at all if the member has been removed.
     pub fn publish_member(&mut self, id: MemberId, name: &str, client_urls: &[String]) {
         if self.tree.node(&leaf(id, "raftAttributes")).is_none() {
             return;
@@ -206,7 +209,7 @@ impl Store {
         self.set_file(&leaf(id, "attributes"), attributes(name, client_urls));
     }
 
-    /// Enters the cluster version, such as `3.5.0`. The index rises by 1.
+    /// Records the cluster version, such as `3.5.0`. The index rises by 1.
     pub fn set_cluster_version(&mut self, version: &str) {
         self.set_file(&Path::new("/0/version"), version.as_bytes().into());
     }
@@ -215,13 +218,14 @@ impl Store {
         self.set(path, Some(value), Expiry::default(), NOW).expect("members write only files here");
     }
 
-    /// Applies a PUT by which a member up to etcd 3.5 describes itself. Returns `false` for any
-    /// other PUT.
+    /// Applies a PUT with which a member up to etcd 3.5 publishes its attributes or the cluster
+    /// version. Returns `false` for any other PUT.
     ///
-    /// etcd also takes a client's key for one if its path has such a path in it. Here it is the key that it is.
+    /// etcd also mistakes a client's key for such a PUT if its path merely contains a member
+    /// attributes path. Here it is treated as an ordinary key.
     ///
     /// # Errors
-    /// If the value is not what a member writes: etcd ends then.
+    /// If the value does not parse as member attributes. etcd exits in that case.
     pub(super) fn put_of_member(&mut self, path: &Path, value: &[u8]) -> Result<bool, Error> {
         let text = path.text();
         if text == "/0/version" {

@@ -1,29 +1,29 @@
 //! The state behind the v2 API of etcd: a tree of files and directories, its watchers, users and roles.
 //!
-//! **Index.** [`Tree::index`] counts the changes since the cluster was founded. Each write, each expiry of a node, and
-//! each description of a member below `/0` takes the next index. Reads and refused writes take no index. A node knows
-//! the index that created it and the index of its last change. The index of the raft log and the revision of the v3 API
-//! are other counters.
+//! **Index.** [`Tree::index`] counts the changes since the cluster was founded. Each write, each
+//! expiry of a node, and each membership update below `/0` takes the next index. Reads and refused
+//! writes take no index. A node records the index that created it and the index of its last change.
+//! The raft log index and the revision of the v3 API are separate counters.
 //!
 //! ```text
 //! raft log   7 PUT /1/a   8 (v3 put)   9 QGET /1/a   10 PUT /1/a   11 SYNC
 //! tree index 4                                       5             6  if /1/a has expired by then
 //! ```
 //!
-//! **Time.** The member that takes a request turns a TTL into a moment by its own clock, and puts
-//! the moment into the raft log entry. The leader puts its clock into a `SYNC` entry about twice a
-//! second while [`Store::has_deadlines`]. Only this entry makes nodes expire. So no member asks its
-//! own clock whether a node is there.
+//! **Time.** The member that receives a request turns a TTL into a deadline by its own clock, and
+//! puts the deadline into the raft log entry. The leader proposes its own time in a `SYNC` entry
+//! about twice a second while [`Store::has_deadlines`]. Only this entry makes nodes expire, so no
+//! member uses its own clock to decide whether a node exists.
 //!
-//! **Equal on all members.** [`Store::apply`] gives the same tree, the same history and the same refusals on every
-//! member, for any `now`. Only the following may differ: the seconds that an event names beside a deadline, the
-//! watchers, and the statistics. Members of etcd compute the same. Comments mark the places where Quorate follows an
-//! oddity of etcd for this reason.
+//! **Equal on all members.** [`Store::apply`] gives the same tree, the same history and the same
+//! refusals on every member, for any `now`. Only the following may differ: the remaining TTL in an
+//! event, the watchers, and the statistics. etcd members compute the same results. Comments mark
+//! the places where Quorate follows a quirk of etcd for this reason.
 //!
-//! **On disk.** [`Store::freeze`] shares the tree in constant time, and [`StoreSnapshot::to_json`]
-//! makes etcd's bytes for the `.snap` file from it. After a restart, [`Store::recover`] reads them,
-//! and the member applies the raft log behind the snapshot again. The storage engines have no part
-//! in it.
+//! **On disk.** [`Store::freeze`] snapshots the tree in constant time, and
+//! [`StoreSnapshot::to_json`] serialises it in etcd's format for the `.snap` file. After a restart,
+//! [`Store::recover`] reads the file, and the member replays the raft log after the snapshot. The
+//! storage engines are not involved.
 //!
 //! | path | holds |
 //! | --- | --- |
@@ -31,10 +31,11 @@
 //! | `/1` | the keys of clients, who do not see the `/1` |
 //! | `/2` | users and roles, once there are any |
 //!
-//! **Duties of the caller.** Members of etcd 3.6 and later, and of Quorate 0.1.0, end when they apply an entry of the
-//! v2 API, and end again at each restart. So no such entry, a `SYNC` included, may be proposed before every member has
-//! said that it applies them. The caller asks again whenever the members change. A member that does not apply them must
-//! get neither appends nor snapshots, over streams or by POST.
+//! **Duties of the caller.** Members of etcd 3.6 and later, and of Quorate 0.1.0, exit when they
+//! apply an entry of the v2 API, and exit again at each restart. So no such entry, a `SYNC`
+//! included, may be proposed before every member has confirmed that it applies them. The caller
+//! checks again whenever the members change. A member that does not apply them must get neither
+//! appends nor snapshots, over streams or by POST.
 //!
 //! A lost `.snap` file loses the tree. A member without the file must not serve the tree, nor send it in a snapshot.
 

@@ -9,22 +9,24 @@ use smallvec::SmallVec;
 
 use super::json;
 
-/// Ends a part: it sorts below every byte of a name, so that a directory is followed by its whole subtree.
+/// Separates the parts of a path. It sorts below every byte of a name, so that a directory is
+/// directly followed by its entire subtree.
 const SEPARATOR: u8 = 0;
-/// The escape before a byte of a name that would look like a separator or like this escape.
+/// Escapes a byte of a name that would look like a separator or like this escape.
 const ESCAPE: u8 = 1;
 
-/// The bytes of a path that is being made, without an allocation for most.
+/// A buffer for building a path. Most paths need no allocation.
 pub(super) type Parts = SmallVec<[u8; 128]>;
 
 /// The path of a node from the root of the store, such as `/1/a/b`, without `.`, `..` and empty parts.
 ///
-/// It is held as its parts, each behind a separator: `/1/a` is `\0 1 \0 a`, and the root is empty.
+/// It is stored as its parts, each preceded by a separator: `/1/a` is `\0 1 \0 a`, and the root is
+/// empty.
 #[derive(Clone)]
 pub struct Path(Repr);
 
-/// The bytes of a path. Each write searches the tree and copies a part of it. If the bytes are in place, no other memory
-/// is touched for them. Clones share longer ones.
+/// The bytes of a path. Short paths are stored inline, because each write searches the tree and
+/// copies a part of it, and inline bytes need no further memory access. Clones share longer paths.
 #[derive(Clone)]
 enum Repr {
     Inline { length: u8, bytes: [u8; HERE_MAX] },
@@ -35,7 +37,7 @@ enum Repr {
 const HERE_MAX: usize = 30;
 
 impl Path {
-    /// The largest number of levels in the path of a node that a member makes for a client.
+    /// The greatest depth of a node that a member creates for a client.
     ///
     /// The raft log may hold deeper paths, and they are applied. But etcd cannot read a snapshot
     /// with such paths: its JSON parser stops at 10,000 levels, of which a directory takes two.
@@ -43,12 +45,12 @@ impl Path {
     /// square of the depth.
     pub const DEPTH_MAX: usize = 4998;
 
-    /// The path that `text` names, from the root, whatever it begins with.
+    /// Parses and cleans `text` as a path from the root, with or without a leading slash.
     pub fn new(text: impl AsRef<[u8]>) -> Self {
         Path::from_parts(&below(&[], text.as_ref()))
     }
 
-    /// The path of a client's key: below `/1`, and no `..` leads out of there.
+    /// Returns the path of a client's key, below `/1`. A `..` cannot escape from there.
     pub fn of_client(key: &[u8]) -> Self {
         Path::from_parts(&below(&[SEPARATOR, b'1'], key))
     }
@@ -60,7 +62,7 @@ impl Path {
         Path::from_parts(&parts)
     }
 
-    /// The path with these bytes, as [`Path::parts`] gives them.
+    /// Builds a path from bytes in the format that [`Path::parts`] returns.
     pub(super) fn from_parts(parts: &[u8]) -> Self {
         let mut bytes = [0; HERE_MAX];
         let Some(used) = bytes.get_mut(..parts.len()) else {
@@ -70,7 +72,7 @@ impl Path {
         Path(Repr::Inline { length: parts.len() as u8, bytes })
     }
 
-    /// The bytes that order paths and find them.
+    /// The encoded bytes, by which paths are sorted and looked up.
     pub(super) fn parts(&self) -> &[u8] {
         match &self.0 {
             Repr::Inline { length, bytes } => &bytes[..usize::from(*length)],
@@ -78,16 +80,16 @@ impl Path {
         }
     }
 
-    /// Numbers that are in the order of the paths: the first 16 bytes, the last 16, and the length. `None` for a path whose
-    /// bytes are not in place.
+    /// Returns integers that sort like the path: the first 16 bytes, the last 16, and the length.
+    /// Returns `None` if the path is not stored inline.
     fn numbers(&self) -> Option<(u128, u128, u8)> {
         let Repr::Inline { length, bytes } = &self.0 else { return None };
-        // Zeros stand behind a shorter path.
+        // A shorter path is padded with zeros.
         let (first, last) = (bytes.first_chunk()?, bytes.last_chunk()?);
         Some((u128::from_be_bytes(*first), u128::from_be_bytes(*last), *length))
     }
 
-    /// The root, and every further directory down to the node itself.
+    /// Returns the encoded path of the root, of each ancestor, and of the node itself.
     pub(super) fn levels(&self) -> impl Iterator<Item = &[u8]> {
         let parts = self.parts();
         let ends = move |end: &usize| parts.get(*end).is_none_or(|byte| *byte == SEPARATOR);
@@ -104,7 +106,8 @@ impl Path {
         self.parts().strip_prefix(above).is_some_and(|rest| rest.first() == Some(&SEPARATOR))
     }
 
-    /// Whether a part of the path below `above` begins with `_`: listings and watchers of `above` leave it out.
+    /// Whether a part of the path below `above` begins with `_`, so that listings and watchers of
+    /// `above` leave it out.
     pub(super) fn is_hidden_below(&self, above: &[u8]) -> bool {
         let below = self.parts().strip_prefix(above).unwrap_or_default();
         below.windows(2).any(|pair| pair == [SEPARATOR, b'_'])
@@ -115,7 +118,7 @@ impl Path {
         name(self.parts()).first() == Some(&b'_')
     }
 
-    /// Whether the node is one that members write of themselves: `/0`, or below it.
+    /// Whether the node holds membership data: it is `/0`, or lies below it.
     pub(super) fn is_of_members(&self) -> bool {
         matches!(self.parts(), [SEPARATOR, b'0'] | [SEPARATOR, b'0', SEPARATOR, ..])
     }
@@ -125,13 +128,13 @@ impl Path {
         matches!(self.parts(), [] | [SEPARATOR, b'0' | b'1'])
     }
 
-    /// The path as it was given, clean.
+    /// Returns the cleaned path, separated by slashes.
     pub fn to_bytes(&self) -> Vec<u8> {
         let parts = self.parts();
         if parts.is_empty() { b"/".to_vec() } else { text(parts) }
     }
 
-    /// The path as a text, with bytes that are not UTF-8 replaced as etcd replaces them.
+    /// Returns the path as a string, with invalid UTF-8 replaced as etcd replaces it.
     pub fn text(&self) -> String {
         json::lossy(&self.to_bytes())
     }
@@ -166,7 +169,8 @@ impl PartialOrd for Path {
 impl Ord for Path {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        // To compare texts takes a call, and a search compares many.
+        // Comparing integers avoids a function call, which matters because a search compares many
+        // paths.
         match (self.numbers(), other.numbers()) {
             (Some(numbers), Some(others)) => numbers.cmp(&others),
             _ => self.parts().cmp(other.parts()),
@@ -180,7 +184,7 @@ impl fmt::Debug for Path {
     }
 }
 
-/// A path as clients know it: without the `/1` that their keys lie in. The directory itself is empty.
+/// Strips the `/1` prefix of client keys from an encoded path. `/1` itself becomes empty.
 pub(super) fn without_namespace(parts: &[u8]) -> &[u8] {
     match parts {
         [SEPARATOR, b'1'] => &[],
@@ -224,24 +228,25 @@ pub(super) fn parent(parts: &[u8]) -> Option<&[u8]> {
     Some(&parts[..at])
 }
 
-/// The last part, as it stands in the path.
+/// Returns the last part, still escaped.
 fn name(parts: &[u8]) -> &[u8] {
     parent(parts).map_or(&[], |parent| &parts[parent.len() + 1..])
 }
 
-/// A bound above everything below a directory, and below all paths that follow. No node has it as its path.
+/// Returns a bound that sorts after a directory's entire subtree, and before all paths that follow.
+/// No node has it as its path.
 pub(super) fn end_of(directory: &[u8]) -> Path {
     let mut parts = Parts::from_slice(directory);
     parts.push(SEPARATOR + 1);
     Path::from_parts(&parts)
 }
 
-/// Writes the text of some parts as JSON.
+/// Writes an encoded path as a JSON string.
 pub(super) fn write(out: &mut Vec<u8>, parts: &[u8]) {
     let begin = out.len();
     out.push(b'"');
     out.extend(parts.iter().map(|byte| if *byte == SEPARATOR { b'/' } else { *byte }));
-    // An escape is not plain either.
+    // The `ESCAPE` byte is not plain, so escaped names take the slow path too.
     if json::are_plain(&out[begin + 1..]) {
         out.push(b'"');
     } else {
@@ -250,7 +255,7 @@ pub(super) fn write(out: &mut Vec<u8>, parts: &[u8]) {
     }
 }
 
-/// How many bytes [`write`] writes, give or take few.
+/// Returns approximately how many bytes [`write`] writes.
 pub(super) fn length(parts: &[u8]) -> u64 {
     if parts.iter().fold(true, |plain, byte| plain & ((*byte == SEPARATOR) | json::is_plain(*byte)))
     {
@@ -260,7 +265,7 @@ pub(super) fn length(parts: &[u8]) -> u64 {
     }
 }
 
-/// The text of some parts; empty for the root.
+/// Decodes a path into its slash-separated form, which is empty for the root.
 pub(super) fn text(parts: &[u8]) -> Vec<u8> {
     let mut text = Vec::with_capacity(parts.len());
     let mut bytes = parts.iter();

@@ -3,22 +3,23 @@
 use super::store::Numbering;
 use super::tree::Tree;
 
-/// How many bytes the state may take in a snapshot before writes are refused. Members send it in a single message, which
-/// may have 512 MiB; the rest is for what the members write of themselves.
+/// The most bytes that the state may take in a snapshot before writes are refused. Members send the
+/// snapshot in a single message of up to 512 MiB; the remainder is left for the membership data.
 pub const TEXT_BYTES_MAX: u64 = 448 << 20;
 
-/// Whether requests are looked at before they are done. It is known without a look at the tree.
+/// Whether requests need an authentication check. It is cached, so that readers need not search the
+/// tree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AuthMode {
     /// There have never been users or roles.
     Never,
-    /// There are users and roles, or there were. They do not count.
+    /// Users or roles exist or once existed, but authentication is off.
     Off,
-    /// Users and roles count.
+    /// Authentication is on.
     On,
 }
 
-/// The tree at one index, with what has to be known before it is read or written.
+/// The tree at one index, with the metadata that is checked before a read or write.
 #[derive(Clone, Debug)]
 pub struct PublishedTree {
     pub(super) tree: Tree,
@@ -35,7 +36,7 @@ impl PublishedTree {
         &self.tree
     }
 
-    /// Whether clients have used the store: it has something of theirs, or its last events are about something of theirs.
+    /// Whether clients have used the store: the tree or the event history holds client data.
     pub fn is_used(&self) -> bool {
         self.is_used
     }
@@ -45,30 +46,30 @@ impl PublishedTree {
         self.has_deadlines
     }
 
-    /// Whether users and roles count.
+    /// The v2 authentication mode.
     pub fn guard(&self) -> AuthMode {
         self.guard
     }
 
-    /// Whether the index counts every change since the cluster was founded. A snapshot of etcd 3.6 and later, and of the
-    /// first release of this server, has an index that follows from the members alone. Members would come to differ if
-    /// they went on from there.
+    /// Whether the index counts every change since the cluster was founded. In a snapshot from etcd
+    /// 3.6 and later, or from the first release of this server, the index is derived from the
+    /// members alone. Members would diverge if they continued from such an index.
     pub fn is_counted(&self) -> bool {
         self.numbering.is_counted
     }
 
-    /// Whether the raft log has had a write of a client, or an index that all members took over.
+    /// Whether the raft log has contained a client write, or an index that all members adopted.
     pub fn has_begun(&self) -> bool {
         self.numbering.has_begun
     }
 
-    /// Whether this member missed writes of clients: they came to a tree whose index was not that of the others. Its tree
-    /// must not be shown, nor sent to other members.
+    /// Whether this member has missed client writes, because it applied them to a tree whose index
+    /// differed from the others'. Its tree must not be served, nor sent to other members.
     pub fn is_astray(&self) -> bool {
         self.numbering.is_astray()
     }
 
-    /// The bytes that the state takes in a snapshot, about.
+    /// The approximate size of the state in a snapshot, in bytes.
     pub fn text_bytes(&self) -> u64 {
         self.text_bytes
     }

@@ -1,5 +1,4 @@
-//! The store at the entry that the engine has applied, made from a snapshot and the raft log behind
-//! it.
+//! Rebuilds the store as of the engine's applied index, from a snapshot and the raft log after it.
 
 use quorate_proto::raftpb;
 
@@ -12,7 +11,7 @@ use crate::command::{Command, CommandError, LoggedCommand};
 use crate::raft::confchange::{self, ConfChangeError};
 use crate::types::{Index, MemberId};
 
-/// Why there is no store.
+/// Why the store cannot be rebuilt.
 #[derive(thiserror::Error, Debug)]
 pub enum ReplayError {
     #[error("snapshot at entry {index} is empty")]
@@ -42,7 +41,8 @@ fn index_of(snapshot: &raftpb::Snapshot) -> Index {
 }
 
 impl Store {
-    /// The store that `snapshot` holds. One at index 0 is that of a cluster whose log is empty.
+    /// Loads the store from `snapshot`. A snapshot at index 0 gives the store of a cluster whose
+    /// log is empty.
     pub fn of_snapshot(snapshot: &raftpb::Snapshot) -> Result<Self, ReplayError> {
         let index = index_of(snapshot);
         if index.0 == 0 {
@@ -54,7 +54,7 @@ impl Store {
         Store::of_data(snapshot, &&snapshot.data[..])
     }
 
-    /// The store in `data`, which is that of `snapshot`.
+    /// Loads the store from `data`, which is the data of `snapshot`.
     pub fn of_data(
         snapshot: &raftpb::Snapshot,
         data: &(impl ReadAt + ?Sized),
@@ -63,9 +63,9 @@ impl Store {
         Store::recover_from(data).map_err(failed)
     }
 
-    /// Applies `done` again, the entries behind the snapshot of this store that the engine holds.
-    /// `members` are the members after them, by which a learner is told from one that the cluster
-    /// had no capacity for.
+    /// Replays `done`, the entries after this store's snapshot that the engine has applied.
+    /// `members` is the membership after them, which shows whether a learner was added or was
+    /// refused by the learner limit.
     pub fn replay(
         &mut self,
         done: &[raftpb::Entry],
@@ -96,7 +96,7 @@ impl Store {
     /// Applies the part of a command that concerns this store. The reply is dropped.
     fn follow(&mut self, command: &Command, now: Timestamp) {
         match command {
-            // A request that was refused then is refused again.
+            // A request that was refused originally is refused again, so the error is ignored.
             Command::V2(request) => drop(self.apply(request, now)),
             Command::ClusterVersionSet(set) => self.set_cluster_version(&set.ver),
             Command::ClusterMemberAttrSet(set) => {

@@ -1,6 +1,6 @@
-//! The store as etcd's JSON, in which the `.snap` files hold it.
+//! Serialises the store in etcd's JSON format, as held in `.snap` files.
 //!
-//! The text takes as much memory as the tree. So it is written and read piece by piece.
+//! The JSON takes as much memory as the tree, so it is written and read in chunks.
 
 use std::borrow::Cow;
 use std::io;
@@ -23,12 +23,13 @@ use super::value::Value;
 use crate::bbolt::ReadAt;
 use crate::cluster::membership::Version;
 
-/// The text is handed on in pieces of this length, or a little more. It is short enough for a CPU cache.
+/// The JSON is passed on in chunks of about this size, which fits in a CPU cache.
 const PIECE_BYTES: usize = 256 << 10;
-/// The end of each file in the form in which servers write it. No value has it, because quotes are escaped in values.
+/// The bytes that end each file node as servers write it. No value contains them, because quotes
+/// are escaped in values.
 const FILE_END: &[u8] = br#""Children":null}"#;
 
-/// Why a text is not the JSON of a store.
+/// Why the input is not the JSON of a store.
 #[derive(thiserror::Error, Debug)]
 pub enum RecoverError {
     #[error("v2 store cannot be read: {0}")]
@@ -47,8 +48,8 @@ pub enum RecoverError {
     Node { path: String },
 }
 
-/// A store as it was at one index, to be read and written apart from the raft log's thread, while
-/// requests go on.
+/// A snapshot of the store at one index. Another thread can read and serialise it while requests
+/// continue to be applied.
 #[derive(Clone, Debug)]
 pub struct StoreSnapshot {
     tree: Tree,
@@ -70,12 +71,13 @@ impl StoreSnapshot {
         self.numbering.is_astray()
     }
 
-    /// The bytes that [`StoreSnapshot::to_json`] makes, about.
+    /// The approximate size of the output of [`StoreSnapshot::to_json`], in bytes.
     pub fn text_bytes(&self) -> u64 {
         self.tree.text_bytes() + self.history.text_bytes()
     }
 
-    /// Whether the cluster's version alone says that the index counts: below 3.6 every member applies the v2 API.
+    /// Whether the cluster version is below 3.6. Every member then applies v2 requests, so the
+    /// index is known to count every change.
     fn is_old(tree: &Tree) -> bool {
         let version = tree.node(&Path::new("/0/version"));
         let text = version.and_then(|node| std::str::from_utf8(node.value.as_deref()?).ok());
@@ -93,11 +95,11 @@ impl StoreSnapshot {
         text
     }
 
-    /// Hands the bytes of [`StoreSnapshot::to_json`] to `add`, piece by piece.
+    /// Passes the output of [`StoreSnapshot::to_json`] to `add` in chunks.
     pub fn write_json(&self, add: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
         let mut hand_on = |out: &mut Vec<u8>| -> io::Result<()> {
             if out.len() > PIECE_BYTES {
-                // The last byte may be a comma that has to go.
+                // Keep the last byte back, because it may be a comma that has to be removed.
                 let whole = out.len() - 1;
                 add(&out[..whole])?;
                 out.drain(..whole);
@@ -114,7 +116,7 @@ impl StoreSnapshot {
         out.extend_from_slice(&self.stats.to_json());
         out.extend_from_slice(b",\"CurrentVersion\":2");
         let Numbering { is_counted, has_begun } = self.numbering;
-        // etcd does not read them.
+        // etcd ignores these two fields.
         if is_counted != Self::is_old(&self.tree) {
             out.extend_from_slice(format!(",\"Counted\":{is_counted}").as_bytes());
         }
@@ -167,24 +169,25 @@ impl StoreSnapshot {
     }
 }
 
-/// Writes the nodes of a tree, which come in order.
+/// Writes the nodes of a tree, which must arrive in path order.
 #[derive(Default)]
 struct NodeWriter<'t> {
-    /// The directories that are not ended yet, from the root down. Each has the length of `text` outside it.
+    /// The directories that are still open, from the root down, each with the length that `text`
+    /// had before it was entered.
     open: Vec<(&'t Path, usize)>,
-    /// The JSON of the last of them, as the paths in it begin: `"/1/a/`.
+    /// The JSON prefix of the paths in the innermost open directory, such as `"/1/a/`.
     text: Vec<u8>,
 }
 
 impl<'t> NodeWriter<'t> {
     fn write(&mut self, out: &mut Vec<u8>, path: &'t Path, node: &Node) {
         self.end_directories(out, Some(path));
-        // The place in `out` of what a directory adds to `text`.
+        // The range of `out` that is appended to `text` if this node is a directory.
         let added = match self.open.last() {
             Some((directory, _)) => {
                 let begin = out.len();
                 path::write(out, &path.parts()[directory.parts().len() + 1..]);
-                // Without its quotes.
+                // The range of the name, without its quotes.
                 let name = begin + 1..out.len() - 1;
                 out.extend_from_slice(br#":{"Path":"#);
                 out.extend_from_slice(&self.text);
@@ -223,7 +226,7 @@ impl<'t> NodeWriter<'t> {
     }
 }
 
-/// Hands on what is written, once that is long enough.
+/// A callback that flushes the output buffer once it is large enough.
 type FlushFn<'h> = dyn FnMut(&mut Vec<u8>) -> io::Result<()> + 'h;
 
 impl Store {
@@ -237,7 +240,8 @@ impl Store {
         }
     }
 
-    /// The JSON of a store with nothing but what members write of themselves: as short as their number.
+    /// Returns the JSON of a store with only the membership data, whose size depends only on the
+    /// number of members.
     pub fn members_to_json(&self) -> Vec<u8> {
         let is_other = |path: &Path| path.depth() > 0 && !path.is_of_members();
         let nodes = self.tree.nodes().take_while(|(path, _)| !is_other(path));
@@ -246,7 +250,8 @@ impl Store {
         StoreSnapshot { tree, history: History::default(), ..self.freeze() }.to_json()
     }
 
-    /// The store that a snapshot holds. Nothing expires here, and nobody watches.
+    /// Loads the store from a snapshot's data. No node expires during loading, and the store has no
+    /// watchers.
     ///
     /// # Errors
     /// If `data` is not what [`StoreSnapshot::to_json`] or etcd up to 3.6 wrote.
@@ -254,7 +259,7 @@ impl Store {
         Self::recover_from(&data)
     }
 
-    /// As [`Store::recover`], of a text that need not be in memory.
+    /// Like [`Store::recover`], for data that need not be in memory.
     pub fn recover_from(source: &(impl ReadAt + ?Sized)) -> Result<Self, RecoverError> {
         let mut text = Text { source, read: 0, window: Vec::new(), next: 0..0 };
         text.go_on()?;
@@ -293,7 +298,7 @@ impl Store {
     }
 }
 
-/// Whether something in a tree or in its history is a client's.
+/// Whether a tree or its history holds any client data.
 fn has_clients(tree: &Tree, history: &History) -> bool {
     tree.is_used() || history.has_clients()
 }
@@ -302,30 +307,30 @@ fn part<'a, T: Deserialize<'a>>(part: &'static str, data: &'a [u8]) -> Result<T,
     serde_json::from_slice(data).map_err(|source| RecoverError::Part { part, source })
 }
 
-/// A text of which a part is in memory.
+/// A sliding window over a JSON input that is read in chunks.
 struct Text<'s, S: ?Sized> {
     source: &'s S,
-    /// The bytes of the source that were read.
+    /// The number of bytes read from the source so far.
     read: u64,
-    /// The last of them.
+    /// The most recently read bytes.
     window: Vec<u8>,
-    /// The part of the window that comes next. It ends behind a file, or with the text.
+    /// The part of the window to parse next. It ends after a file node, or at the end of the input.
     next: Range<usize>,
 }
 
 impl<S: ReadAt + ?Sized> Text<'_, S> {
-    /// A reader of the next part.
+    /// Returns a reader over `next`.
     fn reader(&self) -> Reader<'_> {
         let before = self.read as usize - self.window.len() + self.next.start;
         Reader::new(&self.window[self.next.clone()]).behind(before)
     }
 
-    /// Leaves this many bytes of the next part behind.
+    /// Consumes this many bytes of `next`.
     fn pass(&mut self, bytes: usize) {
         self.next.start += bytes;
     }
 
-    /// Puts more of the source behind what is left of the next part.
+    /// Reads more of the source into the window, after the unconsumed bytes.
     fn go_on(&mut self) -> io::Result<()> {
         self.window.drain(..self.next.start);
         loop {
@@ -347,14 +352,14 @@ impl<S: ReadAt + ?Sized> Text<'_, S> {
     }
 }
 
-/// A node that is not read to its end.
+/// A node that has been only partly read.
 struct PartialNode {
     node: Node,
     is_dir: bool,
     value: Option<Value>,
-    /// How much of the path leads to the directory of the node.
+    /// The length of the encoded path of the node's parent.
     above: usize,
-    /// Whether the next field is one of the node's, and not the name of a node in it.
+    /// Whether the next JSON field is one of the node's own, rather than the name of a child.
     in_node: bool,
     first: bool,
 }
@@ -366,8 +371,8 @@ impl PartialNode {
     }
 }
 
-/// Reads a file in exactly the form in which servers write it: nearly all nodes are that. `None` if something else
-/// comes. Then nothing is read.
+/// A fast path that reads a file node in exactly the form that servers write, which covers nearly
+/// all nodes. Returns `None` and consumes nothing if something else comes next.
 fn read_file(reader: &mut Reader<'_>) -> Option<Node> {
     let mut ahead = reader.clone();
     ahead.eat_text(br#"{"Path":"#)?;
@@ -388,7 +393,7 @@ fn read_file(reader: &mut Reader<'_>) -> Option<Node> {
     Some(Node { value, created, modified, deadline })
 }
 
-/// Reads the nodes without recursion: clients decide how deep they nest.
+/// Reads the nodes without recursion, because clients control the nesting depth.
 fn read_tree(text: &mut Text<'_, impl ReadAt + ?Sized>) -> Result<Tree, RecoverError> {
     let mut loader = Loader::default();
     let mut path = Parts::new();
@@ -419,7 +424,7 @@ fn read_tree(text: &mut Text<'_, impl ReadAt + ?Sized>) -> Result<Tree, RecoverE
                 reader.object()?;
                 open.push(PartialNode::new(above));
             }
-            // The end of the nodes in a directory: a field of its own comes next, or its end.
+            // A directory's children have ended. Next comes one of its own fields, or its end.
             (None, false) => (top.in_node, top.first) = (true, false),
             (Some(field), true) => match &*field {
                 "CreatedIndex" => top.node.created = reader.number()?,
@@ -431,10 +436,11 @@ fn read_tree(text: &mut Text<'_, impl ReadAt + ?Sized>) -> Result<Tree, RecoverE
                     let value = reader.string()?;
                     top.value = (!value.is_empty()).then(|| value.as_bytes().into());
                 }
-                // Only this tells a directory from a file.
+                // Only a `Children` object distinguishes a directory from a file.
                 "Children" if reader.eat(b'{') => {
                     (top.is_dir, top.in_node, top.first) = (true, false, true);
-                    // This keeps its place until its end: paths that ascend fill the leaves of the map.
+                    // Insert a placeholder until the directory ends, because inserting in path
+                    // order fills the map's leaves.
                     loader.put(Path::from_parts(&path), Node::directory(0));
                 }
                 _ => {
@@ -559,7 +565,7 @@ mod tests {
         assert_eq!(recovered.tree, store.tree);
         assert_eq!(recovered.tree.index(), 3);
         assert!(recovered.freeze().to_json() == text, "the bytes differ");
-        // A reply nests as deep.
+        // A reply is nested just as deeply.
         let listing = store.tree.get(&Path::new("/1"), true, Timestamp(0)).unwrap();
         assert_eq!(listing.nodes().count(), 1503);
         assert_eq!(listing.to_json().iter().filter(|byte| **byte == b'{').count(), 1505);
@@ -597,7 +603,7 @@ mod tests {
                     .unwrap();
             }
             let text = String::from_utf8(store.freeze().to_json()).unwrap();
-            // With the space, each node is read field by field.
+            // The extra space disables the fast path, so each node is read field by field.
             for text in [text.replace(":null}", ": null}"), text] {
                 let recovered = Store::recover(text.as_bytes()).unwrap();
                 let directory = recovered.tree.node(&Path::new("/1/\u{fffd}")).unwrap();
@@ -654,7 +660,7 @@ mod tests {
             store.set(&Path::new(path), Some(value), expiry, Timestamp(0)).unwrap();
         }
         let text = String::from_utf8(store.freeze().to_json()).unwrap();
-        // With spaces, each node is read field by field.
+        // The extra spaces disable the fast path, so each node is read field by field.
         for (from, to) in [("{\"Path\"", "{ \"Path\""), (":null}", ": null }")] {
             let spaced = text.replace(from, to);
             assert!(spaced.len() >= text.len() + 100);

@@ -1,4 +1,5 @@
-//! Counts the operations of this member on its tree. The counts differ between members, and travel in their snapshots.
+//! Counts this member's operations on its tree. The counts differ between members, and are included
+//! in their snapshots.
 
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +33,7 @@ impl Stats {
     }
 }
 
-/// Counts an operation as done or as failed.
+/// Counts an operation as succeeded or failed.
 pub(super) fn count(is_done: bool, done: &mut u64, failed: &mut u64) {
     *if is_done { done } else { failed } += 1;
 }

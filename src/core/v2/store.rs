@@ -32,9 +32,9 @@ pub struct Expiry {
 /// The value and index that a node must have before a write changes it.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Compare<'a> {
-    /// The value; empty: it does not count.
+    /// The expected value, or empty to skip this comparison.
     pub value: &'a [u8],
-    /// The modified index; 0: it does not count.
+    /// The expected modified index, or 0 to skip this comparison.
     pub index: u64,
 }
 
@@ -44,7 +44,8 @@ impl Compare<'_> {
         self == Compare::default()
     }
 
-    /// The differences, in the words that clients get. Empty if there are none.
+    /// Describes the mismatches as they are reported to clients. The result is empty if there are
+    /// none.
     fn differences(self, value: &[u8], index: u64) -> String {
         let mut differences = Vec::new();
         if !self.value.is_empty() && self.value != value {
@@ -60,38 +61,39 @@ impl Compare<'_> {
 /// The reply to a watch.
 #[derive(Clone, Debug)]
 pub enum WatchStart {
-    /// The history had an event: the first that matches. No other follows, also for a stream.
+    /// The first matching event from the history. No other event follows, even for a streaming
+    /// watch.
     Past(Arc<Event>),
     /// Events come as [`Delivery`]s.
     Live(WatcherId),
 }
 
-/// The state of the tree's index.
+/// Tracks whether the tree's index agrees with the other members'.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Numbering {
     /// Whether the index counts every change since the cluster was founded, so that it is the same on all members.
     pub is_counted: bool,
-    /// Whether the raft log, up to here, has had a write of a client or an index that all members
-    /// took over. The raft log alone decides about it: what is still in the tree or in the history
-    /// does not count.
+    /// Whether the raft log so far has contained a client write, or an index that all members
+    /// adopted. This depends only on the raft log, not on what is still in the tree or the history.
     pub has_begun: bool,
 }
 
 impl Numbering {
-    /// Whether this member missed writes of clients: they came to a tree whose index was not that of the others.
+    /// Whether this member has missed client writes, because it applied them to a tree whose index
+    /// differed from the others'.
     pub fn is_astray(self) -> bool {
         self.has_begun && !self.is_counted
     }
 }
 
-/// The state that the raft log of a cluster makes, and this member's watchers and statistics.
+/// The replicated v2 state, plus this member's watchers and statistics.
 ///
-/// Every operation takes the member's own time, `now`. It decides about nothing but the remaining seconds that events
-/// and replies name.
+/// Every operation takes the member's own time, `now`. That time affects only the remaining TTLs in
+/// events and replies.
 #[derive(Debug)]
 pub struct Store {
     pub(super) tree: Tree,
-    /// The nodes that expire, by deadline. It follows from the tree.
+    /// The nodes that expire, by deadline. This is derived from the tree.
     pub(super) deadlines: BTreeSet<(Deadline, Path)>,
     pub(super) history: History,
     pub(super) stats: Stats,
@@ -125,7 +127,7 @@ impl Store {
         Store { tree, deadlines, history, stats, numbering, watchers, deliveries }
     }
 
-    /// The tree as it is now. A clone costs the same whatever its size, and later operations leave it as it is.
+    /// The current tree. A clone takes constant time, and is not affected by later operations.
     pub fn tree(&self) -> &Tree {
         &self.tree
     }
@@ -135,7 +137,7 @@ impl Store {
         !self.deadlines.is_empty()
     }
 
-    /// The current state for readers. It costs the same for any size of the tree.
+    /// Returns the current state for readers. The cost does not depend on the size of the tree.
     pub fn shown(&self) -> PublishedTree {
         let accounts = Accounts(&self.tree);
         let guard = match () {
@@ -170,10 +172,11 @@ impl Store {
         std::mem::take(&mut self.deliveries)
     }
 
-    /// Gives the tree another index, from which all members count on alike. They do so once, before the first write of a
-    /// client.
+    /// Sets the tree's index to a value from which all members count on together. This happens
+    /// once, before the first client write.
     ///
-    /// Members whose state comes from a release without the v2 API have indexes of their own: [`PublishedTree::is_counted`].
+    /// It is needed because members whose state comes from a release without the v2 API have
+    /// differing indexes: see [`PublishedTree::is_counted`].
     ///
     /// [`PublishedTree::is_counted`]: super::PublishedTree::is_counted
     pub fn renumber(&mut self, index: u64) {
@@ -188,7 +191,7 @@ impl Store {
         self.numbering = Numbering { is_counted: true, has_begun: true };
     }
 
-    /// Reads a node, and what is in it if it is a directory.
+    /// Reads a node, and its contents if it is a directory.
     ///
     /// # Errors
     /// If there is no node at the path.
@@ -217,12 +220,13 @@ impl Store {
         }
     }
 
-    /// Ends a watcher whose client has gone, or is too far behind.
+    /// Cancels a watcher whose client has gone, or is too far behind.
     pub fn cancel(&mut self, watcher: WatcherId) {
         self.watchers.cancel(watcher);
     }
 
-    /// Makes a file with `value`, or a directory if it is `None`. A file at the path is replaced.
+    /// Creates a file with `value`, or a directory if `value` is `None`. An existing file at the
+    /// path is replaced.
     ///
     /// # Errors
     /// If the path is a directory, lies below a file or is read-only, or a refresh finds no node.
@@ -260,7 +264,8 @@ impl Store {
         Ok(self.publish(event, expiry.refresh))
     }
 
-    /// Makes a file with `value`, or a directory if it is `None`, where there is no node yet.
+    /// Creates a file with `value`, or a directory if `value` is `None`, where there is no node
+    /// yet.
     ///
     /// # Errors
     /// If there is a node, or the path lies below a file or is read-only.
@@ -283,7 +288,8 @@ impl Store {
         done.map(|event| self.publish(event, false))
     }
 
-    /// Makes a node in `directory` whose name is the new index, so that names ascend in the order of creation.
+    /// Creates a node in `directory` whose name is the new index, so that names sort in creation
+    /// order.
     pub fn create_in_order(
         &mut self,
         directory: &Path,
@@ -295,7 +301,8 @@ impl Store {
         self.create(&path, value, deadline, now)
     }
 
-    /// Changes value and TTL of a file, or the TTL of a directory. An empty `value` counts as one for files only.
+    /// Changes the value and TTL of a file, or the TTL of a directory. An empty `value` is stored
+    /// for a file, and ignored for a directory.
     ///
     /// # Errors
     /// If there is no node, a directory is given a value, or the path is read-only.
@@ -326,10 +333,10 @@ impl Store {
         Ok(self.change(Action::Update, path, value, expiry, now))
     }
 
-    /// Changes value and TTL of a file if it is as `compare` says.
+    /// Changes the value and TTL of a file if it matches `compare`.
     ///
     /// # Errors
-    /// If it is not, or there is no file, or the path is read-only.
+    /// If the comparison fails, or there is no file, or the path is read-only.
     pub fn compare_and_swap(
         &mut self,
         path: &Path,
@@ -346,10 +353,10 @@ impl Store {
         done
     }
 
-    /// Removes a file if it is as `compare` says.
+    /// Removes a file if it matches `compare`.
     ///
     /// # Errors
-    /// If it is not, or there is no file.
+    /// If the comparison fails, or there is no file.
     pub fn compare_and_delete(
         &mut self,
         path: &Path,
@@ -364,7 +371,8 @@ impl Store {
         done
     }
 
-    /// Removes a node. A directory has to be asked for by `dir`, and one with nodes in it by `recursive`.
+    /// Removes a node. Removing a directory needs `dir` or `recursive`, and removing a non-empty
+    /// one needs `recursive`.
     ///
     /// # Errors
     /// If there is no such node, or the path is read-only.
@@ -424,7 +432,8 @@ impl Store {
         }
     }
 
-    /// Puts a new node at a path, with the directories that are missing above it. `old` is the file there.
+    /// Puts a new node at a path, and creates any missing parent directories. `old` is the file
+    /// that it replaces.
     fn place(
         &mut self,
         action: Action,
@@ -436,7 +445,7 @@ impl Store {
     ) -> Result<Event, Error> {
         self.check_writable(path)?;
         let deadline = deadline.filter(|deadline| deadline.moment() >= DEADLINE_MIN);
-        // The directory of a node is there.
+        // If a node is being replaced, its parent directories already exist.
         let missing = if old.is_some() { Vec::new() } else { self.tree.missing_above(path)? };
         self.tree.index += 1;
         let index = self.tree.index;
@@ -450,7 +459,7 @@ impl Store {
         Ok(Event { action, node: view, prev_node: old, is_refresh: false })
     }
 
-    /// Changes a node that is there.
+    /// Changes an existing node.
     fn change(
         &mut self,
         action: Action,
@@ -467,7 +476,8 @@ impl Store {
             if !expiry.refresh {
                 *current = value;
             }
-            // A directory keeps its own: only the event has the new one.
+            // Only a file gets the new index. A directory keeps its own, and only the event shows
+            // the new one.
             node.modified = index;
         }
         node.deadline = expiry.deadline;
@@ -478,7 +488,7 @@ impl Store {
         self.publish(event, expiry.refresh)
     }
 
-    /// Removes a node that is there, with everything below it.
+    /// Removes an existing node, with everything below it.
     fn remove(&mut self, action: Action, path: &Path, now: Timestamp) -> Arc<Event> {
         self.tree.index += 1;
         let node = self.tree.node(path).expect("the node was found before");
@@ -507,7 +517,7 @@ impl Store {
         }
     }
 
-    /// Enters an event into the history, and delivers it unless it is a refresh.
+    /// Adds an event to the history, and delivers it unless it is a refresh.
     fn publish(&mut self, mut event: Event, is_refresh: bool) -> Arc<Event> {
         event.is_refresh = is_refresh;
         let event = Arc::new(event);
@@ -519,7 +529,8 @@ impl Store {
     }
 }
 
-/// Whether the statistics count an operation as done: those of etcd do so for some refusals.
+/// Whether the statistics count an operation as succeeded. etcd's statistics do so for some
+/// refusals.
 fn is_counted_done<T>(done: &Result<T, Error>, as_done: &[Code]) -> bool {
     done.as_ref().err().is_none_or(|error| as_done.contains(&error.code))
 }

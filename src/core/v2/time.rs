@@ -1,4 +1,4 @@
-//! Moments of the wall clock, which the raft log and the snapshots hold.
+//! Wall-clock times, as stored in the raft log and in snapshots.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -8,14 +8,14 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 const SECOND: i64 = 1_000_000_000;
-/// Go's zero time, which stands for never in a snapshot.
+/// Go's zero time, which means no expiry in a snapshot.
 pub(super) const NEVER: &str = "0001-01-01T00:00:00Z";
 
-/// A moment of the wall clock: nanoseconds since 1970 in UTC.
+/// A wall-clock time: nanoseconds since 1970 in UTC.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Timestamp(pub i64);
 
-/// The moment at which a node expires.
+/// The time at which a node expires.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Deadline(NonZeroI64);
 
@@ -25,14 +25,15 @@ impl Deadline {
         NonZeroI64::new(unix_nanos).map(Deadline)
     }
 
-    /// The deadline that the member which takes a request proposes: `seconds` from `now`.
+    /// Returns the deadline `seconds` after `now`, which the member that receives a request
+    /// proposes.
     ///
     /// It wraps around at 64 bits, as etcd's does.
     pub fn after(now: Timestamp, seconds: u64) -> Option<Self> {
         Self::new(now.0.wrapping_add((seconds as i64).wrapping_mul(SECOND)))
     }
 
-    /// The moment itself.
+    /// Returns the deadline as a timestamp.
     pub fn moment(self) -> Timestamp {
         Timestamp(self.0.get())
     }
@@ -43,20 +44,20 @@ impl Deadline {
         left / SECOND + i64::from(left % SECOND > 0)
     }
 
-    /// The deadline in the text of a snapshot; `None` stands for no deadline.
+    /// Parses a deadline from a snapshot. Returns `None` if the node has no deadline.
     ///
     /// # Errors
-    /// If the text is no time of RFC 3339.
+    /// If `text` is not an RFC 3339 time.
     pub(super) fn parse(text: &str) -> Result<Option<Self>, ParseTimeError> {
         if text == NEVER { Ok(None) } else { parse(text).map(Self::new).ok_or(ParseTimeError) }
     }
 }
 
-/// A text is no time of RFC 3339.
+/// The error for a string that is not an RFC 3339 time.
 #[derive(Debug)]
 pub(super) struct ParseTimeError;
 
-/// RFC 3339 in UTC, to the nanosecond, without zeros at the end.
+/// RFC 3339 in UTC, to the nanosecond, without trailing zeros.
 impl fmt::Display for Deadline {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let moment = OffsetDateTime::from_unix_timestamp_nanos(self.0.get().into())
@@ -70,12 +71,12 @@ impl fmt::Display for Deadline {
     }
 }
 
-/// The text that a snapshot has for a deadline.
+/// Formats a deadline for a snapshot.
 pub(super) fn expire_time(deadline: Option<Deadline>) -> Cow<'static, str> {
     deadline.map_or(Cow::Borrowed(NEVER), |deadline| deadline.to_string().into())
 }
 
-/// Nanoseconds since 1970. A time beyond 64 bits becomes the nearest time within them.
+/// Parses a time as nanoseconds since 1970, clamped to the range of an `i64`.
 fn parse(text: &str) -> Option<i64> {
     let nanos = OffsetDateTime::parse(text, &Rfc3339).ok()?.unix_timestamp_nanos();
     Some(nanos.clamp(i64::MIN.into(), i64::MAX.into()) as i64)
@@ -139,7 +140,7 @@ mod tests {
         for (now, left) in cases {
             assert_eq!(deadline.seconds_left(Timestamp(now)), left, "{now}");
         }
-        // Beyond 64 bits: a second ago, and long ago.
+        // TTLs that overflow 64 bits wrap around, here to one second ago and to before 1970.
         let now = Timestamp(1_795_188_819 * SECOND);
         assert_eq!(Deadline::after(now, u64::MAX).unwrap().seconds_left(now), -1);
         assert!(Deadline::after(now, 8_000_000_000).unwrap().moment() < Timestamp(0));

@@ -1,4 +1,5 @@
-//! The nodes, in one persistent map: a clone shares them, costs the same whatever the size, and never changes.
+//! The nodes, in one persistent map. A clone shares them, takes constant time, and is not affected
+//! by later changes.
 
 use imbl::OrdMap;
 
@@ -30,7 +31,7 @@ impl Node {
         self.value.is_none()
     }
 
-    /// The bytes that the node takes in a snapshot, about. `of_path` are those of its path.
+    /// The approximate size of the node in a snapshot, in bytes. `of_path` is the size of its path.
     fn text_bytes(&self, of_path: u64) -> u64 {
         // The names of the fields, two indexes and a time.
         const FRAME: u64 = 150;
@@ -40,10 +41,10 @@ impl Node {
 
 /// The tree at one index.
 ///
-/// Invariant: the directory of every node is there, and is a directory.
+/// Invariant: the parent of every node exists, and is a directory.
 #[derive(Clone, PartialEq, Default, Debug)]
 pub struct Tree {
-    /// A directory stands before everything in it.
+    /// A directory sorts before its contents.
     nodes: OrdMap<Path, Node>,
     pub(super) index: u64,
     /// The sum of [`Node::text_bytes`].
@@ -51,13 +52,13 @@ pub struct Tree {
 }
 
 impl Tree {
-    /// A tree with the directories that etcd founds a cluster with.
+    /// Creates a tree with the directories that a new etcd cluster has.
     pub(super) fn new() -> Self {
         let directories = ["/", "/0", "/1"];
         Tree::of(directories.map(|path| (Path::new(path), Node::directory(0))), 0)
     }
 
-    /// The tree of these nodes. The directory of every node has to be among them.
+    /// Builds a tree from `nodes`, which must include the parent of every node.
     pub(super) fn of(nodes: impl IntoIterator<Item = (Path, Node)>, index: u64) -> Self {
         let mut tree = Tree { index, ..Tree::default() };
         for (path, node) in nodes {
@@ -66,12 +67,12 @@ impl Tree {
         tree
     }
 
-    /// Every node, a directory before what is in it.
+    /// Returns all nodes, each directory before its contents.
     pub(super) fn nodes(&self) -> impl Iterator<Item = (&Path, &Node)> {
         self.nodes.iter()
     }
 
-    /// The same from a path on, which need not have a node.
+    /// Returns the nodes from `first` on. That path need not exist.
     pub(super) fn nodes_from<'t>(
         &'t self,
         first: &Path,
@@ -105,7 +106,7 @@ impl Tree {
         }
     }
 
-    /// The bytes that the tree takes in a snapshot, about.
+    /// The approximate size of the tree in a snapshot, in bytes.
     pub fn text_bytes(&self) -> u64 {
         self.text_bytes
     }
@@ -118,7 +119,8 @@ impl Tree {
     /// A digest of what clients have stored, with its indexes and deadlines. Backups record it.
     pub fn digest(&self) -> u32 {
         let mut hasher = Hasher::default();
-        // The directories at the top are there from the start, and may have any index.
+        // The top-level directories are skipped, because they exist from the start and may have any
+        // index.
         for (path, node) in self.nodes().filter(|(it, _)| it.depth() > 1 && !it.is_of_members()) {
             let deadline = node.deadline.map_or(0, |deadline| deadline.moment().0 as u64);
             hasher.bytes(&path.to_bytes()).number(node.created).number(node.modified);
@@ -135,11 +137,11 @@ impl Tree {
 
     /// Whether clients have anything in the tree: keys, or users and roles of the v2 API.
     pub fn is_used(&self) -> bool {
-        // What members write of themselves stands before both.
+        // The membership data under `/0` sorts before both keys and accounts.
         self.goes_beyond(b"\x001")
     }
 
-    /// Whether there may be users and roles, by a look at the last node alone.
+    /// Whether there may be users and roles, judging by the last node alone.
     pub(super) fn may_have_accounts(&self) -> bool {
         self.goes_beyond(b"\x002")
     }
@@ -153,7 +155,7 @@ impl Tree {
         self.nodes().filter(|(path, _)| path.parts() > Path::new("/1").parts()).count()
     }
 
-    /// The node at `path`, and what is in it if it is a directory.
+    /// Returns the node at `path`, and its contents if it is a directory.
     ///
     /// `now` is the time that the remaining TTLs are counted from.
     ///
@@ -164,18 +166,18 @@ impl Tree {
         Ok(Listing { tree: self.clone(), node, recursive, now })
     }
 
-    /// The file at a path, if that is one.
+    /// Returns the file at a path, or `None` if the path is missing or a directory.
     pub fn file<'t>(&'t self, path: &'t Path) -> Option<File<'t>> {
         self.node(path).filter(|node| !node.is_dir()).map(|node| File { path, node })
     }
 
-    /// A refusal at the tree's index.
+    /// Builds an error that carries the tree's index.
     pub(super) fn refuse(&self, code: Code, cause: impl Into<String>) -> Error {
         Error { code, cause: cause.into(), index: self.index }
     }
 
     /// # Errors
-    /// With the first part of the path that is missing, or the file that is taken for a directory.
+    /// The error names the first missing part of the path, or the file that is used as a directory.
     pub(super) fn find(&self, path: &Path) -> Result<&Node, Error> {
         if let Some(node) = self.node(path) {
             return Ok(node);
@@ -213,13 +215,13 @@ impl Tree {
         self.nodes_from(path).take_while(move |(path, _)| **path < end)
     }
 
-    /// Whether nothing is in a directory, not even a hidden node.
+    /// Whether a directory has no children, not even hidden ones.
     pub(super) fn is_empty(&self, directory: &Path) -> bool {
         self.subtree(directory).nth(1).is_none()
     }
 }
 
-/// The begin of the body of the reply to a get.
+/// The start of the response body for a get.
 pub(super) const GET: &[u8] = br#"{"action":"get","node":"#;
 
 /// A file that a get has found.
@@ -255,7 +257,7 @@ mod tests {
 
     #[test]
     fn an_earlier_tree_stays_as_it_was() {
-        // What a listing, a snapshot and a get of each node find.
+        // Collects what a listing, a snapshot and a get of each node see.
         let seen = |tree: &Tree| {
             let listing = tree.get(&Path::new("/1"), true, Timestamp(0)).unwrap().to_json();
             let nodes: Vec<_> = tree.nodes().map(|(_, node)| node.clone()).collect();
@@ -278,7 +280,7 @@ mod tests {
         }
         let recovered = Store::recover(&store.freeze().to_json()).unwrap();
         assert_eq!(recovered.tree(), store.tree());
-        // The simulator compares members by their texts.
+        // The simulator compares members by their `Debug` output.
         assert_eq!(format!("{:?}", recovered.tree()), format!("{:?}", store.tree()));
     }
 }

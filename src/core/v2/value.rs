@@ -9,9 +9,10 @@ use super::json::{self, Malformed, Reader};
 
 /// The content of a file. Clones share the bytes.
 ///
-/// Replies, events and snapshots write a value as JSON, and each write counts the bytes of this text. So a header
-/// says whether the value needs no escapes, and nobody has to read it again for that. The length is there too, so that a
-/// value takes a single word in a leaf of the tree.
+/// Replies, events and snapshots write a value as JSON, and each write accounts for the size of
+/// that JSON. A header therefore caches whether the value needs no escaping, so that it need not be
+/// scanned again. The header also holds the length, so that a value takes a single word in a leaf
+/// of the tree.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Value(ThinArc<bool, u8>);
 
@@ -20,7 +21,7 @@ impl Value {
         Value(ThinArc::from_header_and_slice(is_plain, bytes))
     }
 
-    /// Reads a text of JSON.
+    /// Reads a JSON string.
     pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         match reader.eat_plain() {
             Some(bytes) => Ok(Value::new(bytes, true)),
@@ -32,7 +33,7 @@ impl Value {
         self.0.header.header
     }
 
-    /// Writes a field of JSON with this value.
+    /// Writes a JSON field with this value.
     pub(super) fn write(&self, out: &mut Vec<u8>, field: &str) {
         if !self.is_plain() {
             return json::text(out, field, self);
@@ -43,7 +44,7 @@ impl Value {
         out.extend_from_slice(b"\",");
     }
 
-    /// The bytes of the value as JSON, give or take few.
+    /// The approximate size of the value as JSON, in bytes.
     pub(super) fn text_bytes(&self) -> u64 {
         if self.is_plain() { self.len() as u64 + 2 } else { json::length(self) }
     }

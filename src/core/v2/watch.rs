@@ -1,4 +1,4 @@
-//! Watchers that wait for events to come.
+//! The watchers that wait for future events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use super::path::Path;
 /// ends without an error.
 pub const BACKLOG_MAX: usize = 100;
 
-/// A watcher of this member. No number is used twice.
+/// Identifies a watcher on this member. IDs are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct WatcherId(pub u64);
 
@@ -24,7 +24,7 @@ pub struct Watch {
     pub recursive: bool,
     /// Whether the watcher wants more than one event.
     pub stream: bool,
-    /// The first index that counts; 0 stands for the next.
+    /// The first index to watch; 0 means the next index.
     pub since: u64,
 }
 
@@ -37,8 +37,8 @@ pub struct Delivery {
     pub is_last: bool,
 }
 
-/// The watchers of one path by the first index that counts, so that an event meets only the watchers that get it. The
-/// value says whether the watcher is a stream.
+/// The watchers of one path, sorted by start index, so that an event visits only the watchers that
+/// get it. The value is whether the watcher is a stream.
 type WatchersByIndex = BTreeMap<(u64, WatcherId), bool>;
 
 #[derive(Default, Debug)]
@@ -70,7 +70,7 @@ impl Watchers {
         id
     }
 
-    /// Forgets a watcher. A watcher that has already ended is no error.
+    /// Removes a watcher. Does nothing if the watcher has already ended.
     pub fn cancel(&mut self, id: WatcherId) {
         let Some(Watch { path, recursive, since, .. }) = self.by_id.remove(&id) else { return };
         let Some(here) = self.by_path.get_mut(&path) else { return };
@@ -95,8 +95,8 @@ impl Watchers {
 
     /// Delivers an event that removes the node at `path`, to all watchers of exactly this path.
     ///
-    /// [`Watchers::notify`] comes after it. So a stream that watches the path of the event itself gets the event twice,
-    /// as from etcd.
+    /// [`Watchers::notify`] is called afterwards, so a stream that watches the event's own path
+    /// gets the event twice, as in etcd.
     pub fn notify_removed(&mut self, path: &Path, event: &Arc<Event>, out: &mut Vec<Delivery>) {
         if !self.by_id.is_empty() {
             self.deliver(path.parts(), true, event, out);
@@ -156,7 +156,8 @@ mod tests {
         Watch { path: Path::new(path), recursive, stream, since }
     }
 
-    /// The numbers of the watchers that get an event, ascending; negative if it is the last.
+    /// Returns the IDs of the watchers that get an event, in ascending order. An ID is negated if
+    /// the event is that watcher's last.
     fn notified(watchers: &mut Watchers, path: &str, index: u64) -> Vec<i64> {
         let mut out = Vec::new();
         watchers.notify(&event(path, index), &mut out);

@@ -1,5 +1,5 @@
-//! The write-ahead log as bytes: etcd's segments, frames, records and checksums. `replay` makes a member's state from a
-//! list of records. `src/storage/wal/` handles the files.
+//! The byte format of the write-ahead log: etcd's segments, frames, records and checksums. `replay`
+//! rebuilds a member's state from a list of records. `src/storage/wal/` handles the files.
 //!
 //! A segment is a sequence of frames, each a multiple of 8 bytes:
 //!
@@ -9,17 +9,19 @@
 //! padding, P bytes          zeros up to the next multiple of 8
 //! ```
 //!
-//! `crc` is the CRC-32C of all `data` written so far, across records and segments. So a record vouches for everything
-//! before it. The first record of a segment repeats the value. A segment is full of zeros before it is written, and a
-//! length word of zero is the end of the data.
+//! `crc` is the CRC-32C of all `data` written so far, across records and segments, so each record's
+//! checksum also covers everything before it. The first record of a segment repeats the current
+//! value. A segment is zero-filled before it is written, and a length word of zero marks the end of
+//! the data.
 //!
-//! A disk writes whole sectors of 512 bytes. So a record that a power failure cut short differs from a damaged record:
-//! in a file full of zeros, the cut record has a piece between two sector borders that is all zero. Every other record
-//! that does not match its checksum is damage. A sector that the disk has lost looks like a torn tail too: only the
-//! [`SyncMark`] tells them apart.
+//! A disk writes 512-byte sectors atomically, so a record torn by a power failure can be
+//! distinguished from a damaged one: in a zero-filled file, a torn record has a piece between two
+//! sector boundaries that is all zero. Every other record that does not match its checksum is
+//! damage. A sector that the disk has lost looks like a torn tail too; only the [`SyncMark`] tells
+//! them apart.
 //!
-//! The checksum does not cover the length word. A wrong length word could make everything behind it look like a torn
-//! tail, or like the end. So the length has to fit the fields beside it.
+//! The checksum does not cover the length word. A wrong length word could make everything after it
+//! look like a torn tail, or like the end, so the length has to match the record's own fields.
 
 mod replay;
 mod sync_mark;
@@ -40,7 +42,7 @@ pub use self::sync_mark::SyncMark;
 /// etcd's number, in megabytes, not mebibytes.
 pub const SEGMENT_BYTES: u64 = 64_000_000;
 
-/// The unit that a disk writes whole.
+/// The unit that a disk writes atomically.
 const SECTOR_BYTES: u64 = 512;
 
 /// Length of the word before each record.
@@ -49,7 +51,7 @@ const WORD_BYTES: usize = 8;
 /// The kind of a record's content, with its number in the file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RecordKind {
-    /// Whose log this is, the same bytes in every segment.
+    /// The member and cluster IDs, with identical bytes in every segment.
     Metadata = 1,
     /// A raft log entry.
     Entry = 2,
@@ -86,7 +88,7 @@ impl fmt::Display for RecordKind {
     }
 }
 
-/// Why the bytes of a log cannot be what its writer meant.
+/// The ways in which a WAL can be corrupt.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 pub enum Damage {
     #[error("record is cut short")]
@@ -126,7 +128,7 @@ pub enum Damage {
 /// The name of a segment, `%016x-%016x.wal`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct SegmentName {
-    /// 0 for the first ever, then rising by one.
+    /// The sequence number: 0 for the first segment ever, then rising by one.
     pub seq: u64,
     /// The index after the last entry that was written before this segment.
     pub index: u64,
@@ -146,7 +148,7 @@ impl fmt::Display for SegmentName {
     }
 }
 
-/// Exactly 16 lower-case hexadecimal digits, as `%016x` prints them.
+/// Parses exactly 16 lower-case hexadecimal digits, as `%016x` prints them.
 pub(crate) fn parse_hex16(text: &str) -> Option<u64> {
     let digits = text.len() == 16 && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
     if digits { u64::from_str_radix(text, 16).ok() } else { None }
@@ -183,13 +185,13 @@ pub fn first_segment(names: &[SegmentName], index: u64) -> Result<usize, Segment
     Ok(first)
 }
 
-/// Whether an append must reach the disk before it is acknowledged. A commit index that moved alone need not, because
-/// raft finds it again.
+/// Whether an append must be fsynced before it is acknowledged. A change of only the commit index
+/// need not be, because raft recovers it.
 pub fn must_sync(before: &raftpb::HardState, after: &raftpb::HardState, entries: usize) -> bool {
     entries > 0 || before.vote != after.vote || before.term != after.term
 }
 
-/// Turns records into frames and carries the checksum along.
+/// Encodes records as frames, and maintains the running checksum.
 #[derive(Clone, Debug)]
 pub struct Encoder {
     crc: u32,
@@ -211,7 +213,8 @@ impl Encoder {
         self.frame(RecordKind::Crc, None, out);
     }
 
-    /// Appends the metadata, given encoded because all segments must hold the same bytes.
+    /// Appends the metadata. It is passed already encoded, because all segments must hold the same
+    /// bytes.
     pub fn metadata(&mut self, metadata: &[u8], out: &mut Vec<u8>) {
         self.frame(RecordKind::Metadata, Some((metadata, &[])), out);
     }
@@ -310,12 +313,12 @@ impl StackMessage {
     }
 }
 
-/// The content at a position of a segment.
+/// The result of decoding at one position of a segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step<'a> {
-    /// The window must hold this many bytes from the same place on; never more than `rest`.
+    /// The window must hold this many bytes from the same position; never more than `rest`.
     Need(usize),
-    /// A sound record; the next frame is `frame_bytes` further on.
+    /// A valid record; the next frame starts `frame_bytes` later.
     Record { kind: RecordKind, data: &'a [u8], frame_bytes: usize },
     /// The data of this segment ends here.
     End,
@@ -323,7 +326,8 @@ pub enum Step<'a> {
     Torn,
 }
 
-/// Turns frames into records and checks them; lives from the first segment read to the last.
+/// Decodes frames into records and verifies them. The same decoder is used from the first segment
+/// to the last.
 #[derive(Clone, Debug, Default)]
 pub struct Decoder {
     crc: u32,
@@ -335,14 +339,14 @@ impl Decoder {
         self.crc
     }
 
-    /// Reads the frame at the beginning of `window`, which stands at byte `at` of a segment that
-    /// goes on for `rest` bytes from there; `last` says whether the segment is the WAL's last, the
-    /// only segment that can be torn.
+    /// Reads the frame at the beginning of `window`, which starts at byte `at` of a segment that
+    /// has `rest` bytes left from there. `last` is whether this is the WAL's last segment, the only
+    /// one that can be torn.
     ///
-    /// The decoder has moved on only when the answer is a record.
+    /// The decoder's state advances only when it returns a record.
     ///
     /// # Errors
-    /// Damage that no power failure explains.
+    /// If there is damage that a power failure cannot explain.
     pub fn step<'a>(
         &mut self,
         window: &'a [u8],
@@ -364,11 +368,12 @@ impl Decoder {
         };
         let word = u64::from_le_bytes(*word);
         let length = word & ((1 << 56) - 1);
-        // A power failure leaves the word's sector as a whole, and the next one as a whole or all zero.
+        // After a power failure, the length word's sector is complete, and the next sector is
+        // either complete or all zero.
         let (same, next) = beside.split_at(beside.len().min(to_border.saturating_sub(WORD_BYTES)));
         let written = if next.iter().all(|byte| *byte == 0) { same } else { beside };
         let declared = declared_length(written);
-        // etcd 2 wrote no padding, and 3 still reads its logs.
+        // etcd 2 wrote no padding, and etcd 3 still reads its logs.
         let unpadded = word == length && declared == Some(length);
         let fits = match word {
             0 => same.iter().all(|byte| *byte == 0),
@@ -390,7 +395,7 @@ impl Decoder {
         let Some(body) = window.get(WORD_BYTES..frame_bytes) else {
             return Ok(Step::Need(frame_bytes));
         };
-        // Without the padding, which is zero in a whole record too.
+        // Exclude the padding, which is zero in an intact record too.
         let body = &body[..length as usize];
         let torn_or = |damage| {
             if last && has_zero_piece(body, at + WORD_BYTES as u64) {
@@ -404,7 +409,7 @@ impl Decoder {
             Err(error) => return torn_or(Damage::Record(error)),
         };
         if record.kind == RecordKind::Crc as i64 {
-            // A decoder that starts in the middle of the chain takes the value over.
+            // A decoder that starts in the middle of the chain adopts the stored checksum.
             if self.crc != 0 && self.crc != record.crc {
                 return Err(Damage::Chain { before: self.crc, here: record.crc });
             }
@@ -424,12 +429,12 @@ impl Decoder {
 /// The largest number of bytes before a record's data: three fields of one byte and a varint.
 const FIELDS_BYTES_MAX: usize = 3 * 11;
 
-/// Zeros after a record of this length.
+/// The number of zero bytes after a record of this length.
 const fn padding(length: u64) -> u64 {
     length.wrapping_neg() % WORD_BYTES as u64
 }
 
-/// The word before a record of this length.
+/// The length word for a record of this length.
 const fn length_word(length: u64) -> u64 {
     match padding(length) {
         0 => length,
@@ -437,7 +442,8 @@ const fn length_word(length: u64) -> u64 {
     }
 }
 
-/// The length that a record's own fields, in etcd's order, declare; `None` if the fields end too early.
+/// Returns the length that a record's own fields declare, assuming etcd's field order, or `None` if
+/// the fields end too early.
 fn declared_length(body: &[u8]) -> Option<u64> {
     let mut rest = body;
     let mut field = |tag| {
@@ -450,8 +456,8 @@ fn declared_length(body: &[u8]) -> Option<u64> {
     Some(((body.len() - rest.len()) as u64).saturating_add(data))
 }
 
-/// Whether one of the pieces into which sector borders cut `body` (which stands at byte `at` of the
-/// file) is all zero.
+/// Whether any piece of `body` between sector boundaries is all zero. `body` starts at byte `at` of
+/// the file.
 fn has_zero_piece(body: &[u8], at: u64) -> bool {
     let mut rest = body;
     let mut at = at;
@@ -473,7 +479,7 @@ struct RawRecord<'a> {
     data: &'a [u8],
 }
 
-/// Parses a record without copying its data, as the generated decoder would.
+/// Parses a record. Unlike the generated decoder, this does not copy its data.
 fn parse_record(mut bytes: &[u8]) -> Result<RawRecord<'_>, prost::DecodeError> {
     let mut record = RawRecord { kind: 0, crc: 0, data: &[] };
     while !bytes.is_empty() {
@@ -496,7 +502,7 @@ fn parse_record(mut bytes: &[u8]) -> Result<RawRecord<'_>, prost::DecodeError> {
     Ok(record)
 }
 
-/// prost's own error for a message that ends too early; it cannot be made directly.
+/// Returns prost's own error for a truncated message, which cannot be constructed directly.
 fn underflow() -> prost::DecodeError {
     decode_varint(&mut &[][..]).expect_err("an empty buffer holds no varint")
 }

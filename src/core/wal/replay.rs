@@ -1,4 +1,4 @@
-//! The state that follows from the records of a log.
+//! Rebuilds a member's raft state from the records of a WAL.
 
 use bytes::Bytes;
 use prost::Message;
@@ -6,7 +6,7 @@ use quorate_proto::{raftpb, walpb};
 
 use super::{Damage, RecordKind};
 
-/// The snapshot records of a log, and which of them may be started from.
+/// Collects the snapshot records of a WAL, and finds those that a member can start from.
 #[derive(Clone, Debug, Default)]
 pub struct SnapshotScan {
     snapshots: Vec<walpb::Snapshot>,
@@ -16,7 +16,7 @@ pub struct SnapshotScan {
 }
 
 impl SnapshotScan {
-    /// Takes the next record of the WAL, from the beginning of a segment on.
+    /// Processes the next record of the WAL. The scan must start at the beginning of a segment.
     ///
     /// # Errors
     /// If a snapshot or state record does not decode.
@@ -37,12 +37,12 @@ impl SnapshotScan {
         Ok(())
     }
 
-    /// Drops the records above the commit index whose snapshots reach to `index`, where the WAL
-    /// goes on.
+    /// Drops the snapshot records that are above the commit index and at or above `index`, the
+    /// entry with which the WAL continues.
     ///
-    /// The member stopped while it received such a snapshot, and its WAL went on from before it.
-    /// The commit index passes the record later. But a start from there may not find the record,
-    /// which can be in an earlier segment.
+    /// The member stopped while receiving such a snapshot, and its WAL then continued from an
+    /// earlier entry. The commit index later passes the snapshot's index, but a start from that
+    /// snapshot may not find its record, which can be in an earlier segment.
     fn void_from(&mut self, index: u64) {
         let last = self.commit.max(index.saturating_sub(1));
         self.snapshots.retain(|snapshot| snapshot.index() <= last);
@@ -58,7 +58,7 @@ impl SnapshotScan {
     }
 }
 
-/// The state that the records from a snapshot on lead to.
+/// Replays the records from a snapshot on.
 #[derive(Clone, Debug)]
 pub struct Replay {
     start: (u64, u64),
@@ -66,7 +66,7 @@ pub struct Replay {
     hard_state: raftpb::HardState,
     entries: Vec<raftpb::Entry>,
     last_index: u64,
-    /// The entry at the start's own index, if the WAL holds it.
+    /// The entry at the starting snapshot's index, if the WAL holds it.
     start_entry: Option<raftpb::Entry>,
     start_seen: bool,
 }
@@ -85,7 +85,7 @@ impl Replay {
         }
     }
 
-    /// Takes the next record, from the first segment that must be read on.
+    /// Processes the next record. The replay must start at the first segment that has to be read.
     ///
     /// # Errors
     /// If the record contradicts earlier records.
@@ -115,7 +115,8 @@ impl Replay {
                     self.last_index = entry.index;
                     self.entries.push(entry);
                 } else {
-                    // Everything from this index on is replaced, also the entries behind the start.
+                    // This entry replaces everything from its index on, including the entries after
+                    // the snapshot.
                     self.entries.clear();
                     self.last_index = start_index;
                     if entry.index == start_index {
@@ -134,9 +135,9 @@ impl Replay {
                             found: snapshot.term(),
                         });
                     }
-                    // If this member made the snapshot, the WAL has the snapshot's last entry. A
-                    // snapshot from a leader replaced the raft log, so older entries at higher
-                    // indexes are void.
+                    // If this member took the snapshot, the WAL has the snapshot's last entry.
+                    // Otherwise it came from a leader and replaced the raft log, so older entries
+                    // at higher indexes are void.
                     let term_at_start = self.start_entry.as_ref().map(|entry| entry.term);
                     if start_index > 0 && term_at_start != Some(start_term) {
                         self.entries.clear();
@@ -149,10 +150,10 @@ impl Replay {
         Ok(())
     }
 
-    /// The outcome, when all records have been taken.
+    /// Returns the result, once all records have been processed.
     ///
     /// # Errors
-    /// If the WAL holds no metadata, or no record of the snapshot asked for.
+    /// If the WAL holds no metadata, or no record of the requested snapshot.
     pub fn finish(self) -> Result<ReplayedState, Damage> {
         let metadata = self.metadata.ok_or(Damage::NoMetadata)?;
         if !self.start_seen {
@@ -191,10 +192,11 @@ pub fn check_kind(position: u64, kind: RecordKind, data: &[u8]) -> Result<(), Da
     check_content(kind, data)
 }
 
-/// With one bit of its type flipped, an entry decodes as a hard state, and the other way round. The entry's type then
-/// stands for the term, and its term for the vote.
+/// Checks that a record's content fits its type. With one bit of its type flipped, an entry decodes
+/// as a hard state, and vice versa. The entry's type field then reads as the term, and its term as
+/// the vote.
 fn check_content(kind: RecordKind, data: &[u8]) -> Result<(), Damage> {
-    /// Three numbers with their keys.
+    /// The largest encoded hard state: three varints with their keys.
     const STATE_BYTES_MAX: usize = 33;
     let fits = match kind {
         RecordKind::Crc | RecordKind::Metadata | RecordKind::Snapshot => true,

@@ -7,7 +7,8 @@ use super::SegmentName;
 /// The last byte is the version.
 const MAGIC: &[u8; 8] = b"qrtsync\x01";
 
-/// A lower bound of the durable end of a WAL. No crash explains a WAL that ends before it.
+/// A lower bound for the durable end of a WAL. A crash cannot leave a WAL that ends before this
+/// mark.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct SyncMark {
     pub segment: SegmentName,
@@ -31,7 +32,7 @@ impl SyncMark {
         bytes
     }
 
-    /// `None` if the mark was never written, is damaged, or has another version.
+    /// Returns `None` if the mark was never written, is damaged, or has another version.
     pub fn decode(bytes: &[u8; Self::BYTES]) -> Option<Self> {
         let mut fields = &bytes[MAGIC.len()..];
         let segment = SegmentName { seq: fields.get_u64_le(), index: fields.get_u64_le() };

@@ -2,7 +2,8 @@ use bytes::Bytes;
 
 use super::*;
 
-/// Entries that a leader has overwritten stay void, even if the leader wrote no further than the start.
+/// Entries that a leader has overwritten stay void, even if the leader's entries end at the
+/// snapshot's index.
 #[test]
 fn entries_behind_the_start_are_void_once_earlier_ones_are_replaced() {
     let mut replay = Replay::new(5, 2);
@@ -87,9 +88,9 @@ fn records_come_back_and_the_chain_goes_on_over_segments() {
     read(&second, true, &mut decoder).unwrap();
     assert_eq!(decoder.crc(), encoder.crc());
 
-    // The second alone, from the middle of the chain.
+    // The second segment can be read alone, from the middle of the checksum chain.
     read(&second, true, &mut Decoder::default()).unwrap();
-    // The second after something else.
+    // The second segment is refused after a different checksum.
     let mut other = Decoder { crc: 1 };
     let (at, damage) = read(&second, true, &mut other).unwrap_err();
     assert_eq!(at, 0);
@@ -113,7 +114,7 @@ fn a_log_cut_off_anywhere_is_torn_and_keeps_what_is_whole() {
         assert_eq!(records, whole[..kept], "cut at {cut}");
         assert_eq!(end, ends[kept], "cut at {cut}");
         assert_eq!(torn, ends[kept] != cut, "cut at {cut}");
-        // In a segment that is not the last, no such thing is forgiven.
+        // In any segment but the last, a truncated record is damage.
         if torn {
             let damage = read(&bytes[..cut], false, &mut Decoder::default()).unwrap_err();
             assert_eq!(damage, (end, Damage::CutShort), "cut at {cut}");
@@ -136,11 +137,12 @@ fn a_missing_sector_is_torn_in_the_last_segment_only() {
     }
 }
 
-/// No flipped bit may hide records without an error, above all no bit of a length word.
+/// No flipped bit may hide records without an error, least of all a bit of a length word.
 #[test]
 fn no_flipped_bit_looks_like_a_torn_tail_or_an_end() {
     let (mut bytes, encoder) = sample();
-    // The length word of this record is a power of two, so a single flipped bit turns it into an end.
+    // The length word of this record is a power of two, so a single flipped bit turns it into an
+    // end marker.
     const DATA: &[u8] = &[0xCD; 512];
     let power = (400..512).find_map(|size| {
         let (mut encoder, mut out) = (encoder.clone(), Vec::new());
@@ -169,7 +171,7 @@ fn no_flipped_bit_looks_like_a_torn_tail_or_an_end() {
     }
 }
 
-/// The WAL in etcd 2's form: frames begin anywhere, so a length word can cross a border of sectors.
+/// In etcd 2's format, frames are not aligned, so a length word can cross a sector boundary.
 #[test]
 fn frames_without_padding_are_read() {
     const DATA: &[u8] = &[7; 90];
@@ -201,7 +203,7 @@ fn a_short_window_asks_for_more() {
         decoder.step(&bytes[..512], 0, rest, true).unwrap(),
         Step::Record { kind: RecordKind::Crc, frame_bytes: 16, .. }
     ));
-    // The length is believed only as far as the file goes.
+    // A length that exceeds the rest of the file is not trusted.
     let word = (1u64 << 40).to_le_bytes();
     assert_eq!(decoder.step(&word, 504, 8, true).unwrap(), Step::Torn);
 }
@@ -346,7 +348,7 @@ fn a_received_snapshot_replaces_the_log() {
     ];
     let replayed = replay(2, 2, &records).unwrap();
     assert_eq!((positions(&replayed), replayed.last_index), (vec![], 2));
-    // A snapshot of the member's own leaves the entries after it.
+    // A snapshot that the member took itself keeps the entries after it.
     let own = [
         metadata(),
         snapshot(0, 0),
@@ -369,11 +371,13 @@ fn snapshots_above_the_commit_index_are_not_valid() {
     assert_eq!(indexes, [0, 5]);
 }
 
-/// Its record would count once the commit index has passed it.
+/// The record of an abandoned snapshot would otherwise become valid once the commit index passes
+/// it.
 #[test]
 fn a_snapshot_that_the_log_went_on_without_is_never_valid() {
     let mut scan = SnapshotScan::default();
-    // The member stopped after the record of the snapshot at 6, and took over the snapshot at 9.
+    // The member stopped after writing the record of the snapshot at 6, and later installed the
+    // snapshot at 9.
     let records = [
         snapshot(0, 0),
         log_entry(1, 1),

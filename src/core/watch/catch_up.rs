@@ -1,7 +1,8 @@
 //! Catching up: unsynced watchers read history, many in a single [`Scan`].
 //!
-//! The store moves on during a scan. So the hub keeps the newest changes meanwhile, and replays them to the watchers
-//! that come back. Otherwise no watcher would get synced under steady writes.
+//! The store keeps changing during a scan, so the hub buffers the newest changes meanwhile, and
+//! replays them to the watchers that finish the scan. Otherwise no watcher would get synced under
+//! steady writes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,13 +15,13 @@ use super::scan::{Reader, Scan};
 use super::{Hub, State, StreamId};
 use crate::event::{EventBatch, History};
 
-/// Watchers that share one scan of history.
+/// The most watchers that share one scan of history.
 const SCAN_WATCHERS: usize = 512;
 
-/// The newest changes that the hub has got.
+/// A buffer of the newest changes that the hub has received.
 #[derive(Debug)]
 pub(super) struct Tail {
-    /// No change from this revision on is missing.
+    /// The buffer has every change from this revision on.
     from: i64,
     /// Each batch with the store's revision after it.
     batches: VecDeque<(i64, Arc<EventBatch>)>,
@@ -47,14 +48,15 @@ impl Tail {
 /// The history that the unsynced watchers of a stream still need.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Lag {
-    /// The oldest revision, previous values included.
+    /// The oldest revision needed, including for previous values.
     pub revision: i64,
-    /// Whether they wait for their client to read, and not for the server.
+    /// Whether the watchers are waiting for their client to read, rather than for the server.
     pub waits_for_client: bool,
 }
 
 impl Hub {
-    /// The streams that need history below `revision`. This visits all watchers, unless all are synced.
+    /// Returns the streams that need history below `revision`. This visits all watchers, unless all
+    /// are synced.
     pub fn lagging_below(&self, revision: i64) -> BTreeMap<StreamId, Lag> {
         let mut lagging = BTreeMap::new();
         if self.stats().slow_watchers == 0 && self.paused == 0 {
@@ -79,13 +81,14 @@ impl Hub {
         !self.ready.is_empty() && self.scanning.is_none()
     }
 
-    /// The memory for the first step of a scan.
+    /// The memory budget for the first step of a scan.
     pub fn scan_bytes(&self) -> usize {
         self.window().min(self.response_bytes())
     }
 
-    /// A scan of about `budget` changes for the next unsynced watchers. A large change counts as several. There is no
-    /// other scan until this one was given to [`Hub::end_scan`] or [`Hub::set_aside`].
+    /// Starts a scan of about `budget` changes for the next unsynced watchers. A large change
+    /// counts as several. No other scan starts until this one is passed to [`Hub::end_scan`] or
+    /// [`Hub::set_aside`].
     ///
     /// # Panics
     /// If the view of the history is older than the hub's revision.
@@ -106,8 +109,8 @@ impl Hub {
         None
     }
 
-    /// Takes watchers at and above the cursor out of `ready`, by ascending revision. On the way, it
-    /// marks watchers that miss nothing as synced, and watchers without capacity as blocked.
+    /// Takes watchers at and above the cursor out of `ready`, by ascending revision. Along the way,
+    /// it marks watchers that have caught up as synced, and watchers without capacity as blocked.
     fn choose(&mut self, id: u64, current: i64) -> (Vec<Reader>, Index) {
         let (mut readers, mut index) = (Vec::new(), Index::new(&mut self.random));
         let mut taken: FxHashMap<StreamId, usize> = FxHashMap::default();
@@ -123,7 +126,7 @@ impl Hub {
                 self.synced.insert(&watcher.keys, (stream, slot));
                 self.unblock(stream);
             } else if *taken < room {
-                // Each watcher may need a response.
+                // Reserve capacity for one response per watcher.
                 *taken += 1;
                 watcher.state = State::Reading(id);
                 self.reading += 1;
@@ -137,9 +140,9 @@ impl Hub {
         (readers, index)
     }
 
-    /// The first step of `scan` has found a large revision. The watchers that do not need it go on
-    /// in other scans. Returns the streams of the others. The scan may be dropped once these are
-    /// closed.
+    /// Lets other scans run after the first step of `scan` has found a large revision. Watchers
+    /// that do not need that revision return to `ready`. Returns the streams of the remaining
+    /// watchers; the scan may be dropped once these streams are closed.
     pub fn set_aside(&mut self, scan: &Scan) -> Vec<StreamId> {
         self.allow_next_scan(scan);
         let mut streams = Vec::new();
@@ -158,12 +161,13 @@ impl Hub {
 
     fn allow_next_scan(&mut self, scan: &Scan) {
         self.scanning.take_if(|id| *id == scan.id);
-        // The watchers that were served now need `last + 1`. Those ahead of them come first.
+        // The watchers just served need `last + 1` next. Move the cursor past them, so that the
+        // watchers ahead of them go first.
         self.cursor = if scan.last < scan.current { scan.last + 2 } else { i64::MIN };
     }
 
-    /// Returns whether the watcher was still in the scan. The caller then has to put it into a
-    /// table.
+    /// Takes a watcher out of a scan. Returns whether it was still in the scan, in which case the
+    /// caller has to put it into a table.
     fn take_back(&mut self, scan: u64, slot: Slot) -> bool {
         match &mut self.watchers[slot as usize] {
             Some(watcher) if watcher.state == State::Reading(scan) => {
@@ -189,8 +193,8 @@ impl Hub {
                 continue;
             }
             let is_sent = matched.is_empty() || {
-                // The stream had capacity when the scan began. Its synced watchers must not take
-                // that each time.
+                // The stream had capacity when the scan began, so it gets at least one response.
+                // Otherwise its synced watchers could use up that capacity every time.
                 let has_room = served.insert(stream) || self.has_capacity(stream);
                 let room = if has_room { usize::MAX } else { 0 };
                 self.tell(slot, scan.current, matched, &mut payloads, room, history)
@@ -217,12 +221,13 @@ impl Hub {
         }
     }
 
-    /// Makes watchers synced that miss only changes of the tail above revision `after`.
+    /// Syncs watchers that lack only the buffered changes above revision `after`, by replaying
+    /// those changes.
     fn replay_tail(&mut self, slots: &[Slot], after: i64, history: &dyn History) {
         if slots.is_empty() {
             return;
         }
-        // The other synced watchers have had these changes.
+        // Swap out the other synced watchers, which have already received these changes.
         let others = std::mem::replace(&mut self.synced, Index::new(&mut self.random));
         slots.iter().for_each(|slot| self.watcher_mut(*slot).state = State::Synced);
         self.index_synced(slots);

@@ -1,5 +1,5 @@
-//! Encodes the events of a response with their previous values. The hub does so only where it is cheap. Otherwise it
-//! hands out a [`Selection`], which another thread encodes in slices.
+//! Encodes the events of a response with their previous values. The hub does this itself only when
+//! it is cheap. Otherwise it returns a [`Selection`], which another thread encodes in slices.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use crate::event::{Event, EventBatch, EventKind, History, HistoryError};
 
 /// The most events in a slice of work. Each may need a read from the disk.
 const SLICE_EVENTS: usize = Cost::SMALL.keys as usize;
-/// The largest fragment without its events: a header of four numbers, the watcher's ID and the
-/// flag.
+/// The maximum size of a fragment without its events: a header of four numbers, the watch ID and
+/// the fragment flag.
 const FRAGMENT_HEAD: usize = 2 + 4 * 11 + 11 + 2;
 
 /// Ascending positions in a batch of events.
@@ -54,7 +54,7 @@ impl Positions {
     }
 }
 
-/// How a watcher wants its events.
+/// A watcher's options for encoding events.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Format {
     pub(super) prev_kv: bool,
@@ -72,19 +72,20 @@ pub struct Selection {
     pub count: usize,
     /// An estimate of the response's bytes.
     pub size: usize,
-    /// Whether the events are in the memory of a [`Scan`](super::Scan).
+    /// Whether the events are held in memory that belongs to a [`Scan`](super::Scan).
     pub is_scanned: bool,
 }
 
 impl Selection {
-    /// The oldest revision at which previous values are read. `None` if the watcher wants none.
+    /// Returns the oldest revision at which previous values are read, or `None` if the watcher
+    /// wants none.
     pub fn previous_revision(&self) -> Option<i64> {
         let first = self.positions.iter_from(0).next().filter(|_| self.format.prev_kv)?;
         Some(self.batch.events()[first].revision.main - 1)
     }
 }
 
-/// A [`Selection`] while it is encoded.
+/// Encodes a [`Selection`] in slices.
 #[derive(Debug)]
 pub struct Encoder {
     selection: Arc<Selection>,
@@ -104,13 +105,15 @@ impl Encoder {
         Encoder { selection, next: 0, bytes: 0, fragments, chunks, count: 0, length: 0 }
     }
 
-    /// The events of each fragment, after [`Step::Done`]. Most responses are a single one.
+    /// Returns the events of each fragment. Call this after [`Step::Done`]. Most responses have a
+    /// single fragment.
     pub fn finish(mut self) -> Vec<EncodedEvents> {
         self.end_fragment();
         self.fragments
     }
 
-    /// Events are gathered first, so that a chunk is allocated once and has no unused capacity.
+    /// Encodes `events` as one chunk. Events are gathered first, so that a chunk is allocated once
+    /// and has no unused capacity.
     fn end_chunk(&mut self, events: &mut Vec<mvccpb::Event>) {
         if !events.is_empty() {
             let mut chunk = Vec::with_capacity(message::encoded_len_repeated(EVENTS, events));
@@ -173,13 +176,14 @@ fn on_the_wire(
     Ok(mvccpb::Event { r#type: kind as i32, kv: Some(event.kv.clone()), prev_kv })
 }
 
-/// Makes the payloads for the watchers of a revision, or of a scan.
+/// Builds the payloads for the watchers of a revision, or of a scan.
 pub(super) struct Payloads<'a> {
     batch: &'a Arc<EventBatch>,
     is_scanned: bool,
-    /// The last payload in each format. Watchers of the same keys mostly follow each other, and share it.
+    /// The last payload in each format. Watchers of the same keys are mostly adjacent, and share
+    /// it.
     last: Vec<(Format, Positions, Payload)>,
-    /// The events that may still be encoded at once, beyond the first of each payload.
+    /// How many more events may be encoded inline, not counting the first of each payload.
     events_left: usize,
 }
 
@@ -188,7 +192,7 @@ impl<'a> Payloads<'a> {
         Payloads { batch, is_scanned, last: Vec::new(), events_left: SLICE_EVENTS }
     }
 
-    /// The payload that an earlier watcher got for the same events.
+    /// Returns the payload that an earlier watcher got for the same events, if any.
     pub(super) fn known(&self, positions: &Positions, format: Format) -> Option<Payload> {
         let known = self.last.iter().find(|last| last.0 == format && last.1 == *positions);
         known.map(|(.., payload)| payload.clone())
@@ -205,7 +209,8 @@ impl<'a> Payloads<'a> {
         Selection { batch, positions, format, count, size, is_scanned }
     }
 
-    /// Encodes `selection` if it is small, and `history` has its previous values in memory.
+    /// Builds the payload for `selection`. It is encoded at once if it is small and `history` has
+    /// its previous values in memory.
     pub(super) fn make(&mut self, selection: Selection, history: &dyn History) -> Payload {
         let selection = Arc::new(selection);
         let payload = match self.encode(&selection, history) {
@@ -222,14 +227,14 @@ impl<'a> Payloads<'a> {
         selection: &Arc<Selection>,
         history: &dyn History,
     ) -> Option<EncodedEvents> {
-        // This is less than a fragment.
+        // This limit is below the fragment size, so the result is a single fragment.
         let bytes_max = Cost::SMALL.bytes as usize;
         if selection.size > bytes_max {
             return None;
         }
         self.events_left = self.events_left.checked_sub(selection.count - 1)?;
         let mut encoder = Encoder::new(selection.clone());
-        // Whoever encodes the selection later reports a failure of the engine.
+        // An engine error is ignored here. The thread that encodes the selection later reports it.
         match encoder.step(history, bytes_max).ok()? {
             Step::Done => encoder.finish().pop(),
             Step::Needs(_) => None,
@@ -237,7 +242,8 @@ impl<'a> Payloads<'a> {
     }
 }
 
-/// The same events, without the rest of their batch unless its memory is accounted for.
+/// Copies the selected events out of their batch, so that they do not keep the rest of it in
+/// memory. A selection that already accounts for the batch's memory is returned unchanged.
 fn detached(selection: &Arc<Selection>) -> Arc<Selection> {
     let Selection { format, count, size, is_scanned, .. } = **selection;
     if is_scanned || count > SLICE_EVENTS {

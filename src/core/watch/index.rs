@@ -12,14 +12,14 @@ use fastrand::Rng;
 use super::watcher_group::{WatcherGroup, WatcherRef};
 use crate::event::Event;
 
-/// A watcher's place in the hub's table.
+/// A watcher's index in the hub's table.
 pub(super) type Slot = u32;
 
 /// The keys a watcher follows.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Keys {
     One(Bytes),
-    /// `from <= key`, and below the end.
+    /// A half-open range, from the first field up to the end.
     Range(Bytes, End),
 }
 
@@ -39,7 +39,7 @@ impl End {
     }
 }
 
-/// SipHash that begins with a seed: clients choose the keys, so they must not know where one lands.
+/// A seeded SipHash. Clients choose the keys, so they must not be able to predict the hashes.
 #[derive(Clone, Debug)]
 struct SeededState(u64);
 
@@ -99,9 +99,9 @@ impl Index {
         self.watcher_groups(run, &mut |watchers, _| watchers.slots().for_each(&mut *visit));
     }
 
-    /// Calls `visit` with the watchers of each key or range, and with the part of `run` that they follow, if any.
-    /// `run` has ascending keys. So the deletion of a large range costs a binary search for each key or range that is
-    /// watched.
+    /// Calls `visit` with the watchers of each key or range that matches a part of `run`, and with
+    /// that part. `run` has ascending keys, so the deletion of a large range costs one binary
+    /// search for each watched key or range.
     pub(super) fn watcher_groups(
         &self,
         run: &[Event],
@@ -136,8 +136,8 @@ impl Index {
     }
 }
 
-/// A treap by (start, end) in which each node knows the greatest end below it, so that a look-up
-/// passes over subtrees that stop before the key. Equal ranges share a node.
+/// A treap ordered by (start, end). Each node records the greatest end in its subtree, so that a
+/// look-up skips subtrees that end before the key. Equal ranges share a node.
 #[derive(Debug)]
 struct Ranges {
     nodes: Vec<Node>,
@@ -245,7 +245,7 @@ impl Ranges {
         true
     }
 
-    /// The subtree `at` without the node `gone`.
+    /// Removes the node `gone` from the subtree `at`, and returns the subtree's new root.
     fn unlink(&mut self, at: u32, gone: u32) -> u32 {
         let (left, right) = (self.node(at).left, self.node(at).right);
         if at == gone {
@@ -261,7 +261,7 @@ impl Ranges {
         at
     }
 
-    /// The watchers before the range, and the rest.
+    /// Splits the subtree `at` into the nodes that sort before the given range, and the rest.
     fn split(&mut self, at: u32, from: &Bytes, end: &End) -> (u32, u32) {
         if at == NIL {
             return (NIL, NIL);
@@ -279,7 +279,7 @@ impl Ranges {
         }
     }
 
-    /// Makes a single tree of two trees, if all of `left` is before all of `right`.
+    /// Merges two trees into one. All of `left` must sort before all of `right`.
     fn merge(&mut self, left: u32, right: u32) -> u32 {
         if left == NIL || right == NIL {
             return if left == NIL { right } else { left };

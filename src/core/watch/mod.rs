@@ -6,12 +6,14 @@
 //! follows the cancel. It is cancelled on request, because the history that it still needed was compacted, or after a
 //! pause (`pause.rs`).
 //!
-//! A synced watcher gets a response for each revision, as from etcd. Programs rely on that: some read only the first
-//! event of a response, and some take the revision in its header for that of the event. But a response costs more than
-//! an event. So watchers of a stream that are sent the same share a response until it reaches the connection.
+//! A synced watcher gets a response for each revision, as in etcd. Programs rely on that: some read
+//! only the first event of a response, and some take the header's revision as the event's. But a
+//! response costs more than an event, so watchers of a stream that get the same events share one
+//! response until it reaches the connection.
 //!
-//! A watcher is *synced* when it misses nothing below the hub's revision. It gets changes as they are applied, found
-//! through an index of keys and ranges. All other watchers are *unsynced* and read history:
+//! A watcher is *synced* when it has missed nothing up to the hub's revision. It gets changes as
+//! they are applied, found through an index of keys and ranges. All other watchers are *unsynced*
+//! and read history:
 //!
 //! ```text
 //!              start <= current                       caught up
@@ -21,15 +23,17 @@
 //!      └───────────► synced         blocked ─────┘ ◄───────────────┘
 //! ```
 //!
-//! A stream has a window of bytes in flight (`window.rs`). A change that does not fit is not kept.
-//! Its watcher remembers the revision from which it must read history. So a slow client costs no
-//! more memory than its window.
+//! A stream has a window of bytes in flight (`window.rs`). A change that does not fit is not
+//! buffered. Instead, its watcher remembers the revision from which it must read history, so a slow
+//! client costs no more memory than its window.
 //!
-//! The hub never reads the disk, and does no long work. It hands such work out as a [`Job`]: a [`Scan`] of history, or
-//! the [`Encoder`] of a response, which keeps its place in its stream.
+//! The hub never reads the disk, and does no long-running work. It returns such work as a [`Job`]:
+//! a [`Scan`] of history, or the [`Encoder`] of a response. That response keeps its position in its
+//! stream.
 //!
-//! **Invariant.** An unsynced watcher was sent everything below its `next`, a synced watcher everything up to the hub's
-//! revision. Responses of a stream leave in the order in which they were decided, whatever their kind.
+//! **Invariant.** An unsynced watcher has been sent everything below its `next`, and a synced
+//! watcher everything up to the hub's revision. The responses of a stream are sent in the order in
+//! which they were queued, whatever their kind.
 
 mod catch_up;
 mod encoder;
@@ -64,7 +68,7 @@ pub use self::window::{WINDOW_MIN, window};
 use super::event::{Event, EventKind, History, HistoryError};
 use super::types::Uptime;
 
-/// The id in a refusal and in the answer to a progress request.
+/// The watch ID in a refusal and in the response to a progress request.
 const NO_WATCH: i64 = -1;
 /// Shortest interval of periodic progress notices, in milliseconds.
 const PROGRESS_INTERVAL_MIN_MS: u64 = 100;
@@ -75,13 +79,13 @@ const FRAGMENT_OVERHEAD: usize = 512 * 1024;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct StreamId(pub u64);
 
-/// Why a watch is refused by access control, in the words that the client is sent.
+/// Why access control refuses a watch, as the message that the client is sent.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CancelReason(pub String);
 
-/// Work that may read the disk. It is done in slices, and asks for memory between them.
+/// Work that may read the disk. It runs in slices, and requests memory between them.
 pub trait Job {
-    /// Does a slice, after which the job holds at most `bytes_max` bytes.
+    /// Runs one slice, after which the job holds at most `bytes_max` bytes.
     ///
     /// # Errors
     /// If the history cannot be read. The job is unusable afterwards.
@@ -95,22 +99,23 @@ pub trait Job {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
     Done,
-    /// The next slice gets on if the job may hold this many bytes.
+    /// The next slice can make progress if the job may hold this many bytes.
     Needs(usize),
 }
 
 /// Settings of a [`Hub`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HubOptions {
-    /// Interval of periodic progress notices in milliseconds, to which each stream adds up to a
-    /// tenth by chance; one below 100 is taken as 100 (`watch-progress-notify-interval`).
+    /// Interval of periodic progress notices in milliseconds (`watch-progress-notify-interval`).
+    /// Each stream adds a random jitter of up to a tenth. A value below 100 is taken as 100.
     pub progress_interval_ms: u64,
-    /// The greatest client request in bytes (`max-request-bytes`): a response of 512 KiB more is
-    /// split for a watcher that asked for fragments, and ends a catch-up batch for any.
+    /// The largest client request in bytes (`max-request-bytes`). This size plus 512 KiB is the
+    /// point at which a response is split for a watcher that requested fragments, and at which a
+    /// catch-up batch ends for any watcher.
     pub max_request_bytes: usize,
     /// Responses in flight per stream before its watchers become unsynced. At least 1.
     pub stream_capacity: usize,
-    /// Bytes of events in flight per stream, above which the stream has no capacity either. This
+    /// The most bytes of events in flight per stream; beyond this the stream has no capacity. This
     /// bounds the memory that a slow client can tie up. At least 1.
     pub stream_bytes: usize,
 }
@@ -142,8 +147,9 @@ pub struct HubStats {
 
 /// All watchers of one member.
 ///
-/// The history handed to a method is the store's newest published view: at least as new as the changes that the hub has
-/// got, and possibly newer. The hub asks it for no changes, and it may refuse values that are not in memory.
+/// The history passed to a method is the store's newest published view: at least as new as the
+/// changes that the hub has received, and possibly newer. The hub reads no changes from it, and the
+/// view may refuse to read values that are not in memory.
 #[derive(Debug)]
 pub struct Hub {
     options: HubOptions,
@@ -156,28 +162,29 @@ pub struct Hub {
     synced: Index,
     /// Unsynced watchers whose stream may have capacity, by the next revision they need.
     ready: BTreeSet<(i64, Slot)>,
-    /// The place in `ready` where the next scan begins. It goes up and then starts over. So a watcher that is far
-    /// behind holds up no other watcher, and is never passed over.
+    /// The revision in `ready` at which the next scan begins. It sweeps upwards and then starts
+    /// over, so a watcher that is far behind blocks no other watcher, and is never starved.
     cursor: i64,
-    /// Unsynced watchers whose stream has no capacity, likewise.
+    /// Unsynced watchers whose stream has no capacity, by the next revision they need.
     blocked: BTreeSet<(i64, Slot)>,
     starved: BTreeSet<StreamId>,
     /// The number of watchers in scans.
     reading: usize,
     /// The number of paused watchers.
     paused: usize,
-    /// The scan that the next scan waits for.
+    /// The ID of the running scan, which must end or be set aside before the next begins.
     scanning: Option<u64>,
     tail: Tail,
     spare: usize,
     /// The bytes of responses in flight without their payloads.
     overhead: usize,
-    /// Numbers scans, and orders blocked watchers: the first to block is served first.
+    /// A counter that numbers scans and orders blocked watchers: the first to block is served
+    /// first.
     turns: u64,
     timers: BTreeSet<(Uptime, StreamId)>,
     /// Responses that were not drained yet.
     out: Vec<(StreamId, Response<Payload>)>,
-    /// Watchers touched by the revision at hand; empty between calls.
+    /// The watchers that match the revision being published; empty between calls.
     touched: Vec<StreamGroup>,
     events_sent: u64,
     pending_events: u64,
@@ -193,12 +200,14 @@ struct Stream {
     /// Responses that were not delivered yet, oldest first.
     in_flight: VecDeque<InFlight>,
     bytes_in_flight: usize,
-    /// Where the last response was put into the hub's `out`. It may have left since.
+    /// The position of the stream's last response in the hub's `out`. That response may have been
+    /// drained since.
     last_out: usize,
     blocked: BTreeSet<(u64, Slot)>,
-    /// The scan of a large revision that its other unsynced watchers wait for. Each such scan holds memory.
+    /// The scan of a large revision, for which the stream's other unsynced watchers wait, because
+    /// each such scan holds memory.
     large_scan: Option<u64>,
-    /// Watchers that asked for progress notices.
+    /// The number of watchers that requested progress notices.
     notified: usize,
     interval_ms: u64,
     opened: Uptime,
@@ -206,7 +215,7 @@ struct Stream {
 }
 
 impl Stream {
-    /// Whether a new watcher cannot have this ID.
+    /// Whether this ID is unavailable for a new watcher.
     fn is_taken(&self, id: i64) -> bool {
         self.watchers.contains_key(&id) || self.compacted.contains(&id)
     }
@@ -219,8 +228,8 @@ struct Watcher {
     keys: Keys,
     /// The requested start revision; 0 for "from now on".
     start: i64,
-    /// While unsynced, everything below was sent. While synced, changes below are not for this
-    /// watcher.
+    /// For an unsynced watcher, everything below this revision has been sent. A synced watcher
+    /// ignores changes below it.
     next: i64,
     state: State,
     filter: Filter,
@@ -239,7 +248,7 @@ enum State {
     Ready,
     /// The watcher is in the scan with this number.
     Reading(u64),
-    /// The watcher is in its stream's `blocked`, under this turn.
+    /// The watcher is in its stream's `blocked` set, with this turn number.
     Blocked(u64),
     /// The watcher is in no table, and is sent nothing.
     Paused {
@@ -300,7 +309,7 @@ impl Hub {
         }
     }
 
-    /// A client opened a stream.
+    /// Registers a stream that a client has opened.
     ///
     /// # Panics
     /// If the id was used before and not closed.
@@ -327,7 +336,8 @@ impl Hub {
         assert!(opened.is_none(), "stream {} is opened once", stream.0);
     }
 
-    /// A stream ended, on either side. Its watchers are gone without a response, and so are its undrained responses.
+    /// Removes a stream that either side has closed. Its watchers are dropped without a response,
+    /// and so are its undrained responses.
     pub fn close(&mut self, stream: StreamId) {
         let Some(ended) = self.streams.get(&stream) else { return };
         let ids: Vec<i64> = ended.watchers.keys().copied().collect();
@@ -369,7 +379,8 @@ impl Hub {
         true
     }
 
-    /// Takes a watcher out of the table of its state. The caller gives it another state, or drops it.
+    /// Removes a watcher from the table for its current state. The caller then gives it another
+    /// state, or drops it.
     fn unlist(&mut self, slot: Slot) {
         let watcher = self.watchers[slot as usize].as_ref().expect("a listed slot is in use");
         match watcher.state {
@@ -389,8 +400,9 @@ impl Hub {
         self.options.max_request_bytes.saturating_add(FRAGMENT_OVERHEAD)
     }
 
-    /// History below `revision` is gone. Unsynced watchers that still needed some of it are cancelled. Synced watchers
-    /// have had all of it, and a scan finds out by itself.
+    /// Reports that the history below `revision` is compacted. Unsynced watchers that still needed
+    /// some of it are cancelled. Synced watchers have already received all of it, and a running
+    /// scan detects the compaction itself.
     pub fn compacted(&mut self, revision: i64) {
         let below = ..(revision, 0);
         let lost = self.ready.range(below).chain(self.blocked.range(below));
@@ -405,15 +417,17 @@ impl Hub {
         }
     }
 
-    /// Tells a client that its watcher needs history from before `revision`, which is gone.
+    /// Sends the cancel response for a watcher that needs history from before the compact revision
+    /// `revision`.
     fn cancel_compacted(&mut self, stream: StreamId, id: i64, revision: i64) {
         let to = self.streams.get_mut(&stream).expect("a watcher's stream is open");
         to.compacted.insert(id);
         self.push(stream, compacted_response(id, revision));
     }
 
-    /// The store was replaced by a snapshot whose current revision is `revision`. The hub did not get the changes in
-    /// between. So every watcher reads them from history, from its own next revision on.
+    /// Reports that the store was replaced by a snapshot whose current revision is `revision`. The
+    /// hub did not receive the changes in between, so every watcher reads them from history, from
+    /// its own next revision on.
     pub fn restored(&mut self, revision: i64) {
         let told = self.revision;
         self.synced.clear();
@@ -430,7 +444,7 @@ impl Hub {
         self.revision = revision;
     }
 
-    /// The revision up to which the hub has got all changes.
+    /// The revision up to which the hub has received all changes.
     pub fn revision(&self) -> i64 {
         self.revision
     }

@@ -1,6 +1,6 @@
-//! Pauses watchers whose client may get no events for now.
+//! Pauses watchers whose client must not get events for the time being.
 //!
-//! A paused watcher keeps its place, and is sent neither events nor progress notices. When it is
+//! A paused watcher keeps its position, and is sent neither events nor progress notices. When it is
 //! resumed, it reads what it has missed from history, like any unsynced watcher.
 
 use quorate_proto::etcdserverpb::WatchResponse;
@@ -23,7 +23,7 @@ impl Hub {
         })
     }
 
-    /// Sends a watcher nothing more. With `keeps_history`, [`Hub::lagging_below`] reports it.
+    /// Pauses a watcher. With `keeps_history`, [`Hub::lagging_below`] still reports it.
     pub fn pause(&mut self, stream: StreamId, id: i64, keeps_history: bool) {
         let Some(slot) = self.slot(stream, id) else { return };
         self.unlist(slot);
@@ -37,7 +37,7 @@ impl Hub {
         self.unblock(stream);
     }
 
-    /// Lets a watcher go on without a gap, if it is paused.
+    /// Resumes a paused watcher without a gap. Does nothing if it is not paused.
     pub fn resume(&mut self, stream: StreamId, id: i64) {
         let Some(slot) = self.slot(stream, id) else { return };
         if let State::Paused { .. } = self.watcher(slot).state {
@@ -47,8 +47,8 @@ impl Hub {
         }
     }
 
-    /// Cancels a paused watcher. The header has the last revision that it was sent, so a client
-    /// that goes on from there misses nothing.
+    /// Cancels a paused watcher. The header has the last revision that the watcher was sent, so a
+    /// client that resumes from there misses nothing.
     pub fn cancel_paused(&mut self, stream: StreamId, id: i64, reason: CancelReason) {
         let Some(slot) = self.slot(stream, id) else { return };
         let response = WatchResponse {

@@ -1,4 +1,5 @@
-//! Progress notices: they tell a client up to which revision it has got all changes of its watchers.
+//! Progress notices, which give the revision up to which a client has received all changes of its
+//! watchers.
 
 use super::index::Slot;
 use super::response::progress_response;
@@ -6,12 +7,13 @@ use super::{Hub, NO_WATCH, State, StreamId, Watcher};
 use crate::types::Uptime;
 
 impl Hub {
-    /// The revision up to which a synced watcher has got all its changes.
+    /// The revision up to which a synced watcher has received all its changes.
     fn seen(&self, watcher: &Watcher) -> i64 {
         self.revision.max(watcher.next - 1)
     }
 
-    /// Whether the watcher has got every change up to the hub's revision, and begins at or before it.
+    /// Whether the watcher has received every change up to the hub's revision, and starts at or
+    /// before that revision.
     fn may_notify(&self, watcher: &Watcher) -> bool {
         watcher.state == State::Synced && watcher.start <= self.revision
     }
@@ -41,7 +43,7 @@ impl Hub {
         {
             self.timers.pop_first();
             let due = self.streams.get_mut(&stream).expect("only open streams have a timer");
-            // Ticks that were slept through are not made up for.
+            // Missed intervals are skipped rather than made up for.
             let passed = now.since_ms(at) / due.interval_ms;
             let next = at.plus_ms((passed + 1).saturating_mul(due.interval_ms));
             due.timer = Some(next);
@@ -66,7 +68,7 @@ impl Hub {
         }
     }
 
-    /// The next time at which [`Hub::tick`] has work; `None` if no watcher asked for notices.
+    /// The next time at which [`Hub::tick`] has work; `None` if no watcher has requested notices.
     pub fn next_deadline(&self) -> Option<Uptime> {
         self.timers.first().map(|(at, _)| *at)
     }

@@ -18,8 +18,9 @@ fn is_run(a: &Event, b: &Event) -> bool {
 }
 
 impl Hub {
-    /// Takes the changes that were just applied. They belong to whole main revisions, in order, all above the revisions
-    /// of earlier calls. `revision` is the store's current revision after them.
+    /// Publishes the changes that were just applied. They must be complete main revisions, in
+    /// order, all above the revisions of earlier calls. `revision` is the store's current revision
+    /// after them.
     ///
     /// # Panics
     /// If the revisions are out of order.
@@ -51,7 +52,8 @@ impl Hub {
             for group in touched.drain(..) {
                 let first = self.watcher_mut(group.first);
                 let (stream, matched) = (first.stream, std::mem::take(&mut first.matched));
-                // A larger revision would shrink the windows of all. In a scan it can wait for memory.
+                // A revision larger than `room` would shrink the windows of all streams. It is left
+                // to a scan, which can wait for memory.
                 let room =
                     if self.has_capacity(stream) { WINDOW_MIN.max(self.spare / 2) } else { 0 };
                 if self.tell(group.first, main, matched, &mut payloads, room, history) {
@@ -70,8 +72,8 @@ impl Hub {
         self.touched = touched;
     }
 
-    /// Notes the changes of `run` at the first watcher of each group that wants them. `offset` is the run's position in
-    /// its batch.
+    /// Records the matching changes of `run` on the first watcher of each group that wants them.
+    /// `offset` is the run's position in its batch.
     fn match_run(&mut self, run: &[Event], offset: usize, touched: &mut Vec<StreamGroup>) {
         let (watchers, main) = (&mut self.watchers, run[0].revision.main);
         self.synced.watcher_groups(run, &mut |watcher_group, part| {
@@ -88,7 +90,8 @@ impl Hub {
         });
     }
 
-    /// Adds the other watchers of a group to the response that its first watcher has just got.
+    /// Adds the other watchers of a group to the response that was just queued for its first
+    /// watcher.
     fn tell_others(&mut self, group: &StreamGroup) {
         let Some(others) = &group.others else { return };
         self.add_recipients(self.watcher(group.first).stream, &others.ids);

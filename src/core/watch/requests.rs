@@ -1,4 +1,4 @@
-//! The requests of clients: they create and cancel watchers, and ask for progress.
+//! Handles client requests: creating and cancelling watchers, and progress requests.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
@@ -17,9 +17,10 @@ const REASON_EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 const REASON_DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 
 impl Hub {
-    /// A request of a stream. `permission` is the decision of access control on a create request, for the key and range
-    /// end **as sent**. A request without content is ignored, and so is a request for a closed stream.
-    /// Returns the ID of the watcher that the request has created, if it has.
+    /// Handles a request on a stream. `permission` is the decision of access control on a create
+    /// request, for the key and range end **as sent**. An empty request is ignored, and so is a
+    /// request for a closed stream. Returns the ID of the watcher that the request has created, if
+    /// any.
     pub fn request(
         &mut self,
         stream: StreamId,
@@ -63,7 +64,7 @@ impl Hub {
         history.revision().max(self.revision)
     }
 
-    /// Creates a watcher, or answers why there is none.
+    /// Creates a watcher, or responds with the reason why it cannot be created.
     fn create(
         &mut self,
         stream: StreamId,
@@ -126,7 +127,8 @@ impl Hub {
         Some(id)
     }
 
-    /// Why a stream gets no watcher of `keys` from revision `start` on, with the ID that the client has chosen.
+    /// Returns the reason to refuse a watcher of `keys` from revision `start` on, with the ID that
+    /// the client has `chosen`, or `None` if it is accepted.
     fn refusal(
         &self,
         stream: StreamId,
@@ -177,12 +179,14 @@ impl Hub {
         self.watchers[slot as usize] = Some(watcher);
     }
 
-    /// Counts a watcher that wants progress notices, and starts the timer of its stream for the first.
+    /// Counts a watcher that wants progress notices, and starts the stream's timer if it is the
+    /// first.
     fn start_notices(&mut self, stream: StreamId, now: Uptime) {
         let to = self.streams.get_mut(&stream).expect("checked by request");
         to.notified += 1;
         if to.timer.is_none() {
-            // The stream's clock runs since it was opened, watched or not.
+            // The intervals are counted from when the stream was opened, whether or not it had
+            // watchers.
             let passed = now.since_ms(to.opened) / to.interval_ms;
             let at = to.opened.plus_ms((passed + 1).saturating_mul(to.interval_ms));
             to.timer = Some(at);

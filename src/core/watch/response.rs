@@ -1,4 +1,4 @@
-//! Responses, which watchers share, and their messages.
+//! Responses, which several watchers can share, and their encoding as messages.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ const WATCH_ID: u32 = 2;
 /// The number of the field `events` in a `WatchResponse`. All other fields come before it.
 pub(super) const EVENTS: u32 = 11;
 
-/// The events of a response, encoded once for all watchers that are sent the same.
+/// The events of a response, encoded once for all watchers that get the same events.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct EncodedEvents {
     count: usize,
@@ -34,14 +34,16 @@ impl EncodedEvents {
         self.count
     }
 
-    /// The end of a `WatchResponse`: a field for each event. A chunk has whole fields.
+    /// The encoded tail of a `WatchResponse`: one field per event. No field is split between
+    /// chunks.
     pub fn chunks(&self) -> &[Bytes] {
         &self.chunks
     }
 
     /// The key of the first event.
     pub fn first_key(&self) -> Option<&[u8]> {
-        // `WatchResponse.events`, `Event.kv`, `KeyValue.key`. Only a varint, the event's type, comes before any of them.
+        // Descend through `WatchResponse.events`, `Event.kv` and `KeyValue.key`. The only field
+        // that can precede any of them is a varint, the event's type.
         [EVENTS, 2, 1].into_iter().try_fold(&self.chunks.first()?[..], |mut rest, wanted| {
             loop {
                 let (field, _) = decode_key(&mut rest).ok()?;
@@ -74,7 +76,7 @@ impl Payload {
         }
     }
 
-    /// The bytes that the events tie up on their way.
+    /// The bytes of memory that the events hold while in flight.
     pub fn size(&self) -> usize {
         match self {
             Payload::Encoded(events) => events.length,
@@ -82,7 +84,7 @@ impl Payload {
         }
     }
 
-    /// Of payloads that exist at the same time, those with the same ID share their memory.
+    /// Identifies the payload's memory. Two live payloads with the same ID share their memory.
     pub fn id(&self) -> usize {
         match self {
             Payload::Encoded(events) => Arc::as_ptr(&events.chunks).addr(),
@@ -94,7 +96,7 @@ impl Payload {
 /// A `WatchResponse` to a watcher, or to several watchers of a stream.
 #[derive(Clone, PartialEq, Default, Debug)]
 pub struct Response<E = EncodedEvents> {
-    /// All fields but the events. The ID is that of the first watcher.
+    /// All fields but the events. The watch ID is the first watcher's.
     pub head: WatchResponse,
     pub events: E,
     /// The IDs of the other watchers. Each gets a message of its own, which differs only in the ID. Only responses with
@@ -114,7 +116,7 @@ impl From<WatchResponse> for Response<Payload> {
 }
 
 impl<E> Response<E> {
-    /// A response for each of the `fragments` that its events were encoded as.
+    /// Returns one response for each of the `fragments` that the events were encoded into.
     pub fn with_events(self, fragments: &[EncodedEvents]) -> impl Iterator<Item = Response> {
         let Response { head, mut others, .. } = self;
         fragments.iter().enumerate().map(move |(at, events)| Response {
@@ -131,11 +133,11 @@ fn id_len(id: i64) -> usize {
     if id == 0 { 0 } else { int64::encoded_len(WATCH_ID, &id) }
 }
 
-/// Writes the field `watch_id` into its place, which has the field's length. Each event to each
-/// watcher needs this, and the protobuf library would look for space at every byte.
+/// Writes the field `watch_id` into `place`, which has exactly the field's length. This runs for
+/// each event and watcher, and the protobuf library would check the capacity at every byte.
 fn put_id(id: i64, place: &mut [u8]) {
     let [key, number @ ..] = place else { return };
-    // Behind the number of the field, three bits say that a varint follows.
+    // The low three bits of the key are the wire type, which is 0 for a varint.
     *key = (WATCH_ID << 3) as u8;
     let mut rest = id as u64;
     for byte in &mut *number {
@@ -177,8 +179,8 @@ impl Response {
         let header = header.encode_to_vec();
         let mut at = 0;
         while at < self.others.len() {
-            // Messages with IDs of the same length differ only in the ID. The first is copied, then both together, and so
-            // on.
+            // Messages with IDs of the same length differ only in the ID, so the first is
+            // replicated by repeated doubling, and the IDs are patched in.
             let length = id_len(self.others[at]);
             let alike = self.others.range(at..).take_while(|id| id_len(**id) == length).count();
             let begin = out.len();
@@ -203,8 +205,9 @@ impl Response {
         }
     }
 
-    /// Cuts off a response to the first watchers, whose messages have about `bytes_max` bytes in
-    /// all, or to a single watcher. Returns it with the response to the others, if there are any.
+    /// Splits off a response for the first watchers, whose messages total about `bytes_max` bytes,
+    /// but for at least one watcher. Returns it with the response for the remaining watchers, if
+    /// there are any.
     pub fn split(mut self, bytes_max: usize) -> (Response, Option<Response>) {
         if self.others.is_empty() {
             return (self, None);
@@ -219,7 +222,7 @@ impl Response {
         (first, Some(self))
     }
 
-    /// The message to the first watcher, for those who want to read it.
+    /// Decodes and returns the message to the first watcher.
     pub fn message(&self) -> WatchResponse {
         let mut message = self.head.clone();
         for chunk in self.events.chunks() {

@@ -1,4 +1,5 @@
-//! A scan of history for unsynced watchers. It needs nothing of the hub, so another thread can do it.
+//! A scan of history for unsynced watchers. It needs no access to the hub, so another thread can
+//! run it.
 
 use std::sync::Arc;
 
@@ -8,11 +9,11 @@ use super::{Filter, Job, Step, StreamId};
 use crate::event::{Event, EventBatch, History, HistoryError};
 use crate::types::Revision;
 
-/// Distinct revisions in one response of a watcher that catches up.
+/// The most distinct revisions in one response to a watcher that is catching up.
 const REVISIONS_MAX: usize = 1000;
-/// This many bytes of a change cost as much as another change.
+/// Every this many bytes of a change add the cost of one more change.
 const CHANGE_BYTES: usize = 4 << 10;
-/// This many watchers of a change cost as much as another change.
+/// Every this many watchers of a change add the cost of one more change.
 const CHANGE_WATCHERS: usize = 32;
 /// A revision that costs more is read in slices.
 const REVISION_COST_MAX: usize = 4000;
@@ -27,12 +28,12 @@ pub(super) struct Reader {
     pub(super) matched: Positions,
 }
 
-/// Reads whole revisions in a single step. Only if the first revision is too large for that, it takes more steps, and
-/// reads no other.
+/// A scan normally reads complete revisions in a single step. If the first revision is too large
+/// for that, the scan takes several steps, and reads no other revision.
 #[derive(Debug)]
 pub struct Scan {
     pub(super) id: u64,
-    /// By ascending `next`.
+    /// The watchers, sorted by ascending `next`.
     pub(super) readers: Vec<Reader>,
     /// The store's revision when the scan began.
     pub(super) current: i64,
@@ -40,9 +41,9 @@ pub struct Scan {
     pub(super) last: i64,
     /// The changes that a reader matched, once the scan is done.
     pub(super) batch: Arc<EventBatch>,
-    /// The compaction that overtook the scan.
+    /// The compact revision, if a compaction overtook the scan.
     pub(super) compacted: Option<i64>,
-    /// Positions in `readers`.
+    /// Maps keys to positions in `readers`.
     index: Index,
     from: Revision,
     budget: usize,
@@ -78,7 +79,7 @@ impl Scan {
         self.readers[0].stream
     }
 
-    /// The number of revisions that this watcher is behind.
+    /// The number of revisions by which the slowest watcher is behind.
     pub fn lag(&self) -> u64 {
         (self.current + 1 - self.from.main) as u64
     }
@@ -94,7 +95,8 @@ impl Scan {
         });
     }
 
-    /// Ends the scan before revision `main`, and forgets what it has read of it.
+    /// Ends the scan before revision `main`, and discards the events already read from that
+    /// revision.
     fn end_before(&mut self, main: i64) {
         self.last = main - 1;
         let kept = self.events.partition_point(|event| event.revision.main < main);

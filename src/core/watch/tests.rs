@@ -1,4 +1,5 @@
-//! Scripts in tests/fixtures/scripts/watch, and random calls against a simple model that has the whole history.
+//! Runs the scripts in tests/fixtures/scripts/watch, and checks random calls against a simple model
+//! that keeps the entire history.
 
 #[path = "../../../tests/internals/script_runner.rs"]
 mod runner;
@@ -23,7 +24,7 @@ use super::*;
 use crate::event::EventBatch;
 use crate::types::Revision;
 
-/// A store's past, kept whole: compaction only forbids to read it.
+/// A store's complete history. Compaction only forbids reading old revisions.
 #[derive(Default)]
 struct Past {
     revision: i64,
@@ -170,7 +171,7 @@ fn check_encoding(response: &Response) {
     assert_eq!(response.encoded_len(), expected.len() - lengths);
 }
 
-/// Does the remaining slices of a job, with little more memory than it asks for.
+/// Runs the remaining slices of a job, with little more memory than it requests.
 fn complete(job: &mut dyn Job, history: &dyn History) {
     let mut bytes_max = job.bytes();
     while let Step::Needs(bytes) = job.step(history, bytes_max).unwrap() {
@@ -179,7 +180,7 @@ fn complete(job: &mut dyn Job, history: &dyn History) {
     }
 }
 
-/// Does scans until no watcher is ready, or a single one with a small `budget`. Returns whether
+/// Runs scans until no watcher is ready, or only one scan if `budget` is small. Returns whether
 /// more work is possible.
 fn catch_up(hub: &mut Hub, history: &dyn History, budget: usize) -> Result<bool, HistoryError> {
     while let Some(mut scan) = hub.begin_scan(history, budget) {
@@ -208,13 +209,14 @@ fn encode(response: Response<Payload>, past: &Past) -> Vec<Response> {
     response.with_events(&fragments).inspect(check_encoding).collect()
 }
 
-/// The responses that were decided since the last call, each with the messages to its watchers.
+/// The responses that were queued since the last call, each with the messages to its watchers.
 fn responses(hub: &mut Hub, past: &Past) -> Vec<(StreamId, Vec<WatchResponse>)> {
     let parsed = |response| encode(response, past).iter().flat_map(messages).collect();
     hub.drain().map(|(stream, response)| (stream, parsed(response))).collect()
 }
 
-/// History as the hub has it: without changes, and without the values of every third revision.
+/// The in-memory history that the hub sees: it has no changes, and lacks the values of every third
+/// revision.
 struct InMemory<'a>(&'a Past);
 
 impl History for InMemory<'_> {
@@ -240,7 +242,7 @@ impl History for InMemory<'_> {
     }
 }
 
-/// The messages that were decided since the last call.
+/// The messages that were queued since the last call.
 fn drain(hub: &mut Hub, past: &Past) -> Vec<(StreamId, WatchResponse)> {
     let each = |(stream, messages): (StreamId, Vec<WatchResponse>)| {
         messages.into_iter().map(move |message| (stream, message))
@@ -302,7 +304,7 @@ struct Script {
     past: Past,
     hub: Hub,
     now: Uptime,
-    /// Applied changes that the hub has not got yet, while `hold` is on.
+    /// Applied changes that the hub has not received yet, while `hold` is on.
     held: Option<Vec<Event>>,
     /// Streams whose client reads only on command.
     slow: Vec<u64>,
@@ -535,7 +537,7 @@ fn a_pass_over_the_history_reads_fewer_changes_if_they_are_large() {
     assert_eq!(sent.iter().map(|(_, response)| response.events.len()).sum::<usize>(), 10);
 }
 
-/// History that is compacted while it is read: after some changes there is an error.
+/// A history that is compacted while it is read, and so fails after some changes.
 struct Shrinking {
     past: Past,
     after: usize,
@@ -666,7 +668,7 @@ fn fragments_stay_below_the_limit_and_hold_every_event_in_order() {
         })),
         prev_kv: None,
     };
-    // The largest head.
+    // The largest possible header and watch ID.
     let (cluster_id, member_id, raft_term) = (u64::MAX, u64::MAX, u64::MAX);
     let header = Some(ResponseHeader { cluster_id, member_id, revision: -1, raft_term });
     let head = WatchResponse { header, watch_id: -3, ..Default::default() };
@@ -735,7 +737,7 @@ fn a_shared_response_is_cut_between_its_messages() {
         assert_eq!(counts, expected, "{bytes_max} bytes");
         assert_eq!(ids, [1, 2, 3, 4, 5, 6, 7], "{bytes_max} bytes");
     }
-    // IDs of any length follow each other.
+    // Mix IDs of every encoded length.
     let others = [0, 5, 6, 200, 300, -1, -2, 0, 0, 7, 1 << 40].into();
     check_encoding(&Response { others, ..whole.clone() });
 }
@@ -800,7 +802,7 @@ fn watchers_of_the_same_keys_get_what_each_would_get_alone() {
     }
 }
 
-/// Opens a stream with a watcher, and delivers the answer.
+/// Opens a stream with a watcher, and delivers the create response.
 fn watch(hub: &mut Hub, past: &Past, stream: u64, create: WatchCreateRequest) {
     hub.open(StreamId(stream), Uptime(0));
     hub.request(
@@ -891,7 +893,7 @@ struct Expect {
     put: bool,
     delete: bool,
     prev: bool,
-    /// The first revision that the client has received nothing of yet.
+    /// The first revision from which the client has not received any event yet.
     next: i64,
     start: i64,
     /// Events of a response of which fragments are still to come.
@@ -925,7 +927,7 @@ struct Model {
     held: Vec<Event>,
     /// The scans under way, each with the result of its last step.
     scans: Vec<(Scan, Option<Step>)>,
-    /// The header's revision for the scan that has ended last.
+    /// The header revision of the most recently finished scan.
     scanned: i64,
     streams: BTreeMap<StreamId, BTreeMap<i64, Expect>>,
     /// A create request whose reply must come next on its stream.
@@ -938,7 +940,7 @@ struct Model {
     compacted: u64,
     fragmented: u64,
     notices: u64,
-    /// Messages that came in the response to another watcher.
+    /// The number of messages that shared a response with another watcher.
     shared: u64,
 }
 
@@ -1249,7 +1251,8 @@ impl Model {
             first == last && revision == last || revision == self.scanned && last <= revision,
             "{what}"
         );
-        // All changes up to the last revision must come whole: no change is missing, repeated or out of order.
+        // All changes up to the last revision must arrive: none may be missing, repeated or out of
+        // order.
         let due: Vec<&Event> = expect.missing(&self.past, last).collect();
         assert_eq!(
             events.len(),
@@ -1281,7 +1284,8 @@ impl Model {
             self.advance_scan();
             let more = !self.scans.is_empty();
             let mut read = 0;
-            // Only a delivery of something may be needed to get on.
+            // Deliver only to streams with unread responses: progress must not depend on an empty
+            // delivery.
             for (stream, unread) in self.unread.iter_mut().filter(|(_, unread)| **unread > 0) {
                 read += *unread;
                 self.hub.delivered(*stream, std::mem::take(unread));

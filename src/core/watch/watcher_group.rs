@@ -1,8 +1,8 @@
-//! The watchers of the same keys, in groups that are sent the same.
+//! The watchers of the same keys, in groups that get identical responses.
 //!
-//! Watchers lie scattered in memory, and a look at each would take most of an event's time in the hub. So the hub decides
-//! for the first watcher of a group, and copies the IDs of the others into its response. Groups are made for the first
-//! event after a watcher has come or gone.
+//! Watchers are scattered in memory, and visiting each would take most of an event's time in the
+//! hub. So the hub decides only for the first watcher of a group, and copies the IDs of the others
+//! into its response. Groups are rebuilt at the first event after a watcher is added or removed.
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -11,7 +11,8 @@ use std::sync::Arc;
 use super::index::Slot;
 use super::{StreamId, Watcher};
 
-/// A watcher in a watcher group. The watchers of a stream are neighbours, so that they can share a response.
+/// A watcher in a watcher group. The watchers of a stream sort next to each other, so that they can
+/// share a response.
 pub(super) type WatcherRef = (StreamId, Slot);
 
 #[derive(Default, Debug)]
@@ -27,7 +28,7 @@ pub(super) struct StreamGroup {
     pub(super) others: Option<Arc<OtherWatchers>>,
 }
 
-/// The watchers of a group behind the first.
+/// The watchers of a group other than the first.
 #[derive(Debug)]
 pub(super) struct OtherWatchers {
     pub(super) slots: Vec<Slot>,

@@ -7,18 +7,18 @@ use crate::admission::Cost;
 
 /// The bytes that a stream may have in flight however much the others hold.
 pub const WINDOW_MIN: usize = Cost::SMALL.bytes as usize;
-/// The same if memory is plentiful.
+/// The bytes that a stream may have in flight when memory is plentiful.
 pub(super) const WINDOW_MAX: usize = 16 << 20;
-/// The memory of a queued response without its events, about.
+/// The approximate memory of a queued response without its events.
 const RESPONSE_BYTES: usize = 384;
 
-/// The bytes that a stream may have in flight while `spare` bytes are free. It is a part of them, so streams that stall
-/// leave room for those that read.
+/// Returns the bytes that a stream may have in flight while `spare` bytes are free. The window is
+/// only a fraction of them, so stalled streams leave room for streams that are being read.
 pub fn window(spare: usize) -> usize {
     (spare / 4).clamp(WINDOW_MIN, WINDOW_MAX)
 }
 
-/// A response on its way.
+/// The accounting for a response in flight.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct InFlight {
     events: usize,
@@ -32,7 +32,7 @@ impl Hub {
         self.spare = bytes;
     }
 
-    /// The bytes that the hub ties up beside the payloads of responses.
+    /// The bytes that the hub holds apart from the payloads of responses.
     pub fn overhead(&self) -> usize {
         self.overhead + self.tail.bytes
     }
@@ -54,8 +54,8 @@ impl Hub {
     }
 
     /// Whether a stream has capacity for a response, so that its next request should be read.
-    /// Answers to requests are sent even without capacity, so this check is what holds up a client
-    /// that sends requests and reads no answers.
+    /// Responses to requests are sent even without capacity, so this check is the backpressure on a
+    /// client that sends requests and reads no responses.
     pub fn has_capacity(&self, stream: StreamId) -> bool {
         self.room(stream) > 0
     }
@@ -79,7 +79,7 @@ impl Hub {
         self.count(stream, events, size_of_val(ids));
     }
 
-    /// Counts what was added to the last response of a stream.
+    /// Accounts for events and overhead added to the last response of a stream.
     fn count(&mut self, stream: StreamId, events: usize, overhead: usize) {
         let to = self.streams.get_mut(&stream).expect("responses go to open streams");
         let last = to.in_flight.back_mut().expect("it is on its way");
@@ -92,14 +92,14 @@ impl Hub {
         self.pending_events += events as u64;
     }
 
-    /// The responses decided since the last call, in order. The shell sends each stream its own in
-    /// this order, and tells when they have left by [`Hub::delivered`].
+    /// Returns the responses queued since the last call, in order. The caller sends each stream its
+    /// responses in this order, and reports them with [`Hub::delivered`] once they are sent.
     pub fn drain(&mut self) -> impl Iterator<Item = (StreamId, Response<Payload>)> + '_ {
         self.out.drain(..)
     }
 
-    /// `count` more responses of a stream have been handed to its connection, oldest first. Its
-    /// watchers that waited for capacity can catch up: see [`Hub::has_backlog`].
+    /// Reports that `count` more responses of a stream have been handed to its connection, oldest
+    /// first. Its watchers that waited for capacity can then catch up: see [`Hub::has_backlog`].
     ///
     /// # Panics
     /// If more are delivered than were in flight.
@@ -116,9 +116,9 @@ impl Hub {
         self.unblock(stream);
     }
 
-    /// A stream whose watchers have begun to wait for capacity, or still wait after a delivery.
-    /// Only its deliveries are urgent: those of other streams can be told before the next call of
-    /// the hub.
+    /// Returns a stream whose watchers have begun to wait for capacity, or still wait after a
+    /// delivery. Only such a stream's deliveries must be reported at once; the others can wait
+    /// until just before the next call to the hub.
     pub fn pop_starved(&mut self) -> Option<StreamId> {
         self.starved.pop_first()
     }
@@ -133,7 +133,7 @@ impl Hub {
         stream.blocked.insert((self.turns, slot));
     }
 
-    /// Lets as many watchers of a stream catch up as it has capacity for responses.
+    /// Unblocks as many watchers of a stream as it has capacity for responses.
     pub(super) fn unblock(&mut self, stream: StreamId) {
         let room = self.room_for_scan(stream);
         let Some(from) = self.streams.get_mut(&stream) else { return };

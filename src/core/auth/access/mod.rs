@@ -1,13 +1,14 @@
 //! Decides which requests a user may make (docs/etcd/api.md, "Permissions"). No other file decides it.
 //!
-//! [`need`] names the permission that a call needs, and [`need_of_entry`] the permission that a log entry needs.
-//! [`AuthStore::check`] decides whether a caller has it. A transaction becomes a flat list, with all nested
-//! transactions in it. So every key is checked in the same way, and no key is left out.
+//! [`need`] returns the permission that a call needs, and [`need_of_entry`] the permission that a
+//! log entry needs. [`AuthStore::check`] decides whether a caller has it. A transaction is
+//! flattened into one list of operations, nested transactions included, so every key is checked in
+//! the same way and none is missed.
 //!
 //! While authentication is off, no permission is needed: callers check [`AuthStore::enabled`] first.
 //!
-//! **Invariant**: every `match` over requests here names all requests, so the compiler asks for the need of a new
-//! request. A request that is not understood is refused.
+//! **Invariant**: every `match` over requests here is exhaustive, so a new request type does not
+//! compile until it has a required permission. An unknown request is refused.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
@@ -24,10 +25,10 @@ use crate::types::LeaseId;
 /// The caller of a request.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Caller {
-    /// Empty without a credential, and for a certificate without a name. Such a certificate is a credential, of a user
-    /// that does not exist.
+    /// Empty if there is no credential, or if the certificate has no name. Such a certificate
+    /// counts as a credential of a user that does not exist.
     pub username: String,
-    /// The revision of users and roles when the credential was checked; 0 without a credential.
+    /// The auth revision when the credential was checked; 0 without a credential.
     pub revision: u64,
 }
 
@@ -35,7 +36,7 @@ impl Caller {
     /// A caller without a credential.
     pub const NOBODY: Caller = Caller { username: String::new(), revision: 0 };
 
-    /// The user of a member's own requests that need a user.
+    /// Returns the caller for a member's internal requests that need a user.
     pub fn root(store: &AuthStore) -> Caller {
         if !store.enabled() {
             return Caller::NOBODY;
@@ -82,20 +83,20 @@ pub enum RequiredPermission<'a> {
     Root,
     /// All of these permissions. An empty list needs no permission.
     Keys(KeyOperations<'a>),
-    /// Any credential, and this permission.
+    /// Any credential, plus permission for this key operation.
     UserAndKeys(KeyOperation<'a>),
-    /// To be this user, or to have role root.
+    /// The caller must be this user or have role root.
     SelfOrRoot(&'a str),
-    /// To have this role, or role root.
+    /// The caller must have this role or role root.
     HolderOrRoot(&'a str),
-    /// No user may make a request that is not understood.
+    /// Always denied. Used for a request that is not understood.
     Denied,
 }
 
 /// The parts of a call that decide which permission it needs.
 #[derive(Clone, Copy, Debug)]
 pub enum AccessRequest<'a> {
-    /// Also as a stream.
+    /// Covers streaming range requests too.
     Range(&'a pb::RangeRequest),
     Put(&'a pb::PutRequest),
     DeleteRange(&'a pb::DeleteRangeRequest),
@@ -107,7 +108,7 @@ pub enum AccessRequest<'a> {
     LeaseKeepAlive(LeaseId),
     LeaseTimeToLive {
         id: LeaseId,
-        /// Whether the caller asks for the attached keys.
+        /// Whether the caller requests the attached keys.
         keys: bool,
     },
     LeaseLeases,
@@ -126,7 +127,7 @@ pub enum AccessRequest<'a> {
     Downgrade,
     /// Any method of `quoratepb.Admin` or `quoratepb.Limits`.
     Admin,
-    /// What the caller may read and write.
+    /// A request for the key ranges that the caller may read and write.
     Scope,
     AuthEnable,
     AuthDisable,
@@ -145,11 +146,11 @@ pub enum AccessRequest<'a> {
     RoleDelete,
     RoleGrantPermission,
     RoleRevokePermission,
-    /// Of the gRPC service and of HTTP.
+    /// A health check over gRPC or HTTP.
     Health,
 }
 
-/// The permission that a call needs before it is answered or proposed.
+/// Returns the permission that a call needs before it is served or proposed.
 pub fn need(asked: AccessRequest<'_>) -> RequiredPermission<'_> {
     match asked {
         AccessRequest::Range(range) => RequiredPermission::Keys(range_operations(range)),
@@ -220,9 +221,10 @@ pub fn need(asked: AccessRequest<'_>) -> RequiredPermission<'_> {
     }
 }
 
-/// The permission that a log entry needs. It is exactly etcd's, because members with other rules would come to hold
-/// other data. (etcd looks into nested transactions from 3.4.44, 3.5.30 and 3.6.11 on.) Other permissions of a call
-/// were checked before it was proposed. A member's own proposals have no user.
+/// Returns the permission that a log entry needs. The rules are exactly etcd's, because members
+/// with different rules would diverge. (etcd checks nested transactions from 3.4.44, 3.5.30 and
+/// 3.6.11 on.) Any other permissions of a call were checked before it was proposed. A member's own
+/// proposals have no user.
 pub fn need_of_entry(command: &Command) -> RequiredPermission<'_> {
     match command {
         Command::Range(range) => RequiredPermission::Keys(range_operations(range)),
@@ -307,7 +309,8 @@ fn add_range<'a>(range: &'a pb::RangeRequest, list: &mut KeyOperations<'a>) {
 fn add_put<'a>(put: &'a pb::PutRequest, list: &mut KeyOperations<'a>) {
     list.push(KeyOperation::range(Operation::Write, &put.key, &[]));
     if put.lease != 0 {
-        // With its lease the key ends all others that are attached to it.
+        // Using a lease requires write access to all keys that are attached to it, since they are
+        // deleted together.
         let keys = Keys::Attached(LeaseId(put.lease));
         list.push(KeyOperation { operation: Operation::Write, keys });
     }
@@ -323,7 +326,8 @@ fn add_delete<'a>(delete: &'a pb::DeleteRangeRequest, list: &mut KeyOperations<'
     }
 }
 
-/// The operations of both branches. The choice between them reveals the compared keys.
+/// Adds the operations of both branches. A comparison counts as a read, because its outcome reveals
+/// the compared keys.
 fn add_txn<'a>(
     txn: &'a pb::TxnRequest,
     list: &mut KeyOperations<'a>,
@@ -344,7 +348,8 @@ fn add_txn<'a>(
 }
 
 impl AuthStore {
-    /// Checks that `caller` has the permission `need`. `leases` belong to the same state as the users.
+    /// Checks that `caller` has the permission `need`. `leases` must be as of the same applied
+    /// entry as this store.
     ///
     /// # Errors
     /// `UserEmpty`, `OldRevision`, `UserNotFound`, `PermissionDenied`, in etcd's order.
@@ -380,8 +385,8 @@ impl AuthStore {
         }
     }
 
-    /// The keys for which `caller` may do `operation`, as `Ranges::spans` has them.
-    /// `None` for all keys.
+    /// Returns the key ranges on which `caller` may perform `operation`, in the format of
+    /// `Ranges::spans`, or `None` if all keys are permitted.
     ///
     /// # Errors
     /// As [`AuthStore::check`], for a request that names keys.
@@ -397,7 +402,8 @@ impl AuthStore {
         Ok((!permitted.everything).then(|| permitted.ranges(operation).spans()))
     }
 
-    /// Whether `user` may read a range now, however old its credential is.
+    /// Whether `user` may currently read a range, regardless of the auth revision of its
+    /// credential.
     pub fn may_read(&self, user: &str, key: &[u8], range_end: &[u8]) -> bool {
         let covers = |it: &RangePermissions| {
             it.everything || it.ranges(Operation::Read).cover(key, range_end)
@@ -405,7 +411,7 @@ impl AuthStore {
         !self.enabled || self.permitted.get(user).is_some_and(|permitted| covers(permitted))
     }
 
-    /// Ignores the revision.
+    /// Checks that `caller` has role root, regardless of the credential's auth revision.
     fn check_root(&self, caller: &Caller) -> Result<(), AuthError> {
         if caller.username.is_empty() {
             return Err(AuthError::UserEmpty);
@@ -447,7 +453,8 @@ impl AuthStore {
         }
     }
 
-    /// Role root is enough under any revision, unlike for named keys.
+    /// Checks access to keys attached to leases. Unlike for explicit keys, role root passes even
+    /// with a stale auth revision.
     fn check_attached(
         &self,
         caller: &Caller,

@@ -1,5 +1,5 @@
-//! Compares the decision with a model that has neither lists nor intervals: it walks a request as it stands, and checks
-//! each key in turn.
+//! Compares access decisions with a naive model that uses neither flattened lists nor intervals: it
+//! walks the request recursively and checks each key in turn.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,8 +28,8 @@ fn next(key: &[u8]) -> Vec<u8> {
     [key, b"\0"].concat()
 }
 
-/// A key at the beginning of every stretch of keys that ranges and single keys chosen from the above can
-/// tell apart.
+/// Returns the first key of every interval that the generated ranges and single keys can
+/// distinguish.
 fn universe() -> BTreeSet<Vec<u8>> {
     keys().flat_map(|key| [next(&key), key]).collect()
 }
@@ -43,14 +43,14 @@ fn in_range(at: &[u8], key: &[u8], range_end: &[u8]) -> bool {
     }
 }
 
-/// Users and roles without any order or merging.
+/// Users and roles, with permissions neither sorted nor merged.
 #[derive(Default, Debug)]
 struct Model {
     revision: u64,
     users: BTreeMap<&'static str, BTreeSet<&'static str>>,
     roles: BTreeMap<&'static str, Vec<(Type, Vec<u8>, Vec<u8>)>>,
     attached: Vec<(Vec<u8>, i64)>,
-    /// Asked only about ranges without a key.
+    /// Consulted only for ranges that contain no key.
     store: AuthStore,
 }
 
@@ -105,8 +105,8 @@ impl Model {
         let asked: Vec<Vec<u8>> =
             universe().into_iter().filter(|at| in_range(at, key, range_end)).collect();
         if asked.is_empty() {
-            // etcd's answer for a range without keys is recorded in another test. It never grants more than the answer
-            // for the key.
+            // Another test records etcd's result for empty ranges. It never permits more than the
+            // result for the start key alone.
             let operation = if write { Operation::Write } else { Operation::Read };
             let ranges = self.store.permitted[&caller.username].ranges(operation);
             return granted(self.may(caller, write, key) && ranges.cover(key, range_end));
@@ -258,8 +258,8 @@ impl Question {
         }
     }
 
-    /// The raft log entry for the question; `None` if the question does not go through the raft
-    /// log, or needs another permission there.
+    /// Returns the raft log entry for the request, or `None` if the request bypasses the raft log
+    /// or needs a different permission when applied.
     fn entry(&self) -> Option<Command> {
         Some(match self.clone() {
             Question::Range(range) => Command::Range(range),
@@ -387,7 +387,8 @@ fn question() -> impl Strategy<Value = Question> {
     ]
 }
 
-/// Makes the change in both, if the store takes it; whether it does is tested elsewhere.
+/// Applies the change to the store and, if the store accepts it, to the model. Which changes are
+/// accepted is tested elsewhere.
 fn make(change: Change, store: &mut AuthStore, leases: &mut LeaseTable, model: &mut Model) {
     let batch = &mut Batch::default();
     match change {
@@ -460,7 +461,7 @@ fn read_permissions(store: &AuthStore, role: &'static str, model: &mut Model) {
     model.roles.insert(role, plain.collect());
 }
 
-/// A caller, and the distance of its auth revision below the store's.
+/// Generates a user name, and how far the caller's auth revision lags behind the store's.
 fn caller() -> impl Strategy<Value = (&'static str, Option<i64>)> {
     let user = prop_oneof![
         12 => select(vec!["u1", "u2", "u3"]),
@@ -474,7 +475,8 @@ fn caller() -> impl Strategy<Value = (&'static str, Option<i64>)> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(800))]
 
-    /// Questions come while users and roles change, so that nothing merged is left behind by a change.
+    /// Interleaves requests with changes to users and roles, to catch merged permissions that a
+    /// change leaves stale.
     #[test]
     fn the_decision_is_that_of_a_model_that_looks_at_each_key(
         rounds in prop::collection::vec(

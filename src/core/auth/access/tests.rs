@@ -9,8 +9,8 @@ use super::*;
 
 const SALT: Salt = Salt { id: 1, index: 1 };
 
-/// A store with authentication on: user root, and `users` each with a role of the same name that has
-/// these permissions.
+/// Builds a store with authentication on, user root, and `users`. Each user has a role of the same
+/// name with the given permissions.
 pub(super) fn store(users: &[(&str, &[(Type, &str, &str)])]) -> AuthStore {
     let (mut store, mut batch) = (AuthStore::default(), Batch::default());
     for user in [ROOT].into_iter().chain(users.iter().map(|(user, _)| *user)) {
@@ -51,7 +51,7 @@ fn caller(store: &AuthStore, username: &str) -> Caller {
     Caller { username: username.into(), revision: store.revision() }
 }
 
-/// Lease 1 with the keys `a` and `m`, lease 2 with `m`, lease 3 without any; there is no lease 4.
+/// Lease 1 has the keys `a` and `m1`, lease 2 has `m2`, and lease 3 has none. There is no lease 4.
 fn leases() -> LeaseTable {
     let mut leases = LeaseTable::new(1);
     for id in 1..=3 {
@@ -63,8 +63,9 @@ fn leases() -> LeaseTable {
     leases
 }
 
-/// Who may do something: `n`obody in particular, an `u`nknown user with a credential, someone with no
-/// `p`ermission, someone who may `r`ead, `w`rite or do `b`oth with the keys that begin with m, and `R`oot.
+/// Returns one letter for each caller that satisfies `need`: `n` has no credential, `u` is an
+/// unknown user with a credential, `p` has no permissions, `r`, `w` and `b` may read, write or do
+/// both on keys with prefix `m`, and `R` is root.
 fn who_may(need: &RequiredPermission<'_>) -> String {
     let m = |kind| [(kind, "m", "n")];
     let store = store(&[("p", &[]), ("r", &m(Read)), ("w", &m(Write)), ("b", &m(Readwrite))]);
@@ -80,7 +81,7 @@ fn who_may(need: &RequiredPermission<'_>) -> String {
             may.push(letter);
         }
     }
-    // Who shows a certificate without a name is as unknown.
+    // A certificate without a name is treated like an unknown user.
     let nameless = store.check(&caller(&store, ""), need, &leases).is_ok();
     assert_eq!(nameless, may.contains('u'), "{need:?}: {may}");
     may
@@ -112,7 +113,8 @@ fn branches(success: Vec<Op>, failure: Vec<Op>) -> pb::TxnRequest {
     pb::TxnRequest { compare: Vec::new(), success: ops(success), failure: ops(failure) }
 }
 
-/// The transaction by itself, and inside others, in each branch.
+/// Returns transactions that contain `op` in either branch, directly and nested in other
+/// transactions.
 fn nested(op: &Op) -> Vec<pb::TxnRequest> {
     let mut all = Vec::new();
     let mut inner = vec![
@@ -262,7 +264,8 @@ fn leases_are_told_to_who_may_read_all_their_keys() {
     assert_eq!(store.check(&caller(&store, "ghost"), &need, &leases), Ok(()), "any credential");
 }
 
-/// Where there are more keys than ranges, the gaps between the ranges are looked at.
+/// If a lease has more keys than the user has ranges, the check searches the gaps between the
+/// ranges instead.
 #[test]
 fn a_lease_of_many_keys_is_judged_by_all_of_them() {
     let store = store(&[
@@ -274,7 +277,7 @@ fn a_lease_of_many_keys_is_judged_by_all_of_them() {
     leases.grant(LeaseId(1), 60).unwrap();
     let asked = need(AccessRequest::LeaseRevoke(LeaseId(1)));
     let refused = Err(AuthError::PermissionDenied);
-    // Few keys are kept in another form than many.
+    // A lease stores small and large key sets differently.
     for count in [3, 200] {
         for n in 0..count {
             let key = format!("{}{n}", ["a", "b", "m"][n % 3]);
@@ -315,7 +318,7 @@ fn entries_of_the_log_need_what_all_releases_ask_for() {
         (Command::Txn(hidden), "R"),
         (Command::LeaseRevoke(pb::LeaseRevokeRequest { id: 1 }), "R"),
         (Command::LeaseRevoke(pb::LeaseRevokeRequest { id: 2 }), "wbR"),
-        // Whoever proposed it was asked for a credential.
+        // The proposing member has already checked that the caller has a credential.
         (Command::LeaseRevoke(pb::LeaseRevokeRequest { id: 3 }), "nuprwbR"),
         (Command::Compaction(<_>::default()), "nuprwbR"),
         (Command::LeaseGrant(<_>::default()), "nuprwbR"),
@@ -374,7 +377,7 @@ fn what_is_hidden_in_a_nested_transaction_is_found() {
             let need = needed_by(&txn);
             let may = |caller| store.check(caller, &need, &leases).is_ok();
             assert_eq!(may(&user), is_users, "{txn:?}");
-            // The third kind reads a key of its own besides.
+            // The third kind of transaction from `nested` also reads a key.
             let reads = format!("{txn:?}").contains("(RangeRequest");
             assert_eq!(may(&writer), is_writers && !reads, "{txn:?}");
             assert!(may(&Caller::root(&store)));
@@ -415,7 +418,7 @@ fn a_watch_gets_the_keys_that_were_asked_for_and_no_later_ones() {
     };
     for (key, range_end, one, rest) in [
         ("m", "", true, true),
-        // All from m on: being permitted to read m is not enough.
+        // An open-ended range from `m` needs more than permission to read `m`.
         ("m", "\0", false, true),
         ("m", "m\0", true, true),
         ("m", "m\0\0", false, true),
@@ -457,7 +460,7 @@ fn errors_come_in_the_order_of_etcd() {
         (AccessRequest::Compact, "", 0, Err(UserEmpty)),
         (AccessRequest::Compact, "ghost", now, Err(UserNotFound)),
         (AccessRequest::Compact, "u", now, Err(PermissionDenied)),
-        // Being root is not a matter of the revision.
+        // The root check ignores the auth revision.
         (AccessRequest::Compact, ROOT, 1, Ok(())),
         (AccessRequest::LeaseGrant, "", 0, Err(UserEmpty)),
         (AccessRequest::LeaseGrant, "u", 1, Ok(())),
@@ -531,7 +534,7 @@ fn permissions_join_where_they_touch() {
         ("u", "f", "\0", true),
         ("u", "a", "\0", false),
         ("u", "z", "zz", true),
-        // No key lies in these; those of one permission are not more than the key that they name.
+        // An empty range is permitted only if its start key is.
         ("v", "c", "a", true),
         ("v", "c", "c", true),
         ("u", "e", "a", false),
@@ -552,7 +555,8 @@ fn permissions_join_where_they_touch() {
 
 #[test]
 fn a_permission_that_makes_no_sense_permits_nothing() {
-    // None of these can be granted here; a store of another release may hold them.
+    // Quorate cannot grant any of these permissions, but a store written by another release may
+    // hold them.
     let mut store = AuthStore::default();
     let permission = |kind: i32, key: &'static str, range_end: &'static str| Permission {
         perm_type: kind,
@@ -583,7 +587,7 @@ fn a_permission_that_makes_no_sense_permits_nothing() {
         assert_eq!(found, Err(AuthError::PermissionDenied), "{key:?} {range_end:?}");
     }
 
-    // Nor does it take away what others permit.
+    // An invalid permission does not cancel valid ones either.
     let others = [permission(1, "k", "x"), permission(1, "z", "c")];
     let role = Role { name: "s".into(), key_permission: others.to_vec() };
     let user = User { name: "v".into(), roles: vec!["s".into()], ..Default::default() };

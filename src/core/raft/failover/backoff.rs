@@ -1,8 +1,8 @@
 //! Limits how often slow disks move the leadership. Equally slow disks sync out of phase, so each
 //! leader in turn may seem to be the slowest.
 //!
-//! The limit has to hold for the cluster, so a leader passes its state to its successor. It travels
-//! in the `context` of `MsgTimeoutNow`, which etcd and the raft crate ignore.
+//! The limit has to hold across the cluster, so a leader passes its backoff state to its successor.
+//! The state travels in the `context` of `MsgTimeoutNow`, which etcd and the raft crate ignore.
 
 use bytes::Bytes;
 
@@ -44,7 +44,7 @@ impl MoveBackoff {
         (self.moves, self.age) = (MOVES_MAX.min(self.moves + 1), 0);
     }
 
-    /// Returns the state for a successor, which is empty without recent moves.
+    /// Encodes the state for a successor. The result is empty if there were no recent moves.
     pub fn encode(&self) -> Bytes {
         if self.moves == 0 {
             return Bytes::new();

@@ -22,7 +22,7 @@ impl Contacts {
         }
     }
 
-    /// `others` are the other voters. A new one counts as just heard.
+    /// Advances by one tick. `others` are the other voters; a new voter counts as just heard from.
     pub fn tick(&mut self, others: &[u64], has_leader: bool) {
         self.silent.retain(|id, _| others.contains(id));
         for id in others {
@@ -43,14 +43,15 @@ impl Contacts {
         self.dropped.insert(id, 0);
     }
 
-    /// Whether the links to a quorum have not just gone down. If they have, the network has failed
-    /// and not the leader, which may be heard again in a moment.
+    /// Whether a quorum remains without the links that have just gone down. If not, the network has
+    /// failed rather than the leader, which may be reachable again in a moment.
     pub fn has_steady_quorum(&self) -> bool {
         let steady = self.silent.keys().filter(|id| !self.dropped.contains_key(id)).count();
         2 * (steady + 1) > self.silent.len() + 1
     }
 
-    /// A new leader starts afresh, because followers do not talk to each other.
+    /// Resets the silence counters on a new leader, because as a follower it did not hear from
+    /// other followers.
     pub fn elected(&mut self) {
         self.silent.clear();
     }

@@ -1,27 +1,29 @@
 //! Replaces a dead leader without waiting for the election timeout.
 //!
 //! A follower suspects its leader when the connections to it have closed, and a redial has failed.
-//! That proves nothing: a leader with a blocked port still posts heartbeats. So the leader also has
-//! to be silent. Then the follower asks for pre-votes, which raise no term, and which members that
-//! still hear the leader ignore. Only a majority that has lost the leader replaces it. A follower
-//! whose links to the other followers have closed as well blames the network, and does not ask.
+//! That proves nothing, since a leader with a blocked port still posts heartbeats, so the leader
+//! also has to be silent. The follower then requests pre-votes, which raise no term, and which
+//! members that still hear the leader ignore. So only a majority that has lost the leader replaces
+//! it. A follower whose links to the other followers have closed as well assumes a network failure,
+//! and does not campaign.
 //!
-//! All followers notice at once, and a split vote would cost an election timeout. So they back the
-//! one with the highest [`Rank`].
+//! All followers notice at once, and a split vote would cost an election timeout, so they all back
+//! the pre-candidate with the highest [`Rank`].
 
 use crate::types::MemberId;
 
-/// Two ticks without a message span at least one whole heartbeat interval.
+/// Two ticks without a message span at least one full heartbeat interval.
 const SILENT_TICKS: usize = 2;
-/// How long a member waits for a rival that it backs. The rival asks again with each tick.
+/// How many ticks a member waits for a rival that it backs. The rival repeats its pre-vote request
+/// at each tick.
 const BACKING_TICKS: usize = 3;
 
-/// Returns what a new leader adds to every lease.
+/// Returns the time by which a new leader extends every lease.
 ///
-/// A leader that is cut off renews leases for up to two election timeouts. Without fast elections,
-/// one of them has passed before it has a successor. With them, none may have. A leader cannot tell
-/// whether a fast election has just happened: it may have missed one, or a voter may have granted
-/// early. So it always assumes one.
+/// A partitioned leader keeps renewing leases for up to two election timeouts. Without fast
+/// elections, one timeout has passed before it has a successor. With them, no time may have passed.
+/// A leader cannot tell whether a fast election has just happened: it may have missed one, or a
+/// voter may have granted its vote early. So it always assumes one.
 pub fn lease_extension_ms(election_ms: u64, fast_elections: bool) -> u64 {
     if fast_elections { 2 * election_ms } else { election_ms }
 }
@@ -38,7 +40,7 @@ pub struct Rank {
 pub struct FastElection {
     pub leader: MemberId,
     pub term: u64,
-    /// After these ticks, raft's usual election timeout has fired.
+    /// The ticks until raft's usual election timeout is sure to have fired.
     ticks_left: usize,
     /// The best rival so far, and how many more ticks it has to win.
     backed: Option<(Rank, usize)>,
@@ -56,8 +58,8 @@ impl FastElection {
         }
     }
 
-    /// Returns whether to give up the leader and ask for pre-votes now. `silent` is the number of
-    /// ticks since the leader's last message.
+    /// Advances by one tick. Returns whether to give up on the leader and request pre-votes.
+    /// `silent` is the number of ticks since the leader's last message.
     pub fn tick(&mut self, term: u64, silent: usize) -> bool {
         self.ticks_left = self.ticks_left.saturating_sub(1);
         self.backed = self.backed.filter(|(_, left)| *left > 1).map(|(it, left)| (it, left - 1));
@@ -77,7 +79,7 @@ impl FastElection {
         self.has_begun
     }
 
-    /// Returns whether to back `rival`. `own` is this member's rank, if it asks for pre-votes too.
+    /// Returns whether to back `rival`. `own` is this member's rank, if it is a pre-candidate too.
     pub fn back(&mut self, rival: Rank, own: Option<Rank>) -> bool {
         let is_best = Some(rival) >= own.max(self.backed.map(|(rank, _)| rank));
         if is_best {

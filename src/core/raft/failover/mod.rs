@@ -30,21 +30,22 @@ pub use refusals::{Call, Refusal, Refusals};
 
 use crate::types::MemberId;
 
-/// What a member tells its peers when they connect. The default stands for etcd and for releases
-/// that announce nothing.
+/// The capabilities and settings that a member announces to its peers when they connect. The
+/// default applies to etcd and to releases that announce nothing.
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Default, Debug)]
 #[serde(default)]
 pub struct Announcement {
-    /// It accepts proposals that are stamped with a term: see [`PendingProposals`].
+    /// Whether the member accepts proposals that are stamped with a term: see [`PendingProposals`].
     pub stamped_proposals: bool,
-    /// It takes part in fast elections, and extends leases for them when it becomes the leader.
+    /// Whether the member takes part in fast elections, and extends leases for them when it becomes
+    /// the leader.
     pub fast_elections: bool,
     pub leader_priority: i64,
-    /// It runs with `--hold-cluster-version`.
+    /// Whether the member runs with `--hold-cluster-version`.
     pub holds_version: bool,
 }
 
-/// A leader change that this member has begun, and that etcd would not have.
+/// A leader change that this member has initiated, and that etcd would not have made.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeaderMove {
     pub cause: MoveCause,

@@ -1,12 +1,13 @@
-//! The callers that wait for their proposals, and the proof that a proposal is lost.
+//! Tracks the callers that wait for their proposals, and proves when a proposal is lost.
 //!
 //! A plain `MsgProp` can never be proved lost, because any member may relay it in any later term.
 //! A *stamped* one carries a term T. Its receiver appends it only as the leader of T, and never
 //! relays it. A leader's own proposals are bound to its term in the same way.
 //!
-//! So the entry can only have the term T. Terms never fall along the raft log, so a member that has
-//! applied an entry of a later term has applied all committed entries of T. If the request was not
-//! among them, it never commits, and may be proposed again. At most one attempt takes effect.
+//! A stamped proposal's entry can therefore only have term T. Terms never decrease along the raft
+//! log, so a member that has applied an entry of a later term has applied all committed entries of
+//! T. If the request was not among them, it never commits, and may be proposed again. At most one
+//! attempt takes effect.
 
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
@@ -34,7 +35,8 @@ impl<W> Default for PendingProposals<W> {
 }
 
 impl<W> PendingProposals<W> {
-    /// Adds a caller, before its entry can be applied. Without an `attempt`, it is never retried.
+    /// Adds a caller. This must happen before its entry can be applied. Without an `attempt`, the
+    /// proposal is never retried.
     pub fn insert(&mut self, id: u64, caller: W, attempt: Option<Attempt>) {
         self.by_id.insert(id, (caller, attempt));
     }
@@ -51,7 +53,8 @@ impl<W> PendingProposals<W> {
         self.by_id.retain(|_, (caller, _)| keep(caller));
     }
 
-    /// A snapshot may contain any pending request, so none can be proved lost any more.
+    /// Disables retries for all pending proposals. An installed snapshot may contain any of them,
+    /// so none can be proved lost any more.
     pub fn snapshot_installed(&mut self) {
         for (_, attempt) in self.by_id.values_mut() {
             *attempt = None;

@@ -1,8 +1,9 @@
-//! Decides when a working leader hands over: its disk is slow, or a voter has a higher priority.
+//! Decides when a working leader transfers leadership: when its disk is slow, or a voter has a
+//! higher priority.
 //!
 //! A member is *late* at a tick if its disk still lacks an entry that was committed at the previous
-//! tick. That shows a faster quorum without a new message, so it also works beside etcd. A leader
-//! is not late while it applies such entries ahead of its disk.
+//! tick. That shows that a faster quorum exists, and needs no new message type, so it also works
+//! with etcd members. A leader is not late while it applies such entries ahead of its disk.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,7 +15,7 @@ use crate::raft::Config;
 
 /// A member is slow after this many late election timeouts in a row.
 const SLOW_AFTER: usize = 3;
-/// An election timeout is late if one in this many of its ticks is.
+/// An election timeout counts as late if at least one in this many of its ticks is late.
 const LATE_SHARE: usize = 5;
 
 /// What the leader knows of another voter.
@@ -22,9 +23,9 @@ const LATE_SHARE: usize = 5;
 pub struct Follower {
     pub id: u64,
     pub matched: u64,
-    /// The ticks since its last response.
+    /// The ticks since the voter's last response.
     pub silent: usize,
-    /// `None` until it has connected.
+    /// The voter's leader priority, or `None` until it has connected.
     pub priority: Option<i64>,
 }
 
@@ -33,12 +34,13 @@ pub struct Follower {
 struct Lag {
     late_ticks: usize,
     late_timeouts: usize,
-    /// The last index on its disk, and for how many late ticks that has not moved.
+    /// The last index on the member's disk, and for how many late ticks that index has not moved.
     stuck: (u64, usize),
 }
 
 impl Lag {
-    /// `persisted` is the last index on its disk, and `committed` that of the previous tick.
+    /// Records one tick. `persisted` is the last index on the member's disk, and `committed` is the
+    /// commit index at the previous tick.
     fn observe(&mut self, persisted: u64, committed: u64, tick: usize, election_ticks: usize) {
         let is_late = persisted < committed;
         let is_stuck = is_late && persisted == self.stuck.0;
@@ -68,7 +70,7 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// `is_new`: the cluster has not had a leader yet.
+    /// `is_new` is true if the cluster has not had a leader yet.
     pub fn new(config: &Config, is_new: bool) -> Self {
         Placement {
             config: config.clone(),
@@ -81,13 +83,14 @@ impl Placement {
         }
     }
 
-    /// Begins a term.
+    /// Resets the measurements when this member becomes the leader.
     pub fn elected(&mut self) {
         (self.ticks, self.committed, self.own) = (0, 0, Lag::default());
         self.followers.clear();
     }
 
-    /// A leader's tick. `reached` is the last index that it has persisted or applied. Returns the voter to hand over to.
+    /// Advances a leader by one tick. `reached` is the last index that it has persisted or applied.
+    /// Returns the voter to transfer leadership to, if any, and why.
     pub fn tick(
         &mut self,
         committed: u64,
@@ -109,14 +112,15 @@ impl Placement {
         self.committed = committed;
         match decision? {
             (_, MoveCause::SlowDisk) => self.backoff.moved(),
-            // A transfer holds up writes, so one that fails is not repeated soon.
+            // A transfer blocks writes, so the target goes on probation to keep a failed transfer
+            // from being repeated soon.
             (to, _) => self.probations.failed(to),
         }
         decision
     }
 
     fn decide(&self, followers: &[Follower]) -> Option<(u64, MoveCause)> {
-        // The pause also stops priorities, or the leadership would return to the slow disk.
+        // The backoff also suspends priority moves, or leadership would return to the slow disk.
         if self.backoff.is_paused() || self.ticks < self.config.election_ticks {
             return None;
         }
@@ -142,8 +146,8 @@ impl Placement {
         follower.silent <= self.config.election_ticks.div_ceil(3)
     }
 
-    /// Sorts `followers`, the best successor first. One on probation comes after all others that
-    /// are ready.
+    /// Sorts `followers`, the best successor first. A follower on probation comes after all others
+    /// that are ready.
     pub fn successors(&self, followers: &[Follower]) -> Vec<Follower> {
         let mut sorted = followers.to_vec();
         sorted.sort_by_key(|it| {

@@ -1,12 +1,12 @@
-//! Remembers which members have failed, so that no leader hands over to one too soon.
+//! Remembers which members have failed, so that leadership is not transferred to them too soon.
 //!
-//! Every leader change extends all leases. If the leadership kept returning to a preferred member
-//! that fails again and again, no lease would ever expire. So the probation doubles each time that
-//! such a member loses the leadership.
+//! Every leader change extends all leases. If leadership kept returning to a preferred member that
+//! fails again and again, no lease would ever expire. So the probation doubles each time that such
+//! a member loses leadership.
 //!
-//! The record has to outlast any one leader, so every member keeps it. Only a leader sees how its
-//! followers fare, and sends them its record with the heartbeats. It travels as an entry of
-//! `MsgHeartbeat`, which etcd and the raft crate ignore.
+//! The record has to outlast any one leader, so every member keeps it. Only a leader sees the
+//! health of its followers, so it sends them its record with the heartbeats. The record travels as
+//! an entry of `MsgHeartbeat`, which etcd and the raft crate ignore.
 
 use std::collections::BTreeMap;
 
@@ -15,17 +15,19 @@ use bytes::{Buf, BufMut, Bytes};
 const MINUTE_MS: u64 = 60_000;
 /// The probation doubles up to 512 minutes.
 const LOSSES_MAX: u8 = 10;
-/// A member's losses are forgotten after this much health, so that a nightly restart adds none.
+/// A member's leadership losses are forgotten once it has been healthy for this long, so that
+/// nightly restarts do not add up.
 const FORGOTTEN_AFTER_MS: u64 = 12 * 60 * MINUTE_MS;
 const TAG: &[u8] = b"probations";
-/// A member's ID, its losses, and its time of health.
+/// The encoded size of a record: the member ID, `losses` and `healthy_ms`.
 const RECORD_BYTES: usize = 8 + 1 + 8;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 struct Record {
-    /// How often it has lost the leadership to a member with a lower priority.
+    /// How often the member has lost leadership to a member with a lower priority.
     losses: u8,
-    /// In milliseconds, because members may have different heartbeat intervals.
+    /// How long the member has been healthy. This is in milliseconds rather than ticks, because
+    /// members may have different heartbeat intervals.
     healthy_ms: u64,
 }
 
@@ -38,8 +40,8 @@ impl Record {
 pub struct Probations {
     tick_ms: u64,
     by_member: BTreeMap<u64, Record>,
-    /// For how long this member has been in touch with the cluster. It cannot vouch for anybody's
-    /// health before that.
+    /// How long this member has been in contact with the cluster. It knows nothing about the
+    /// others' health before that.
     observed_ms: u64,
 }
 
@@ -53,7 +55,8 @@ impl Probations {
         }
     }
 
-    /// A tick under a leader. Without one, nobody watches the members' health.
+    /// Advances by one tick. Call this only while there is a leader, since nobody monitors the
+    /// members' health otherwise.
     pub fn tick(&mut self, voters: &[u64]) {
         self.observed_ms += self.tick_ms;
         self.by_member.retain(|id, record| {
@@ -63,17 +66,18 @@ impl Probations {
         });
     }
 
-    /// This member cannot reach a quorum, and misses what happens to the others.
+    /// Records that this member cannot reach a quorum, and so misses the failures of others.
     pub fn lost_touch(&mut self) {
         self.observed_ms = 0;
     }
 
-    /// Starts the probation of `id` anew.
+    /// Restarts the probation of `id`.
     pub fn failed(&mut self, id: u64) {
         self.by_member.entry(id).or_default().healthy_ms = 0;
     }
 
-    /// Like [`Probations::failed`], for a leader to which the leadership is going to return.
+    /// Like [`Probations::failed`], but also counts a loss. Use it for a former leader to which
+    /// leadership is going to return.
     pub fn lost_leadership(&mut self, id: u64) {
         let record = self.by_member.entry(id).or_default();
         *record = Record { losses: LOSSES_MAX.min(record.losses + 1), healthy_ms: 0 };
@@ -98,8 +102,8 @@ impl Probations {
         Some(bytes.into())
     }
 
-    /// Adds what a leader has sent. The worse news wins, since the leader may have restarted.
-    /// Ignores any other `data`.
+    /// Merges a record that a leader has sent. The more pessimistic values win, since the leader
+    /// may have restarted. Ignores any other `data`.
     pub fn merge(&mut self, data: &[u8], voters: &[u64]) {
         let records = data.strip_prefix(TAG).filter(|it| it.len().is_multiple_of(RECORD_BYTES));
         for mut bytes in records.unwrap_or_default().chunks_exact(RECORD_BYTES) {
@@ -127,7 +131,7 @@ mod tests {
             .count()
     }
 
-    /// The record of a member that has only heard from `leader`.
+    /// Returns the record of a member that has only received the record of `leader`.
     fn follower_of(leader: &Probations) -> Probations {
         let mut follower = Probations::new(1, true);
         follower.merge(&leader.encode().unwrap_or_default(), &VOTERS);

@@ -1,19 +1,20 @@
 //! Decides how long a member that cannot serve waits before it refuses a call.
 //!
-//! etcd's Go client gives a call 100 attempts, and etcd holds each for a request timeout. A quick
-//! refusal is best for a client that has another endpoint. But a client without one would use up
-//! its attempts within seconds, and fail where it succeeds on etcd. A member cannot see the
-//! client's endpoints, but it can see that a call keeps coming back. So it refuses a call quickly a
-//! few times, and from then on as slowly as etcd.
+//! etcd's Go client makes up to 100 attempts per call, and etcd holds each for a request timeout. A
+//! quick refusal is best for a client that has another endpoint. But a client without one would use
+//! up its attempts within seconds, and fail where it succeeds on etcd. A member cannot see the
+//! client's endpoints, but it can see that a call keeps being retried. So it refuses a call quickly
+//! a few times, and from then on as slowly as etcd.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// One call in 3^8 returns this often by chance, if its client is busy and has three endpoints.
+/// How often a call is refused quickly. With a busy client that has three endpoints, only one call
+/// in 3^8 reaches the same member this often by chance.
 const QUICK_REFUSALS: u32 = 8;
-/// A call without a deadline counts as a new one if it arrives this long after the last refusal. A
-/// retry takes 25 ms and a round trip. A longer time would join separate calls that are equal, as
-/// all logins of a client are.
+/// A call without a deadline counts as a new call if it arrives more than this long after the last
+/// refusal. A retry takes 25 ms plus a round trip. A longer time would mistake separate but
+/// identical calls, such as all logins of a client, for retries.
 const RETRY_WITHIN: Duration = Duration::from_millis(300);
 /// Clients retry within milliseconds, so only the latest refusals matter.
 const REMEMBERED_MAX: usize = 4096;
@@ -37,11 +38,11 @@ pub struct Refusal {
     pub pause: Duration,
 }
 
-/// The calls that were refused, and have not come back yet.
+/// The calls that were refused, and have not been retried yet.
 pub struct Refusals {
     quick: Duration,
     slow: Duration,
-    /// With the time of each answer, oldest first.
+    /// Each refusal and the time at which it was sent, oldest first.
     sent: VecDeque<(Refusal, Duration)>,
 }
 
@@ -55,7 +56,7 @@ impl Refusals {
         let earlier = self.sent.iter().rposition(|(refusal, at)| refusal.is_retried_by(call, *at));
         let count = earlier.and_then(|at| self.sent.remove(at)).map_or(0, |(it, _)| it.count) + 1;
         let pause = if count <= QUICK_REFUSALS { self.quick } else { self.slow };
-        // The client keeps half of its time for the next endpoint.
+        // Leave the client at least half of its remaining time for the next endpoint.
         let pause = call.deadline.map_or(pause, |end| pause.min(end.saturating_sub(now) / 2));
         Refusal { call, count, pause }
     }
@@ -73,7 +74,8 @@ impl Refusal {
     fn is_retried_by(&self, next: Call, sent: Duration) -> bool {
         self.call.identity == next.identity
             && match (self.call.deadline, next.deadline) {
-                // A retry keeps the deadline. That of a loop's next call is a whole pause later.
+                // A retry keeps its deadline, whereas the next call of a loop has a deadline at
+                // least a full pause later.
                 (Some(own), Some(next)) => own.abs_diff(next) <= self.pause / 2,
                 (None, None) => next.arrived <= sent + RETRY_WITHIN,
                 _ => false,
@@ -87,7 +89,7 @@ mod tests {
 
     const HEARTBEAT: Duration = Duration::from_millis(100);
     const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
-    /// The Go client's attempts at a call, and its pause between them.
+    /// The Go client's number of attempts per call, and its backoff between them.
     const ATTEMPTS: u32 = 100;
     const BACKOFF: Duration = Duration::from_millis(25);
 

@@ -1,4 +1,5 @@
-//! Feeds the decisions in `raft/failover/`, and carries them out with the raft crate.
+//! Feeds events to the policies in `raft/failover/`, and carries out their decisions with the raft
+//! crate.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -17,18 +18,19 @@ use crate::types::MemberId;
 pub(super) struct Failover {
     is_fast: bool,
     priority: i64,
-    /// Each peer's last announcement. It outlasts the connection, so that a dead leader counts.
+    /// Each peer's last announcement. It is kept after the connection closes, so that a dead
+    /// leader's announcement still counts.
     announced: BTreeMap<u64, Announcement>,
     contacts: Contacts,
     placement: Placement,
     election: Option<FastElection>,
     /// The ticks since the last message of a leader.
     leader_silent: usize,
-    /// The last member that led, which may be this one; 0 before the first.
+    /// The most recent leader, which may be this member; 0 before the first leader.
     predecessor: u64,
-    /// Whether the next heartbeats carry the probations. Once in a tick is enough.
+    /// Whether the next heartbeats carry the probation record. Sending it once per tick is enough.
     shares_probations: bool,
-    /// Waits for [`Node::take_move`].
+    /// The leader change that [`Node::take_move`] will return next.
     moved: Option<LeaderMove>,
 }
 
@@ -52,7 +54,7 @@ impl Failover {
         self.announced.get(&id).copied().unwrap_or_default()
     }
 
-    /// This member, `id`, has become the leader of `term`.
+    /// Records that this member, `id`, has become the leader of `term`.
     pub(super) fn elected(&mut self, id: u64, term: u64) {
         self.contacts.elected();
         self.placement.elected();
@@ -70,8 +72,9 @@ impl Failover {
         self.leader_changed(own, leader);
     }
 
-    /// Puts the predecessor of `leader` on probation, whether it has failed, stopped or was drained,
-    /// unless it has made way for a higher priority. Returns it, and how its priority compares.
+    /// Puts the predecessor of `leader` on probation, whether it has failed, stopped or was
+    /// drained, unless it has made way for a higher priority. Returns the predecessor, and how its
+    /// priority compares with the new leader's.
     fn leader_changed(&mut self, own: u64, leader: u64) -> Option<(u64, Ordering)> {
         let before = std::mem::replace(&mut self.predecessor, leader);
         if before == 0 || before == leader {
@@ -86,7 +89,8 @@ impl Failover {
         Some((before, order))
     }
 
-    /// Adds what later leaders need to know to a leader's `messages`.
+    /// Attaches the backoff state and the probation record to a leader's `messages`, for later
+    /// leaders.
     pub(super) fn annotate(&mut self, messages: &mut [raftpb::Message]) {
         let shares_probations = self.shares_probations;
         for message in messages {
@@ -107,7 +111,8 @@ impl Node {
         self.failover.announced.insert(peer.0, announcement);
     }
 
-    /// The connections to `peer` have closed, and a redial has failed. A false report is harmless.
+    /// Reports that the connections to `peer` have closed, and a redial has failed. A false report
+    /// is harmless.
     pub fn report_link_down(&mut self, peer: MemberId) {
         self.failover.contacts.link_down(peer.0);
         // A peer that has never connected may just be starting with the cluster.
@@ -127,18 +132,19 @@ impl Node {
             && self.failover.contacts.is_isolated()
     }
 
-    /// Whether no leader is known or heard. A member that may not campaign keeps its last one.
+    /// Whether no leader is known, or the known leader is silent. A member that may not campaign
+    /// keeps its last leader's ID.
     pub(super) fn misses_leader(&self) -> bool {
         self.raw.raft.leader_id == 0 || self.failover.leader_silent > self.election_ticks
     }
 
-    /// Returns a leader change that this member has begun, once.
+    /// Returns a leader change that this member has initiated. Each is returned only once.
     pub fn take_move(&mut self) -> Option<LeaderMove> {
         self.failover.moved.take()
     }
 
-    /// Hands the leadership over if another voter should have it. Call it after each tick that came
-    /// on time: after a pause of this thread, the disk's answers may still be in the mailbox.
+    /// Transfers leadership if another voter should have it. Call this only after a tick that came
+    /// on time: after a pause of this thread, the disk's completions may still be in the mailbox.
     pub fn place_leader(&mut self) {
         self.failover.placement.backoff.tick();
         if self.failover.contacts.is_isolated() {
@@ -147,7 +153,7 @@ impl Node {
             let voters = self.voter_ids();
             self.failover.placement.probations.tick(&voters);
         }
-        // Without priorities, heartbeats stay exactly etcd's.
+        // If all priorities are equal, heartbeats stay exactly like etcd's.
         let Failover { announced, priority, .. } = &self.failover;
         self.failover.shares_probations =
             announced.values().any(|it| it.leader_priority != *priority);
@@ -201,32 +207,36 @@ impl Node {
         let (raft, failover) = (&mut self.raw.raft, &mut self.failover);
         failover.contacts.tick(&others, raft.leader_id != 0);
         failover.leader_silent += 1;
-        // Leases rely on this bound. The crate postpones its own check with each transfer.
+        // Leases rely on a leader stepping down this soon. The raft crate postpones its own quorum
+        // check with each leadership transfer.
         if raft.state == StateRole::Leader && !failover.contacts.has_quorum() {
             raft.become_follower(raft.term, 0);
             return self.settle();
         }
-        // Any voter may lead next, and then has to extend the leases.
+        // All voters must support fast elections, because any of them may lead next and then has to
+        // extend the leases.
         let all_agree = others.iter().all(|id| failover.announced_by(*id).fast_elections);
         let is_allowed = failover.is_fast && raft.pre_vote && raft.promotable() && all_agree;
         let is_allowed = is_allowed && failover.contacts.has_steady_quorum();
         failover.election.take_if(|election| election.is_over() || !is_allowed);
         let silent = failover.leader_silent;
         if failover.election.as_mut().is_some_and(|election| election.tick(raft.term, silent)) {
-            // Even a member that cannot stand has to forget the leader, or it ignores votes.
+            // Even a member that cannot campaign has to forget the leader, or it would ignore vote
+            // requests.
             raft.leader_id = 0;
             self.settle();
             self.campaign();
         }
     }
 
-    /// Takes note of a peer's message, before the crate sees it.
+    /// Updates the failover state from a peer's message, before the raft crate sees it.
     pub(super) fn observe(&mut self, message: &raftpb::Message, kind: MessageType) {
         let is_current = message.term >= self.raw.raft.term;
         let is_contact = if self.is_leader() {
             is_current && matches!(kind, MsgAppendResponse | MsgHeartbeatResponse)
         } else {
-            // These may have been relayed.
+            // These message types may have been relayed, so they do not prove contact with the
+            // sender.
             !matches!(kind, MsgPropose | MsgReadIndex)
         };
         if is_contact {
@@ -263,12 +273,13 @@ impl Node {
         let backs = log.is_up_to_date(rival.last_index, rival.last_term)
             && election.back(rival, stands.then_some(own));
         if stands && backs {
-            // Withdraws, but keeps the usual election timeout running.
+            // Withdraw the candidacy, but keep the usual election timeout running.
             let elapsed = raft.election_elapsed;
             raft.become_follower(raft.term, 0);
             raft.election_elapsed = elapsed;
         } else if stands {
-            // The rival has ignored this member's request while it still trusted the leader.
+            // Campaign again, because the rival ignored this member's request while it still
+            // trusted the leader.
             self.campaign();
         }
         backs

@@ -1,4 +1,5 @@
-//! Heartbeats for a follower whose log is not what its leader remembers: rolled back, or ahead after a repair.
+//! Handles heartbeats on a follower whose log differs from what its leader remembers: it was rolled
+//! back, or is ahead after a repair.
 
 use quorate_proto::raftpb;
 use raft::eraftpb::MessageType;
@@ -7,8 +8,8 @@ use super::Node;
 use crate::raft::{MSG_APP, StepError};
 
 impl Node {
-    /// Adjusts a message of this member's leader before the raft crate takes it. Returns its type
-    /// from here on.
+    /// Adjusts a message from this member's leader before the raft crate processes it. Returns the
+    /// message's type after the adjustment.
     pub(super) fn adjust_to_log(
         &mut self,
         message: &mut raftpb::Message,
@@ -17,20 +18,23 @@ impl Node {
         let log = &self.raw.raft.raft_log;
         let raftpb::Message { from, to, term, index, commit, .. } = *message;
         match kind {
-            // The leader would answer a heartbeat response with a snapshot, if it has dropped the entry that it believes
-            // to be next. The response to an outdated append tells it this member's commit index instead.
+            // The leader would answer a heartbeat response with a snapshot if it has compacted the
+            // entry that it believes this member needs next. Treating the heartbeat as an outdated
+            // append makes the response report this member's commit index instead.
             MessageType::MsgHeartbeat if self.announce_ticks > 0 && commit < self.start_index => {
                 *message =
                     raftpb::Message { r#type: MSG_APP, from, to, term, ..Default::default() };
                 return Ok(MessageType::MsgAppend);
             }
-            // A heartbeat names no term for its commit index, and a rolled-back log may have another entry there. A
-            // sound follower loses nothing: it still needs the leader's first entry, and appends carry the index too.
+            // A heartbeat carries no term for its commit index, and a rolled-back log may have a
+            // different entry there, so the index is ignored. A healthy follower loses nothing: it
+            // still needs the leader's first entry, and appends carry the commit index too.
             MessageType::MsgHeartbeat if log.last_term() != term => {
                 self.acknowledged = self.acknowledged.max((term, commit));
                 message.commit = 0;
             }
-            // A rejection would not help: a leader never goes back behind an acknowledgement.
+            // Rejecting the append would not help, because a leader never backs up past an
+            // acknowledged index.
             MessageType::MsgAppend
                 if self.acknowledged.0 == term
                     && (log.committed + 1..=self.acknowledged.1).contains(&index)

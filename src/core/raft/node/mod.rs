@@ -27,8 +27,8 @@ use super::{convert, log::Log};
 use crate::repair::witness::Position;
 use crate::types::{Index, MemberId, Term};
 
-/// Reads of other members that a new leader keeps until it may answer them. More are dropped: their members ask
-/// again after 500 ms.
+/// The most read index requests from other members that a new leader queues until it may answer
+/// them. Further requests are dropped, and their senders retry after 500 ms.
 const FORWARDED_READS_MAX: usize = 4096;
 /// The default of [`Node::limit_backlog`].
 const BACKLOG_BYTES_MAX: usize = 512 << 20;
@@ -39,13 +39,13 @@ pub struct Node {
     id: u64,
     election_ticks: usize,
     random: Rng,
-    /// The election timeout in force, of our drawing.
+    /// The current randomised election timeout, drawn here rather than by the raft crate.
     timeout: usize,
-    /// Role and term for which it was drawn.
+    /// The role and term for which `timeout` was drawn.
     drawn_for: (StateRole, u64),
-    /// Last given out.
+    /// The leader, term and role that were last reported in an output.
     reported: LeaderChange,
-    /// Term and vote as last given out.
+    /// The term and vote that were last reported in an output.
     voted: (u64, u64),
     /// The outputs that are not on disk yet, oldest first.
     pending: VecDeque<PendingOutput>,
@@ -53,14 +53,14 @@ pub struct Node {
     disk: DiskStallDetector,
     failover: Failover,
     backlog_bytes_max: usize,
-    /// Messages that were kept back and may leave now.
+    /// Messages that were held back for a disk write, and may be sent now.
     released: Vec<raftpb::Message>,
     last_number: u64,
     /// Contexts of local reads not answered yet, oldest first.
     reads: VecDeque<u64>,
-    /// The number of read indexes that this member has asked for: see [`Node::question`].
+    /// The number of read index requests that this member has tagged: see [`Node::question`].
     questions: u64,
-    /// Other members' reads that wait for the first commit of our term.
+    /// Other members' read index requests that wait for the first commit of this leader's term.
     forwarded_reads: Vec<eraftpb::Message>,
     /// The last term in which a commit was seen.
     committed_term: u64,
@@ -68,10 +68,10 @@ pub struct Node {
     reads_leader: u64,
     /// The index of the last received snapshot; 0 if there is none.
     received: u64,
-    /// The index of the snapshot that the raft log began with at the start.
+    /// The index of the snapshot that the raft log began with at startup.
     start_index: u64,
-    /// For this many more ticks under a leader, a heartbeat below `start_index` gets an append
-    /// response.
+    /// For this many more ticks under a leader, a heartbeat with a commit index below `start_index`
+    /// is answered with an append response.
     announce_ticks: usize,
     /// A term, and the last index that this member has acknowledged in it, as far as heartbeats show.
     acknowledged: (u64, u64),
@@ -82,9 +82,9 @@ pub struct Node {
 impl Node {
     /// Creates a follower in the state of `restored`.
     ///
-    /// The commit index is raised to `applied`, and the term to that of the last entry: after a crash the disk may hold
-    /// either without the hard state that went with it. No vote was given in such a term, as none leaves before it is
-    /// persisted.
+    /// The commit index is raised to `applied`, and the term to the last entry's term, because
+    /// after a crash the disk may hold either without the matching hard state. No vote was cast in
+    /// such a term, as a vote is never sent before it is persisted.
     ///
     /// # Errors
     /// [`RaftError`]: the parts of the stored state do not fit together.
@@ -144,7 +144,8 @@ impl Node {
         let mut node = Node {
             id: config.id.0,
             election_ticks: config.election_ticks,
-            // Members that share a seed still draw differently.
+            // Mix in the member ID, so that members that share a seed still draw different
+            // timeouts.
             random: Rng::with_seed(config.seed ^ config.id.0.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
             timeout: 0,
             drawn_for: (StateRole::Leader, u64::MAX),
@@ -153,7 +154,7 @@ impl Node {
             pending: VecDeque::new(),
             window: ApplyWindow::new(start, config.apply_ahead_bytes),
             disk: DiskStallDetector::new(config.election_ticks),
-            // The entries that found a cluster have term 1, and its first leader a later one.
+            // A new cluster's bootstrap entries have term 1, and its first leader has a later term.
             failover: Failover::new(config, last_term <= 1),
             backlog_bytes_max: BACKLOG_BYTES_MAX,
             released: Vec::new(),
@@ -175,8 +176,8 @@ impl Node {
         Ok(node)
     }
 
-    /// Keeps a new node out of its cluster, or lets it in. In quarantine it drops all messages and begins no election.
-    /// It still gives out the committed entries of its own log.
+    /// Puts a new node into quarantine, or releases it. In quarantine it drops all messages and
+    /// starts no election. It still outputs the committed entries of its own log.
     pub fn set_quarantined(&mut self, quarantined: bool) {
         self.quarantined = quarantined;
     }
@@ -185,7 +186,8 @@ impl Node {
         self.quarantined
     }
 
-    /// Lets one tick of time pass. A leader whose disk is stalled has another member lead, if one can.
+    /// Advances by one tick. A leader whose disk is stalled transfers leadership, if another member
+    /// can lead.
     pub fn tick(&mut self) {
         if self.raw.raft.leader_id != 0 {
             self.announce_ticks = self.announce_ticks.saturating_sub(1);
@@ -195,8 +197,8 @@ impl Node {
         if self.is_leader() && self.disk.is_stalled() {
             self.lead_without_disk();
         } else if self.disk.is_stalled() && !self.is_fenced() {
-            // After a lost append, the leader sends no more until this disk has answered. Only a read
-            // index then shows that the cluster commits without this member.
+            // After a lost append, the leader sends no more until this member's disk has responded.
+            // Only a read index can then show that the cluster is committing without this member.
             self.ask_read(self.id);
         }
         self.pass_tick();
@@ -230,14 +232,15 @@ impl Node {
         self.settle();
     }
 
-    /// Lets `n` ticks pass at once: a member that starts alone need not wait for its first election.
+    /// Advances by `n` ticks at once, so that a member that starts alone need not wait for its
+    /// first election.
     pub fn advance_ticks(&mut self, n: usize) {
         for _ in 0..n {
             self.pass_tick();
         }
     }
 
-    /// Begins an election now, if this member may stand in one.
+    /// Starts an election now, if this member may campaign.
     pub fn campaign(&mut self) {
         if self.may_campaign() {
             // The crate returns an error for proposals only.
@@ -246,7 +249,7 @@ impl Node {
         }
     }
 
-    /// Takes a message from another member.
+    /// Processes a message from another member.
     ///
     /// # Errors
     /// [`StepError`]: nothing changed, the message is dropped. See [`StepError::proves_loss`].
@@ -268,17 +271,18 @@ impl Node {
         }
         let grows = matches!(kind, MessageType::MsgAppend | MessageType::MsgPropose);
         if grows && !message.entries.is_empty() && self.is_overfull() {
-            // The message counts as lost. A leader sends its entries again.
+            // Drop the message as if it were lost. A leader resends its entries.
             return Ok(());
         }
         let from = message.from;
         let mut message = convert::message_in(message, kind);
         if kind == MessageType::MsgReadIndex && self.is_leader() {
-            // etcd's members up to 3.6 ask again under the same context.
+            // etcd members up to 3.6 retry with the same context, so make it unique.
             let asked = std::mem::take(&mut message.mut_entries()[0].data);
             message.mut_entries()[0].data = self.question(&asked);
             if !self.committed_in_term() {
-                // The crate would forget it. Our own that came back is among `reads`.
+                // The raft crate would drop the request. This member's own request, relayed back to
+                // it, is already in `reads`.
                 if from != self.id && self.forwarded_reads.len() < FORWARDED_READS_MAX {
                     self.forwarded_reads.push(message);
                 }
@@ -303,16 +307,16 @@ impl Node {
         match stepped {
             Ok(()) => Ok(()),
             Err(raft::Error::StepPeerNotFound) => Err(StepError::UnknownPeer { from }),
-            // The crate's only other error here.
+            // This is the only other error that the raft crate returns here.
             Err(_) => Err(StepError::ProposalDropped),
         }
     }
 
-    /// Drops the answer to an append that only carries a new commit index. Every write ends with such an append to each
-    /// follower, and the answer would only repeat an acknowledgement.
+    /// Drops the response to an append that only carries a new commit index. Every write ends with
+    /// such an append to each follower, and the response would only repeat an acknowledgement.
     ///
-    /// Raft allows for lost messages: a leader that still lacks the acknowledgement asks again after the next
-    /// heartbeat, with an empty append that does not move the commit index.
+    /// Raft tolerates lost messages: a leader that still lacks the acknowledgement retries after
+    /// the next heartbeat, with an empty append that does not move the commit index.
     fn keep_quiet(&mut self, committed_before: u64, sent_before: usize) {
         let raft = &mut self.raw.raft;
         let agrees = |answer: &eraftpb::Message| {
@@ -344,17 +348,18 @@ impl Node {
         }
     }
 
-    /// The state machine holds everything up to `index`, received snapshots included. A lower index than before
-    /// is ignored.
+    /// Reports that the state machine holds everything up to `index`, received snapshots included.
+    /// A lower index than before is ignored.
     ///
     /// # Panics
-    /// If `index` was not given out to be applied.
+    /// If `index` has not been output for applying.
     pub fn applied(&mut self, index: Index) {
         self.window.apply(index.0);
         self.advance_settled();
     }
 
-    /// Tells the raft crate of the applied entries that are synced. It allows no others.
+    /// Advances the raft crate's applied index to the last entry that is both applied and synced.
+    /// The crate does not allow it to go further.
     fn advance_settled(&mut self) {
         if self.window.settled() > self.raw.raft.raft_log.applied {
             self.raw.advance_apply_to(self.window.settled());
@@ -369,8 +374,8 @@ impl Node {
     /// A leader that is no longer a voter steps down.
     ///
     /// # Errors
-    /// The raft log holds a change that no etcd member would apply either. The members stay as they
-    /// are, and this member cannot go on.
+    /// If the raft log holds a change that no etcd member would apply either. The members are
+    /// unchanged, and this member must stop.
     pub fn apply_conf_change(
         &mut self,
         index: Index,
@@ -381,7 +386,7 @@ impl Node {
         };
         let Some(inner) = confchange::to_apply(change)? else { return Ok(self.conf_state()) };
         let member = self.raw.raft.prs().get(self.id).is_some();
-        // The crate's one error for a single change.
+        // For a single change, the raft crate fails only if no voter would be left.
         let left = self.raw.apply_conf_change(&inner);
         left.map_err(|_| ConfChangeError::NoVoterLeft(change.node_id))?;
         let raft = &mut self.raw.raft;
@@ -390,20 +395,21 @@ impl Node {
             None => self.removed |= member,
         }
         if !raft.promotable() && raft.state != StateRole::Follower {
-            // The crate goes on and aborts at the next commit: it looks for its own progress.
+            // Otherwise the raft crate would keep its role and abort at the next commit, when it
+            // looks up its own progress.
             raft.become_follower(raft.term, 0);
         }
         self.settle();
         Ok(self.conf_state())
     }
 
-    /// The last message to `id` could not be delivered.
+    /// Reports that the last message to `id` could not be delivered.
     pub fn report_unreachable(&mut self, id: MemberId) {
         self.raw.report_unreachable(id.0);
         self.settle();
     }
 
-    /// The snapshot sent to `id` arrived, or it did not.
+    /// Reports whether the snapshot sent to `id` arrived.
     pub fn report_snapshot(&mut self, id: MemberId, ok: bool) {
         let status = if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.raw.report_snapshot(id.0, status);
@@ -419,9 +425,9 @@ impl Node {
         }
     }
 
-    /// Sets the snapshot that is offered to a follower whose next entry is no longer held: position and members,
-    /// without data. Until the first call, the offer is the state that was applied at the start. An offer that is older
-    /// than the last is ignored.
+    /// Sets the snapshot that is offered to a follower whose next entry is no longer held: position
+    /// and members, without data. Until the first call, the offer is the applied state at startup.
+    /// An offer that is older than the current one is ignored.
     ///
     /// # Panics
     /// If `index` is 0 or beyond [`Node::last_settled`].
@@ -439,7 +445,7 @@ impl Node {
         self.raw.mut_store().compact(to);
     }
 
-    /// [`Node::compact`] as far as it takes for the entries in memory to occupy at most `bytes`.
+    /// Calls [`Node::compact`] so that the entries in memory occupy at most `bytes`.
     pub fn compact_to_bytes(&mut self, bytes: usize) {
         self.compact(self.last_beyond(bytes));
     }
@@ -457,8 +463,8 @@ impl Node {
         self.compact(Index(to));
     }
 
-    /// Whether a write has waited for this member's disk longer than an election timeout, and no write was finished
-    /// meanwhile. Such a member stands in no election and does not vote.
+    /// Whether a write has waited for this member's disk longer than an election timeout, and no
+    /// write has finished meanwhile. Such a member neither campaigns nor votes.
     pub fn is_disk_stalled(&self) -> bool {
         self.disk.is_stalled()
     }
@@ -476,15 +482,15 @@ impl Node {
             && (self.window.is_blocked() || self.is_vote_pending() || self.misses_leader())
     }
 
-    /// A snapshot was received and is not applied yet.
+    /// Whether a snapshot has been received and is not applied yet.
     fn snapshot_pending(&self) -> bool {
         let log = &self.raw.raft.raft_log;
         log.unstable_snapshot().is_some() || log.applied + 1 < self.raw.store().first()
     }
 
-    /// Whether the member may stand in an election. It has to be a voter with a disk that answers, its whole log on
-    /// this disk, and no half-installed snapshot. (The crate itself refuses while committed conf changes are not
-    /// applied.)
+    /// Whether the member may campaign. It has to be a voter whose disk is not stalled, with its
+    /// entire log persisted and no half-installed snapshot. (The raft crate itself refuses while
+    /// committed conf changes are not applied.)
     fn may_campaign(&self) -> bool {
         let raft = &self.raw.raft;
         raft.promotable()
@@ -494,8 +500,9 @@ impl Node {
             && !self.snapshot_pending()
     }
 
-    /// Whether the election clock has to stand still, because this member may not begin an election now. The clock
-    /// stands beyond the minimal election timeout, so that the member votes for others meanwhile.
+    /// Whether the election timer has to pause, because this member may not start an election now.
+    /// The timer pauses beyond the minimum election timeout, so that the member still votes for
+    /// others.
     fn hold_election(&mut self) -> bool {
         if self.is_leader() || !self.raw.raft.promotable() || self.may_campaign() {
             return false;
@@ -508,7 +515,7 @@ impl Node {
         self.raw.raft.election_elapsed + 1 >= self.timeout
     }
 
-    /// Brings the state around the crate in line with the crate. Runs after every input.
+    /// Updates this wrapper's state to match the raft crate's. Runs after every input.
     fn settle(&mut self) {
         let raft = &mut self.raw.raft;
         if self.drawn_for != (raft.state, raft.term) {
@@ -570,8 +577,9 @@ impl Node {
         self.raw.raft.state == StateRole::Leader
     }
 
-    /// Whether this member leads, is the only voter, and has committed an entry of its term. Then it knows every commit,
-    /// and without it there is none: another member would need its vote first.
+    /// Whether this member is the leader, is the only voter, and has committed an entry of its
+    /// term. It then knows every commit, and nothing can commit without it, because another leader
+    /// would need its vote first.
     pub fn decides_alone(&self) -> bool {
         self.is_leader() && self.raw.raft.prs().is_singleton() && self.committed_in_term()
     }
@@ -592,7 +600,7 @@ impl Node {
     }
 }
 
-/// A request of member `id` to itself, as the raft crate takes it.
+/// Builds a local message from member `id` to itself, for the raft crate.
 #[expect(clippy::useless_conversion, reason = "the real raft-proto has a list type of its own")]
 fn asked(id: u64, kind: MessageType, entries: Vec<eraftpb::Entry>) -> eraftpb::Message {
     let mut message = eraftpb::Message { from: id, ..Default::default() };

@@ -14,11 +14,12 @@ use crate::types::{Index, MemberId, Term};
 
 /// An output that is not on disk yet.
 pub(super) struct PendingOutput {
-    /// The output's number, which the caller will answer with.
+    /// The output's number, which the caller passes to `persisted`.
     number: u64,
-    /// The raft crate's number that `number` acknowledges. Later numbers had nothing to persist.
+    /// The highest ready number of the raft crate that is acknowledged with `number`. The outputs
+    /// after `number` had nothing to persist.
     covers: u64,
-    /// Term or vote are part of the write.
+    /// Whether the write includes a new term or vote.
     vote: bool,
     /// The snapshot that is part of the write.
     snapshot: Option<Position>,
@@ -33,7 +34,7 @@ impl PendingOutput {
 }
 
 impl Node {
-    /// Whether [`Node::output`] has anything to give out.
+    /// Whether [`Node::output`] has anything to return.
     pub fn has_output(&self) -> bool {
         !self.released.is_empty()
             || self.raw.store().wanted().is_some()
@@ -99,16 +100,16 @@ impl Node {
                 ..PendingOutput::new(number)
             });
         } else if let Some(last) = self.pending.back_mut() {
-            // A new commit index alone need not be on disk. But the crate takes `number` for all outputs before it too,
-            // and they must be there.
+            // A new commit index alone need not be on disk. But acknowledging `number` to the raft
+            // crate also acknowledges all earlier outputs, so it has to wait for them.
             last.covers = number;
         } else {
             self.raw.on_persist_ready(number);
         }
 
-        // A follower's answers acknowledge entries, so these entries must be on disk first. A leader's appends need not
-        // wait for its own disk, unless its term and vote are still on the way there: a sole voter elects itself at
-        // once.
+        // A follower's responses acknowledge entries, so these entries must be on disk first. A
+        // leader's appends need not wait for its own disk, unless its term and vote are not
+        // persisted yet, which can happen because a sole voter elects itself at once.
         for message in messages {
             let free = self.may_leave(&message);
             let message = outgoing(message);
@@ -142,8 +143,9 @@ impl Node {
         }
     }
 
-    /// The parts of the next output that need no disk: messages, committed entries, reads, and the leader. A driver
-    /// calls this while its disk has too much to do to take a whole output. `None` if there is nothing.
+    /// Returns the parts of the next output that need no disk: messages, committed entries, reads,
+    /// and the leader. A driver calls this while its disk is too busy to take a full output.
+    /// Returns `None` if there is nothing.
     pub fn output_beside_disk(&mut self) -> Option<Output> {
         let mut output =
             Output { messages: std::mem::take(&mut self.released), ..Default::default() };
@@ -164,7 +166,7 @@ impl Node {
         (!nothing).then_some(output)
     }
 
-    /// Whether a message may leave before everything given out is on disk.
+    /// Whether a message may be sent before all earlier outputs are on disk.
     fn may_leave(&self, message: &eraftpb::Message) -> bool {
         let (raft, vote_pending) = (&self.raw.raft, self.is_vote_pending());
         !vote_pending && (raft.state == StateRole::Leader || says_nothing_of_the_disk(message))
@@ -183,8 +185,8 @@ impl Node {
         changed.then_some(now)
     }
 
-    /// Output `number` and all outputs before it are on disk. Numbers rise; a number that was answered before is
-    /// ignored.
+    /// Reports that output `number` and all earlier outputs are on disk. A number that was already
+    /// reported is ignored.
     ///
     /// # Panics
     /// If no output had that number.
@@ -205,8 +207,8 @@ impl Node {
         }
     }
 
-    /// Asks the disk for an answer although there is nothing to persist; returns the number for
-    /// [`Node::persisted`]. `None` if the disk has a write to answer anyway.
+    /// Starts a probe of the disk while there is nothing to persist. Returns the number for
+    /// [`Node::persisted`], or `None` if a write is already pending.
     pub fn probe_disk(&mut self) -> Option<u64> {
         if !self.pending.is_empty() || self.last_number == 0 {
             return None;
@@ -216,8 +218,8 @@ impl Node {
         Some(number)
     }
 
-    /// Sets the [`Node::backlog_bytes`] at which a leader takes no proposals and a follower takes no entries. Without
-    /// a limit, a disk that hangs would cost all memory.
+    /// Sets the [`Node::backlog_bytes`] at which a leader accepts no proposals and a follower
+    /// accepts no entries. Without a limit, a hung disk would exhaust memory.
     pub fn limit_backlog(&mut self, bytes: usize) {
         self.backlog_bytes_max = bytes;
     }
@@ -225,8 +227,8 @@ impl Node {
     /// The bytes of the entries that wait for the disk or the applier, and on a leader for a quorum.
     pub fn backlog_bytes(&self) -> usize {
         let log = &self.raw.raft.raft_log;
-        // A follower that has applied what it can has to take entries, however long its raft log
-        // is: it may need them to learn of the next commit.
+        // A follower that has applied all it can must accept entries, however long its raft log is,
+        // because it may need them to learn of the next commit.
         let may_apply = log.applied < log.committed.min(log.persisted);
         let done = if may_apply || self.is_leader() { log.applied } else { log.persisted };
         self.raw.store().bytes_after(done) + log.unstable().entries_size
@@ -237,8 +239,8 @@ impl Node {
     }
 }
 
-/// The message in the form for its receiver: the answer to a read carries only the asker's own context
-/// ([`Node::question`]).
+/// Converts a message for sending. A read index response is stripped back to the requester's own
+/// context (see [`Node::question`]).
 fn outgoing(mut message: eraftpb::Message) -> raftpb::Message {
     if message.get_msg_type() == MessageType::MsgReadIndexResp {
         let context = &mut message.mut_entries()[0].data;
@@ -247,9 +249,9 @@ fn outgoing(mut message: eraftpb::Message) -> raftpb::Message {
     convert::message_out(message)
 }
 
-/// Whether a follower may send the message before its received entries are on disk. This holds for questions and
-/// proposals to the leader, and for the answer to a heartbeat. Otherwise they would wait for the fsync of unrelated
-/// entries.
+/// Whether a follower may send the message before its received entries are on disk. This holds for
+/// read index requests, proposals and heartbeat responses. Otherwise they would wait for the fsync
+/// of unrelated entries.
 fn says_nothing_of_the_disk(message: &eraftpb::Message) -> bool {
     matches!(
         message.get_msg_type(),

@@ -22,7 +22,8 @@ impl Node {
     /// Proposes consecutive entries, all or none. This is cheaper than single proposals, because each proposal is a
     /// message to each follower.
     ///
-    /// Returns the only term that the entries can get, unless the leader takes no stamped proposals.
+    /// Returns the only term that the entries can get, or `None` if the leader does not accept
+    /// stamped proposals.
     ///
     /// # Errors
     /// [`ProposeError`]; then no entry was proposed.
@@ -42,24 +43,26 @@ impl Node {
             if !self.failover.announced_by(raft.leader_id).stamped_proposals {
                 return Ok(None);
             }
-            // Stamped now, because the term may change before the next output.
+            // Stamp the proposal now, because the term may change before the next output.
             assert_eq!(raft.msgs[position].get_msg_type(), MessageType::MsgPropose);
             raft.msgs[position].term = raft.term;
         }
         Ok(Some(self.term()))
     }
 
-    /// Whether proposals have to wait, because there is no leader or this one is handing over.
+    /// Whether proposals have to wait, because there is no leader or this member is transferring
+    /// leadership.
     pub fn awaits_leader(&self) -> bool {
         !self.removed && (self.raw.raft.leader_id == 0 || self.raw.raft.lead_transferee.is_some())
     }
 
-    /// Whether proposals may as well wait for each other. This member leads others, and its disk is writing entries
-    /// that no majority has yet: the disks of all members take new entries only after these. Proposals that are made
-    /// together then cost each follower one append, one sync and one answer.
+    /// Whether proposals can be held for batching at no cost. That is so if this member leads other
+    /// voters, and its disk is writing entries that no majority has yet, because every member's
+    /// disk takes new entries only after these. A batch then costs each follower one append, one
+    /// fsync and one response.
     ///
-    /// The wait ends with the write, or with its commit if the other disks are quicker. A disk that lags is not waited
-    /// for.
+    /// The wait ends when the write finishes, or when it commits if the other disks are quicker.
+    /// Proposals are not held for a lagging disk.
     pub fn may_gather(&self) -> bool {
         let raft = &self.raw.raft;
         self.is_leader()
@@ -71,8 +74,8 @@ impl Node {
 
     /// Proposes a conf change, written into the raft log in etcd's numbering.
     ///
-    /// A follower cannot know whether the leader has another conf change pending. In this case the new change becomes
-    /// an empty entry on the leader, and its proposer gets no answer.
+    /// A follower cannot know whether the leader has another conf change pending. If it has, the
+    /// new change becomes an empty entry on the leader, and its proposer gets no answer.
     ///
     /// # Errors
     /// [`ProposeError`]; then no change was proposed.

@@ -1,4 +1,4 @@
-//! Linearizable reads: asks the leader for the index at which a read may be answered.
+//! Linearizable reads: requests the read index from the leader.
 
 use bytes::Bytes;
 use raft::eraftpb::{self, MessageType};
@@ -11,11 +11,12 @@ use crate::types::Index;
 pub(super) const QUESTION_BYTES: usize = size_of::<u64>();
 
 impl Node {
-    /// Asks at which index a linearizable read may be answered. The index comes with the `reads` of an output. The
-    /// context travels as 8 bytes, big-endian, with the number of the question behind it.
+    /// Requests the read index for a linearizable read. The index arrives in the `reads` of an
+    /// output. The context is sent as 8 big-endian bytes, followed by a sequence number.
     ///
-    /// `context` must be unique among all members and never be used again. The node repeats the question when a leader
-    /// appears, and when the first entry of a term commits. [`Node::retry_reads`] replaces lost messages.
+    /// `context` must be unique among all members and never be reused. The node repeats the request
+    /// when a leader appears, and when the first entry of a term commits. [`Node::retry_reads`]
+    /// makes up for lost messages.
     pub fn read_index(&mut self, context: u64) {
         if !self.reads.contains(&context) {
             self.reads.push_back(context);
@@ -24,13 +25,13 @@ impl Node {
         self.settle();
     }
 
-    /// Asks again for all reads not answered yet; etcd does so every 500 ms.
+    /// Resends the requests of all unanswered reads; etcd does so every 500 ms.
     pub fn retry_reads(&mut self) {
         self.ask_reads();
         self.settle();
     }
 
-    /// Gives up a read whose clients are gone. An answer that still comes is dropped.
+    /// Abandons a read whose clients are gone. A late response is dropped.
     pub fn forget_read(&mut self, context: u64) {
         self.reads.retain(|read| *read != context);
     }
@@ -45,10 +46,12 @@ impl Node {
         let _ = self.raw.raft.step(asked(self.id, MessageType::MsgReadIndex, vec![entry]));
     }
 
-    /// A context that is unique to this question, even among questions about the same read: `context` and 8 more bytes.
+    /// Appends an 8-byte sequence number to `context`, which makes it unique even among retries of
+    /// the same read.
     ///
-    /// An answer to a heartbeat confirms the question whose context it carries, and all earlier questions. If a context
-    /// were used twice, a late answer to the first use could confirm reads that began after the leader was replaced.
+    /// A heartbeat response confirms the request whose context it carries, and all earlier
+    /// requests. If a context were used twice, a late response to the first use could confirm reads
+    /// that began after the leader was replaced.
     pub(super) fn question(&mut self, context: &[u8]) -> Bytes {
         self.questions += 1;
         [context, &self.questions.to_be_bytes()].concat().into()
@@ -59,11 +62,13 @@ impl Node {
         other != self.id && self.raw.raft.prs().has_quorum(&[self.id, other].into_iter().collect())
     }
 
-    /// Answers a follower that is a quorum with this leader, without a round of heartbeats.
+    /// Answers the read index request of a follower that forms a quorum with this leader, without a
+    /// round of heartbeats.
     ///
-    /// The round would show that a quorum had no higher term after the read began. This leader has none now. The
-    /// follower checks its own term when the answer arrives: raft, also etcd's, drops an answer of a lower term. That
-    /// proves nothing to this leader, so other reads stay unconfirmed.
+    /// The round would show that a quorum had no higher term after the read began. This leader has
+    /// none now. The follower checks its own term when the response arrives, because raft,
+    /// including etcd's, drops a response with a lower term. That proves nothing to this leader, so
+    /// other reads stay unconfirmed.
     pub(super) fn send_read_index(&mut self, request: eraftpb::Message) {
         let raft = &mut self.raw.raft;
         let mut answer = eraftpb::Message {
@@ -86,7 +91,7 @@ impl Node {
 
     pub(super) fn answer_read(&mut self, read: &raft::ReadState, answers: &mut Vec<ReadState>) {
         self.window.heard_commit(read.index);
-        // Other contexts do not come from this node. etcd ignores them too.
+        // A shorter context did not come from this node. etcd ignores such contexts too.
         let Some(context) = read.request_ctx.first_chunk() else { return };
         let context = u64::from_be_bytes(*context);
         if let Some(at) = self.reads.iter().position(|asked| *asked == context) {

@@ -27,9 +27,9 @@ pub struct PeerProgress {
     pub state: ProgressState,
     pub recent_active: bool,
     pub learner: bool,
-    /// Append messages on their way.
+    /// The number of append messages in flight.
     pub in_flight: usize,
-    /// The index of the snapshot on its way; 0 if there is none.
+    /// The index of the snapshot in flight; 0 if there is none.
     pub pending_snapshot: Index,
 }
 
@@ -50,14 +50,14 @@ pub struct Status {
     pub conf_state: raftpb::ConfState,
     pub first_index: Index,
     pub last_index: Index,
-    /// 0: no transfer under way.
+    /// The target of a leadership transfer; 0 if none is under way.
     pub transferee: MemberId,
     /// On a leader, the other voters, the best successor first.
     pub successors: Vec<MemberId>,
 }
 
 impl Node {
-    /// The whole state, for status pages and tests. This call allocates.
+    /// Returns the full status, for status pages and tests. This call allocates.
     pub fn status(&self) -> Status {
         let raft = &self.raw.raft;
         let learners = raft.prs().conf().learners();
@@ -102,7 +102,7 @@ impl Node {
         convert::conf_state_out(self.raw.raft.prs().conf().to_conf_state())
     }
 
-    /// 0: no transfer under way.
+    /// The target of a leadership transfer; 0 if none is under way.
     pub fn transferee(&self) -> MemberId {
         MemberId(self.raw.raft.lead_transferee.unwrap_or(0))
     }
@@ -117,7 +117,7 @@ impl Node {
         Index(self.raw.raft.raft_log.committed)
     }
 
-    /// The last index that [`Node::applied`] took.
+    /// The highest index that was passed to [`Node::applied`].
     pub fn last_applied(&self) -> Index {
         Index(self.window.applied())
     }
@@ -153,7 +153,7 @@ impl Node {
         held.then(|| log.term(index.0).ok().map(Term)).flatten()
     }
 
-    /// Entries held in memory.
+    /// The number of entries held in memory.
     pub fn log_len(&self) -> usize {
         self.raw.store().len() + self.raw.raft.raft_log.unstable_entries().len()
     }
@@ -163,12 +163,12 @@ impl Node {
         self.raw.store().bytes() + self.raw.raft.raft_log.unstable().entries_size
     }
 
-    /// Outputs given out and not yet persisted.
+    /// The number of outputs that are not persisted yet.
     pub fn in_flight(&self) -> usize {
         self.pending.len()
     }
 
-    /// Local reads not answered yet.
+    /// The number of local reads that are not answered yet.
     pub fn reads_waiting(&self) -> usize {
         self.reads.len()
     }
