@@ -1,5 +1,5 @@
-//! Pages in memory. Pages that were read take up to a number of bytes. Pages that are not yet written stay until they
-//! are.
+//! The page cache. Clean pages are limited to a number of bytes. Dirty pages stay until they are
+//! written.
 
 use std::collections::VecDeque;
 
@@ -9,11 +9,11 @@ use rustc_hash::FxHashMap;
 
 use crate::format::Page;
 
-/// Parts with a lock each, so that readers seldom meet. A power of two.
+/// The number of shards, each with its own lock to reduce contention. A power of two.
 const SHARDS: usize = 16;
 
-/// A page keeps its place while it is asked for between two rounds of a clock hand, so a scan over the whole file does
-/// not drive out the pages in constant use.
+/// A cache with CLOCK eviction. A page stays if it is used between two sweeps of the hand, so a
+/// scan of the entire file does not evict hot pages.
 #[derive(Debug)]
 pub(crate) struct Cache {
     shards: [Mutex<Shard>; SHARDS],
@@ -23,7 +23,7 @@ pub(crate) struct Cache {
 #[derive(Default, Debug)]
 struct Shard {
     slots: FxHashMap<u64, Slot>,
-    /// The number of each slot once, the next candidate for eviction first.
+    /// The page number of each slot, once, with the next candidate for eviction first.
     ring: VecDeque<u64>,
     /// Bytes of the pages that may be evicted.
     bytes: usize,
@@ -32,7 +32,7 @@ struct Shard {
 #[derive(Debug)]
 struct Slot {
     page: Page<Bytes>,
-    /// Whether the page is only here, not in the file.
+    /// Whether the page is dirty, that is, not yet in the file.
     unwritten: bool,
     used: bool,
 }
@@ -53,17 +53,18 @@ impl Cache {
         Some(slot.page.clone())
     }
 
-    /// Keeps a page that was read.
+    /// Caches a page that was read from the file.
     pub(crate) fn put_read(&self, id: u64, page: Page<Bytes>) {
         let mut shard = self.shard(id).lock();
-        // another reader was faster
+        // Another reader may have cached the page first.
         if !shard.slots.contains_key(&id) {
             shard.put(id, page, false);
             shard.evict(self.shard_bytes_max);
         }
     }
 
-    /// Keeps a new page until it is written. The page replaces an older page of this number that no view sees any more.
+    /// Caches a dirty page until it is written. Replaces any older page with this number, which no
+    /// view can see any more.
     pub(crate) fn put_unwritten(&self, id: u64, page: Page<Bytes>) {
         self.shard(id).lock().put(id, page, true);
     }
@@ -121,7 +122,7 @@ mod tests {
     #[test]
     fn what_is_used_or_unwritten_stays() {
         let cache = Cache::new(SHARDS * 4 * 4096);
-        // all in one shard
+        // These IDs all fall into one shard.
         let id = |n: u64| n * SHARDS as u64;
         cache.put_unwritten(id(1), page());
         cache.put_read(id(2), page());
@@ -136,7 +137,7 @@ mod tests {
         for n in 50..60 {
             cache.put_read(id(n), page());
         }
-        // the page was asked for only once, long ago
+        // The page was used only once, so it has been evicted.
         assert!(cache.get(id(1)).is_none());
         let shard = cache.shards[0].lock();
         assert_eq!((shard.slots.len(), shard.ring.len(), shard.bytes), (4, 4, 4 * 4096));

@@ -1,4 +1,4 @@
-//! Finds the pages that a file uses, and checks that the file is in order.
+//! Finds the pages that a file uses, and checks the file's consistency.
 
 use bytes::Bytes;
 use engine_api::EngineError;
@@ -9,20 +9,20 @@ use crate::store::Store;
 use crate::tree::{Root, Tree};
 use crate::version::{Version, decode_bucket};
 
-/// Bytes read at once when all pages are looked at.
+/// The size of one read when all pages are scanned.
 const WINDOW_BYTES: u64 = 1 << 20;
 
-/// The largest gap between wanted pages that is read together with them instead of skipped.
+/// Gaps of up to this many pages between wanted pages are read rather than skipped.
 const GAP_PAGES: u64 = 8;
 
-/// The counts of [`Bbolt::check`](crate::Bbolt::check).
+/// The counts that [`Bbolt::check`](crate::Bbolt::check) returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CheckStats {
     /// Pages of the file, whether in use or not.
     pub pages: u64,
     /// Pages that are free, or will be.
     pub unused: u64,
-    /// The rows of all buckets, also of other programs' buckets.
+    /// The rows of all buckets, including those that other programs created.
     pub rows: u64,
 }
 
@@ -39,15 +39,15 @@ impl PageSet {
         PageSet { words: vec![0; pages.div_ceil(64) as usize], pages }
     }
 
-    /// Whether the set has a page.
+    /// Whether the set contains page `id`.
     pub fn has(&self, id: u64) -> bool {
         self.words[(id / 64) as usize] >> (id % 64) & 1 != 0
     }
 
-    /// Adds pages that must not be there yet.
+    /// Adds `length` pages from `id` on, none of which may be in the set yet.
     ///
     /// # Errors
-    /// The first page that is there.
+    /// The first page that is already in the set.
     pub fn add(&mut self, id: u64, length: u64) -> Result<(), u64> {
         for id in id..id + length {
             if self.has(id) {
@@ -58,7 +58,7 @@ impl PageSet {
         Ok(())
     }
 
-    /// First and length of each run of pages that are not there.
+    /// Returns the first page and the length of each run of pages that are not in the set.
     pub fn missing(&self) -> Vec<(u64, u64)> {
         let mut runs: Vec<(u64, u64)> = Vec::new();
         let mut id = 0;
@@ -79,8 +79,8 @@ impl PageSet {
     }
 }
 
-/// The pages that no tree of the file reaches. All branches and leaves are read, in the order of the file
-/// as far as possible, and checked, so that a damaged file is found out when it is opened.
+/// Returns the pages that are unreachable from any tree. Reads and checks all branches and leaves,
+/// in file order where possible, so that damage is detected when the file is opened.
 pub(crate) fn unreached(
     store: &Store,
     root: u64,
@@ -88,7 +88,7 @@ pub(crate) fn unreached(
 ) -> Result<Vec<(u64, u64)>, EngineError> {
     let page_bytes = store.page_bytes as u64;
     let mut reached = PageSet::new(pages);
-    // the two meta pages, or fewer if the file declares fewer pages
+    // Mark the two meta pages, or fewer if the file declares fewer pages.
     reached.add(0, 2.min(pages)).map_err(|page| store.damaged(page, PageDamage::Shared))?;
     let mut level = vec![root];
     let mut window = Vec::new();
@@ -138,7 +138,7 @@ pub(crate) fn unreached(
     Ok(reached.missing())
 }
 
-/// Adds the child pages of this page.
+/// Appends the child pages of the page in `bytes` to `below`.
 fn note_children(bytes: &[u8], below: &mut Vec<u64>) -> Result<(), PageDamage> {
     let page = Page::check(bytes)?;
     for index in 0..page.count() {
@@ -160,8 +160,9 @@ fn note_children(bytes: &[u8], below: &mut Vec<u64>) -> Result<(), PageDamage> {
     Ok(())
 }
 
-/// Checks that each page of `version`, the newest, is reached once or free, and that all keys are where they should be.
-/// `freelist` has first page and length of the list of free pages in the file.
+/// Checks that each page of the newest `version` is either free or reachable exactly once, and that
+/// all keys are in the right place. `freelist` is the first page and the length of the stored
+/// freelist.
 pub(crate) fn check(
     store: &Store,
     version: &Version,
@@ -183,7 +184,7 @@ pub(crate) fn check(
         tree.pages_under(root, &mut |id, page| {
             add(id, (page.bytes().len() / store.page_bytes) as u64)?;
             if !page.is_leaf() && page.count() < 2 {
-                // the branch can be read, but bbolt panics when it takes the child away
+                // Such a branch is readable, but bbolt panics when it removes the only child.
                 return Err(store.damaged(id, PageDamage::Lonely));
             }
             if page.is_leaf() {
@@ -206,8 +207,8 @@ pub(crate) fn check(
     }
 }
 
-/// Adds the roots of the buckets in a leaf, and returns the number of its rows, with the rows of
-/// inline buckets.
+/// Appends the roots of a leaf's buckets to `roots`. Returns the number of rows in the leaf,
+/// including those of inline buckets.
 fn visit_leaf(
     id: u64,
     page: &Page<Bytes>,

@@ -1,18 +1,20 @@
 //! The only writer of a file.
 //!
-//! A commit makes new pages in memory and a new version of the trees. A durable commit writes all pages made since the
-//! last durable commit and syncs. Then it writes the meta page that the last durable commit did not write, and syncs
-//! again. So whatever a power loss leaves of these writes, a meta page is whole, and the pages that it leads to are as
-//! they were synced:
+//! A commit builds new pages in memory, and a new version of the trees. A durable commit writes all
+//! pages built since the last durable commit and syncs. Then it writes the meta page that the last
+//! durable commit did not write, and syncs again. So after a power loss, at least one meta page is
+//! intact and all pages reachable from it are as they were synced. The invariant is:
 //!
 //! > no page that the last durable version reaches is written over before the next version is durable.
 //!
-//! The transaction ID in the file rises with durable commits only, so two durable commits in a row never share a meta page.
-//! Pages of buffered commits may be written early, to free memory: the durable version does not reach them.
+//! Only durable commits increase the transaction ID in the file, so consecutive durable commits
+//! never share a meta page. Pages of buffered commits may be written early to free memory, because
+//! they are unreachable from the durable version.
 //!
-//! Checksums belong to a meta, so no other file may have the same meta. But all programs count transactions from 0 after
-//! a defragmentation or a restore, and copies of a file count on from the same ID. So each durable commit skips a
-//! random number of IDs, and checksums are stored only for metas that were written here.
+//! Checksums are identified by their meta, so no other file may have the same meta. But all
+//! programs count transactions from 0 after a defragmentation or a restore, and copies of a file
+//! continue from the same ID. So each durable commit skips a random number of IDs, and checksums
+//! are stored only for metas that this engine wrote.
 
 use std::hash::{BuildHasher, RandomState};
 use std::ops::{ControlFlow, Range};
@@ -35,13 +37,14 @@ use crate::store::Store;
 use crate::tree::{Change, DirtyPages, Editor, Kind, Root, Tree, empty};
 use crate::version::{Bucket, Snapshot, Version, read_buckets};
 
-/// No transaction IDs are skipped above this one: bbolt's API has them as signed numbers.
+/// Above this transaction ID, no IDs are skipped, because bbolt's API exposes them as signed
+/// integers.
 const SKIP_BELOW: u64 = 1 << 62;
 
 /// The most bytes that a scrub or [`Committer::add_checksums`] reads at once.
 const SLICE_BYTES: u64 = 1 << 20;
 
-/// The length up to which a file doubles when it grows. Above this length, it grows by this length.
+/// A file doubles in size up to this many bytes, and then grows in steps of this size.
 const GROW_BYTES: u64 = 16 << 20;
 
 /// The settings for a file.
@@ -56,25 +59,25 @@ pub(crate) struct Committer {
     pub(crate) log: ChecksumLog,
     /// The pages that were written since the last durable commit.
     written: Vec<Range<u64>>,
-    /// The pages that may be in use without a checksum.
+    /// The pages that may be in use but have no checksum yet.
     unsummed: Range<u64>,
     store: Arc<Store>,
     settings: Settings,
     version: Version,
     space: PageAllocator,
     unwritten: DirtyPages,
-    /// The version that the newer meta page leads to.
+    /// The number of the version that the newer meta page points to.
     durable: u64,
-    /// The page and transaction of that meta.
+    /// The page number and transaction ID of the newer meta page.
     meta_page: u64,
     transaction: u64,
-    /// First page and length of the list of free pages in the file.
+    /// The first page and the length of the stored freelist.
     freelist: Option<(u64, u64)>,
     file_bytes: u64,
 }
 
 impl Committer {
-    /// Fills an empty file with empty buckets; it is durable, its name not yet.
+    /// Initialises an empty file with empty buckets. Syncs the file, but not its directory entry.
     pub(crate) fn create(
         disk: Box<dyn Disk>,
         path: &Path,
@@ -107,10 +110,10 @@ impl Committer {
         Ok(Committer { unsummed: 0..0, ..Committer::new(opened, settings, log)? })
     }
 
-    /// Opens a file; errors call it `path`.
+    /// Opens an existing file. `path` is its name in error messages.
     ///
     /// # Errors
-    /// `Unusable` if it is not a bbolt file, `Corrupt` if the file is damaged, `Io`.
+    /// `Unusable` if the file is not a bbolt file, `Corrupt` if it is damaged, or `Io`.
     pub(crate) fn open(
         disk: Box<dyn Disk>,
         path: &Path,
@@ -127,7 +130,8 @@ impl Committer {
     fn new(opened: Opened, settings: Settings, log: ChecksumLog) -> Result<Committer, EngineError> {
         let Opened { store, file_bytes, meta, meta_page, checksums } = opened;
         let Meta { root, sequence, freelist, pages, transaction, .. } = meta;
-        // the search for free pages reads all others, which gives them checksums
+        // Without a freelist, the search for free pages reads all used pages and so computes their
+        // checksums.
         let unsummed = if checksums.is_some() || freelist == NO_FREELIST { 0..0 } else { 0..pages };
         let store = Arc::new(store);
         let mut version = Version { number: 0, root, sequence, pages, buckets: Default::default() };
@@ -142,8 +146,8 @@ impl Committer {
             (ids.into_iter().map(|id| (id, 1)).collect(), Some((freelist, length)))
         };
         let space = PageAllocator::new(pages, free).map_err(|error| store.freed_twice(error))?;
-        // This waits for the disk, and has to be done only before the first write. The disk may still be writing a file
-        // that was just copied, and goes on while the pages are read.
+        // This fsync is only needed before the first write, so it comes last. If the file was just
+        // copied, its writeback can then overlap with the reads above.
         store.settle_meta(meta_page)?;
         let committer = Committer {
             log,
@@ -164,7 +168,7 @@ impl Committer {
         Ok(committer)
     }
 
-    /// Changes the path of the file in errors. No snapshot of the file may exist yet.
+    /// Changes the path shown in error messages. No snapshot of the file may exist yet.
     pub(crate) fn rename(&mut self, path: &Path) {
         let store = Arc::get_mut(&mut self.store).expect("no snapshots of a file in the making");
         store.path = path.to_path_buf();
@@ -182,8 +186,8 @@ impl Committer {
         check::check(&self.store, &self.version, &self.space, self.freelist)
     }
 
-    /// Gives checksums to about `bytes` bytes of pages. Once all pages have one, it stores them and
-    /// returns `Break`.
+    /// Computes checksums for about `bytes` bytes of pages. Once every page has a checksum,
+    /// persists them all and returns `Break`.
     pub(crate) fn add_checksums(&mut self, bytes: u64) -> Result<ControlFlow<()>, EngineError> {
         let pages = (bytes / self.store.page_bytes as u64).max(1);
         let end = self.unsummed.end.min(self.unsummed.start + pages);
@@ -201,11 +205,11 @@ impl Committer {
         Ok(ControlFlow::Break(()))
     }
 
-    /// Begins a scrub: verifies the path, the newer meta page and the length, and returns the pages
-    /// to scrub.
+    /// Starts a scrub. Verifies the path, the newer meta page and the file length, and returns the
+    /// pages to scrub.
     pub(crate) fn begin_scrub(&mut self) -> Result<Range<u64>, EngineError> {
         self.store.disk.verify_path(&self.store.path)?;
-        // replacing the stored checksums costs as little as verifying them
+        // Rewriting the checksum log costs no more than verifying it.
         self.log.rewrite_next();
         let page_bytes = self.store.page_bytes as u64;
         self.store.disk.evict(0, 2 * page_bytes);
@@ -215,15 +219,15 @@ impl Committer {
                 .store
                 .damaged(self.meta_page, "it is not the last commit's meta page"));
         };
-        // an opening refuses a file that was cut, even if only free pages are gone
+        // A truncated file fails to open, even if only free pages are missing.
         self.store.read(&mut [0], meta.pages * page_bytes - 1)?;
         Ok(0..self.space.pages())
     }
 
-    /// Verifies the first pages of `left` on the disk, and takes them out of it. Returns the bytes
-    /// read.
+    /// Verifies the first slice of the pages in `left` on disk, and removes that slice from `left`.
+    /// Returns the number of bytes read.
     pub(crate) fn scrub(&self, left: &mut Range<u64>) -> Result<u64, EngineError> {
-        // a reclaim may have put a shorter file in the place
+        // A reclaim may have replaced the file with a shorter one.
         left.end = left.end.min(self.space.pages());
         if left.start >= left.end {
             return Ok(0);
@@ -238,8 +242,8 @@ impl Committer {
         ids.start..ids.end.min(ids.start + SLICE_BYTES / self.store.page_bytes as u64)
     }
 
-    /// Reads those of the pages `ids` that the newest version has in the file. Returns the bytes
-    /// read.
+    /// Verifies the pages in `ids` that the newest version uses and that are already on disk.
+    /// Returns the number of bytes read.
     fn verify(&self, ids: Range<u64>) -> Result<u64, EngineError> {
         let page_bytes = self.store.page_bytes;
         let unwritten = self.unwritten.pages.range(..ids.end).rev();
@@ -249,7 +253,7 @@ impl Committer {
         let mut skipped = PageSet::new(ids.end - ids.start);
         for (id, length) in self.space.unused_near(ids.clone()).chain(unwritten).chain([(0, 2)]) {
             for id in id.max(ids.start)..ids.end.min(id + length) {
-                // a page can be both unused and unwritten
+                // A page can be both unused and unwritten, so duplicates are ignored.
                 let _ = skipped.add(id - ids.start, 1);
             }
         }
@@ -262,7 +266,8 @@ impl Committer {
         Ok(read)
     }
 
-    /// A view of the newest version. Later views must come from it before the next commit begins.
+    /// Returns a snapshot of the newest version. Before the next commit starts, the caller must
+    /// publish the snapshot as the source of new views.
     pub(crate) fn snapshot(&self) -> Snapshot {
         Snapshot::new(&self.store, &self.version)
     }
@@ -271,10 +276,11 @@ impl Committer {
         self.store.set_sizes(self.space.pages(), self.space.pages_in_use());
     }
 
-    /// Applies `batch`; returns whether there is a new version.
+    /// Applies `batch`, and returns whether that created a new version.
     ///
     /// # Errors
-    /// `Unusable` before anything has changed. After others the committer must not be used any more.
+    /// `Unusable` is returned before anything has changed. After any other error, the committer
+    /// must not be used again.
     pub(crate) fn commit(
         &mut self,
         batch: &Batch,
@@ -374,11 +380,12 @@ impl Committer {
             self.write_run(&[page], *id)?;
         }
         self.sync()?;
-        // the pages that the meta page leads to are on the disk, so it may follow
+        // The pages reachable from the new meta page are synced, so the meta page can be written.
         let page_bytes = self.store.page_bytes as u32;
         let mut transaction = self.transaction + 1 + ids_to_skip(self.transaction);
         if transaction % 2 == self.meta_page {
-            // another program has put the newer meta page in the place of the older one, which must stay whole
+            // Another program left the newer meta in the page of the opposite parity, and that page
+            // must not be overwritten.
             transaction += 1;
         }
         let meta = Meta {
@@ -395,7 +402,8 @@ impl Committer {
         }
         self.write(&[&meta.encode(transaction % 2)], transaction % 2)?;
         self.sync()?;
-        // A new log has no record for the older meta. Beside it, a torn meta page would count as damage.
+        // A new log has no record for the older meta, so it is created after the meta page is
+        // synced. Otherwise a torn meta page would be reported as damage.
         if !self.log.is_begun() && self.unsummed.is_empty() {
             self.log.record(meta, &written, &self.store.checksums)?;
         }
@@ -408,7 +416,8 @@ impl Committer {
         Ok(())
     }
 
-    /// Makes the new list of free pages, if the file has a list. The pages of the old list become free.
+    /// Frees the old freelist's pages. If `sync_freelist` is set, allocates and encodes a new
+    /// freelist, and returns its first page and its bytes.
     fn place_freelist(&mut self) -> Option<(u64, Vec<u8>)> {
         let version = self.version.number;
         if let Some((id, length)) = self.freelist.take() {
@@ -417,7 +426,7 @@ impl Committer {
         if !self.settings.sync_freelist {
             return None;
         }
-        // the next process that opens the file has no views, so pages that wait for a view are free too
+        // The next process to open the file has no views, so pending pages are listed as free too.
         let page_bytes = self.store.page_bytes;
         let length = freelist_pages(self.space.pages_unused() as usize, page_bytes);
         let id = self.space.allocate(length as u64, version);
@@ -428,7 +437,7 @@ impl Committer {
         Some((id, encode_freelist(id, &ids, length, page_bytes)))
     }
 
-    /// Writes all pages that are only in memory; they are not synced.
+    /// Writes all dirty pages, without syncing.
     fn write_pages(&mut self) -> Result<(), EngineError> {
         let pages = std::mem::take(&mut self.unwritten.pages);
         self.unwritten.bytes = 0;
@@ -453,7 +462,7 @@ impl Committer {
         Ok(())
     }
 
-    /// Writes whole pages from page `first` on, and notes their checksums.
+    /// Writes full pages starting at page `first`, and records their checksums.
     fn write_run(&mut self, parts: &[&[u8]], first: u64) -> Result<(), EngineError> {
         let mut id = first;
         for page in parts.iter().flat_map(|part| part.chunks(self.store.page_bytes)) {
@@ -464,7 +473,8 @@ impl Committer {
         self.write(parts, first)
     }
 
-    /// Writes `parts` from page `id` on; the file grows in steps, so that not each write changes its length.
+    /// Writes `parts` starting at page `id`. Grows the file in steps, so that most writes do not
+    /// change its length.
     fn write(&mut self, parts: &[&[u8]], id: u64) -> Result<(), EngineError> {
         let needed = self.space.pages() * self.store.page_bytes as u64;
         if needed > self.file_bytes {
@@ -485,12 +495,12 @@ impl Committer {
     }
 }
 
-/// A random, even number below 2^25. At ten commits a second, the IDs last for 800 years.
+/// Returns a random even number below 2^25. At ten commits a second, the IDs last for 800 years.
 fn ids_to_skip(transaction: u64) -> u64 {
     if transaction < SKIP_BELOW { 2 * (RandomState::new().hash_one(transaction) >> 40) } else { 0 }
 }
 
-/// Refuses rows that the format cannot hold. Long keys have their own form already.
+/// Rejects values that are too long for the format. Long keys have already been re-encoded to fit.
 fn refuse_long(batch: &Batch) -> Result<(), EngineError> {
     for op in &batch.ops {
         if let Op::Put { table, value, .. } = op
@@ -505,7 +515,8 @@ fn refuse_long(batch: &Batch) -> Result<(), EngineError> {
     Ok(())
 }
 
-/// The changes of each table that `batch` touches, ascending by key. For each key only the last change counts.
+/// Returns the changes in `batch` for each table that it touches, sorted by key. Only the last
+/// change to each key is kept.
 fn changes_of(batch: &Batch) -> Vec<(Table, Vec<Change<'_>>)> {
     let mut tables: [Vec<Change<'_>>; Table::ALL.len()] = Default::default();
     for op in &batch.ops {
@@ -522,7 +533,7 @@ fn changes_of(batch: &Batch) -> Vec<(Table, Vec<Change<'_>>)> {
             continue;
         }
         if !changes.is_sorted_by(|a, b| a.key < b.key) {
-            // stable: the operations on a key stay in their order
+            // The sort is stable, so the operations on one key keep their order.
             changes.sort_by(|a, b| a.key.cmp(b.key));
             changes.dedup_by(|later, earlier| {
                 let same = later.key == earlier.key;
@@ -537,7 +548,7 @@ fn changes_of(batch: &Batch) -> Vec<(Table, Vec<Change<'_>>)> {
     touched
 }
 
-/// A bucket as the bucket tree has it.
+/// Encodes a bucket as a value of the bucket tree.
 fn bucket_value(bucket: &Bucket) -> Vec<u8> {
     let (root, inline) = match &bucket.root {
         Root::Page(id) => (*id, None),

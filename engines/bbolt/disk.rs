@@ -17,7 +17,7 @@ use rustix::fs::{Advice, fadvise};
 pub(crate) trait Disk: Send + Sync {
     fn len(&self) -> io::Result<u64>;
 
-    /// Reads bytes from `at` on. If it reads fewer bytes than `buffer` holds, the file ends there.
+    /// Reads at offset `at`. A short read means the end of the file.
     fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<usize>;
 
     /// Writes all `parts` one after the other.
@@ -25,34 +25,35 @@ pub(crate) trait Disk: Send + Sync {
 
     fn set_len(&self, bytes: u64) -> io::Result<()>;
 
-    /// Makes everything written, and the length, durable.
+    /// Makes all writes and the file length durable.
     fn sync(&self) -> io::Result<()>;
 
-    /// Fails with `Corrupt` if `path` no longer leads to this file.
+    /// Fails with `Corrupt` if `path` no longer refers to this file.
     fn verify_path(&self, path: &Path) -> Result<(), EngineError>;
 
-    /// Asks the system to drop these bytes from its cache, so that the next read comes from the disk.
+    /// Drops this range from the OS page cache, if possible, so that the next read goes to the
+    /// disk.
     fn evict(&self, _at: u64, _bytes: u64) {}
 }
 
 /// The file system.
 pub(crate) trait Files: Send + Sync {
-    /// Opens a file and locks it; `None` if another process has it locked. With `create`, a missing file is created,
-    /// and an existing file is emptied.
+    /// Opens and locks a file. Returns `None` if another process holds the lock. With `create`, a
+    /// missing file is created and an existing file is truncated.
     fn open(&self, path: &Path, create: bool) -> io::Result<Option<Box<dyn Disk>>>;
 
-    /// Gives `from` the name `to`, whose file loses it.
+    /// Renames `from` to `to`, replacing any file of that name.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Makes the names in `dir` durable.
+    /// Syncs the directory entries of `dir`.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 }
 
-/// The files of the operating system.
+/// The real file system.
 pub(crate) struct OsFiles;
 
 impl Files for OsFiles {
-    /// The lock is bbolt's: `flock`, which etcd and its tools respect.
+    /// Locks with `flock` as bbolt does, so etcd and its tools respect the lock.
     fn open(&self, path: &Path, create: bool) -> io::Result<Option<Box<dyn Disk>>> {
         loop {
             let file = OpenOptions::new()
@@ -67,7 +68,7 @@ impl Files for OsFiles {
                 Err(TryLockError::WouldBlock) => return Ok(None),
                 Err(TryLockError::Error(error)) => return Err(error),
             }
-            // the previous owner of the lock may have put another file in the place of this file
+            // The previous holder of the lock may have replaced the file.
             let (locked, named) = (file.metadata()?, fs::metadata(path)?);
             if (locked.dev(), locked.ino()) != (named.dev(), named.ino()) {
                 continue;
@@ -94,8 +95,8 @@ struct OsFile {
 }
 
 impl Drop for OsFile {
-    /// Unlocks the file. Closing it is not enough: a child process that was started at this moment shares the file
-    /// until its own program is loaded.
+    /// Unlocks the file. Closing it is not enough, because a child process that was just forked
+    /// shares the descriptor until it calls `exec`.
     fn drop(&mut self) {
         let _ = self.file.unlock();
     }
@@ -150,7 +151,7 @@ impl Disk for OsFile {
     }
 
     fn evict(&self, at: u64, bytes: u64) {
-        // only a hint
+        // The call is only a hint, so errors are ignored.
         let _ = fadvise(&self.file, at, NonZeroU64::new(bytes), Advice::DontNeed);
     }
 

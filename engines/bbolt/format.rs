@@ -1,4 +1,4 @@
-//! The bytes of a bbolt file: reads pages and checks them, and builds new pages.
+//! The bbolt file format. Parses and validates pages, and builds new ones.
 //!
 //! A file is an array of pages. Pages 0 and 1 hold the root of the bucket tree. The other pages are branches and leaves
 //! of B+trees: a tree for the bucket names, and a tree for each bucket. Some files also have a list of free pages.
@@ -20,13 +20,13 @@ use std::ops::{Deref, Range};
 
 use engine_shared::long_keys::LongKeys;
 
-/// The page size of nearly all files that exist, and of those that are created here.
+/// The page size of nearly all existing files, and of the files that this engine creates.
 pub const PAGE_BYTES: usize = 4096;
 
 pub const HEADER_BYTES: usize = 16;
 pub const ELEMENT_BYTES: usize = 16;
 pub const META_BYTES: usize = 64;
-/// A bucket's root and sequence, before its page if it is inline.
+/// The size of a bucket's header (root and sequence). An inline bucket's page follows the header.
 pub const BUCKET_BYTES: usize = 16;
 
 pub const BRANCH: u16 = 0x01;
@@ -40,22 +40,26 @@ pub const IS_BUCKET: u32 = 1;
 /// The largest length of a key in bytes. No key is empty.
 pub const KEY_BYTES_MAX: usize = 32_768;
 
-/// The form of longer keys. No etcd has such keys: it ends with an error when it has to store one.
+/// The encoding of longer keys. No etcd database contains such keys, because etcd exits with an
+/// error when it has to store one.
 pub const LONG_KEYS: LongKeys = LongKeys::new(KEY_BYTES_MAX);
 
-/// Bytes of a value, as bbolt has it.
+/// bbolt's maximum length of a value, in bytes.
 pub const VALUE_BYTES_MAX: usize = (1 << 31) - 2;
 
-/// Levels of a tree; even with two children a branch, 64 are more than page numbers can tell apart.
+/// The maximum depth of a tree. Even with two children per branch, a deeper tree would run out of
+/// page numbers.
 pub const DEPTH_MAX: usize = 64;
 
-/// The possible page sizes, from 1 KiB to 16 MiB: the second meta page is searched at each of them.
+/// The base-2 logarithms of the possible page sizes, 1 KiB to 16 MiB. The search for the second
+/// meta page tries each size as an offset.
 pub const PAGE_SHIFTS: std::ops::RangeInclusive<u32> = 10..=24;
 
-/// Stands for a missing freelist. The free pages are then the pages that no tree reaches.
+/// Marks a file without a freelist. Its free pages are those that are unreachable from any tree.
 pub const NO_FREELIST: u64 = u64::MAX;
 
-/// The count from which on a freelist has its count in the first number.
+/// A freelist with at least this many IDs stores its count in the first `u64` instead of the
+/// header.
 const FREELIST_COUNT_MAX: usize = 0xffff;
 
 const MAGIC: u32 = 0xED0C_DAED;
@@ -103,7 +107,8 @@ pub struct Meta {
 }
 
 impl Meta {
-    /// Reads a meta from the start of its page; `None` if the page is no meta page, or is damaged.
+    /// Decodes the meta at the start of `page`. Returns `None` if the page is not a meta page or is
+    /// damaged.
     pub fn decode(page: &[u8]) -> Option<Meta> {
         let meta = page.get(HEADER_BYTES..HEADER_BYTES + META_BYTES)?;
         let page_bytes = u32_at(meta, 8);
@@ -123,7 +128,7 @@ impl Meta {
         })
     }
 
-    /// The whole page number `id`, which is 0 or 1.
+    /// Encodes the meta as the full page number `id`, which is 0 or 1.
     pub fn encode(&self, id: u64) -> Vec<u8> {
         let mut page = vec![0; self.page_bytes as usize];
         put_header(&mut page, id, META, 0, 0);
@@ -186,7 +191,7 @@ pub enum PageDamage {
     FreelistId { index: usize, id: u64 },
 }
 
-/// A branch or leaf whose every element lies within it, with keys in order.
+/// A validated branch or leaf: all elements lie within the page, and the keys are sorted.
 #[derive(Clone, Debug)]
 pub struct Page<B> {
     bytes: B,
@@ -199,7 +204,7 @@ impl<B: Deref<Target = [u8]>> Page<B> {
     /// because inline pages have none.
     ///
     /// # Errors
-    /// The first damage in the page.
+    /// The first damage found in the page.
     pub fn check(bytes: B) -> Result<Self, PageDamage> {
         if bytes.len() < HEADER_BYTES {
             return Err(PageDamage::Element { index: 0, count: 0 });
@@ -221,7 +226,7 @@ impl<B: Deref<Target = [u8]>> Page<B> {
         }
         let mut last: &[u8] = &[];
         for index in 0..count {
-            // Four numbers of 32 bits: no overflow on 64.
+            // The sum of four 32-bit numbers cannot overflow 64 bits.
             let (at, key_bytes, value_bytes) = page.place(index);
             if at < elements_end as u64 || at + key_bytes + value_bytes > page.bytes.len() as u64 {
                 return Err(PageDamage::Element { index, count });
@@ -238,13 +243,13 @@ impl<B: Deref<Target = [u8]>> Page<B> {
         Ok(page)
     }
 
-    /// A page that was made here.
+    /// Wraps a page that this engine built, without validating it.
     pub(crate) fn made(bytes: B) -> Self {
         let (is_leaf, count) = (u16_at(&bytes, 8) == LEAF, usize::from(u16_at(&bytes, 10)));
         Page { bytes, is_leaf, count }
     }
 
-    /// Checks that all keys are `lower` or above and below `upper`, as the branches above say. Only a
+    /// Checks that all keys lie in `[lower, upper)`, the range given by the parent branches. Only a
     /// root may be empty.
     ///
     /// # Errors
@@ -269,7 +274,7 @@ impl<B: Deref<Target = [u8]>> Page<B> {
         Ok(())
     }
 
-    /// The number that the page itself declares. In an inline page it means nothing.
+    /// Returns the page number in the header, which is meaningless for an inline page.
     pub fn id(&self) -> u64 {
         u64_at(&self.bytes, 0)
     }
@@ -287,7 +292,8 @@ impl<B: Deref<Target = [u8]>> Page<B> {
         &self.bytes
     }
 
-    /// The position of key and value, and their lengths. A branch has no values.
+    /// Returns the offset of an element's key, the key's length and the value's length. A branch
+    /// has no values.
     fn place(&self, index: usize) -> (u64, u64, u64) {
         let element = HEADER_BYTES + index * ELEMENT_BYTES;
         let number = |n: usize| u64::from(u32_at(&self.bytes, element + 4 * n));
@@ -329,7 +335,7 @@ impl<B: Deref<Target = [u8]>> Page<B> {
         u64_at(&self.bytes, HEADER_BYTES + index * ELEMENT_BYTES + 8)
     }
 
-    /// The first element whose key does not satisfy `before`, which holds for a prefix of the keys.
+    /// Returns the index of the first key that does not satisfy `before`, like `partition_point`.
     pub fn first_not(&self, mut before: impl FnMut(&[u8]) -> bool) -> usize {
         let (mut low, mut high) = (0, self.count);
         while low < high {
@@ -344,7 +350,7 @@ impl<B: Deref<Target = [u8]>> Page<B> {
     }
 }
 
-/// A page to be written: its header, then the positions of its elements, then their keys and values.
+/// Builds a page: the header, then the element headers, then the keys and values.
 pub(crate) struct Builder {
     bytes: Vec<u8>,
     count: usize,
@@ -353,8 +359,8 @@ pub(crate) struct Builder {
 }
 
 impl Builder {
-    /// A page whose `count` elements with keys and values take `content_bytes`, followed by zeros up to
-    /// `page_bytes` or a multiple of it.
+    /// Starts a page whose `count` elements, including keys and values, take `content_bytes`. The
+    /// page will be padded with zeros to a multiple of `page_bytes`.
     pub(crate) fn new(
         id: u64,
         flags: u16,
@@ -370,7 +376,7 @@ impl Builder {
         builder
     }
 
-    /// A leaf without a number of its own, as long as its content.
+    /// Starts an inline leaf, which has no page number and no padding.
     pub(crate) fn inline(count: usize, content_bytes: usize, capacity: usize) -> Builder {
         let length = HEADER_BYTES + count * ELEMENT_BYTES;
         let mut bytes = Vec::with_capacity(capacity.max(HEADER_BYTES + content_bytes));
@@ -406,7 +412,7 @@ impl Builder {
         self.bytes.extend_from_slice(key);
     }
 
-    /// The page, filled up with zeros to a multiple of `page_bytes`.
+    /// Returns the page, padded with zeros to a multiple of `page_bytes`.
     pub(crate) fn finish(mut self, page_bytes: usize) -> Vec<u8> {
         assert_eq!(self.at, self.count, "fewer elements than were announced");
         let length = self.bytes.len().next_multiple_of(page_bytes);
@@ -415,13 +421,13 @@ impl Builder {
     }
 }
 
-/// Pages that a freelist of this many numbers takes.
+/// Returns the number of pages that a freelist of `count` IDs takes.
 pub(crate) fn freelist_pages(count: usize, page_bytes: usize) -> usize {
     let numbers = count + usize::from(count >= FREELIST_COUNT_MAX);
     (HEADER_BYTES + numbers * 8).div_ceil(page_bytes)
 }
 
-/// A freelist of `pages` pages, from page `id` on.
+/// Encodes a freelist that occupies `pages` pages starting at page `id`.
 pub(crate) fn encode_freelist(id: u64, ids: &[u64], pages: usize, page_bytes: usize) -> Vec<u8> {
     let mut page = Vec::with_capacity(pages * page_bytes);
     page.resize(HEADER_BYTES, 0);
@@ -436,8 +442,8 @@ pub(crate) fn encode_freelist(id: u64, ids: &[u64], pages: usize, page_bytes: us
     page
 }
 
-/// The numbers of a freelist, each within the file's `pages` pages and ascending. Its own number has
-/// been checked.
+/// Decodes the IDs of a freelist, and checks that they ascend and lie within the file's `pages`
+/// pages. The caller has checked the freelist's own page number.
 ///
 /// # Errors
 /// The first damage that is found.

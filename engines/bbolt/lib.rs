@@ -1,4 +1,5 @@
-//! etcd's own database file, read and written: a data directory can go from etcd to Quorate and back.
+//! Reads and writes etcd's own database file, so that a data directory can move from etcd to
+//! Quorate and back.
 //!
 //! In `dir`, which is `member/snap` of a data directory:
 //!
@@ -8,18 +9,20 @@
 //! | `db.tmp.checksums` | a checksum for each page; rebuilt if it is missing or of another database |
 //! | `db.tmp.reclaim` | an unfinished copy ([`Engine::reclaim`], first start); removed on opening, by etcd as well |
 //!
-//! A buffered commit stays in memory until a durable commit or an orderly drop, which makes all commits durable. Beyond
-//! half the cache, its pages are written early, to places that the last durable state does not use. After a crash the
-//! file holds the state of the last durable commit.
+//! A buffered commit stays in memory until the next durable commit or a clean shutdown, either of
+//! which makes all commits durable. Once dirty pages exceed half the cache size, they are written
+//! early, to pages that the last durable state does not use. After a crash, the file holds the
+//! state of the last durable commit.
 //!
-//! Pages are read with `pread` into the engine's own cache, not through a memory map as in bbolt. This has three
-//! advantages. An unreadable sector, or a file that another program cuts short, is an error with a name and does not
-//! end the process. Memory has a bound. Each page is checked once, when it comes into the cache. The price is a copy
-//! from the system's cache for pages that are not in the engine's cache.
+//! Pages are read with `pread` into the engine's own cache, not through a memory map as in bbolt.
+//! This has three advantages. An unreadable sector, or a file that another program truncates,
+//! causes a descriptive error instead of killing the process. Memory use is bounded. Each page is
+//! checked once, when it enters the cache. The cost is a copy from the OS page cache on each cache
+//! miss.
 //!
-//! Like etcd, the engine does not store the list of free pages by default. Opening a file reads all of it once, finds
-//! the free pages, and checks that the file is whole. A stored list is believed, as bbolt does; [`Bbolt::check`] finds
-//! out if it is wrong.
+//! Like etcd, the engine does not store the freelist by default. Opening a file then reads all of
+//! it once, to find the free pages and check its integrity. A stored freelist is trusted, as in
+//! bbolt; [`Bbolt::check`] detects a wrong one.
 //!
 //! An open view keeps the pages that it sees from being reused, so the file grows while a view is open.
 
@@ -66,19 +69,21 @@ use version::Snapshot;
 
 /// The name of the file in its directory.
 pub const DATA: &str = "db";
-/// Ends the name of an unfinished copy. A start of etcd removes files whose names begin with `db.tmp`.
+/// The file name suffix of an unfinished copy. At startup, etcd removes files whose names begin
+/// with `db.tmp`.
 const NEW_SUFFIX: &str = ".tmp.reclaim";
 
-/// Ends the name of the file with the page checksums. etcd ignores or removes it, and may warn of another name.
+/// The file name suffix of the page checksums. etcd ignores or removes a file of this name, but may
+/// warn about other names.
 pub const CHECKSUMS_SUFFIX: &str = ".tmp.checksums";
-/// Ends the name of the checksums of a file that is about to become [`DATA`]. Two renames are not atomic, so an opening
-/// looks under both names.
+/// The file name suffix of the checksums of a file that is about to become [`DATA`]. The two
+/// renames are not atomic, so the engine tries both names when it opens.
 pub const NEXT_CHECKSUMS_SUFFIX: &str = ".tmp.checksums.next";
 
 const CACHE_BYTES: &str = "cache-bytes";
 const SYNC_FREELIST: &str = "sync-freelist";
 
-/// The promises and options of the engine.
+/// The guarantees and options of the engine.
 pub const ABOUT: About = About {
     name: "bbolt",
     summary: "etcd's own file: a data directory can be taken over from etcd and given back",
@@ -107,19 +112,19 @@ pub const ABOUT: About = About {
     ],
 };
 
-/// The engine over one directory.
+/// The bbolt engine, open on one directory.
 pub struct Bbolt {
     /// The file [`DATA`], or its target if it is a symlink.
     data: PathBuf,
     settings: Settings,
-    /// The bytes a second that reclaim copies; 0 if no rate is set.
+    /// The copy rate of a reclaim in bytes per second, or 0 if none is set.
     reclaim_rate: u64,
     files: Arc<dyn Files>,
-    /// Held by a commit from its start to its end: one committer at a time.
+    /// Held for the duration of a commit, which serialises commits.
     writer: Mutex<Writer>,
     /// The state after the last commit.
     newest: RwLock<Arc<Snapshot>>,
-    /// Outside the writer, so that asking waits for no commit.
+    /// Kept outside `writer`, so that reading the flag never waits for a commit.
     has_checksums: AtomicBool,
     reclaiming: ReclaimLock,
     poison: Poison,
@@ -127,7 +132,7 @@ pub struct Bbolt {
 
 struct Writer {
     committer: Committer,
-    /// The changed keys, for a reclaim.
+    /// The keys that changed while a reclaim is running.
     changes: Changes,
 }
 
@@ -135,8 +140,8 @@ impl Bbolt {
     /// Opens the engine in `dir`, which is created if it is absent.
     ///
     /// # Errors
-    /// `Unusable`: another process has it open, or the file is no bbolt file. `Corrupt`: the file is
-    /// damaged. `Io`: the system refused. Each names the file.
+    /// `Unusable` if another process has the file open or it is not a bbolt file, `Corrupt` if it
+    /// is damaged, and `Io` if a system call fails. Each error names the file.
     pub fn open(dir: &Path, options: &Options) -> Result<Bbolt, EngineError> {
         Bbolt::open_with(dir, options, Arc::new(OsFiles))
     }
@@ -161,13 +166,15 @@ impl Bbolt {
         let (committer, is_new) = match files.open(&data, false) {
             Ok(Some(disk)) => {
                 remove_if_there(&new)?;
-                // the file's name may not be durable yet, if the process that gave it has died
+                // The directory entry may not be durable yet, if the process that created it
+                // crashed.
                 sync_dir(&*files, dir)?;
                 (Committer::open(disk, &data, settings, log)?, false)
             }
             Ok(None) => return Err(in_use(&data)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                // under another name first: a crash leaves either no file or a complete one
+                // Create the file under a temporary name, so that a crash leaves either no file or
+                // a complete one.
                 let disk = files
                     .open(&new, true)
                     .map_err(|error| failed("create", &new, error))?
@@ -198,8 +205,8 @@ impl Bbolt {
         })
     }
 
-    /// Checks that each page of the file is in use once or free, and that all keys are in order, as
-    /// `bbolt check` does. Commits wait; it reads everything.
+    /// Checks that each page is either free or used exactly once, and that all keys are sorted, as
+    /// `bbolt check` does. Reads all pages in use, and blocks commits meanwhile.
     ///
     /// # Errors
     /// `Corrupt`, naming the page, or `Io`.
@@ -211,7 +218,7 @@ impl Bbolt {
         self.has_checksums.fetch_or(committer.log.is_begun(), Ordering::Release);
     }
 
-    /// Waits for the commit that is under way. After a failed one, the file's content is unknown.
+    /// Locks the writer. Fails if a commit has failed, because the file's content is then unknown.
     fn sound_writer(&self) -> Result<MutexGuard<'_, Writer>, EngineError> {
         let writer = self.writer.lock();
         self.poison.check()?;
@@ -259,13 +266,13 @@ impl Engine for Bbolt {
         Ok(())
     }
 
-    /// Counts all pages that the file has ever had, as etcd does. The file can be a little larger,
+    /// Returns the size up to the high-water mark, as etcd does. The file can be a little larger,
     /// since it grows in steps.
     fn size(&self) -> Result<u64, EngineError> {
         Ok(self.newest.read().store.size())
     }
 
-    /// Exact: the pages that the newest state reaches.
+    /// Returns the exact size of the pages reachable from the newest state.
     fn size_in_use(&self) -> Result<u64, EngineError> {
         Ok(self.newest.read().store.size_in_use())
     }
@@ -294,7 +301,7 @@ impl Engine for Bbolt {
         Ok(flow)
     }
 
-    /// Reads the pages in use in the order of the file. A commit waits for one slice at most.
+    /// Reads the pages in use, in file order. A commit waits for one slice at most.
     fn scrub(&self, pace: &mut dyn FnMut(u64) -> ControlFlow<()>) -> Result<(), EngineError> {
         let mut left = self.sound_writer()?.committer.begin_scrub()?;
         while !left.is_empty() {
@@ -312,19 +319,21 @@ impl Engine for Bbolt {
 impl Drop for Bbolt {
     fn drop(&mut self) {
         let committer = &mut self.writer.get_mut().committer;
-        // the flush of a replaced file could rename its checksums over those of its successor
+        // If the file has been replaced, a flush could rename its checksum log over that of the
+        // replacement.
         let is_replaced = matches!(
             committer.store().disk.verify_path(&self.data),
             Err(EngineError::Corrupt { .. })
         );
         if self.poison.reason().is_none() && !is_replaced {
-            // no caller can get this error; the file keeps the last durable state
+            // The error cannot be returned from here. On failure, the file keeps the last durable
+            // state.
             let _ = committer.flush();
         }
     }
 }
 
-/// Makes the names in `dir` durable.
+/// Syncs the directory entries of `dir`.
 fn sync_dir(files: &dyn Files, dir: &Path) -> Result<(), EngineError> {
     files.sync_dir(dir).map_err(|error| failed("sync directory", dir, error))
 }

@@ -1,4 +1,4 @@
-//! The first reads of a file: its meta page, and the checksums that belong to it. Nothing here writes.
+//! Reads a file's meta page and loads the matching checksums. This module never writes.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -13,8 +13,8 @@ use crate::disk::Disk;
 use crate::format::{Meta, NO_FREELIST, PAGE_BYTES};
 use crate::store::Store;
 
-/// The largest page size that is written. No operating system has larger pages, and an element's number in its page has
-/// only 16 bits.
+/// The largest page size that the engine can write. No operating system has larger pages, and a
+/// page's element count has only 16 bits.
 const PAGE_BYTES_MAX: u32 = 64 << 10;
 
 /// A file whose pages can be read.
@@ -24,13 +24,13 @@ pub(crate) struct Opened {
     /// The newer meta, and its page.
     pub(crate) meta: Meta,
     pub(crate) meta_page: u64,
-    /// The file that the store has its checksums from; `None` if it has none.
+    /// The log from which the store's checksums were loaded, or `None` if there are no checksums.
     pub(crate) checksums: Option<PathBuf>,
 }
 
 impl Opened {
     /// # Errors
-    /// `Unusable` if it is not a bbolt file, `Corrupt` if the file is damaged, `Io`.
+    /// `Unusable` if the file is not a bbolt file, `Corrupt` if it is damaged, or `Io`.
     pub(crate) fn read(
         disk: Box<dyn Disk>,
         path: &Path,
@@ -65,7 +65,7 @@ impl Opened {
         }
         let (sums, checksums) = log::load(path, &meta)?.unzip();
         let other = 1 - meta_page;
-        // a valid change by another program leaves two whole meta pages
+        // A valid write by another program leaves both meta pages intact.
         if sums.is_none()
             && log::exists(path)
             && store.meta_at(other * u64::from(page_bytes))?.is_none()
@@ -79,11 +79,11 @@ impl Opened {
 }
 
 /// Verifies all pages in use of the database at `path`, for a program that reads or copies it
-/// without the engine. The caller keeps writers out. Returns false if the database has no
-/// checksums. Nothing is written.
+/// without the engine. The caller must exclude writers. Returns false if the database has no
+/// checksums. Writes nothing.
 ///
 /// # Errors
-/// `Corrupt`, naming file and page; `Io`; `Unusable` for a page size that the engine does not take.
+/// `Corrupt`, naming the file and page, `Unusable` for an unsupported page size, or `Io`.
 pub fn verify(path: &Path) -> Result<bool, EngineError> {
     let path = &follow_links(path).map_err(|error| failed("open", path, error))?;
     if !log::exists(path) {

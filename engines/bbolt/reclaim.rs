@@ -1,8 +1,9 @@
-//! Gives space back while commits go on. `engine_shared::reclaim` copies all rows into a second file, and this module
-//! puts the second file in the place of the first.
+//! Online defragmentation. `engine_shared::reclaim` copies all rows into a new file while commits
+//! continue, and this module replaces the old file with the new one.
 //!
-//! Once the copy has caught up with the commits, commits wait for a last small slice and for the rename. The new file
-//! is complete and synced before the rename. A crash before the rename leaves the old file, which no step has changed.
+//! Once the copy has caught up, commits block for one last small slice and for the rename. The new
+//! file is complete and synced before the rename. A crash before the rename leaves the old file,
+//! which the reclaim does not modify.
 
 use std::fs::File;
 use std::ops::{Bound, ControlFlow};
@@ -20,8 +21,9 @@ use crate::tree::Root;
 use crate::{Bbolt, NEW_SUFFIX, NEXT_CHECKSUMS_SUFFIX, Writer, sync_dir};
 
 impl Bbolt {
-    /// Copies all rows into a new file, which then takes the place of the old file. The copy has a rate of `rate` bytes
-    /// a second. With 0, [`Copier`] chooses the pace, which has no limit while there are no commits.
+    /// Copies all rows into a new file at `rate` bytes per second, and replaces the old file with
+    /// it. If `rate` is 0, [`Copier`] chooses the rate, which is unlimited while there are no
+    /// commits.
     pub(crate) fn rebuild(&self, rate: u64) -> Result<Reclaimed, EngineError> {
         let _running = self.reclaiming.begin();
         self.poison.check()?;
@@ -31,9 +33,10 @@ impl Bbolt {
         let result = self.copy_and_switch(rate);
         self.writer.lock().changes.end();
         if result.is_err() {
-            // a file that cannot be removed now is removed on opening
+            // If the removal fails, the file is removed when the engine is next opened.
             let _ = remove_if_there(&new);
-            // a stopped engine may have renamed the copy already
+            // A poisoned engine may already have renamed the copy, which then needs these
+            // checksums.
             if self.poison.reason().is_none() {
                 let _ = log::remove(&beside(&self.data, NEXT_CHECKSUMS_SUFFIX));
             }
@@ -41,7 +44,8 @@ impl Bbolt {
         Ok(Reclaimed { before, after: result? })
     }
 
-    /// A bucket that the engine does not know would be lost in the copy.
+    /// Fails if the file has a bucket that the engine does not know, because the copy would lose
+    /// it.
     fn refuse_foreign_buckets(&self) -> Result<(), EngineError> {
         let newest = self.snapshot();
         let mut foreign = None;
@@ -83,7 +87,7 @@ impl Bbolt {
         copier.copy_all(&mut next, &mut newer, &mut |batch, durability| {
             target.commit(batch, durability).map(drop)
         })?;
-        // an opening may fall back to the older meta page, which must not lead to half a copy
+        // Recovery may fall back to the older meta page, which must not point to a partial copy.
         target.flush_again()?;
         target.rename(data);
         copier.catch_up(&mut next, &mut |batch, durability| {
@@ -92,14 +96,14 @@ impl Bbolt {
         self.switch(target, copier)
     }
 
-    /// The current rows, and the keys that have changed since the last call.
+    /// Returns a view of the current rows, and the keys that have changed since the last call.
     fn committed(&self, writer: &mut Writer) -> Result<CommittedView<'_>, EngineError> {
         Ok(CommittedView { view: Box::new(self.snapshot()), changed: writer.changes.take() })
     }
 
-    /// Completes the new file, puts it in the old one's place and returns its size. Commits wait:
-    /// for the rows of the commits since the last slice, a durable commit and two syncs of the
-    /// directory.
+    /// Completes the new file, renames it over the old one and returns its size. Blocks commits
+    /// while it copies the rows changed since the last slice, makes a durable commit and syncs the
+    /// directory twice.
     fn switch(&self, mut target: Committer, copier: Copier<'_>) -> Result<u64, EngineError> {
         let mut writer = self.writer.lock();
         let mut commit =
@@ -109,7 +113,8 @@ impl Bbolt {
         let (data, new) = (&self.data, beside(&self.data, NEW_SUFFIX));
         failpoint!("defragBeforeRename");
         self.files.rename(&new, data).map_err(|error| failed("rename", &new, error))?;
-        // the old name may come back in a crash until this is done: no commit may succeed before
+        // Until the directory is synced, a crash can undo the rename, so no commit may succeed
+        // before then.
         sync_dir(&*self.files, dir_of(data)).map_err(|error| self.poison.stop(error))?;
         target.log.promote().map_err(|error| self.poison.stop(error))?;
         self.note_checksums(&target);
@@ -117,7 +122,7 @@ impl Bbolt {
         let replaced = std::mem::replace(&mut *self.newest.write(), newest);
         let old = std::mem::replace(&mut writer.committer, target);
         drop(writer);
-        // closes the old file, unless a view has it open
+        // This closes the old file, unless a view has it open.
         drop((replaced, old));
         Ok(size)
     }

@@ -1,9 +1,9 @@
-//! Free pages, and pages that become free when no view sees them any more.
+//! Tracks free pages, and pending pages, which become free once no view can see them.
 //!
-//! Every commit of this process has a version, counted from 1. The content of the file at its opening has version 0. If
-//! a commit of version `b` wrote a page, and a commit of version `f` replaced it, the views of versions in `[b, f)` see
-//! the page. If the last durable state has such a version, the page is part of that state. Until neither is so, the
-//! page is pending and is never written over.
+//! Each commit of this process has a version number, starting at 1. Version 0 is the content of the
+//! file when it was opened. A page that version `b` wrote and version `f` replaced is visible to
+//! the versions in `[b, f)`. While an open view or the last durable state has such a version, the
+//! page is pending and is never overwritten.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -13,7 +13,7 @@ use rustc_hash::FxHashMap;
 /// Runs of free pages.
 #[derive(Default, Debug)]
 struct FreeExtents {
-    /// Length by first page; no run touches another.
+    /// The length of each run, keyed by its first page. Adjacent runs are merged.
     by_start: BTreeMap<u64, u64>,
     /// (length, first page)
     by_length: BTreeSet<(u64, u64)>,
@@ -33,7 +33,7 @@ impl FreeExtents {
         self.pages -= length;
     }
 
-    /// Adds pages, which must all be absent; returns the first page that is present.
+    /// Adds a run of pages. Fails with the first page that is already free.
     fn insert(&mut self, id: u64, length: u64) -> Result<(), u64> {
         let (mut start, mut whole) = (id, length);
         if let Some((&before, &long)) = self.by_start.range(..=id).next_back() {
@@ -58,8 +58,8 @@ impl FreeExtents {
         Ok(())
     }
 
-    /// Takes consecutive pages. A single page comes from the start of the file, so that the file's end becomes free.
-    /// Several pages come from the shortest run that is long enough.
+    /// Allocates `length` consecutive pages. A single page is the lowest free one, so that the end
+    /// of the file becomes free. Several pages come from the shortest run that is long enough.
     fn take(&mut self, length: u64) -> Option<u64> {
         let (start, long) = if length == 1 {
             self.by_start.first_key_value().map(|(start, long)| (*start, *long))?
@@ -74,28 +74,30 @@ impl FreeExtents {
     }
 }
 
-/// (version that wrote the pages or 0 if that is too long ago to matter, version that replaced them)
+/// The version that wrote a page (0 if too old to matter), and the version that replaced the page.
 type VersionSpan = (u64, u64);
 
-/// The pages of one file.
+/// Allocates and frees the pages of one file.
 #[derive(Debug)]
 pub(crate) struct PageAllocator {
-    /// The high-water mark: the file has had this many pages, in use or free.
+    /// The high-water mark: the number of pages, in use or free.
     pages: u64,
     free: FreeExtents,
-    /// First page and length.
+    /// The pending runs as (first page, length), grouped by the versions that can see them.
     pending: BTreeMap<VersionSpan, Vec<(u64, u64)>>,
     pending_pages: u64,
-    /// The version that wrote each page, for pages that an open view or the durable state may not see.
+    /// The version that wrote each page, kept only for pages that may be newer than an open view or
+    /// the durable state.
     born: FxHashMap<u64, u64>,
 }
 
-/// A page was to become free twice, so that the trees of the file overlap.
+/// The error for a page that was freed twice, which means that the file's trees overlap.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct DoubleFree(pub(crate) u64);
 
 impl PageAllocator {
-    /// A file of `pages` pages, of which those of `free` (first page and length) are free.
+    /// Creates the allocator for a file of `pages` pages. `free` lists the free runs as (first
+    /// page, length).
     pub(crate) fn new(
         pages: u64,
         free: impl IntoIterator<Item = (u64, u64)>,
@@ -117,13 +119,14 @@ impl PageAllocator {
         self.pages
     }
 
-    /// Pages that the newest version uses, the metas among them.
+    /// Returns the number of pages that the newest version uses, including the meta pages.
     pub(crate) fn pages_in_use(&self) -> u64 {
-        // a stored list that is wrong has pages that are in use, and these are counted again once replaced
+        // A wrong stored freelist lists pages that are in use, and those count twice once they are
+        // replaced.
         self.pages.saturating_sub(self.pages_unused())
     }
 
-    /// Takes `length` pages in a row for `version`.
+    /// Allocates `length` consecutive pages for `version`, and returns the first.
     pub(crate) fn allocate(&mut self, length: u64, version: u64) -> u64 {
         let id = self.free.take(length).unwrap_or_else(|| {
             let id = self.pages;
@@ -134,15 +137,16 @@ impl PageAllocator {
         id
     }
 
-    /// `version` no longer uses these pages, which were allocated together.
+    /// Marks a run of pages that were allocated together as pending, because `version` no longer
+    /// uses them.
     pub(crate) fn replace(&mut self, id: u64, length: u64, version: u64) {
         let born = self.born.remove(&id).unwrap_or(0);
         self.pending.entry((born, version)).or_default().push((id, length));
         self.pending_pages += length;
     }
 
-    /// Frees the pages that no version in `pinned` (ascending) sees any more; returns the first
-    /// page of each run.
+    /// Frees the pending pages that no version in `pinned` (ascending) can see. Returns the first
+    /// page of each freed run.
     pub(crate) fn release(&mut self, pinned: &[u64]) -> Result<Vec<u64>, DoubleFree> {
         let mut released = Vec::new();
         let unseen = |seen: &VersionSpan, _: &mut Vec<(u64, u64)>| {
@@ -160,19 +164,19 @@ impl PageAllocator {
         Ok(released)
     }
 
-    /// Forgets which version wrote a page, for the versions before `oldest`. Call this when no such version is pinned
-    /// or will be.
+    /// Forgets which version wrote a page, for the versions up to `oldest`. No version before
+    /// `oldest` may be pinned, now or later.
     pub(crate) fn forget_births(&mut self, oldest: u64) {
         self.born.retain(|_, version| *version > oldest);
     }
 
-    /// Pages that are not in use, first page and length, in no order.
+    /// Returns the free and pending runs as (first page, length), in no particular order.
     pub(crate) fn unused(&self) -> impl Iterator<Item = (u64, u64)> {
         let free = self.free.by_start.iter().map(|(id, length)| (*id, *length));
         free.chain(self.pending.values().flatten().copied())
     }
 
-    /// Like [`PageAllocator::unused`], but it may leave out the runs that have no page of `ids`.
+    /// Like [`PageAllocator::unused`], but may omit runs that do not overlap `ids`.
     pub(crate) fn unused_near(&self, ids: Range<u64>) -> impl Iterator<Item = (u64, u64)> {
         let free = self.free.by_start.range(..ids.end).rev().map(|(id, length)| (*id, *length));
         free.take_while(move |(id, length)| id + length > ids.start)
@@ -217,11 +221,12 @@ mod tests {
     #[test]
     fn pages_are_free_once_no_pinned_version_sees_them() {
         let mut space = PageAllocator::new(4, []).unwrap();
-        // of the file, replaced by version 1
+        // Version 1 replaces a page of the original file.
         space.replace(3, 1, 1);
         assert_eq!(space.allocate(1, 1), 4);
         assert_eq!(space.release(&[0, 1]), Ok(vec![]));
-        // written by version 1 and replaced by 2: the durable version 0 does not see it
+        // Version 1 wrote this page and version 2 replaces it, so the durable version 0 does not
+        // see it.
         space.replace(4, 1, 2);
         assert_eq!(space.allocate(2, 2), 5);
         assert_eq!(space.release(&[0, 1]), Ok(vec![]));
@@ -229,7 +234,7 @@ mod tests {
         assert_eq!((space.pages_in_use(), space.pages_unused()), (5, 2));
         assert_eq!(space.allocate(1, 3), 4);
         assert_eq!(space.release(&[3]), Ok(vec![3]));
-        // the births of versions that cannot be told apart any more
+        // No version before 3 is pinned, so it no longer matters which of them wrote a page.
         space.forget_births(3);
         space.replace(5, 2, 4);
         assert_eq!(space.release(&[3]), Ok(vec![]));

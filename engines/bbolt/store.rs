@@ -1,4 +1,4 @@
-//! The pages of a bbolt file, as all its versions share them.
+//! Reads, verifies and caches the pages of a bbolt file for all of its versions.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,7 +22,7 @@ use crate::space::DoubleFree;
 #[derive(Debug)]
 pub(crate) struct Store {
     pub(crate) disk: Box<dyn Disk>,
-    /// The name of the file in errors.
+    /// The name of the file in error messages.
     pub(crate) path: PathBuf,
     pub(crate) page_bytes: usize,
     pub(crate) cache: Cache,
@@ -52,29 +52,29 @@ impl Store {
         }
     }
 
-    /// Bytes of all pages that the file has had, free or not.
+    /// Returns the size in bytes of all pages up to the high-water mark, free or not.
     pub(crate) fn size(&self) -> u64 {
         self.size.load(Ordering::Acquire)
     }
 
-    /// Bytes of the pages that the newest version reaches.
+    /// Returns the size in bytes of the pages reachable from the newest version.
     pub(crate) fn size_in_use(&self) -> u64 {
         self.size_in_use.load(Ordering::Acquire)
     }
 
-    /// Notes the number of all pages, and of the pages that the newest version reaches.
+    /// Records the total number of pages, and the number reachable from the newest version.
     pub(crate) fn set_sizes(&self, pages: u64, pages_in_use: u64) {
         let page_bytes = self.page_bytes as u64;
         self.size.store(pages * page_bytes, Ordering::Release);
         self.size_in_use.store(pages_in_use * page_bytes, Ordering::Release);
     }
 
-    /// Notes a new snapshot of a version.
+    /// Registers a new snapshot of `version`.
     pub(crate) fn pin(&self, version: u64) {
         *self.pins.lock().entry(version).or_default() += 1;
     }
 
-    /// Notes the end of a snapshot.
+    /// Unregisters a snapshot of `version`.
     pub(crate) fn unpin(&self, version: u64) {
         let mut pins = self.pins.lock();
         if let Some(count) = pins.get_mut(&version) {
@@ -102,7 +102,8 @@ impl Store {
         self.damaged(page, PageDamage::Shared)
     }
 
-    /// A branch or leaf of a file of `pages` pages. Its content is checked, but not its place in the tree.
+    /// Returns branch or leaf `id` of a file of `pages` pages. Validates its content, but not its
+    /// position in the tree.
     pub(crate) fn page(&self, id: u64, pages: u64) -> Result<Page<Bytes>, EngineError> {
         if let Some(page) = self.cache.get(id) {
             return Ok(page);
@@ -113,7 +114,7 @@ impl Store {
         Ok(page)
     }
 
-    /// The bytes of a page with its overflow pages. Its checksums, number and length are checked.
+    /// Reads a page with its overflow pages, and verifies the checksums, page number and length.
     pub(crate) fn read_page(&self, id: u64, pages: u64) -> Result<Vec<u8>, EngineError> {
         if id < 2 || id >= pages {
             return Err(self.damaged(id, PageDamage::OutOfRange { pages }));
@@ -156,13 +157,13 @@ impl Store {
         Ok(())
     }
 
-    /// Fills `bytes` with the pages from `first` on, which are all in use.
+    /// Reads and verifies the pages from `first` on, which must all be in use.
     pub(crate) fn read_verified(&self, bytes: &mut [u8], first: u64) -> Result<(), EngineError> {
         self.read(bytes, first * self.page_bytes as u64)?;
         self.verify(bytes, first)
     }
 
-    /// Fills `bytes` from `at` on, unverified.
+    /// Fills `bytes` from offset `at`, without verifying checksums.
     pub(crate) fn read(&self, bytes: &mut [u8], at: u64) -> Result<(), EngineError> {
         let read = self.disk.read_at(bytes, at).map_err(|error| self.io("read", error))?;
         if read < bytes.len() {
@@ -173,10 +174,11 @@ impl Store {
         Ok(())
     }
 
-    /// Makes durable the meta page that was read. The process that wrote it may have died before its sync. Then the
-    /// page is only in the system's cache, and the disk may still lead to the previous version, whose pages count as
-    /// free in the new version. The page has to be written again, because a page that the system once failed to write
-    /// counts as clean. The pages that it leads to were synced before it was written.
+    /// Rewrites and syncs the meta page that was read, because its writer may have crashed before
+    /// the fsync. The page is then only in the OS page cache, and the disk may still point to the
+    /// previous version, whose pages the new version treats as free. An fsync alone is not enough,
+    /// because the kernel marks a page clean after a failed writeback. The pages reachable from the
+    /// meta page were synced before it was written.
     pub(crate) fn settle_meta(&self, meta_page: u64) -> Result<(), EngineError> {
         let at = meta_page * self.page_bytes as u64;
         let mut page = vec![0; self.page_bytes];
@@ -185,26 +187,27 @@ impl Store {
         self.disk.sync().map_err(|error| self.io("sync", error))
     }
 
-    /// The versions that snapshots see, ascending.
+    /// Returns the versions that have snapshots, in ascending order.
     pub(crate) fn pinned(&self) -> Vec<u64> {
         self.pins.lock().keys().copied().collect()
     }
 
-    /// The meta in the page that begins at byte `at`, if it is whole.
+    /// Returns the meta in the page at offset `at`, if it is intact.
     pub(crate) fn meta_at(&self, at: u64) -> Result<Option<Meta>, EngineError> {
         let mut page = [0; HEADER_BYTES + META_BYTES];
         let read = self.disk.read_at(&mut page, at).map_err(|error| self.io("read", error))?;
         Ok(if read < page.len() { None } else { Meta::decode(&page) })
     }
 
-    /// The newer of the two metas, and which page it is in.
+    /// Returns the newer of the two metas, and its page number.
     pub(crate) fn read_meta(&self) -> Result<Option<(Meta, u64)>, EngineError> {
         let at = |at| self.meta_at(at);
         let first = at(0)?;
         let second = match first {
             Some(meta) => at(u64::from(meta.page_bytes))?
                 .filter(|second| second.page_bytes == meta.page_bytes),
-            // the first meta page is damaged, and with it the page size: the second meta page stands at this offset
+            // The first meta page is damaged, so the page size, which is the offset of the second
+            // meta page, is unknown.
             None => {
                 let mut found = None;
                 for shift in PAGE_SHIFTS {

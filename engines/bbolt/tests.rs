@@ -31,13 +31,13 @@ mod with_a_freelist {
     );
 }
 
-/// The engine as members open it: for tests of crashes, and where commits would overtake a reclaim if the disk did not
-/// slow them down.
+/// Opens the engine with real fsyncs, as a member does. For crash tests, and for tests in which
+/// commits would otherwise outpace a reclaim.
 fn synced(dir: &Path, options: &Options) -> Bbolt {
     undisturbed(|dir: &Path| Bbolt::open(dir, options))(dir).unwrap()
 }
 
-/// The engine on files that do not wait for the disk.
+/// Opens the engine on files that skip fsync.
 pub(crate) fn try_open(dir: &Path, options: &Options) -> Result<Bbolt, EngineError> {
     undisturbed(|dir: &Path| Bbolt::open_with(dir, options, Arc::new(Unsynced)))(dir)
 }
@@ -45,7 +45,7 @@ pub(crate) fn try_open(dir: &Path, options: &Options) -> Result<Bbolt, EngineErr
 const NEW: &str = "db.tmp.reclaim";
 pub(crate) const CHECKSUMS: &str = "db.tmp.checksums";
 
-/// Returns the bytes read.
+/// Scrubs the engine, and returns the number of bytes read.
 pub(crate) fn scrub(engine: &Bbolt) -> Result<u64, EngineError> {
     let mut read = 0;
     engine.scrub(&mut |bytes| {
@@ -55,7 +55,8 @@ pub(crate) fn scrub(engine: &Bbolt) -> Result<u64, EngineError> {
     Ok(read)
 }
 
-/// For tests of the checks that a file of another program gets.
+/// Removes the checksums, to test the structural checks that apply to a file written by another
+/// program.
 fn remove_checksums(dir: &Path) {
     remove_if_there(&dir.join(CHECKSUMS)).unwrap();
 }
@@ -68,7 +69,7 @@ fn open(dir: &Path) -> Bbolt {
     try_open(dir, &Options::defaults(&ABOUT)).unwrap()
 }
 
-/// The least cache, so that pages are written before their time and read again.
+/// Returns options with the smallest cache, so that pages are written early and read back.
 pub(crate) fn small(sync_freelist: bool) -> Options {
     let given = [(CACHE_BYTES, "1048576"), (SYNC_FREELIST, &sync_freelist.to_string())];
     engine_conformance::options(&ABOUT, &given)
@@ -86,13 +87,13 @@ pub(crate) fn seed() -> u64 {
     std::env::var("ENGINE_SEED").map_or(1, |seed| seed.parse().unwrap())
 }
 
-/// Makes the checks of the conformance suite, and checks that the file is in order.
+/// Runs the conformance suite's checks and the file's consistency check.
 fn check_numbered(engine: &Bbolt, context: &str) -> u64 {
     engine.check().unwrap_or_else(|error| panic!("{context}: {error}"));
     engine_conformance::check_numbered(engine, context)
 }
 
-/// The operating system's files without a sync. Only a loss of power could tell the difference.
+/// Real files that skip fsync. Only a power loss could reveal the difference.
 struct Unsynced;
 
 struct UnsyncedDisk(Box<dyn Disk>);
@@ -148,15 +149,15 @@ enum DiskOp {
     SyncDir,
 }
 
-/// The files of [`Unsynced`], with errors on demand and a record of all operations in their order.
+/// Wraps [`Unsynced`] to inject errors and to record all operations in order.
 struct Recorder {
     files: AtomicUsize,
     record: Mutex<Vec<DiskOp>>,
-    /// Writes that still succeed before the disk is full; negative: it never is.
+    /// The number of writes that succeed before the disk is full. Negative means unlimited.
     writes_left: AtomicI64,
     sync_fails: AtomicBool,
     bytes_read: AtomicUsize,
-    /// Whose reclaim is cancelled as soon as its file is there.
+    /// The engine whose reclaim is cancelled as soon as it creates its file.
     cancels: OnceLock<Weak<Bbolt>>,
 }
 
@@ -177,7 +178,7 @@ impl Recorder {
     }
 }
 
-/// [`Recorder`] as the engine gets it.
+/// The handle through which the engine uses a [`Recorder`].
 struct Recorded(Arc<Recorder>);
 
 struct RecordedDisk {
@@ -284,9 +285,9 @@ fn small_caches_change_nothing() {
     });
 }
 
-/// Writes what is left of the record's files after a power loss at operation `end` into `dir`: all synced bytes, and
-/// any part of the rest, in any order, torn between sectors. Names change in order, but the last changes may be missing
-/// if they were not synced.
+/// Writes into `dir` the files as they could be after a power loss at operation `end` of `record`.
+/// All synced bytes survive, and a random subset of the unsynced sectors. Renames apply in order,
+/// but the last ones may be lost if they were not synced.
 fn power_loss(record: &[DiskOp], end: usize, rng: &mut Rng, dir: &Path) -> usize {
     const SECTOR: usize = 512;
     let mut synced: HashMap<usize, usize> = HashMap::new();
@@ -345,18 +346,18 @@ fn power_loss(record: &[DiskOp], end: usize, rng: &mut Rng, dir: &Path) -> usize
     losses
 }
 
-/// A disk that loses power at each of its operations, twice.
+/// Simulates a power loss at each disk operation, with two random outcomes each.
 fn power_loss_keeps_what_was_durable(sync_freelist: bool) {
     let seed = seed();
     let mut rng = Rng::new(seed);
     let (dir, crashed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (engine, recorder) = recorded(dir.path(), &small(sync_freelist));
-    // (operations recorded when it was acknowledged, number)
+    // For each durable commit: the operations recorded when it was acknowledged, and its number.
     let mut durable = vec![(recorder.recorded(), 0)];
     for n in 1..=120 {
         let mut batch = numbered(n);
         if rng.one_in(40) {
-            // beyond half the cache, so that buffered pages are written at once
+            // This exceeds half the cache, so buffered pages are written immediately.
             batch.put(Table::Lease, "large", rng.bytes(600_000));
         }
         let durability = if rng.one_in(5) { Durability::Durable } else { Durability::Buffered };
@@ -390,7 +391,7 @@ fn power_loss_keeps_what_was_durable(sync_freelist: bool) {
             let (_, acknowledged) = durable[durable.partition_point(|(at, _)| *at <= end) - 1];
             assert!(n >= acknowledged, "{context}: {n} is the last, {acknowledged} was durable");
             assert!(survivor.has_checksums() || acknowledged == 0, "{context}");
-            // and it works
+            // The recovered engine accepts further commits.
             survivor.commit(&numbered(n + 1), Durability::Durable).unwrap();
             assert_eq!(check_numbered(&survivor, &context), n + 1);
         }
@@ -410,8 +411,8 @@ fn power_loss_at_any_operation_with_a_freelist_keeps_what_was_durable() {
     power_loss_keeps_what_was_durable(true);
 }
 
-/// The system's cache after `record`: its files are written into `dir`. Returns the file [`DATA`],
-/// if there is one.
+/// Writes into `dir` the files as the OS page cache holds them after `record`. Returns the ID of
+/// the file [`DATA`], if it exists.
 fn cached(record: &[DiskOp], dir: &Path) -> Option<usize> {
     let mut names: HashMap<PathBuf, usize> = HashMap::new();
     let mut images: HashMap<usize, Vec<u8>> = HashMap::new();
@@ -440,8 +441,8 @@ fn cached(record: &[DiskOp], dir: &Path) -> Option<usize> {
     names.remove(Path::new(DATA))
 }
 
-/// A process is killed before it syncs a meta page or a name; the next process continues with the content of the
-/// system's cache, until the power fails.
+/// A process is killed before it syncs a meta page or a rename. The next process continues from the
+/// OS page cache, and then the power fails.
 #[test]
 fn power_loss_after_a_kill_keeps_what_was_durable() {
     needs::require!(Slow);
@@ -449,7 +450,7 @@ fn power_loss_after_a_kill_keeps_what_was_durable() {
     let mut rng = Rng::new(seed);
     let (dir, crashed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (engine, recorder) = recorded(dir.path(), &small(false));
-    // (operations recorded when it was acknowledged, number)
+    // For each durable commit: the operations recorded when it was acknowledged, and its number.
     let mut first_durable = vec![(0, 0)];
     for n in 1..=12 {
         engine.commit(&numbered(n), Durability::Durable).unwrap();
@@ -474,10 +475,10 @@ fn power_loss_after_a_kill_keeps_what_was_durable() {
         let found = check_numbered(&engine, "after a kill");
         let mut durable = first_durable.clone();
         durable.retain(|(at, _)| *at <= kill);
-        // the first operation is the opening itself
+        // The first recorded operation opens the existing file, and does not count.
         let recorded_to = |recorder: &Recorder| kill + recorder.recorded() - 1;
         durable.push((recorded_to(&recorder), found));
-        // a kill before the first commit leaves a file without checksums
+        // A kill before the first commit leaves a file without checksums.
         while engine.add_checksums(1 << 20).unwrap().is_continue() {}
         for n in found + 1..found + 4 {
             engine.commit(&numbered(n), Durability::Durable).unwrap();
@@ -612,7 +613,8 @@ fn reclaim_on_a_full_disk_leaves_the_engine_as_it_was() {
     assert_eq!(check_numbered(&open(dir.path()), "reopened"), 40);
 }
 
-/// Commits go on meanwhile, and would leave more and more to catch up with.
+/// Commits continue during a reclaim, so rereading the copy would leave a growing backlog to catch
+/// up with.
 #[test]
 fn reclaim_does_not_read_its_copy_again() {
     let dir = tempfile::tempdir().unwrap();
@@ -623,7 +625,7 @@ fn reclaim_does_not_read_its_copy_again() {
     let before = recorder.bytes_read.load(Ordering::Acquire);
     let reclaimed = engine.reclaim().unwrap();
     assert!(reclaimed.after > 6_000_000, "{reclaimed:?}");
-    // the old file is in the cache
+    // The old file is fully cached, so any reads are of the copy.
     let read = recorder.bytes_read.load(Ordering::Acquire) - before;
     assert!(read < 100_000, "{read} bytes read");
     engine.check().unwrap();
@@ -710,7 +712,7 @@ fn one_damaged_meta_page_is_one_commit_lost() {
         }
         let file = File::options().write(true).open(dir.path().join(DATA)).unwrap();
         file.write_all_at(&[0xa5; 100], page * PAGE_BYTES as u64).unwrap();
-        // transactions 0 and 1 are those of an empty file, so that the fifth commit is in page 0
+        // Transactions 0 and 1 belong to the empty file, so the fifth commit is in page 0.
         let n = check_numbered(&open(dir.path()), "a damaged meta page");
         assert_eq!(n, expected, "page {page}");
     }
@@ -738,7 +740,7 @@ fn a_short_file_is_corrupt() {
     }
 }
 
-/// A file that was just copied takes the disk long to write.
+/// An fsync of a file that was just copied takes a long time.
 #[test]
 fn an_opening_reads_the_pages_before_it_waits_for_the_disk() {
     const VALUE_BYTES: usize = 1 << 20;
@@ -756,8 +758,8 @@ fn an_opening_reads_the_pages_before_it_waits_for_the_disk() {
     assert!(recorder.bytes_read.load(Ordering::Acquire) > VALUE_BYTES);
 }
 
-/// Bytes and whole pages are overwritten at random: the engine reads its rows or names the damaged page, and always
-/// comes to an end.
+/// Overwrites bytes and pages at random. The engine must either read its rows or name the damaged
+/// page, and must never hang.
 fn damage_is_reported(sync_freelist: bool) {
     let seed = seed();
     let mut rng = Rng::new(seed);
@@ -785,26 +787,26 @@ fn damage_is_reported(sync_freelist: bool) {
         for _ in 0..1 + rng.below(3) {
             let page = rng.below(pages) as usize * PAGE_BYTES;
             match rng.below(4) {
-                // a page in the place of another, with its number
+                // Copy one page over another, keeping the target's page number.
                 0 => {
                     let other = rng.below(pages) as usize * PAGE_BYTES;
                     image.copy_within(other..other + PAGE_BYTES, page);
                     let number = (page / PAGE_BYTES) as u64;
                     image[page..page + 8].copy_from_slice(&number.to_le_bytes());
                 }
-                // the header of the page, or its first elements
+                // Damage the page's header or its first elements.
                 1 => image[page + rng.below(80) as usize] = rng.next_u64() as u8,
                 2 => image[page + 8 + rng.below(8) as usize] ^= 1 << rng.below(8),
                 _ => image[page + rng.below(PAGE_BYTES as u64) as usize] ^= 1 << rng.below(8),
             }
         }
-        // a file that is written anew under its name makes ext4 wait for the disk
+        // ext4 waits for the disk when a file is truncated and rewritten, so remove the file first.
         fs::remove_file(&data).unwrap();
         fs::write(&data, &image).unwrap();
         remove_checksums(dir.path());
         let used = try_open(dir.path(), &small(rng.one_in(2))).and_then(|engine| {
             if !sync_freelist || rng.one_in(2) {
-                // a stored list of free pages is believed: only this finds out that it is wrong
+                // A stored freelist is trusted, and only `check` detects a wrong one.
                 engine.check()?;
             }
             {
@@ -831,7 +833,7 @@ fn damage_is_reported(sync_freelist: bool) {
                 assert!(at.contains(&data.display().to_string()), "{at}");
                 named += 1;
             }
-            // a bucket by another name, or both metas gone
+            // The damage changed a bucket's name, or destroyed both meta pages.
             Err(EngineError::Unusable(what)) => {
                 assert!(what.contains("bucket") || what.contains("meta"), "{what}");
             }
@@ -871,7 +873,7 @@ fn a_page_that_leads_to_itself_is_reported() {
     image[child..child + 8].copy_from_slice(&(branch as u64).to_le_bytes());
     fs::write(&data, &image).unwrap();
     remove_checksums(dir.path());
-    // with a stored list of free pages, opening walks no tree
+    // With a stored freelist, opening does not walk the trees.
     let engine = open_small(dir.path(), true);
     let view = engine.view().unwrap();
     let error = view.get(Table::Key, &0_u64.to_be_bytes()).unwrap_err();
@@ -883,7 +885,7 @@ fn a_page_that_leads_to_itself_is_reported() {
     assert!(matches!(engine.commit(&batch, Durability::Durable), Err(EngineError::Corrupt { .. })));
     drop(view);
     drop(engine);
-    // where the free pages have to be found, opening finds it out
+    // Without a freelist, opening walks the trees and detects the cycle.
     fs::write(&data, without_freelist(image)).unwrap();
     let error = error_of(dir.path());
     assert!(error.to_string().contains("two trees"), "{error}");
@@ -894,7 +896,7 @@ fn damage_names_the_leaf_and_not_the_root_above_it() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open_small(dir.path(), true);
     let mut batch = Batch::default();
-    // inline buckets of such a size that they do not fit into one leaf
+    // These inline buckets are too large to fit into one leaf together.
     Table::ALL.iter().for_each(|table| batch.put(*table, "row", vec![1; 900]));
     (0..500_u64).for_each(|n| batch.put(Table::Key, n.to_be_bytes().to_vec(), vec![1; 40]));
     engine.commit(&batch, Durability::Durable).unwrap();
@@ -926,7 +928,7 @@ fn damage_names_the_leaf_and_not_the_root_above_it() {
     assert!(error.to_string().contains(&format!("page {row_leaf}: ")), "{error}");
 }
 
-/// The image with metas that know of no list of free pages.
+/// Returns `image` with the freelist removed from both meta pages.
 fn without_freelist(mut image: Vec<u8>) -> Vec<u8> {
     for page in 0..2 {
         let mut meta = format::Meta::decode(&image[page * PAGE_BYTES..]).unwrap();
@@ -937,7 +939,7 @@ fn without_freelist(mut image: Vec<u8>) -> Vec<u8> {
     image
 }
 
-/// A random batch for `table`, which is also applied to the map `rows`.
+/// Returns a random batch for `table`, and also applies it to `rows`.
 fn random_batch(rng: &mut Rng, rows: &mut BTreeMap<Vec<u8>, Vec<u8>>, table: Table) -> Batch {
     let mut batch = Batch::default();
     let growing = rng.one_in(2);
@@ -960,7 +962,7 @@ fn random_batch(rng: &mut Rng, rows: &mut BTreeMap<Vec<u8>, Vec<u8>>, table: Tab
         }
     }
     if !growing && rng.one_in(3) {
-        // a range that falls away, so that whole subtrees do
+        // Delete a range, so that entire subtrees are removed.
         let from = rng.below(4_000) * 7;
         let range = from.to_be_bytes().to_vec()..(from + 9_000).to_be_bytes().to_vec();
         for key in rows.extract_if(range, |_, _| true).map(|(key, _)| key) {
@@ -968,7 +970,8 @@ fn random_batch(rng: &mut Rng, rows: &mut BTreeMap<Vec<u8>, Vec<u8>>, table: Tab
         }
     }
     if rng.one_in(3) {
-        // keys of which few fit into a branch: the tree is deep, and a run of them leaves little of it
+        // Few long keys fit into a branch, so the tree is deep, and deleting a run of them removes
+        // most of it.
         let from = rng.below(200);
         let run = (from..from + rng.below(100)).map(long_key);
         if growing {
@@ -994,7 +997,7 @@ fn long_key(n: u64) -> Vec<u8> {
     key
 }
 
-/// bbolt panics when it takes its only child away from a branch.
+/// bbolt panics when it removes the only child of a branch.
 #[test]
 fn no_branch_is_left_with_a_single_child() {
     for (from, to) in [(1, 16), (1, 64), (0, 63), (17, 48), (2, 62), (31, 33)] {
@@ -1011,7 +1014,7 @@ fn no_branch_is_left_with_a_single_child() {
     }
 }
 
-/// Many random trees of keys of which few fit into a branch.
+/// Builds many random trees from keys so long that few fit into a branch.
 #[test]
 fn deep_trees_stay_in_order_under_deletes_of_runs() {
     needs::require!(Slow);
@@ -1078,14 +1081,14 @@ fn trees_stay_in_order_under_random_changes() {
             }
             assert_rows(&*engine.view().unwrap(), &rows, "at the end of a round");
         }
-        // and everything can be taken out again
+        // Finally, all rows can be deleted.
         let engine = open_small(dir.path(), sync_freelist);
         let mut batch = Batch::default();
         rows.into_keys().for_each(|key| batch.delete(Table::Lease, key));
         engine.commit(&batch, Durability::Durable).unwrap();
         let checked = engine.check().unwrap();
         assert_eq!(checked.rows, 0);
-        // metas, an empty bucket tree, the list of free pages
+        // Only the meta pages, the root of the bucket tree and the freelist remain.
         let list = format::freelist_pages(checked.unused as usize, PAGE_BYTES) as u64;
         let expected = if sync_freelist { 3 + list } else { 3 };
         assert_eq!(checked.pages - checked.unused, expected, "{checked:?}");
@@ -1117,11 +1120,11 @@ fn space_is_reused_while_no_view_needs_it() {
     let size = engine.size().unwrap();
     churn(100, 400, 1);
     assert!(engine.size().unwrap() <= size * 2, "{size}, then {}", engine.size().unwrap());
-    // pages of buffered commits do not wait for a durable one
+    // Pages of buffered commits are reused without waiting for a durable commit.
     let size = engine.size().unwrap();
     churn(400, 900, 1_000);
     assert!(engine.size().unwrap() <= size * 2, "{size}, then {}", engine.size().unwrap());
-    // nor for views that are younger or older than the page
+    // A view does not block the reuse of pages that it cannot see.
     let view = engine.view().unwrap();
     churn(900, 1_500, 10);
     assert!(engine.size().unwrap() <= size * 4, "{size}, then {}", engine.size().unwrap());
@@ -1176,7 +1179,7 @@ fn appending_rewrites_little() {
                 |op| if let DiskOp::Write { data, .. } = op { Some(data.len()) } else { None },
             )
             .collect();
-        // rows of 124 bytes, pages filled to 9 tenths
+        // Each row takes 124 bytes, and pages are filled to 90%.
         let bytes: usize = written.iter().sum();
         assert!(bytes < 1_240_000 * 12 / 10, "commit {commit} wrote {bytes} bytes");
         assert!(written.len() < 8, "commit {commit} made {} writes", written.len());
@@ -1188,7 +1191,7 @@ fn appending_rewrites_little() {
 fn the_longest_keys_of_the_format_are_kept() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());
-    // two of the longest keys that there can be do not fit into a branch of one page
+    // Two keys of the maximum length do not fit into a one-page branch.
     let mut batch = Batch::default();
     for n in 0..200 {
         batch.put(Table::Meta, vec![n; KEY_BYTES_MAX], vec![n; 10]);
@@ -1205,7 +1208,7 @@ fn the_longest_keys_of_the_format_are_kept() {
     assert_eq!(engine.check().unwrap().rows, 1);
 }
 
-/// Every bucket as large as an inline one can be: the bucket tree itself needs several pages.
+/// With every bucket near the inline size limit, the bucket tree itself needs several pages.
 #[test]
 fn the_bucket_tree_grows_and_shrinks() {
     let dir = tempfile::tempdir().unwrap();
@@ -1222,7 +1225,7 @@ fn the_bucket_tree_grows_and_shrinks() {
                 batch.delete(table, "row");
                 expected.remove(&table);
             } else {
-                // a few become too large and get a page, or come back from it
+                // A few buckets outgrow the inline limit, or shrink back below it.
                 let len = rng.below(1_100) as usize;
                 let value = rng.bytes(len);
                 batch.put(table, "row", value.clone());
@@ -1267,7 +1270,7 @@ fn other_page_sizes_are_kept() {
             assert_eq!(check_numbered(&engine, "other pages"), n);
             assert_eq!(engine.size().unwrap() % page_bytes as u64, 0);
         }
-        // the second meta page is found even if the first does not tell the size of pages
+        // The second meta page is found even if the page size cannot be read from the first.
         let data = dir.path().join(DATA);
         let mut image = fs::read(&data).unwrap();
         let newer =
@@ -1291,7 +1294,7 @@ fn other_page_sizes_are_kept() {
     assert!(error.to_string().contains("pages of 1048576 bytes"), "{error}");
 }
 
-/// If the list of free pages is wrong, the check names the error.
+/// If the freelist is wrong, the check reports how.
 #[test]
 fn the_check_finds_what_a_wrong_freelist_hides() {
     let dir = tempfile::tempdir().unwrap();
@@ -1325,7 +1328,7 @@ fn the_check_finds_what_a_wrong_freelist_hides() {
     more.sort_unstable();
     let error = found(&more).unwrap_err();
     assert!(error.contains(&format!("page {}: it is in use and", meta.root)), "{error}");
-    // damage that opening itself refuses
+    // Opening the file already detects this damage.
     fs::write(&data, &image).unwrap();
     let file = File::options().write(true).open(&data).unwrap();
     file.write_all_at(&1_u64.to_le_bytes(), (at + 16) as u64).unwrap();

@@ -21,14 +21,14 @@ pub(crate) struct Bucket {
 #[derive(Clone, Debug)]
 pub(crate) struct Version {
     pub(crate) number: u64,
-    /// The bucket tree.
+    /// The root page of the bucket tree.
     pub(crate) root: u64,
     pub(crate) sequence: u64,
     pub(crate) pages: u64,
     pub(crate) buckets: [Option<Bucket>; Table::ALL.len()],
 }
 
-/// A version whose pages stay while this lives: a view of the engine.
+/// A view of the engine. Pins the pages of one version until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Snapshot {
     pub(crate) store: Arc<Store>,
@@ -42,7 +42,7 @@ impl Drop for Snapshot {
 }
 
 impl Snapshot {
-    /// A snapshot of `version`.
+    /// Pins `version`, and returns a snapshot of it.
     pub(crate) fn new(store: &Arc<Store>, version: &Version) -> Self {
         store.pin(version.number);
         Snapshot { store: Arc::clone(store), version: version.clone() }
@@ -56,8 +56,8 @@ impl Snapshot {
         self.version.buckets[table as usize].as_ref().map(|Bucket { root, .. }| root)
     }
 
-    /// The value of an element of a bucket's leaf. Small values are copied, so that they do not keep their whole page
-    /// in memory.
+    /// Returns the value of an element of a bucket's leaf. Small values are copied, so that they do
+    /// not keep the entire page in memory.
     fn value(&self, root: &Root, page: &Page<Bytes>, index: usize) -> Result<Bytes, EngineError> {
         if page.flags(index) & IS_BUCKET != 0 {
             let id = match root {
@@ -107,7 +107,8 @@ impl View for Snapshot {
     }
 }
 
-/// Reads a bucket out of element `index` of a leaf of the bucket tree, which is page `id`.
+/// Decodes the bucket in element `index` of `page`, a leaf of the bucket tree with page number
+/// `id`.
 pub(crate) fn decode_bucket(
     id: u64,
     page: &Page<Bytes>,

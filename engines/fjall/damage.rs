@@ -1,4 +1,4 @@
-//! Says which file is damaged, and how. fjall's errors have no path, and often no cause.
+//! Identifies which file is damaged, and how. fjall's errors have no path, and often no cause.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
@@ -9,7 +9,7 @@ use fjall::LsmError;
 
 use crate::TREES;
 
-/// The cause of an error that stands for damage.
+/// Describes the cause of a fjall error that indicates corruption.
 pub(crate) fn describe(error: &fjall::Error) -> String {
     use fjall::Error::{Decompress, Storage, Unrecoverable};
     let cause = match error {
@@ -23,7 +23,8 @@ pub(crate) fn describe(error: &fjall::Error) -> String {
     format!("{cause} (fjall: {error:?})")
 }
 
-/// A file that an opening does not find is lost, because a database is created whole.
+/// Turns a `NotFound` error during opening into `Corrupt`. A database is created atomically, so a
+/// missing file has been lost.
 pub(crate) fn lost_file(dir: &Path, error: EngineError) -> EngineError {
     match &error {
         EngineError::Io { source, .. } if source.kind() == ErrorKind::NotFound => {
@@ -33,8 +34,8 @@ pub(crate) fn lost_file(dir: &Path, error: EngineError) -> EngineError {
     }
 }
 
-/// Looks for the file that has kept the database at `path` from opening. Returns `error` if it
-/// finds none.
+/// Looks for the file that prevented the database at `path` from opening, and returns an error that
+/// names it. Returns `error` if there is no such file.
 pub(crate) fn locate(path: &Path, error: EngineError) -> EngineError {
     if !matches!(error, EngineError::Corrupt { .. } | EngineError::Io { .. }) {
         return error;
@@ -43,7 +44,8 @@ pub(crate) fn locate(path: &Path, error: EngineError) -> EngineError {
     trees.find_map(|tree| damage_in(&tree.path())).unwrap_or(error)
 }
 
-/// Follows a tree's file `current` to its manifest, and that to its tables.
+/// Checks a tree's `current` file, the manifest that it names, and the manifest's tables. Returns
+/// the first damage found.
 fn damage_in(tree: &Path) -> Option<EngineError> {
     let current = tree.join("current");
     let version = match take(&mut File::open(&current).ok()?) {
@@ -72,7 +74,8 @@ fn foreign_file(tables: &Path) -> Option<EngineError> {
     )))
 }
 
-/// `None` for an error that is no damage, such as a missing permission.
+/// Converts `error` to `Corrupt`. Returns `None` if it does not indicate damage, as with a missing
+/// permission.
 fn explain(path: &Path, noun: &str, error: sfa::Error) -> Option<EngineError> {
     let how = match error {
         sfa::Error::Io(error) => match error.kind() {
@@ -86,9 +89,10 @@ fn explain(path: &Path, noun: &str, error: sfa::Error) -> Option<EngineError> {
     Some(EngineError::Corrupt { at: path.display().to_string(), what: format!("the {noun} {how}") })
 }
 
-/// A manifest counts its levels, each level its runs, and each run its tables.
+/// Returns the IDs of the tables in a manifest, which nests counted lists of levels, runs and
+/// tables.
 fn table_ids(manifest: &Path) -> Result<Vec<u64>, sfa::Error> {
-    /// Behind a table's ID: the type of its checksum, the checksum, and a sequence number.
+    /// The bytes after a table's ID: the checksum type, the checksum and a sequence number.
     const REST: usize = 1 + 16 + 8;
     let archive = sfa::Reader::new(manifest)?;
     let section = archive.toc().section(b"tables").ok_or(sfa::Error::InvalidHeader)?;

@@ -1,6 +1,7 @@
-//! fjall's journal as bytes: finds the whole batches in it, and gives the space of its beginning back.
+//! Works on fjall's journal files directly, to find the intact batches and to free the space of a
+//! flushed prefix.
 //!
-//! A journal `N.jnl` is a row of batches, numbers little-endian:
+//! A journal `N.jnl` is a sequence of batches, with little-endian numbers:
 //!
 //! ```text
 //! batch  1 | items 4 | seqno 8, the items, 3 | xxh3 of the items 8 | "FJL\x03"
@@ -8,11 +9,12 @@
 //!        4 | keyspace 8                                                             (clears a keyspace)
 //! ```
 //!
-//! Behind the batches there is nothing, or the zeros of the space that fjall has set aside.
+//! The batches are followed by the end of the file, or by zeros that fjall has preallocated.
 //!
-//! fjall only starts a new journal when the current journal has reached 64 MB. So a journal keeps its disk space even
-//! if the tables hold all of it. [`fill`] overwrites such a beginning with batches of a single row for a keyspace that
-//! does not exist. Recovery skips these rows, and their values are holes in the file.
+//! fjall only starts a new journal when the current one has reached 64 MB, so a journal keeps its
+//! disk space even after all of it is flushed to tables. [`fill`] overwrites a flushed prefix with
+//! filler batches, each of one row for a keyspace that does not exist. Recovery skips these rows,
+//! and their values are holes in the file.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
@@ -32,16 +34,18 @@ const START_LEN: u64 = 13;
 const ITEM_LEN: u64 = 21;
 const END_LEN: u64 = 13;
 
-/// The keyspace of filling rows: fjall's catalogue, which no batch may name and no name leads to.
+/// The keyspace ID of filler rows. It belongs to fjall's catalogue, which real batches cannot write
+/// and no keyspace name resolves to.
 const FILL_ID: u64 = 0;
 
-/// The size of a filling batch in bytes, and so the memory for reading it. The last batch may have twice this size.
+/// The size of a filler batch in bytes, and so the memory needed to read one. The last batch may
+/// have twice this size.
 const FILL_BYTES: u64 = 4 << 20;
 
-/// The least number of bytes that are worth the work.
+/// The smallest prefix, in bytes, that is worth filling.
 pub(crate) const FILL_BYTES_MIN: u64 = 64 << 10;
 
-/// The journals of a directory, the oldest first.
+/// Returns the IDs and paths of the journals in `dir`, oldest first.
 pub(crate) fn list(dir: &Path) -> Result<Vec<(u64, PathBuf)>, EngineError> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).map_err(|error| failed("list", dir, error))? {
@@ -69,19 +73,19 @@ pub(crate) fn at(dir: &Path, id: u64) -> PathBuf {
     dir.join(format!("{id}.jnl"))
 }
 
-/// The whole batches of a journal.
+/// The result of scanning a journal for intact batches.
 #[derive(PartialEq, Eq, Default, Debug)]
 pub(crate) struct Scan {
-    /// The end of the last whole batch.
+    /// The end offset of the last intact batch.
     pub(crate) end: u64,
-    /// The number of the last whole batch.
+    /// The number of the last intact batch.
     pub(crate) last: Option<u64>,
-    /// The damage of the next batch; `None` if only zeros follow, or no bytes.
+    /// The damage in the next batch, or `None` if only zeros or the end of the file follow.
     pub(crate) damage: Option<String>,
 }
 
-/// Reads a journal up to its end, or to the first bytes that are no batch; `before` is the number of the batch before
-/// it.
+/// Scans a journal up to its end or its first invalid batch. `before` is the number of the batch
+/// that precedes the journal.
 pub(crate) fn scan(path: &Path, before: Option<u64>) -> Result<Scan, EngineError> {
     let file = File::open(path).map_err(|error| failed("open", path, error))?;
     let len = file.metadata().map_err(|error| failed("examine", path, error))?.len();
@@ -112,8 +116,8 @@ fn only_zeros(path: &Path, from: u64) -> Result<bool, EngineError> {
     loop {
         match file.read_at(&mut block, at).map_err(|error| failed("read", path, error))? {
             0 => return Ok(true),
-            // compared as a whole: fjall sets 64 MB aside, which takes long byte by byte in a build without
-            // optimisation
+            // Compare entire slices, because checking fjall's 64 MB of preallocated zeros byte by
+            // byte is slow in a debug build.
             read if block[..read] == zeros[..read] => at += read as u64,
             _ => return Ok(false),
         }
@@ -148,10 +152,11 @@ impl Reader {
         Ok(bytes)
     }
 
-    /// Adds the next `len` bytes to the sum; returns them if they are no more than `keep`.
+    /// Reads the next `len` bytes into the checksum. Returns the bytes if there are at most `keep`,
+    /// and an empty vector otherwise.
     fn sum(&mut self, len: u64, keep: usize, sum: &mut Xxh3) -> Result<Vec<u8>, ScanError> {
-        // a damaged length must not decide how much memory is allocated; and in a journal that grows meanwhile, a batch
-        // can lie beyond the length at the start
+        // A damaged length must not decide how much memory is allocated. Also, if the journal is
+        // growing, a batch can lie beyond the length measured at the start of the scan.
         if len > self.len.saturating_sub(self.at) {
             return Err(ScanError::Damage(format!(
                 "a row of {len} bytes does not fit into the file"
@@ -173,8 +178,8 @@ impl Reader {
         Ok(kept)
     }
 
-    /// Passes over a batch and returns its number, if it has one; the outer `None` is the end of
-    /// the file.
+    /// Reads and validates one batch, and returns its number if it has one. The outer `None` means
+    /// the end of the file.
     fn batch(&mut self, before: Option<u64>) -> Result<Option<Option<u64>>, ScanError> {
         if self.at >= self.len {
             return Ok(None);
@@ -207,7 +212,7 @@ impl Reader {
             let word = |at: usize| u32::from_le_bytes(header[at..at + 4].try_into().expect("4"));
             let keyspace = u64::from_le_bytes(header[2..10].try_into().expect("8 bytes"));
             let key_len = u16::from_le_bytes(header[10..12].try_into().expect("2 bytes"));
-            // the engine asks for no compression in the journal
+            // The engine disables journal compression.
             if header[0] > 1 || header[1] != 0 || word(12) != word(16) {
                 return damage("a row is of an unknown kind");
             }
@@ -238,8 +243,8 @@ impl Reader {
     }
 }
 
-/// Lets the next opening read the journals from the disk. After a failed sync, the system may hold batches that it
-/// counts as written, although the disk does not have them.
+/// Drops the journals from the OS page cache, so that the next open reads them from disk. After a
+/// failed fsync, the cache may hold clean pages that never reached the disk.
 pub(crate) fn forget(dir: &Path) {
     for (_, path) in list(dir).unwrap_or_default() {
         if let Ok(file) = File::open(path) {
@@ -248,7 +253,7 @@ pub(crate) fn forget(dir: &Path) {
     }
 }
 
-/// Cuts off the bytes behind the last whole batch.
+/// Truncates a journal to `end`, the end of its last intact batch.
 pub(crate) fn cut(path: &Path, end: u64) -> Result<(), EngineError> {
     let file = File::options().write(true).open(path);
     file.and_then(|file| {

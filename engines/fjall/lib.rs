@@ -1,5 +1,5 @@
-//! An engine over fjall, log-structured merge trees: commits append to a journal, and their rows reach sorted tables
-//! later and in bulk.
+//! An engine based on fjall's log-structured merge trees. Commits append to a journal, and their
+//! rows are flushed to sorted tables later, in bulk.
 //!
 //! In `dir`:
 //!
@@ -13,21 +13,23 @@
 //! | `damaged-tail.new` | the same before it is complete |
 //! | `lock` | nothing; locked by the process that has the engine open |
 //!
-//! A batch is a batch of fjall's journal: recovery takes it whole or not at all, with everything before it. A buffered
-//! commit hands the batch to the operating system, so it outlives the process. A durable commit syncs the journal.
+//! Each batch is one batch in fjall's journal. Recovery applies it atomically, and only together
+//! with all earlier batches. A buffered commit hands the batch to the operating system, so it
+//! survives a process crash. A durable commit syncs the journal.
 //!
-//! Each batch also writes its number into the engine's own tree. The numbers rise by 1. Opening first looks through the
-//! journals and cuts off a torn end. If fjall then recovers a smaller number than the durable number in `mark`, the
-//! engine refuses to open, because acknowledged batches are missing.
+//! Each batch also writes its consecutive number into the engine's own tree. Opening first scans
+//! the journals and truncates a torn tail. If fjall then recovers a smaller number than the durable
+//! number in `mark`, the engine refuses to open, because acknowledged batches are missing.
 //!
 //! fjall can show a half-applied batch to a reader: when one of its threads finishes a table at that moment, the
 //! visible sequence number moves past the batch. So only the committer takes snapshots, between two batches, and views
 //! share the latest snapshot.
 //!
-//! Memtables are sealed together, by the bytes written to all of them, and a thread of the engine writes them to
-//! tables. So a journal can go when all its memtables are written, and an error reaches the next commit with its cause.
-//! A commit waits while two sealed generations are still unwritten, or when compaction has fallen far behind. Large
-//! values are kept with their keys.
+//! All memtables are sealed together, once their combined size reaches a limit, and an engine
+//! thread flushes them to tables. So a journal can be deleted once all its memtables are flushed,
+//! and the next commit reports a flush error with its cause. A commit stalls while two sealed
+//! generations are unflushed, or when compaction has fallen far behind. Large values are stored
+//! with their keys, not in separate blob files.
 
 #![forbid(unsafe_code)]
 
@@ -66,7 +68,7 @@ const MARK_NEW: &str = "mark.new";
 const DAMAGED: &str = "damaged-tail";
 const DAMAGED_NEW: &str = "damaged-tail.new";
 
-/// Our own tree.
+/// The name of the engine's own tree.
 const OWN: &str = "quorate";
 /// The ID of our own tree. It is the first tree that is created, so the journal can be read without fjall's catalogue.
 const OWN_ID: u64 = 1;
@@ -79,14 +81,14 @@ const CACHE_BYTES: &str = "cache-bytes";
 const MEMTABLE_BYTES: &str = "memtable-bytes";
 const COMPRESSION: &str = "compression";
 
-/// The form of keys that are longer than fjall's limit.
+/// The encoding of keys that are longer than fjall's limit.
 const LONG_KEYS: LongKeys = LongKeys::new(u16::MAX as usize);
 const VALUE_BYTES_MAX: u64 = u32::MAX as u64;
-/// Shorter values are copied for the caller. fjall's values are parts of a block of a table, and a block may end with a
-/// large row. Who keeps a short value must not keep this row too.
+/// Values shorter than this are copied for the caller. fjall's values are slices of a table block,
+/// which may end with a large row, and holding a short value must not keep that row in memory.
 const COPIED_BELOW: usize = 4 << 10;
 
-/// The promises and options of the engine.
+/// The guarantees and options of the engine.
 pub const ABOUT: About = About {
     name: "fjall",
     summary: "log-structured merge trees (fjall); for many small writes and data that compress",
@@ -122,16 +124,17 @@ pub const ABOUT: About = About {
     ],
 };
 
-/// The engine over one directory.
+/// The fjall engine, open on one directory.
 pub struct Fjall {
     shared: Arc<Shared>,
-    /// Held by a commit from its start to its end: one committer at a time.
+    /// Held for the duration of a commit, which serialises commits.
     writer: Mutex<Writer>,
-    /// The state between the last batch and the next.
+    /// The state after the last batch.
     current: RwLock<CurrentVersion>,
     memtable_bytes: u64,
     threads: Vec<JoinHandle<()>>,
-    // last: another process may open the directory only when the files are closed
+    // This field is dropped last, so that another process cannot open the directory before the
+    // files are closed.
     _lock: Lock,
 }
 
@@ -142,11 +145,12 @@ struct CurrentVersion {
 
 struct Writer {
     own: MetaRow,
-    /// The greatest key of each table, or a greater key. A key beyond it is new and needs no look-up.
+    /// An upper bound on the keys of each table. A greater key is new and needs no lookup.
     greatest: [Option<Bytes>; Table::ALL.len()],
     /// Bytes in the memtables.
     unsealed: u64,
-    /// Sealed memtables are being written: commits must look whether there is capacity.
+    /// Whether sealed memtables are being flushed, in which case commits must check for
+    /// backpressure.
     behind: bool,
 }
 
@@ -155,9 +159,9 @@ struct Writer {
 pub(crate) struct MetaRow {
     /// The number of batches so far, including this one.
     pub(crate) number: u64,
-    /// The rows of all tables.
+    /// The number of rows in all tables.
     pub(crate) rows: u64,
-    /// Bytes of their keys and values.
+    /// The size of all keys and values, in bytes.
     pub(crate) bytes: u64,
 }
 
@@ -184,23 +188,23 @@ impl MetaRow {
     }
 }
 
-/// Memory of a row in a memtable beyond its bytes.
+/// The memory overhead of a row in a memtable.
 const MEMTABLE_ROW_BYTES: u64 = 100;
 
 impl Fjall {
-    /// Opens the engine in `dir`, which is created if it is absent. Takes longer the more the journals
-    /// hold: they are read twice, and hold up to 64 MB and twice `memtable-bytes`.
+    /// Opens the engine in `dir`, which is created if it is absent. The time taken grows with the
+    /// journals, which are read twice and hold up to 64 MB plus twice `memtable-bytes`.
     ///
     /// # Errors
-    /// `Unusable`: another process has the directory open, or the files belong to another program or have another
-    /// compression. `Corrupt`: a file is damaged, or durable data is missing. `Io`: the system refused a call. Each
-    /// error names the file or the directory.
+    /// `Unusable` if another process has the directory open, or the files belong to another program
+    /// or use a different compression. `Corrupt` if a file is damaged or durable data is missing.
+    /// `Io` if a system call fails. Each error names the file or the directory.
     pub fn open(dir: &Path, options: &Options) -> Result<Fjall, EngineError> {
         create_dir(dir)?;
         let lock = lock(dir)?;
         let store = store::open(dir, options).map_err(|error| damage::lost_file(dir, error))?;
-        // fjall creates files that other users may read. Until the next opening, only the directory protects its new
-        // files.
+        // fjall creates files that other users may read. Until the engine is next opened, new files
+        // are protected only by the directory's mode.
         restrict(dir)?;
         let snapshot = store.shared.db.snapshot();
         let mut greatest = [const { None }; Table::ALL.len()];
@@ -234,16 +238,16 @@ impl Fjall {
                 let _guard = PoisonOnPanic(&shared);
                 run(&shared);
             });
-            // the drop stops the threads that run already
+            // On an error, dropping `engine` stops the threads that have already started.
             engine.threads.push(thread.map_err(|error| failed("start a thread for", dir, error))?);
         }
         engine.write_recovered()?;
         Ok(engine)
     }
 
-    /// Writes the rows of the journals into tables, if they are more than memtables should hold.
-    /// Otherwise a process that is always killed soon after opening would get larger journals each
-    /// time, all of them in memory.
+    /// Flushes the recovered memtables if they exceed their size limit. Otherwise a process that is
+    /// repeatedly killed soon after startup would accumulate ever larger journals, and load all of
+    /// them into memory.
     fn write_recovered(&self) -> Result<(), EngineError> {
         let mut writer = self.writer.lock();
         if writer.unsealed < self.memtable_bytes {
@@ -262,7 +266,8 @@ impl Fjall {
         if writer.behind {
             writer.behind = !self.shared.wait_for_room()?;
         }
-        // fjall gives all rows of a batch one sequence number, so a key may be in it only once
+        // fjall gives all rows of a batch the same sequence number, so each key may occur only
+        // once.
         let mut last: FxHashMap<(Table, &[u8]), usize> = FxHashMap::default();
         last.reserve(batch.len());
         for (at, op) in batch.ops.iter().enumerate() {
@@ -270,7 +275,7 @@ impl Fjall {
             last.insert((*table, key), at);
         }
         let mode = match durability {
-            // to the operating system
+            // This mode hands the batch to the operating system, without an fsync.
             Durability::Buffered => PersistMode::Buffer,
             Durability::Durable => PersistMode::SyncData,
         };
@@ -326,19 +331,21 @@ impl Fjall {
         Ok(())
     }
 
-    /// Makes all commits so far visible to views. Call this only between two batches, see the crate's documentation.
+    /// Makes all commits so far visible to new views. Call this only between two batches; the
+    /// crate's documentation explains why.
     fn refresh(&self, own: MetaRow) {
         let current = CurrentVersion { snapshot: self.shared.db.snapshot(), own };
         let outdated = std::mem::replace(&mut *self.current.write(), current);
-        // after the lock: closing one takes fjall's own locks
+        // Closing a snapshot takes fjall's own locks, so do it after releasing `current`.
         drop(outdated);
     }
 
-    /// Seals all memtables and has them written.
+    /// Seals all memtables and schedules their flush.
     fn seal(&self, writer: &mut Writer) -> Result<(), EngineError> {
-        // Another thread may write sealed memtables at any moment. Then a batch is in the tables of some trees, and for
-        // others only in the journal, so the journal must be synced first. The mark must be synced too, or a journal
-        // damaged later could leave a batch in some tables only.
+        // Another thread may flush sealed memtables at any moment. A batch is then in the tables of
+        // some trees, but only in the journal for others, so the journal must be synced first. The
+        // mark must be synced too, or later damage to the journal could leave a batch partly
+        // applied.
         self.sync(writer)?;
         self.shared.seal();
         writer.unsealed = 0;
@@ -392,14 +399,15 @@ impl Engine for Fjall {
         result.map_err(|error| self.shared.stop_after(error))
     }
 
-    /// The blocks that all files occupy; the tables as of the last that was written, compacted or reclaimed.
+    /// Returns the disk usage of all files. The tables count as of the last flush, compaction or
+    /// reclaim.
     fn size(&self) -> Result<u64, EngineError> {
         space::size(&self.shared)
     }
 
-    /// An estimate from a counter kept with each commit: bytes of all rows and 24 for each, for lengths,
-    /// its sequence number and its part in indexes and filters; never more than the files occupy, which is
-    /// less when tables are compressed.
+    /// Estimates the live size from counters that each commit updates: the bytes of all rows, plus
+    /// 24 per row for its lengths, sequence number, and share of indexes and filters. The result is
+    /// capped at the disk usage, which is lower when tables are compressed.
     fn size_in_use(&self) -> Result<u64, EngineError> {
         self.shared.poison.check()?;
         let own = self.current.read().own;
@@ -414,7 +422,7 @@ impl Engine for Fjall {
         Ok((live + live / 32 + FIXED_BYTES).min(self.size()?))
     }
 
-    /// An LSM tree writes new files, and even needs more space to merge the old ones.
+    /// An LSM tree always writes new files, and even needs extra space to compact the old ones.
     fn reuses_free_space(&self) -> bool {
         false
     }
@@ -423,8 +431,8 @@ impl Engine for Fjall {
         space::reclaim(self)
     }
 
-    /// fjall cannot interrupt the merging of a tree, so a merge that has begun runs to its end. Merged trees stay
-    /// merged.
+    /// fjall cannot interrupt the compaction of a tree, so one that has started runs to completion.
+    /// Trees that are already compacted stay so.
     fn cancel_reclaim(&self) {
         self.shared.reclaiming.cancel();
     }
@@ -438,11 +446,11 @@ impl Engine for Fjall {
 }
 
 impl Drop for Fjall {
-    /// Waits for a table that is being written or compacted, and makes everything durable.
+    /// Waits for any running flush or compaction, and makes all commits durable.
     fn drop(&mut self) {
         self.shared.stop();
         for thread in self.threads.drain(..) {
-            // a panic there has poisoned the engine already
+            // If the thread panicked, it has already poisoned the engine.
             let _ = thread.join();
         }
         let writer = self.writer.get_mut();
@@ -450,13 +458,14 @@ impl Drop for Fjall {
             && self.shared.db.persist(PersistMode::SyncAll).is_ok()
         {
             let mut mark = self.shared.mark.lock();
-            // without it the check on opening is weaker, no more
+            // A stale mark only weakens the check at the next startup, so errors are ignored.
             let _ = mark.durable(writer.own.number).and_then(|()| mark.sync());
         }
     }
 }
 
-/// Lets commits fail after a panic of this thread, because they would wait for it for ever.
+/// Poisons the engine if a background thread panics. Otherwise commits would wait for that thread
+/// for ever.
 struct PoisonOnPanic<'a>(&'a Shared);
 
 impl Drop for PoisonOnPanic<'_> {
@@ -536,17 +545,18 @@ impl View for FjallView<'_> {
     }
 }
 
-/// The files that this engine reads on opening, before fjall reads the rest.
+/// Fuzzing entry points for the files that the engine parses itself, before fjall opens the
+/// database.
 #[doc(hidden)]
 pub mod fuzzing {
     use super::{EngineError, Path, journal, mark};
 
-    /// The end of a journal's last whole batch, and the number of this batch.
+    /// Returns the end offset and the number of a journal's last intact batch.
     pub fn journal(path: &Path) -> Result<(u64, Option<u64>), EngineError> {
         journal::scan(path, None).map(|scan| (scan.end, scan.last))
     }
 
-    /// Whether a mark can be read.
+    /// Parses a mark file.
     pub fn mark(path: &Path) -> Result<(), EngineError> {
         mark::MarkFile::open(path).map(drop)
     }

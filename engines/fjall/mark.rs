@@ -1,16 +1,17 @@
-//! The mark: the number of the last durable batch, kept beside fjall's files.
+//! The mark file, which stores the number of the last durable batch next to fjall's files.
 //!
-//! fjall takes a damaged batch for the torn end of its journal. It drops the batch and everything behind it, even if
-//! all of it had been synced. The mark tells the two cases apart: the batch that it names must be found again.
+//! fjall treats any damaged batch as the torn tail of its journal. It drops that batch and all
+//! later ones, even if they had been synced. The mark distinguishes the two cases, because recovery
+//! must find the batch that the mark names.
 //!
-//! The file has two sectors, which are written in turn. So a sector is whole whatever a crash does to the other. The
-//! sectors have 4 KiB, the most that disks write at once: two marks in the same sector would be torn together. A sector
-//! has these numbers, little-endian, and then zeros:
+//! The file has two sectors, which are written alternately, so a crash can tear only one. The
+//! sectors have 4 KiB, the largest unit that disks write at once, because two marks in the same
+//! sector would be torn together. A sector holds these little-endian numbers, followed by zeros:
 //!
 //! `magic 8 | turn 8 | durable 8 | fill.journal 8 | fill.end 8 | fill.number 8 | xxh3 of all before 8`
 //!
-//! A durable commit writes the mark after the journal is synced. The mark itself is synced only now and then: a mark
-//! that is older than the truth makes the check weaker, never wrong.
+//! A durable commit writes the mark after the journal is synced. The mark itself is synced only
+//! occasionally, because a stale mark makes the check weaker but never wrong.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -26,18 +27,18 @@ const MAGIC: &[u8; 8] = b"QFJMARK2";
 const SECTOR: usize = 4096;
 const LEN: usize = 56;
 
-/// Marks written between two syncs of the file.
+/// The number of marks written between two syncs of the file.
 const UNSYNCED_MAX: u32 = 64;
 
-/// The beginning of a journal that is about to be overwritten, because the tables hold all its rows. If this is
-/// interrupted, opening repeats it.
+/// A journal prefix that is about to be overwritten, because all its rows are flushed to tables. If
+/// a crash interrupts the overwrite, recovery repeats it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Fill {
     /// The number in the journal's name.
     pub(crate) journal: u64,
     /// The end of the overwritten range `[0, end)`. Never 0.
     pub(crate) end: u64,
-    /// The last batch within.
+    /// The number of the last batch in the range.
     pub(crate) number: u64,
 }
 
@@ -80,7 +81,8 @@ fn decode(bytes: &[u8]) -> Option<(u64, State)> {
 }
 
 impl MarkFile {
-    /// Makes the file in `dir`, or replaces it. It is written under another name first, so a crash leaves no half file.
+    /// Creates or replaces the file in `dir`. Writes it under a temporary name first, so that a
+    /// crash leaves no partial file.
     pub(crate) fn create(dir: &Path) -> Result<Self, EngineError> {
         let new = dir.join(MARK_NEW);
         let file = private_file()
@@ -102,7 +104,7 @@ impl MarkFile {
     }
 
     /// # Errors
-    /// `Corrupt` if neither sector is whole.
+    /// `Corrupt` if neither sector is intact.
     pub(crate) fn open(path: &Path) -> Result<Self, EngineError> {
         let file = File::options()
             .read(true)
@@ -126,7 +128,7 @@ impl MarkFile {
         Ok(MarkFile { file, path: path.to_path_buf(), turn, state, unsynced: 0 })
     }
 
-    /// Whether the path still leads to this file.
+    /// Whether the path still refers to the open file.
     pub(crate) fn is_in_place(&self) -> bool {
         matches!((self.file.metadata(), self.path.metadata()), (Ok(a), Ok(b)) if a.ino() == b.ino())
     }
@@ -135,7 +137,7 @@ impl MarkFile {
         self.state
     }
 
-    /// Notes that all batches up to `number` are synced.
+    /// Records that all batches up to `number` are synced.
     pub(crate) fn durable(&mut self, number: u64) -> Result<(), EngineError> {
         if number <= self.state.durable {
             return Ok(());
@@ -144,7 +146,8 @@ impl MarkFile {
         self.write(State { durable: number, ..self.state }, sync)
     }
 
-    /// Notes durably which range is about to be overwritten, or `None` when this is complete.
+    /// Durably records the range that is about to be overwritten, or `None` once the overwrite is
+    /// complete.
     pub(crate) fn fill(&mut self, fill: Option<Fill>) -> Result<(), EngineError> {
         self.write(State { fill, ..self.state }, true)
     }
@@ -185,13 +188,13 @@ mod tests {
                 State { durable: number, fill: Some(fill) }
             );
         }
-        // a disk may write, and so tear, 4 KiB at once
+        // A disk may write, and so tear, 4 KiB at once.
         let at = (mark.turn % 2) * SECTOR as u64 / 4096 * 4096;
         drop(mark);
         let file = File::options().write(true).open(&path).unwrap();
         file.write_all_at(&[0xff; 4096], at).unwrap();
         assert_eq!(MarkFile::open(&path).unwrap().state(), State { durable: 10, fill: Some(fill) });
-        // and goes on from there
+        // The reopened file continues from the older sector.
         let mut mark = MarkFile::open(&path).unwrap();
         mark.fill(None).unwrap();
         assert_eq!(MarkFile::open(&path).unwrap().state(), State { durable: 10, fill: None });

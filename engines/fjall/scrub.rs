@@ -1,4 +1,5 @@
-//! Verifies the files of tables against the checksums in their manifests, past fjall's cache of blocks.
+//! Verifies the table files against the checksums in their manifests, bypassing fjall's block
+//! cache.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -31,7 +32,8 @@ pub(crate) fn scrub(
                 Err(error) if error.kind() == io::ErrorKind::NotFound => "the table is missing",
                 Err(error) => return Err(failed("read", &path, error)),
             };
-            // A compaction may have removed the table, or a new engine may have taken the directory's name.
+            // A compaction may have removed the table, or a new engine's directory may have
+            // replaced this one.
             if tables().iter().any(|(live, _)| *live == path) && shared.mark.lock().is_in_place() {
                 let at = path.display().to_string();
                 return Err(EngineError::Corrupt { at, what: what.to_owned() });
@@ -41,7 +43,7 @@ pub(crate) fn scrub(
     Ok(ControlFlow::Continue(()))
 }
 
-/// `None` if `pace` breaks.
+/// Returns the checksum of a file, or `None` if `pace` returns `Break`.
 fn checksum(path: &Path, pace: &mut dyn FnMut(u64) -> ControlFlow<()>) -> io::Result<Option<u128>> {
     let mut flow = refresh(path, pace);
     let (mut file, mut hasher, mut buffer) =

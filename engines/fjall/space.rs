@@ -1,12 +1,13 @@
-//! Measures the space that the engine occupies, and gives free space back.
+//! Measures the engine's disk usage, and reclaims free space.
 //!
-//! A reclaim writes the memtables, and merges each tree into its last level, which drops overwritten and deleted rows.
-//! Then it gives back the journal up to the reclaim's beginning. Commits go on and fill new memtables, which are
-//! written as usual. Only compaction waits, so commits stop if their tables become many meanwhile.
+//! A reclaim flushes the memtables and compacts each tree into its last level, which drops
+//! overwritten and deleted rows. Then it frees the part of the journal that predates the reclaim.
+//! Commits continue and fill new memtables, which are flushed as usual. Only background compaction
+//! waits, so commits stall if too many tables accumulate meanwhile.
 //!
-//! fjall keeps the merged tables until no snapshot can need them, and notices this only at certain moments. [`let_go`]
-//! brings these moments about. Rows that an older view needs stay until the view is closed and some more rows are
-//! written.
+//! fjall keeps the old tables until no snapshot can need them, but checks this only on certain
+//! events, which [`let_go`] triggers. Rows that an older view needs stay until the view is closed
+//! and some more rows are written.
 
 use std::fs;
 use std::io;
@@ -24,7 +25,7 @@ use crate::mark::Fill;
 use crate::store::Shared;
 use crate::{FJALL, Fjall, TREES};
 
-/// The waits for old tables to be removed, in growing steps. A view that is being read keeps its tables.
+/// The backoff between attempts to get old tables deleted. An open view keeps its tables alive.
 const LET_GO_AFTER: [Duration; 5] = [
     Duration::ZERO,
     Duration::from_millis(5),
@@ -33,7 +34,7 @@ const LET_GO_AFTER: [Duration; 5] = [
     Duration::from_millis(400),
 ];
 
-/// The bytes on the disk of all files below `dir`. Journals are larger than their content.
+/// Returns the disk usage of all files below `dir`. A journal's length overstates its usage.
 pub(crate) fn occupied(dir: &Path) -> Result<u64, EngineError> {
     let mut bytes = 0;
     let mut dirs = vec![dir.to_path_buf()];
@@ -43,7 +44,7 @@ pub(crate) fn occupied(dir: &Path) -> Result<u64, EngineError> {
     Ok(bytes)
 }
 
-/// The bytes on the disk of the files in `dir` itself; adds its subdirectories to `dirs`.
+/// Returns the disk usage of the files directly in `dir`, and appends its subdirectories to `dirs`.
 fn occupied_in(dir: &Path, dirs: &mut Vec<PathBuf>) -> Result<u64, EngineError> {
     let mut bytes = 0;
     for entry in fs::read_dir(dir).map_err(|error| failed("list", dir, error))? {
@@ -52,7 +53,7 @@ fn occupied_in(dir: &Path, dirs: &mut Vec<PathBuf>) -> Result<u64, EngineError> 
             Ok(_) if entry.file_name() == LOST_FOUND => {}
             Ok(metadata) if metadata.is_dir() => dirs.push(entry.path()),
             Ok(metadata) => bytes += metadata.len().min(metadata.blocks() * 512),
-            // removed meanwhile, as tables are
+            // Compaction may have deleted a table since the directory was listed.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(failed("examine", &entry.path(), error)),
         }
@@ -60,8 +61,8 @@ fn occupied_in(dir: &Path, dirs: &mut Vec<PathBuf>) -> Result<u64, EngineError> 
     Ok(bytes)
 }
 
-/// Bytes of all files: the server asks with each commit, so tables, which may be thousands, are not looked
-/// at but remembered by [`measure`].
+/// Returns the disk usage of all files. The server calls this on every commit and there may be
+/// thousands of tables, so their size comes from the last call of [`measure`].
 pub(crate) fn size(shared: &Shared) -> Result<u64, EngineError> {
     let mut bytes = shared.tables_bytes.load(Ordering::Relaxed);
     for dir in [&shared.dir, &shared.dir.join(FJALL)] {
@@ -70,9 +71,9 @@ pub(crate) fn size(shared: &Shared) -> Result<u64, EngineError> {
     Ok(bytes)
 }
 
-/// Looks how much the tables occupy, when it may have changed.
+/// Updates the cached disk usage of the tables. Call this whenever it may have changed.
 pub(crate) fn measure(shared: &Shared) {
-    // the size is only an estimate, so an error is no reason to stop: the last size stays
+    // The size is only an estimate, so on an error the previous value is kept.
     if let Ok(bytes) = occupied(&shared.dir.join(FJALL).join(TREES)) {
         shared.tables_bytes.store(bytes, Ordering::Relaxed);
     }
@@ -84,7 +85,7 @@ pub(crate) fn reclaim(engine: &Fjall) -> Result<Reclaimed, EngineError> {
     shared.poison.check()?;
     check_space(engine, free_bytes(&shared.dir))?;
     let before = occupied(&shared.dir)?;
-    // before memtables are sealed, so that these hold all of it
+    // Take the prefix before sealing, so that the sealed memtables cover all of it.
     let fill = beginning(&shared.dir)?;
     step(engine)?;
     shared.wait_until_flushed()?;
@@ -100,8 +101,8 @@ pub(crate) fn reclaim(engine: &Fjall) -> Result<Reclaimed, EngineError> {
     Ok(Reclaimed { before, after: occupied(&shared.dir)? })
 }
 
-/// Refuses a reclaim that would fill the disk, which has `free` bytes: the merged tables take about as much as the live
-/// rows.
+/// Refuses a reclaim that would fill the disk, which has `free` bytes left. The compacted tables
+/// need about as much space as the live rows.
 pub(crate) fn check_space(engine: &Fjall, free: Option<u64>) -> Result<(), EngineError> {
     let live = engine.size_in_use()?;
     match free {
@@ -110,8 +111,8 @@ pub(crate) fn check_space(engine: &Fjall, free: Option<u64>) -> Result<(), Engin
     }
 }
 
-/// Durably commits an empty batch, seals the memtables and has them written. The batch takes a sequence number, which
-/// lets fjall drop older data.
+/// Durably commits an empty batch, seals the memtables and schedules their flush. The batch
+/// advances the sequence number, which lets fjall drop older data.
 fn step(engine: &Fjall) -> Result<(), EngineError> {
     let mut writer = engine.writer.lock();
     engine.shared.poison.check()?;
@@ -121,7 +122,7 @@ fn step(engine: &Fjall) -> Result<(), EngineError> {
     engine.seal(&mut writer).map_err(|error| engine.shared.stop_after(error))
 }
 
-/// Waits for old tables to go, as long as that makes sense.
+/// Prompts fjall to delete the old tables, and retries with backoff for a limited time.
 fn let_go(engine: &Fjall) -> Result<(), EngineError> {
     let shared = &*engine.shared;
     for pause in LET_GO_AFTER {
@@ -135,7 +136,8 @@ fn let_go(engine: &Fjall) -> Result<(), EngineError> {
     Ok(())
 }
 
-/// The current content of the newest journal.
+/// Returns the range written so far in the newest journal, or `None` if it is too short to be worth
+/// freeing.
 fn beginning(dir: &Path) -> Result<Option<Fill>, EngineError> {
     let path = dir.join(FJALL);
     let Some((id, journal)) = journal::list(&path)?.pop() else {
@@ -150,17 +152,18 @@ fn beginning(dir: &Path) -> Result<Option<Fill>, EngineError> {
     })
 }
 
-/// Overwrites the rows that the tables hold by now. `mark` notes this first, so that it is repeated after a crash.
+/// Frees a journal prefix whose rows have been flushed to tables. Records the intent in `mark`
+/// first, so that recovery repeats the overwrite after a crash.
 fn give_back(engine: &Fjall, fill: Fill) -> Result<(), EngineError> {
     let shared = &*engine.shared;
     let note = |fill| shared.mark.lock().fill(fill).map_err(|error| shared.stop_after(error));
-    // the end of the journal must not be lost while its beginning is overwritten
+    // The journal's tail must be durable before its prefix is overwritten.
     shared
         .db
         .persist(PersistMode::SyncAll)
         .map_err(|error| shared.stop_after(shared.convert("sync the journal in", error)))?;
     note(Some(fill))?;
-    // after an error it is up to the next opening
+    // After an error, the next startup completes the overwrite.
     journal::fill(&shared.dir.join(FJALL), fill)?;
     note(None)
 }

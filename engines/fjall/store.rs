@@ -1,4 +1,4 @@
-//! fjall's database: its opening, and the two threads that turn memtables into tables.
+//! Opens the fjall database, and runs the flush and compaction threads.
 
 use std::fs;
 use std::io;
@@ -25,16 +25,16 @@ use crate::{
     OWN_COMPRESSION, OWN_ID, TREES,
 };
 
-/// Runs of tables in the first level from which on commits wait for compaction. fjall itself stops a commit at 30, even
-/// if no thread compacts.
+/// Commits wait for compaction once level 0 has this many runs. fjall itself blocks a commit at 30,
+/// even if no thread is compacting.
 const FIRST_LEVEL_RUNS_MAX: usize = 24;
 
-/// Sealed memtables of a tree from which on commits wait. fjall itself stops a commit at 4, even if no thread writes
-/// them.
+/// Commits wait once a tree has this many sealed memtables. fjall itself blocks a commit at 4, even
+/// if no thread is flushing.
 const SEALED_MAX: usize = 2;
 
-/// The interval at which a waiting thread checks again: fjall's own thread, which flushes after opening, sends no
-/// signal.
+/// The polling interval of a waiting thread. Polling is needed because fjall's own thread, which
+/// flushes after startup, does not signal the condition variable.
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
 
 /// The state that the engine, its threads and its views share.
@@ -50,23 +50,24 @@ pub(crate) struct Shared {
     pub(crate) reclaiming: ReclaimLock,
     pub(crate) poison: Poison,
     work: Mutex<Work>,
-    /// There is work, or the engine is being closed.
+    /// Signalled when there is work, or the engine is closing.
     work_there: Condvar,
-    /// Some work is done.
+    /// Signalled when a flush or a compaction step has finished.
     work_done: Condvar,
 }
 
 #[derive(Default)]
 struct Work {
     stop: bool,
-    /// The number of times that memtables were sealed, and how many of these have been written.
+    /// The number of memtable generations that have been sealed, and how many of them have been
+    /// flushed.
     sealed: u64,
     flushed: u64,
-    /// The trees may want compaction.
+    /// Whether the trees may need compaction.
     compact: bool,
 }
 
-/// The place of a table in [`Table::ALL`].
+/// Returns the index of `table` in [`Table::ALL`].
 pub(crate) fn position(table: Table) -> usize {
     Table::ALL.iter().position(|t| *t == table).expect("all tables are there")
 }
@@ -77,7 +78,8 @@ impl Shared {
         self.tables.iter().chain([&self.own])
     }
 
-    /// Stops the engine as [`Poison::stop`] does, and wakes commits that wait for a thread.
+    /// Poisons the engine as [`Poison::stop`] does, and wakes the commits that wait for a
+    /// background thread.
     pub(crate) fn stop_after(&self, error: EngineError) -> EngineError {
         let error = self.poison.stop(error);
         journal::forget(&self.dir.join(FJALL));
@@ -96,13 +98,13 @@ impl Shared {
         }
     }
 
-    /// The error after a failure of fjall's own threads. Only fjall's log has the reason, so this checks whether the
-    /// disk is full.
+    /// Builds the error for a failure in fjall's own threads. Only fjall's log has the cause, so
+    /// this writes a probe file to check whether the disk is full.
     fn failed_in_the_background(&self) -> EngineError {
         let probe = self.dir.join("probe");
         let written =
             fs::write(&probe, [0x5a; 64 << 10]).and_then(|()| fs::File::open(&probe)?.sync_all());
-        // a file that cannot be removed is overwritten by the next probe
+        // If the removal fails, the next probe overwrites the file.
         let _ = fs::remove_file(&probe);
         let source = written.err().unwrap_or_else(|| {
             io::Error::other("a thread of fjall has failed; the reason is not known")
@@ -114,8 +116,8 @@ impl Shared {
         self.db.supervisor.snapshot_tracker.get_seqno_safe_to_gc()
     }
 
-    /// Seals the memtables of all tables and asks for them to be written. Only between two batches, when
-    /// the journal is synced.
+    /// Seals the memtables of all tables and schedules their flush. Call this only between two
+    /// batches, with the journal synced.
     pub(crate) fn seal(&self) {
         for keyspace in &self.tables {
             keyspace.tree.rotate_memtable();
@@ -134,8 +136,8 @@ impl Shared {
         self.trees().map(|keyspace| keyspace.tree.l0_run_count()).max().unwrap_or(0)
     }
 
-    /// Waits until a commit may add to the memtables; returns whether all sealed memtables are
-    /// written.
+    /// Applies backpressure: waits until a commit may add to the memtables. Returns whether
+    /// flushing and compaction have caught up.
     pub(crate) fn wait_for_room(&self) -> Result<bool, EngineError> {
         let mut work = self.work.lock();
         loop {
@@ -154,8 +156,8 @@ impl Shared {
         }
     }
 
-    /// Waits until all memtables that were sealed before the call are written, for a reclaim. It does not wait for
-    /// memtables that are sealed meanwhile, because with many commits there are always some.
+    /// Waits, for a reclaim, until all memtables that were sealed before the call are flushed.
+    /// Ignores memtables that are sealed later, because under heavy load there are always some.
     ///
     /// # Errors
     /// `Cancelled` if the reclaim was cancelled.
@@ -165,7 +167,8 @@ impl Shared {
         while work.flushed < sealed {
             self.wait_for_flush(&mut work)?;
         }
-        // the memtable of our own tree was sealed at the end of the last flush, and is written before the next memtable
+        // The last flush ended by sealing the memtable of our own tree, which is flushed before the
+        // next flush completes.
         let flushed = work.flushed;
         while work.flushed == flushed && self.own.sealed_memtable_count() > 0 {
             self.wait_for_flush(&mut work)?;
@@ -181,18 +184,18 @@ impl Shared {
         Ok(())
     }
 
-    /// Whether fjall's own threads have failed.
+    /// Fails if one of fjall's own threads has failed.
     fn check_threads(&self) -> Result<(), EngineError> {
         self.db.persist(PersistMode::Buffer).map_err(|error| self.convert("write to", error))
     }
 
-    /// Ends both threads after their current work.
+    /// Makes both threads exit after their current work.
     pub(crate) fn stop(&self) {
         self.work.lock().stop = true;
         self.work_there.notify_all();
     }
 
-    /// A thread: writes memtables whenever some were sealed.
+    /// The flush thread's loop. Flushes memtables whenever some have been sealed.
     pub(crate) fn flush_when_sealed(&self) {
         loop {
             let mut work = self.work.lock();
@@ -217,7 +220,7 @@ impl Shared {
         }
     }
 
-    /// Writes all sealed memtables to tables, also those that are sealed meanwhile.
+    /// Flushes all sealed memtables to tables, including those that are sealed meanwhile.
     fn flush(&self) -> Result<(), EngineError> {
         for keyspace in &self.tables {
             let lock = keyspace.tree.get_flush_lock();
@@ -232,8 +235,8 @@ impl Shared {
     /// this seals the memtable of our own tree, which every batch writes to.
     fn turn_over(&self) -> Result<(), EngineError> {
         let mut work = self.work.lock();
-        // fjall's thread syncs the journal and then writes the sealed memtables. So there may be only one at a time: a
-        // second one could contain batches that are not surely in the journal
+        // fjall's thread syncs the journal and then flushes the sealed memtables. So only one may
+        // be sealed at a time, because a second could contain batches that are not yet synced.
         while self.own.sealed_memtable_count() > 0 {
             if work.stop {
                 return Ok(());
@@ -246,7 +249,7 @@ impl Shared {
         Ok(())
     }
 
-    /// A thread: keeps the trees in shape after each flush.
+    /// The compaction thread's loop. Compacts the trees after each flush.
     pub(crate) fn compact_when_flushed(&self) {
         loop {
             let mut work = self.work.lock();
@@ -296,7 +299,7 @@ pub(crate) fn convert(doing: &str, dir: &Path, error: fjall::Error) -> EngineErr
     match error {
         fjall::Error::Io(source) | fjall::Error::Storage(LsmError::Io(source)) => {
             match source.kind() {
-                // a file that is shorter than it was or is gone
+                // These errors mean that a file is truncated or has invalid content.
                 io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData => {
                     corrupt(format!("cannot {doing} it: {source}"))
                 }
@@ -323,7 +326,7 @@ pub(crate) fn convert(doing: &str, dir: &Path, error: fjall::Error) -> EngineErr
     }
 }
 
-/// An opened database, and the facts that opening found in it.
+/// An opened database, and its recovered meta row.
 pub(crate) struct Store {
     pub(crate) shared: Shared,
     pub(crate) own: MetaRow,
@@ -333,7 +336,8 @@ fn database(path: &Path, cache_bytes: u64) -> Result<Database, EngineError> {
     Database::builder(path)
         .cache_size(cache_bytes)
         .journal_compression(CompressionType::None)
-        // sealing is ours: fjall is not to seal single tables when journals grow
+        // The engine seals memtables itself, so fjall must not seal individual trees when the
+        // journals grow.
         .max_journaling_size(u64::MAX)
         .worker_threads(1)
         .open()
@@ -342,22 +346,23 @@ fn database(path: &Path, cache_bytes: u64) -> Result<Database, EngineError> {
 
 fn settings(compression: &str) -> KeyspaceCreateOptions {
     let compression = match compression {
-        // also the first level: tables of appended keys move to the last as they are
+        // Level 0 is compressed too, because tables of appended keys move to the last level without
+        // being rewritten.
         "lz4" => CompressionPolicy::all(CompressionType::Lz4),
         _ => CompressionPolicy::disabled(),
     };
     KeyspaceCreateOptions::default()
-        // sealing is ours
+        // The engine seals memtables itself.
         .max_memtable_size(u64::MAX)
         .data_block_compression_policy(compression)
-        // no caller asks for missing rows: revisions come from the index
+        // Lookups do not miss, because the revisions that callers read come from the index.
         .expect_point_read_hits(true)
         .filter_policy(FilterPolicy::all(FilterPolicyEntry::Bloom(
             BloomConstructionPolicy::BitsPerKey(10.0),
         )))
 }
 
-/// Opens the database in `dir`, and makes it if there is none.
+/// Opens the database in `dir`, creating it if there is none.
 pub(crate) fn open(dir: &Path, options: &Options) -> Result<Store, EngineError> {
     let (path, mark_path) = (dir.join(FJALL), dir.join(MARK));
     let cache_bytes = options.number(CACHE_BYTES);
@@ -414,7 +419,7 @@ pub(crate) fn open(dir: &Path, options: &Options) -> Result<Store, EngineError> 
             dir.display()
         )));
     }
-    // recovery has synced the journal
+    // Recovery has synced the journal.
     mark.durable(found.number)?;
     let shared = Shared {
         dir: dir.to_path_buf(),
@@ -446,9 +451,10 @@ fn existing(db: &Database, name: &str, dir: &Path, durable: u64) -> Result<Keysp
     db.keyspace(name, KeyspaceCreateOptions::default).map_err(|error| convert("open", dir, error))
 }
 
-/// Makes an empty database under another name first: a crash leaves either no database or a complete one.
+/// Creates an empty database under a temporary name and renames it, so that a crash leaves either
+/// no database or a complete one.
 fn create(dir: &Path, compression: &str, cache_bytes: u64) -> Result<(), EngineError> {
-    // with its name before there is anything that needs it
+    // The mark file must be in place before the database that needs it.
     MarkFile::create(dir)?;
     let new = dir.join(NEW);
     let db = database(&new, cache_bytes)?;
@@ -470,7 +476,8 @@ fn create(dir: &Path, compression: &str, cache_bytes: u64) -> Result<(), EngineE
     sync_new_dir(dir)
 }
 
-/// Makes all names below `dir` durable. fjall does this for files, but not for the directories of its trees.
+/// Syncs `dir` and all directories below it. fjall syncs the directory entries of its files, but
+/// not those of its trees' directories.
 fn sync_dirs(dir: &Path) -> Result<(), EngineError> {
     let refused = |error| failed("list directory", dir, error);
     for entry in fs::read_dir(dir).map_err(refused)? {
@@ -482,7 +489,8 @@ fn sync_dirs(dir: &Path) -> Result<(), EngineError> {
     sync_dir(dir)
 }
 
-/// Refuses a directory that fjall would misread as its own. Beside a mark it was ours, so what it lacks is lost.
+/// Rejects a directory that fjall would misread as its own. If there is a mark file, the database
+/// is ours, so missing files count as corruption.
 fn check_is_fjall(path: &Path, has_mark: bool) -> Result<(), EngineError> {
     let foreign = |what: &str| {
         Err(EngineError::Unusable(format!("{} is not a fjall database: {what}", path.display())))
@@ -513,8 +521,8 @@ fn check_is_fjall(path: &Path, has_mark: bool) -> Result<(), EngineError> {
     Ok(())
 }
 
-/// Checks the journals before fjall reads them, because fjall would take any damage for a torn end.
-/// Cuts off the torn end of the last journal, and returns a message about it.
+/// Checks the journals before fjall reads them, because fjall would treat any damage as a torn
+/// tail. Truncates the torn tail of the last journal, and returns a message that describes it.
 fn check_journals(dir: &Path, path: &Path, durable: u64) -> Result<Option<String>, EngineError> {
     let journals = journal::list(path)?;
     let newest = journals.last().map(|(id, _)| *id);
@@ -525,7 +533,8 @@ fn check_journals(dir: &Path, path: &Path, durable: u64) -> Result<Option<String
         last = scan.last;
         if let Some(what) = scan.damage {
             if Some(id) != newest {
-                // this journal was synced before the next journal was begun
+                // An older journal cannot be torn, because it was synced before the next one was
+                // started.
                 return Err(EngineError::Corrupt {
                     at: journal.display().to_string(),
                     what: format!("{what}, at byte {}", scan.end),
@@ -533,7 +542,7 @@ fn check_journals(dir: &Path, path: &Path, durable: u64) -> Result<Option<String
             }
             let mut note = format!("{} was cut at byte {}: {what}", journal.display(), scan.end);
             if last.is_none_or(|last| last < durable) {
-                // this may be more than the torn end of batches that were never promised
+                // The tail may contain durable batches, not just a torn write, so keep a copy.
                 let kept = dir.join(DAMAGED);
                 keep_tail(&journal, scan.end, dir, &kept)?;
                 note = format!("{note}; {} has the rest", kept.display());
@@ -547,13 +556,13 @@ fn check_journals(dir: &Path, path: &Path, durable: u64) -> Result<Option<String
     Ok(cut)
 }
 
-/// Copies the bytes behind the last whole batch. The copy has another name until it is complete, so the next opening
-/// after a crash does not take a part for the whole.
+/// Saves the bytes after the last intact batch. The copy has a temporary name until it is complete,
+/// so that a partial copy is not mistaken for a complete one after a crash.
 fn keep_tail(journal: &Path, from: u64, dir: &Path, kept: &Path) -> Result<(), EngineError> {
     use std::io::Seek;
 
     if exists(kept)? {
-        // the first copy says most
+        // The first copy is the most informative, so keep it.
         return Ok(());
     }
     let new = dir.join(DAMAGED_NEW);
@@ -566,7 +575,7 @@ fn keep_tail(journal: &Path, from: u64, dir: &Path, kept: &Path) -> Result<(), E
         fs::rename(&new, kept)
     };
     copy().map_err(|error| failed("keep the end of a journal in", kept, error))?;
-    // before the journal is cut
+    // The copy must be durable before the journal is truncated.
     sync_dir(dir)
 }
 

@@ -16,7 +16,8 @@ mod conformance {
         buffered_survives_drop: true);
 }
 
-/// The least memtables: they are sealed, written and compacted all the time.
+/// Runs the suite with the smallest memtables, so that sealing, flushing and compaction happen
+/// constantly.
 mod small_memtables {
     engine_conformance::suite!(|dir: &std::path::Path| crate::tests::open_small(dir),
         buffered_survives_drop: true);
@@ -55,7 +56,7 @@ fn newest_journal(dir: &Path) -> PathBuf {
     journal::list(&dir.join(FJALL)).unwrap().pop().unwrap().1
 }
 
-/// The end of each batch, and its number.
+/// Returns the end offset and the number of each batch.
 fn batch_ends(journal: &Path) -> Vec<(u64, Option<u64>)> {
     let whole = journal::scan(journal, None).unwrap();
     assert_eq!(whole.damage, None);
@@ -63,7 +64,7 @@ fn batch_ends(journal: &Path) -> Vec<(u64, Option<u64>)> {
     let dir = tempfile::tempdir().unwrap();
     let part = dir.path().join("part");
     let mut ends = Vec::new();
-    // a batch ends where the trailer makes one more of it whole
+    // A trailer marks the end of a batch only if a scan up to it finds that batch intact.
     for at in 4..=whole.end as usize {
         if bytes[at - 4..at] == *b"FJL\x03" {
             fs::write(&part, &bytes[..at]).unwrap();
@@ -94,8 +95,8 @@ fn random_operations_match_a_mirrored_model() {
     });
 }
 
-/// Threads of fjall that finish a table move the visible sequence number past a batch that is half applied: no view may
-/// show such a batch.
+/// When a fjall thread finishes a table, it can move the visible sequence number past a
+/// half-applied batch. No view may show such a batch.
 #[test]
 fn views_show_whole_batches_while_tables_are_written() {
     needs::require!(Slow);
@@ -158,7 +159,7 @@ fn what_was_buffered_outlives_a_kill() {
     for n in 1..=50 {
         engine.commit(&numbered(n), Durability::Buffered).unwrap();
     }
-    // a killed process leaves the same files as a copy of the open engine's files
+    // A killed process leaves the same files as a copy of the open engine's files.
     copy_dir(dir.path(), copy.path());
     assert_eq!(check_numbered(&open(copy.path()), "the copy"), 50);
     assert_eq!(check_numbered(&engine, "the original"), 50);
@@ -176,7 +177,7 @@ fn a_short_value_keeps_no_other_rows() {
     assert!(value.try_into_mut().is_ok(), "the value shares its memory with the engine");
 }
 
-/// A process that is killed soon after each opening has no time to write tables.
+/// A process that is killed soon after each startup has no time to flush its memtables.
 #[test]
 fn short_lives_do_not_pile_up_journals() {
     let dir = tempfile::tempdir().unwrap();
@@ -201,8 +202,9 @@ fn short_lives_do_not_pile_up_journals() {
     assert_eq!(check_numbered(&open_small(copy.path()), "reopened"), 31);
 }
 
-/// Power loss: any part of the bytes since the last sync reaches the disk, so sectors are missing in the last batches
-/// of the journal. Recovery restores the state after a whole batch, never before the last durable batch.
+/// After a power loss, any subset of the unsynced bytes may be on disk, so the last batches of the
+/// journal lack sectors. Recovery must stop at a batch boundary, and never before the last durable
+/// batch.
 #[test]
 fn torn_ends_of_the_journal_are_cut_between_batches() {
     needs::require!(Slow);
@@ -228,9 +230,9 @@ fn torn_ends_of_the_journal_are_cut_between_batches() {
         let journal = newest_journal(crashed.path());
         let mut bytes = fs::read(&journal).unwrap();
         match round % 3 {
-            // the file was not extended
+            // The file was not extended.
             0 => bytes.truncate(durable_end + rng.below((end - durable_end) as u64) as usize),
-            // sectors were not written
+            // Some sectors were not written.
             1 => {
                 for sector in durable_end.div_ceil(SECTOR)..end.div_ceil(SECTOR) {
                     if rng.one_in(20) {
@@ -238,7 +240,7 @@ fn torn_ends_of_the_journal_are_cut_between_batches() {
                     }
                 }
             }
-            // or the sector keeps its old content
+            // A sector keeps its old content.
             _ => {
                 let sectors = (end / SECTOR - durable_end.div_ceil(SECTOR)) as u64;
                 let at = (durable_end.div_ceil(SECTOR) + rng.below(sectors) as usize) * SECTOR;
@@ -250,7 +252,7 @@ fn torn_ends_of_the_journal_are_cut_between_batches() {
         let n = check_numbered(&open(crashed.path()), &context);
         assert!((30..=60).contains(&n), "{context}: batch {n} is the last");
         found.push(n);
-        // and goes on
+        // The recovered engine accepts further commits.
         let engine = open(crashed.path());
         engine.commit(&numbered(n + 1), Durability::Durable).unwrap();
         drop(engine);
@@ -261,8 +263,8 @@ fn torn_ends_of_the_journal_are_cut_between_batches() {
     assert!(found.len() > 10, "seed {seed}: only {found:?}");
 }
 
-/// Memtables that are sealed while earlier memtables are written get into the same tables. A power loss must not remove
-/// their batches from the journal only.
+/// Memtables that are sealed during a flush end up in the same tables. A power loss must not leave
+/// their batches in the tables but not in the journal.
 #[test]
 fn what_is_written_to_tables_is_synced_before() {
     let dir = tempfile::tempdir().unwrap();
@@ -296,7 +298,7 @@ fn what_is_written_to_tables_is_synced_before() {
     let sealed = commit_until_sealed(1);
     wait("the first generation is not synced", &|| durable() >= sealed);
     commit_until_sealed(2);
-    // both are written now, to all tables but the last
+    // Let both generations be flushed, in all trees but the last.
     let unwritten = last.tree.get_flush_lock();
     drop(written);
     wait("the tables are not written", &|| {
@@ -311,7 +313,7 @@ fn what_is_written_to_tables_is_synced_before() {
     assert_eq!(check_numbered(&open_small(crashed.path()), "after power loss"), synced);
 }
 
-/// fjall itself would drop the damaged batch and all behind it without a word.
+/// fjall itself would silently drop the damaged batch and all later ones.
 #[test]
 fn damage_in_the_middle_of_the_journal_is_noticed() {
     let dir = tempfile::tempdir().unwrap();
@@ -332,7 +334,7 @@ fn damage_in_the_middle_of_the_journal_is_noticed() {
         file.read_exact_at(&mut byte, middle).unwrap();
         file.write_all_at(&[byte[0] ^ 4], middle).unwrap();
         let tail = fs::read(&journal).unwrap().split_off(from as usize);
-        // of an opening that was killed
+        // Simulate the leftover of a process that was killed during startup.
         fs::write(damaged.path().join(DAMAGED_NEW), "half").unwrap();
         for _ in 0..2 {
             let error = error_of(damaged.path());
@@ -363,7 +365,7 @@ fn damaged_sealed_journals_and_gaps_are_noticed() {
     let bytes = fs::read(&journal).unwrap();
     drop(engine);
     let (id, path) = journal::list(&dir.path().join(FJALL)).unwrap().pop().unwrap();
-    // a later journal makes this journal a sealed one
+    // Adding a later journal makes this one a sealed journal.
     let first = ends[5].0 as usize;
     fs::write(journal::at(&dir.path().join(FJALL), id + 1), &bytes[first..]).unwrap();
     let mut sealed = bytes[..first].to_vec();
@@ -371,12 +373,12 @@ fn damaged_sealed_journals_and_gaps_are_noticed() {
     fs::write(&path, &sealed).unwrap();
     let error = error_of(dir.path());
     assert!(matches!(&error, EngineError::Corrupt { at, .. } if *at == path.display().to_string()));
-    // a batch is missing between the journals
+    // A batch is missing between the journals.
     fs::write(&path, &bytes[..ends[4].0 as usize]).unwrap();
     let error = error_of(dir.path());
     assert!(matches!(&error, EngineError::Corrupt { .. }), "{error}");
     assert!(error.to_string().contains("follows batch"), "{error}");
-    // both whole
+    // Both journals are intact.
     fs::write(&path, &bytes[..first]).unwrap();
     fs::write(journal::at(&dir.path().join(FJALL), id + 1), &bytes[first..]).unwrap();
     assert_eq!(check_numbered(&open(dir.path()), "two journals"), 10);
@@ -413,7 +415,7 @@ fn missing_files_are_noticed() {
     assert!(error.to_string().contains("keyspaces/mine"), "{error}");
     let error = without(&|dir| fs::write(dir.join(FJALL).join("x.jnl"), "").unwrap());
     assert!(error.to_string().contains("x.jnl"), "{error}");
-    // the tables of the largest tree
+    // Remove the tables of the largest tree.
     let error = without(&|dir| {
         let tables = dir.join(FJALL).join(format!("keyspaces/{}/tables", 2 + position(Table::Key)));
         for table in fs::read_dir(tables).unwrap() {
@@ -454,7 +456,7 @@ fn the_beginning_of_a_journal_is_given_back() {
     copy_dir(dir.path(), copy.path());
     assert_eq!(check_numbered(&open(copy.path()), "the copy"), 25);
 
-    // a crash during the overwriting: opening repeats it before fjall reads the journal
+    // Simulate a crash during the overwrite, which recovery repeats before fjall reads the journal.
     let end = journal::scan(&journal, None).unwrap();
     drop(engine);
     let fill = Fill { journal: 0, end: before.end, number: before.last.unwrap() };
@@ -470,7 +472,7 @@ fn the_beginning_of_a_journal_is_given_back() {
     assert_eq!(engine.shared.mark.lock().state().fill, None);
 }
 
-/// Opening reads all journals, so they must not pile up, also when some tables are hardly written to.
+/// Startup reads all journals, so they must not pile up, even if some tables are rarely written.
 #[test]
 fn journals_go_once_the_tables_hold_all_of_them() {
     needs::require!(Slow);
@@ -490,11 +492,11 @@ fn journals_go_once_the_tables_hold_all_of_them() {
             break;
         }
         assert!(Instant::now() < deadline, "still there: {journals:?}");
-        // only a write triggers it
+        // Only a write triggers the removal of journals.
         engine.commit(&numbered(1), Durability::Buffered).unwrap();
         thread::yield_now();
     }
-    // no row is lost
+    // No row is lost.
     let copy = tempfile::tempdir().unwrap();
     drop(engine);
     copy_dir(dir.path(), copy.path());
@@ -557,7 +559,7 @@ fn space_really_returns() {
     }
     let half = engine.reclaim().unwrap().after;
     assert!(half < full * 6 / 10, "{half} bytes of {full} after half is deleted");
-    // an open view keeps its tables, and frees them when it is closed
+    // An open view keeps its tables alive until it is closed.
     let view = engine.view().unwrap();
     let mut batch = Batch::default();
     for n in 20_000..40_000 {
@@ -572,7 +574,7 @@ fn space_really_returns() {
     assert!(empty < 1 << 20, "{empty} bytes for no rows");
 }
 
-/// Commits that go on seal more all the time.
+/// Concurrent commits keep sealing more memtables.
 #[test]
 fn what_is_sealed_later_is_not_waited_for() {
     let dir = tempfile::tempdir().unwrap();
@@ -589,7 +591,7 @@ fn what_is_sealed_later_is_not_waited_for() {
     commit_until(&|| key.sealed_memtable_count() > 0);
     thread::scope(|scope| {
         let waits = scope.spawn(|| engine.shared.wait_until_flushed());
-        // the thread waits already, or it checks later and finds no work
+        // Give the thread time to start waiting. If it starts later, it just finds no work.
         thread::sleep(Duration::from_millis(50));
         drop(written);
         let ever_sealed = || waits.is_finished();
@@ -604,11 +606,11 @@ fn a_cancelled_reclaim_answers_so_and_the_engine_goes_on() {
     let engine = open(dir.path());
     engine.commit(&numbered(1), Durability::Buffered).unwrap();
     let tree = &engine.shared.tables[position(Table::Key)].tree;
-    // the tables cannot be written, so the thread waits
+    // Holding this lock blocks the flush, so the reclaim waits.
     let written = tree.get_flush_lock();
     thread::scope(|scope| {
         let reclaim = scope.spawn(|| engine.reclaim());
-        // a call before it has begun does not count
+        // A cancellation before the reclaim has started has no effect, so repeat it.
         while !reclaim.is_finished() {
             engine.cancel_reclaim();
             thread::sleep(Duration::from_millis(1));
@@ -622,11 +624,11 @@ fn a_cancelled_reclaim_answers_so_and_the_engine_goes_on() {
     assert_eq!(check_numbered(&engine, "after the next reclaim"), 2);
 }
 
-/// The size comes from the files, not from the tables.
+/// The reported size tracks the disk usage of the files.
 #[test]
 fn the_size_follows_the_files() {
     let dir = tempfile::tempdir().unwrap();
-    // small tables of our own tree are written and compacted by fjall at its own time
+    // fjall flushes and compacts the small tables of our own tree asynchronously, so poll.
     let check = |engine: &Fjall| {
         let deadline = Instant::now() + Duration::from_secs(60);
         loop {
@@ -709,7 +711,7 @@ fn a_panic_in_a_thread_poisons() {
 
 #[test]
 fn a_full_disk_names_itself() {
-    // fjall's thread only says that it failed; whether the disk is full is looked up
+    // fjall's thread reports no cause, so the engine probes whether the disk is full.
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());
     let text = engine.shared.convert("write to", fjall::Error::Poisoned).to_string();
@@ -763,7 +765,7 @@ fn dropping_ends_all_threads() {
             .filter(|name| name.contains("fjall"))
             .count()
     };
-    // other tests have threads as well, so this looks at a process of its own
+    // Other tests have fjall threads too, so this test reruns itself in a separate process.
     if std::env::var_os("FJALL_THREADS").is_none() {
         let status = std::process::Command::new(std::env::current_exe().unwrap())
             .args(["tests::dropping_ends_all_threads", "--exact", "--test-threads=1"])
@@ -774,7 +776,7 @@ fn dropping_ends_all_threads() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    // the harness names the thread of a test after it
+    // The harness names the test's thread after the test, so the count may not start at 0.
     let before = names();
     let engine = open_small(dir.path());
     for n in 1..=1_000 {
@@ -784,7 +786,7 @@ fn dropping_ends_all_threads() {
     drop(engine);
     let deadline = Instant::now() + Duration::from_secs(10);
     while names() != before {
-        // a thread that has ended is listed a little longer
+        // A thread that has exited stays listed for a moment.
         assert!(Instant::now() < deadline, "{} threads are left", names() - before);
         thread::yield_now();
     }
@@ -799,7 +801,7 @@ fn unfinished_and_foreign_directories() {
     assert!(!dir.path().join(NEW).exists());
     assert_eq!(check_numbered(&open(dir.path()), "reopened"), 1);
 
-    // a first start that was killed while it made the mark
+    // Simulate a first start that was killed while it created the mark file.
     for mark in [vec![], vec![0; 1024], vec![0; 8192]] {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(MARK_NEW), mark).unwrap();
@@ -859,7 +861,7 @@ fn counted_rows_and_bytes_are_exact_and_kept() {
         for _ in 0..30 {
             n += 1;
             let mut batch = numbered(n);
-            // repeated keys, absent keys, and large rows
+            // Include repeated keys, absent keys and large rows.
             for _ in 0..rng.below(6) {
                 let key = rng.below(20).to_be_bytes().to_vec();
                 let len = rng.below(60_000) as usize;

@@ -1,7 +1,8 @@
 //! The `head` file: the number of the current data file, and its last durable state.
 //!
-//! The file has two pairs of slots, with each slot in a sector of its own. A state is written to both slots of a pair,
-//! and the pairs take turns. The newest whole slot counts. A slot, with integers in little-endian order:
+//! The file has two pairs of slots, with each slot in its own sector. A state is written to both
+//! slots of a pair, and the pairs alternate. The newest intact slot wins. The layout of a slot,
+//! with little-endian integers:
 //!
 //! | bytes | holds |
 //! |---|---|
@@ -12,10 +13,12 @@
 //! | 32..168 | LMDB's meta page of that state without its page header |
 //! | 168..176 | FNV-1a of the bytes before |
 //!
-//! - A single damaged slot costs nothing: the other slot of its pair has the same state. Opening repairs it.
-//! - If both slots of a pair are damaged, the state before counts. A power loss leaves such a pair if it interrupts a
-//!   write that was never acknowledged. Later damage of both slots of the newest pair looks the same.
-//! - If no slot is whole, opening fails.
+//! - A single damaged slot loses nothing, because the other slot of its pair has the same state.
+//!   Opening repairs it.
+//! - If both slots of a pair are damaged, the previous state is used. A power loss leaves such a
+//!   pair if it interrupts a write that was never acknowledged. Later damage to both slots of the
+//!   newest pair looks the same.
+//! - If no slot is intact, opening fails.
 //!
 //! Opening trusts only the meta page in `head`. The meta pages in the data file may belong to commits whose pages never
 //! reached the disk.
@@ -36,7 +39,7 @@ const VERSION: u8 = 2;
 const SLOT_LEN: usize = 176;
 /// The distance between slots. No sector of any disk holds two slots.
 const SLOT_EVERY: u64 = 4096;
-/// Slots that hold the same state.
+/// The number of slots that hold the same state.
 const COPIES: usize = 2;
 const SLOTS: usize = 2 * COPIES;
 /// The size of the file.
@@ -47,9 +50,9 @@ const LMDB_VERSION: u32 = 1;
 const PAGE_BYTES_MIN: u32 = 512;
 const PAGE_BYTES_MAX: u32 = 1 << 16;
 
-/// LMDB's `MDB_meta` on a 64-bit machine, as it is in the file:
-/// magic, version (4 bytes each), map address, map size (8 each), two trees (48 each: of free pages and
-/// of tables; the first one's first 4 bytes are the page size), last page, transaction (8 each).
+/// LMDB's `MDB_meta` as stored on a 64-bit machine: magic and version (4 bytes each), map address
+/// and map size (8 each), the free-page tree and the main tree (48 each), last page and transaction
+/// ID (8 each). The first 4 bytes of the free-page tree hold the page size.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Meta(pub(crate) [u8; Meta::LEN]);
 
@@ -68,12 +71,12 @@ impl Meta {
         self.u32_at(24)
     }
 
-    /// The number of the transaction that wrote it.
+    /// Returns the ID of the transaction that wrote this meta.
     pub(crate) fn transaction(&self) -> u64 {
         self.u64_at(128)
     }
 
-    /// Why LMDB could not have written this.
+    /// Returns why this is not a valid LMDB meta, or `None` if it is valid.
     pub(crate) fn fault(&self) -> Option<String> {
         let (magic, version, page) = (self.u32_at(0), self.u32_at(4), self.page_bytes());
         if magic != LMDB_MAGIC {
@@ -116,13 +119,15 @@ fn encode(sequence: u64, point: &Checkpoint) -> [u8; SLOT_LEN] {
     slot
 }
 
-/// The format that the beginning of a slot declares. Damage can change it to any value.
+/// Returns the format version that a slot declares, or `None` without the magic. Damage can change
+/// the version to any value.
 fn version(slot: &[u8]) -> Option<u8> {
     slot.starts_with(&MARK).then(|| slot[MARK.len()])
 }
 
-/// The format of a file from another version of this program. Both slots of a pair must declare it, or a single slot if
-/// no slot is whole. Otherwise a damaged byte could look like another version.
+/// Returns the format version if another version of this program wrote the file. Both slots of a
+/// pair must declare that version, or a single slot if no slot is intact. Otherwise a damaged byte
+/// could look like another version.
 fn foreign_version(slots: &[Option<u8>], any_whole: bool) -> Option<u8> {
     let foreign = |version: &u8| *version != VERSION;
     let twice = slots.chunks(COPIES).find_map(|pair| {
@@ -132,7 +137,7 @@ fn foreign_version(slots: &[Option<u8>], any_whole: bool) -> Option<u8> {
     twice.or_else(|| if any_whole { None } else { once() })
 }
 
-/// The content of a slot; `None` if the slot is damaged.
+/// Returns a slot's sequence number and state, or `None` if the slot is damaged.
 fn decode(slot: &[u8; SLOT_LEN]) -> Option<(u64, Checkpoint)> {
     let number = |at: usize| u64::from_le_bytes(slot[at..at + 8].try_into().expect("8 bytes"));
     if version(slot) != Some(VERSION) || number(168) != fnv1a(&slot[..168]) {
@@ -142,7 +147,7 @@ fn decode(slot: &[u8; SLOT_LEN]) -> Option<(u64, Checkpoint)> {
     Some((number(8), Checkpoint { generation: number(16), file_bytes: number(24), meta }))
 }
 
-/// Writes a state to each slot of the pair whose turn it is; durable only once `file` is synced.
+/// Writes a state to both slots of the pair that `sequence` selects. Does not sync `file`.
 fn write_pair(file: &File, sequence: u64, point: &Checkpoint) -> io::Result<()> {
     let slot = encode(sequence, point);
     let first = sequence % 2 * COPIES as u64;
@@ -157,13 +162,13 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    /// Verifies that the path still leads to the open file.
+    /// Verifies that the path still refers to the open file.
     pub(crate) fn verify_path(&self, path: &Path) -> Result<(), EngineError> {
         FileId::of(&self.file, path)?.verify(path)
     }
 
-    /// Makes the file `name` in `dir`, naming `point`; durable when it returns. A crash before leaves no
-    /// file of this name.
+    /// Durably creates the file `name` in `dir` with the state `point`. A crash leaves either no
+    /// file of this name or a complete one.
     pub(crate) fn create(dir: &Path, name: &str, point: &Checkpoint) -> Result<Head, EngineError> {
         let (path, new) = (dir.join(name), dir.join(format!("{name}.new")));
         let written = || -> io::Result<File> {
@@ -180,8 +185,8 @@ impl Head {
         Ok(Head { file, sequence: 1 })
     }
 
-    /// Opens the file and reads the newest state in it, which is durable and in both slots of its pair when this
-    /// returns; `None` if the file does not exist.
+    /// Opens the file and returns its newest state, after rewriting that state to both slots of its
+    /// pair and syncing. Returns `None` if the file does not exist.
     ///
     /// # Errors
     /// `Corrupt` if the file holds no state, `Unusable` if it has another version's format.
@@ -199,7 +204,7 @@ impl Head {
             match file.read_exact_at(&mut slot, at * SLOT_EVERY) {
                 Ok(()) => {}
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                    // another format may be shorter
+                    // A file in another format may be shorter, so check the version before failing.
                     is_short = true;
                     break;
                 }
@@ -226,17 +231,17 @@ impl Head {
         if let Some(fault) = point.meta.fault() {
             return Err(corrupt(path, fault));
         }
-        // a process that has died can have left the state in the page cache only; the state before, to which a power
-        // loss would then lead, is about to lose its pages. The slots are written again, because a page that the system
-        // once failed to write counts as clean
+        // A crashed process may have left this state only in the page cache. A power loss would
+        // then revert to the previous state, whose pages are about to be reused. An fsync alone is
+        // not enough, because the kernel marks a page clean after a failed writeback.
         write_pair(&file, sequence, &point)
             .and_then(|()| file.sync_data())
             .map_err(|error| failed("write", path, error))?;
         Ok(Some((Head { file, sequence }, point)))
     }
 
-    /// Makes `point` the durable state. It is on disk when this returns. After an error, the durable state is `point`
-    /// or the state before.
+    /// Writes `point` as the durable state, and syncs. After an error, the durable state is either
+    /// `point` or the previous state.
     pub(crate) fn write(&mut self, path: &Path, point: &Checkpoint) -> Result<(), EngineError> {
         let sequence = self.sequence + 1;
         write_pair(&self.file, sequence, point)
@@ -276,7 +281,7 @@ mod tests {
             head.write(&path, &point(n)).unwrap();
             let after = fs::read(&path).unwrap();
             assert_eq!(read(&path).unwrap(), point(n));
-            // a write of which only a part arrived
+            // Simulate torn writes, of which only a prefix reached the disk.
             let changed: Vec<usize> = (0..after.len()).filter(|&i| before[i] != after[i]).collect();
             let first_ends = changed[0] + SLOT_EVERY as usize;
             let first_last = changed.iter().rfind(|&&i| i < first_ends).unwrap();
@@ -286,7 +291,7 @@ mod tests {
                 let holds = if end > *first_last { n } else { n - 1 };
                 assert_eq!(read(&path).unwrap(), point(holds), "torn at {end}");
             }
-            // in place: `head` has the file open
+            // Restore the content in place, because `head` has the file open.
             let file = File::options().write(true).open(&path).unwrap();
             file.write_all_at(&after, 0).unwrap();
         }
@@ -297,7 +302,8 @@ mod tests {
         assert_eq!(read(&path).unwrap(), point(7));
     }
 
-    /// The sync of the process before may have failed. A sync alone would then succeed, and write nothing.
+    /// The previous process's fsync may have failed. Another fsync alone would then succeed without
+    /// writing anything.
     #[test]
     fn opening_writes_the_state_again() {
         let dir = tempfile::tempdir().unwrap();
@@ -309,7 +315,8 @@ mod tests {
         assert_ne!(head.file.metadata().unwrap().modified().unwrap(), long_ago);
     }
 
-    /// The newest state was acknowledged, and the pages of the previous state are reused.
+    /// Falling back would be unsafe, because the newest state was acknowledged and the previous
+    /// state's pages are being reused.
     #[test]
     fn damage_of_one_slot_loses_nothing_and_is_repaired() {
         let dir = tempfile::tempdir().unwrap();
@@ -322,7 +329,7 @@ mod tests {
             let whole = fs::read(&path).unwrap();
             let newest = (n % 2) as usize * COPIES;
             let place = |slot: usize| slot * SLOT_EVERY as usize;
-            // not every byte: each opening syncs
+            // Only some bytes are tried, because each open costs an fsync.
             for byte in (0..SLOT_LEN).step_by(11) {
                 for slot in 0..SLOTS {
                     let mut damaged = whole.clone();
@@ -333,7 +340,7 @@ mod tests {
                         assert!(fs::read(&path).unwrap() == whole, "slot {slot} is not mended");
                     }
                 }
-                // the slots look as after a torn write
+                // Damage to both slots looks like a torn write.
                 let mut damaged = whole.clone();
                 for slot in newest..newest + COPIES {
                     damaged[place(slot) + byte] ^= 0x10;
@@ -362,7 +369,7 @@ mod tests {
                 damaged[slot * SLOT_EVERY as usize + at] ^= 0x10;
             }
             if at == MARK.len() {
-                // looks like another format
+                // Damage to this byte looks like another format version.
                 continue;
             }
             fs::write(&path, damaged).unwrap();
@@ -402,7 +409,7 @@ mod tests {
         upgraded[..place(COPIES) - MARK.len()]
             .copy_from_slice(&fs::read(&path).unwrap()[..place(COPIES) - MARK.len()]);
         expect(&upgraded, 3, "one pair by a later program");
-        // two single slots, of which a new file has the second only
+        // Format 1 has two single slots, and a new file uses only the second.
         let mut earlier = vec![0; 2 * SLOT_EVERY as usize];
         earlier[place(1) - MARK.len()..][..MARK.len()].copy_from_slice(&MARK);
         earlier[place(1)] = 1;

@@ -1,5 +1,5 @@
-//! LMDB: a copy-on-write B-tree in a single file that is read through a memory map, so a row is found in the page cache
-//! itself. docs/benchmarks/engines.md compares it with the other engines.
+//! An engine based on LMDB, a copy-on-write B-tree in a single memory-mapped file, so rows are read
+//! directly from the page cache. docs/benchmarks/engines.md compares it with the other engines.
 //!
 //! In `dir`:
 //!
@@ -12,42 +12,47 @@
 //! | `lock` | nothing; locked by the process that has the engine open |
 //!
 //! # Durability
-//! LMDB knows two ways to commit: with syncs, or without any syncs and with a file that a power loss can ruin. This
-//! engine commits in the second way, and protects the file itself:
+//! LMDB can commit with fsyncs, or without any at the risk that a power loss corrupts the file.
+//! This engine commits without them, and protects the file itself:
 //!
 //! - A durable commit syncs the data file and then writes its meta page to `head`, with a checksum. These are two
 //!   syncs, as many as LMDB's own durable commit makes.
-//! - A read transaction stays open on the last durable state, so LMDB writes over none of its pages.
-//! - Opening copies the meta page from `head` into the data file. So the file is in its last durable state, whatever
-//!   later writes reached the disk, in whichever order.
+//! - A read transaction stays open on the last durable state, so LMDB overwrites none of its pages.
+//! - Opening copies the meta page from `head` into the data file. This restores the last durable
+//!   state, no matter which later writes reached the disk, or in what order.
 //!
-//! So buffered commits cost no sync and no memory of the engine's own. Views read them like all others. A crash of the
-//! machine or of the process loses them whole. LMDB's own compromise, which leaves only the meta page unsynced, syncs
-//! the data each time.
+//! So buffered commits need no fsync and no engine memory, and views read them like any other
+//! commit. A crash of the machine or the process loses them completely. LMDB's own compromise,
+//! which leaves only the meta page unsynced, still syncs the data on every commit.
 //!
-//! An orderly drop makes buffered commits durable. The pages that they free can be reused only after a durable commit.
-//! So a commit is made durable when the commits since the last durable commit have written `buffer-bytes`, or when the
-//! file grows while that much of it is free.
+//! A clean shutdown makes buffered commits durable. The pages that they free can be reused only
+//! after a durable commit. So a commit is made durable once the buffered commits have written
+//! `buffer-bytes`, or when the file grows although that much of it is free.
 //!
 //! # Limits
-//! - LMDB takes keys of 1982 bytes here. `engine_shared::long_keys` says how longer keys are stored.
-//! - The file cannot outgrow `map-bytes` of address space, which is reserved on opening. The default costs nothing on
-//!   64-bit Linux, where a process has 128 times as much. A commit beyond it fails as on a full disk.
+//! - This build of LMDB accepts keys of up to 1982 bytes. `engine_shared::long_keys` describes how
+//!   longer keys are stored.
+//! - The file cannot outgrow `map-bytes` of address space, which is reserved on opening. The
+//!   default costs nothing on 64-bit Linux, where a process has 128 times as much. A commit that
+//!   exceeds the limit fails as on a full disk.
 //! - An open view keeps the pages that later commits free from being reused, so the file grows while a view is open. At
 //!   most 8192 views can be open at once; the next view fails.
-//! - Memory is the page cache: pages of the file count as the process's memory, and the system takes them back when it
-//!   needs to. Only the changes of a commit are held apart until they are written.
-//! - LMDB has no checksums. Opening notices a file that is shorter than it was, that belongs to an earlier state, or
-//!   that is another program's, and a `head` without a whole slot. Each state is in two slots of `head`, so damage of a
-//!   single slot loses nothing. Damage of both slots of the newest state looks like a write that a power loss cut
-//!   short. Then the state before is opened, and some of its pages may have been reused.
-//! - A page that the disk has changed is noticed only if it leads nowhere. Otherwise `engine_checked` has to notice it. A
-//!   page whose inner structure is damaged can end the process. A read error of the disk ends the process too (SIGBUS),
-//!   as with every memory map. A message on the standard error then names the directory.
-//! - A full disk is only an error. LMDB writes to its lock file through a map, where a full disk would be a SIGBUS, so
-//!   the engine fills this file before. A file system that copies overwritten blocks (btrfs, ZFS) has no block set
-//!   aside for that, and keeps the risk.
-//! - The data file belongs to machines of the same byte order and word size.
+//! - The engine's memory is the page cache. Mapped pages count towards the process's memory, and
+//!   the kernel evicts them when it needs to. Only the changes of the current commit are held
+//!   separately until they are written.
+//! - LMDB has no checksums. Opening detects a data file that is truncated, stale or another
+//!   program's, and a `head` without an intact slot. Each state is in two slots of `head`, so
+//!   damage to a single slot loses nothing. Damage to both slots of the newest state looks like a
+//!   torn write. The previous state is then opened, although some of its pages may have been
+//!   reused.
+//! - LMDB detects a corrupted page only if it points to a missing or invalid page. Other corruption
+//!   is left to `engine_checked`. A page whose internal structure is damaged can crash the process.
+//!   So does a disk read error (SIGBUS), as with any memory map. A message on stderr then names the
+//!   directory.
+//! - A full disk causes an error, not a crash. LMDB writes its lock file through a memory map,
+//!   where a full disk would raise SIGBUS, so the engine preallocates that file. On a copy-on-write
+//!   file system (btrfs, ZFS), an overwrite needs a new block, so the risk remains.
+//! - The data file is portable only between machines of the same byte order and word size.
 
 #[cfg(not(all(unix, target_pointer_width = "64")))]
 compile_error!("engine lmdb reserves more address space than this platform has");
@@ -87,13 +92,13 @@ const READ_AHEAD: &str = "read-ahead";
 /// The longest key of which two fit into a page of 4 KiB, with LMDB's overhead.
 const KEY_BYTES_MAX: usize = 1982;
 
-/// The form of longer keys.
+/// The encoding of longer keys.
 const LONG_KEYS: LongKeys = LongKeys::new(KEY_BYTES_MAX);
 
-/// The step of map sizes: a multiple of every platform's page size.
+/// The granularity of map sizes, a multiple of every platform's page size.
 const MAP_STEP: usize = 1 << 16;
 
-/// The promises and options of the engine.
+/// The guarantees and options of the engine.
 pub const ABOUT: About = About {
     name: "lmdb",
     summary: "copy-on-write B-tree in one memory-mapped file; fast reads",
@@ -128,19 +133,20 @@ pub const ABOUT: About = About {
     ],
 };
 
-/// The engine over one directory.
+/// The LMDB engine, open on one directory.
 pub struct Lmdb {
     dir: PathBuf,
     settings: Settings,
     buffer_bytes: u64,
-    /// The bytes a second that reclaim copies; 0 if no rate is set.
+    /// The copy rate of a reclaim in bytes per second, or 0 if none is set.
     reclaim_rate: u64,
-    /// Held by a commit from its start to its end: one committer at a time.
+    /// Held for the duration of a commit, which serialises commits.
     writer: Mutex<Writer>,
     store: RwLock<Arc<Store>>,
     reclaiming: ReclaimLock,
     poison: Poison,
-    // last: another process may open the directory only when the files are closed
+    // This field is dropped last, so that another process cannot open the directory before the
+    // files are closed.
     _lock: Lock,
 }
 
@@ -154,7 +160,7 @@ struct Writer {
     dirty: bool,
     buffered: u64,
     durable_bytes: u64,
-    /// The changed keys, for a reclaim.
+    /// The keys that changed while a reclaim is running.
     changes: Changes,
 }
 
@@ -166,8 +172,9 @@ impl Lmdb {
     /// Opens the engine in `dir`, which is created if it is absent.
     ///
     /// # Errors
-    /// `Unusable`: another process has it open, another version wrote it, or the address space is too small. `Corrupt`: a file is
-    /// missing, damaged, or another program's. `Io`: the system refused. Each names the file.
+    /// `Unusable` if another process has the directory open, another version wrote it, or the
+    /// address space is too small. `Corrupt` if a file is missing, damaged or another program's.
+    /// `Io` if a system call fails. Each error names the file.
     pub fn open(dir: &Path, options: &Options) -> Result<Lmdb, EngineError> {
         create_dir(dir)?;
         restrict(dir)?;
@@ -186,7 +193,8 @@ impl Lmdb {
             }
         };
         let store = Store::open(&dir.join(data_name(point.generation)), settings, &point)?;
-        // not earlier: a damaged head may name a missing file, and then another file is all that is left
+        // Remove other data files only after the open has succeeded. A damaged `head` may name a
+        // missing file, and another file is then the only copy of the data.
         for generation in store::data_files(dir)? {
             if generation != point.generation {
                 store::remove(&dir.join(data_name(generation)))?;
@@ -228,7 +236,8 @@ impl Lmdb {
         let point = store.point(writer.generation)?;
         let pin = store.read()?;
         writer.head.write(&self.dir.join(HEAD), &point)?;
-        // not earlier: until the head has the new state, a crash leads back to the old state
+        // Move the pin only after `head` has the new state, because until then a crash reverts to
+        // the old state.
         writer.pin = pin;
         writer.dirty = false;
         writer.buffered = 0;
@@ -236,11 +245,12 @@ impl Lmdb {
         Ok(())
     }
 
-    /// Whether buffered commits must become durable now, so that the pages that they freed can be reused. This is so if
-    /// they have written enough bytes, or if the file grows although much of it is free.
+    /// Returns whether buffered commits must be made durable, so that the pages they freed can be
+    /// reused. That is the case once they have written enough bytes, or if the file grows although
+    /// much of it is free.
     fn is_buffer_full(&self, writer: &Writer) -> Result<bool, EngineError> {
-        /// The file may grow by this part of the buffer between two syncs: a long view, which keeps pages
-        /// from being reused whatever we do, must not cause one for each commit.
+        /// The file may grow by the buffer size divided by this between two syncs. Otherwise a
+        /// long-lived view, which blocks page reuse regardless, would cause a sync on every commit.
         const GROWTH_PART: u64 = 16;
         if writer.buffered >= self.buffer_bytes {
             return Ok(true);
@@ -257,7 +267,7 @@ impl Lmdb {
 impl Drop for Lmdb {
     fn drop(&mut self) {
         if self.poison.reason().is_none() {
-            // commits that cannot be made durable here were never promised
+            // Buffered commits carry no durability guarantee, so an error can be ignored.
             let _ = self.make_durable(&mut self.writer.lock());
         }
     }
@@ -302,7 +312,8 @@ impl Engine for Lmdb {
         Ok(self.store().file_bytes()? + HEAD_BYTES)
     }
 
-    /// The pages of all tables, as LMDB counts them in each commit, without the pages that list free pages.
+    /// Returns the size of all tables' pages, from LMDB's own counters. Excludes the pages of the
+    /// freelist.
     fn size_in_use(&self) -> Result<u64, EngineError> {
         self.poison.check()?;
         Ok(self.store().bytes_in_use()? + HEAD_BYTES)
@@ -324,7 +335,7 @@ impl Engine for Lmdb {
         &self,
         pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>, EngineError> {
-        // a reclaim switches files under this lock
+        // A reclaim switches files under this lock.
         let writer = self.writer.lock();
         writer.head.verify_path(&self.dir.join(HEAD))?;
         self.store().verify_path()?;
@@ -334,11 +345,13 @@ impl Engine for Lmdb {
     }
 }
 
-/// Makes the first data file and then the head that names it; a crash leaves no head, or both.
+/// Creates the first data file and then the `head` that names it. A crash leaves either no `head`,
+/// or both files.
 fn create(dir: &Path, settings: Settings) -> Result<(), EngineError> {
     for generation in store::data_files(dir)? {
         let path = dir.join(data_name(generation));
-        // a new file has a single transaction, which makes the tables; a file with more transactions once had a head
+        // A new file has a single transaction, which creates the tables. A file with more
+        // transactions must once have had a `head`.
         if store::newest_transaction(&path)? > 1 {
             return Err(corrupt(
                 &dir.join(HEAD),
@@ -360,12 +373,13 @@ fn create(dir: &Path, settings: Settings) -> Result<(), EngineError> {
     sync_new_dir(dir)
 }
 
-/// The number of the first data file. It is the current time, so that data files of different directories have
-/// different names. The bindings identify open files by path and refuse to open a path twice, but a directory can take
-/// the path of another directory whose files are still open.
+/// Returns the number of the first data file. It is the current time, so that data files of
+/// different directories have different names. The LMDB bindings identify open files by path and
+/// refuse to open a path twice, but a directory can be renamed to the path of another whose files
+/// are still open.
 fn first_generation() -> u64 {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    // a clock before 1970 is as good a beginning as any
+    // If the clock is before 1970, any number will do.
     now.map_or(1, |now| now.as_nanos() as u64)
 }
 

@@ -1,9 +1,10 @@
-//! Gives space back while commits go on. `engine_shared::reclaim` copies all rows into a second data file, and this
-//! module puts the second file in the place of the first. LMDB's own copy would hold a view from start to end, and the
-//! old file would grow meanwhile.
+//! Online defragmentation. `engine_shared::reclaim` copies all rows into a new data file while
+//! commits continue, and this module replaces the old file with the new one. LMDB's own copy would
+//! hold a view from start to end, and the old file would grow meanwhile.
 //!
-//! Once the copy has caught up with the commits, commits wait for a last small slice, a sync, and the head that names
-//! the new file. A crash before that leaves the old file, which no step has changed.
+//! Once the copy has caught up, commits block for one last small slice, a sync, and the update of
+//! `head` to the new file. A crash before that update leaves the old file, which the reclaim does
+//! not modify.
 
 use std::sync::Arc;
 
@@ -15,7 +16,8 @@ use crate::head::HEAD_BYTES;
 use crate::store::{self, Store};
 use crate::{HEAD, Lmdb, Writer, data_name};
 
-/// Commits to the new file, which LMDB itself never syncs.
+/// Commits `batch` to the new file, and syncs if it must be durable, because LMDB itself never
+/// syncs.
 fn write(target: &Store, batch: &Batch, durability: Durability) -> Result<(), EngineError> {
     if !batch.is_empty() {
         target.commit(batch)?;
@@ -27,27 +29,28 @@ fn write(target: &Store, batch: &Batch, durability: Durability) -> Result<(), En
 }
 
 impl Lmdb {
-    /// Copies all rows into a new file, which then takes the place of the old file. The copy has a rate of `rate` bytes
-    /// a second. With 0, [`Copier`] chooses the pace, which has no limit while there are no commits.
+    /// Copies all rows into a new file at `rate` bytes per second, and replaces the old file with
+    /// it. If `rate` is 0, [`Copier`] chooses the rate, which is unlimited while there are no
+    /// commits.
     pub(crate) fn rebuild(&self, rate: u64) -> Result<Reclaimed, EngineError> {
         let _running = self.reclaiming.begin();
         self.poison.check()?;
         let before = self.store().file_bytes()? + HEAD_BYTES;
         let generation = self.writer.lock().generation + 1;
         let new = self.dir.join(data_name(generation));
-        // of an attempt that could not remove it
+        // An earlier attempt may have failed to remove its file.
         store::remove(&new)?;
         let result = self.copy_and_switch(generation, rate);
         self.writer.lock().changes.end();
-        // of a stopped engine either file may hold
+        // If the engine is poisoned, `head` may name either file, so both must stay.
         if result.is_err() && self.poison.reason().is_none() {
-            // a file that cannot be removed now is removed on opening
+            // If the removal fails, the file is removed when the engine is next opened.
             let _ = store::remove(&new);
         }
         Ok(Reclaimed { before, after: result? })
     }
 
-    /// Returns the size afterwards.
+    /// Copies the rows and switches to the new file. Returns the new size.
     fn copy_and_switch(&self, generation: u64, rate: u64) -> Result<u64, EngineError> {
         let target = Store::create(&self.dir.join(data_name(generation)), self.settings)?;
         self.writer.lock().changes.begin();
@@ -65,13 +68,13 @@ impl Lmdb {
         self.switch(target, generation, copier)
     }
 
-    /// The current rows, and the keys that have changed since the last call.
+    /// Returns a view of the current rows, and the keys that have changed since the last call.
     fn committed(&self, writer: &mut Writer) -> Result<CommittedView<'_>, EngineError> {
         Ok(CommittedView { view: Box::new(self.store().view()?), changed: writer.changes.take() })
     }
 
-    /// Completes the new file, puts it in the old one's place and returns the size. Commits wait:
-    /// for the few rows of the commits since the last slice, and for three syncs.
+    /// Completes the new file, switches to it and returns the new size. Blocks commits while it
+    /// copies the few rows changed since the last slice, and for three syncs.
     fn switch(
         &self,
         target: Store,
@@ -81,14 +84,14 @@ impl Lmdb {
         let mut writer = self.writer.lock();
         let mut commit = |batch: &Batch, durability| write(&target, batch, durability);
         copier.complete(&mut || self.committed(&mut writer), &mut commit)?;
-        // the file's name must be on the disk before the head names the file
+        // The file's directory entry must be durable before `head` names the file.
         sync_dir(&self.dir)?;
         let point = target.point(generation)?;
         let pin = target.read()?;
-        // after a failure either file may hold
+        // After a failed write, `head` may name either file, so the engine is poisoned.
         writer.head.write(&self.dir.join(HEAD), &point).map_err(|error| self.poison.stop(error))?;
         writer.generation = generation;
-        // all buffered commits are in the new file
+        // All buffered commits are durable in the new file.
         writer.dirty = false;
         writer.buffered = 0;
         writer.durable_bytes = target.used_bytes();
@@ -96,7 +99,8 @@ impl Lmdb {
         let unpinned = std::mem::replace(&mut writer.pin, pin);
         drop(writer);
         drop(unpinned);
-        // views keep it open; what cannot be removed now is removed on opening
+        // Views keep the unlinked file open. If the removal fails, the file is removed when the
+        // engine is next opened.
         let _ = store::remove(replaced.path());
         Ok(point.file_bytes + HEAD_BYTES)
     }

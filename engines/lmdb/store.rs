@@ -1,4 +1,4 @@
-//! An LMDB data file: the tables, commits into them and views of them.
+//! One LMDB data file, with its tables, commits and views.
 
 use std::borrow::Cow;
 use std::fs::{self, File};
@@ -28,31 +28,32 @@ type Rows = Database<'static, heed::types::Bytes, heed::types::Bytes>;
 /// A read transaction that keeps its file open.
 pub(crate) type ReadTxn = RoTxn<'static, WithoutTls>;
 
-/// Read transactions that may be open at once. Each has a slot of 64 bytes in the lock file.
+/// The maximum number of open read transactions. Each has a slot of 64 bytes in the lock file.
 pub(crate) const READERS_MAX: u32 = 8192;
 
 /// The size of a lock file for LMDB: a header as long as two slots, and a slot for each reader. LMDB lengthens the file
 /// if its mutexes take more space.
 const LOCK_BYTES: usize = (READERS_MAX as usize + 2) * 64;
 
-/// LMDB's page header: number, padding, flags, and two that a meta page leaves at zero.
+/// The size of LMDB's page header: page number, padding, flags, and two fields that are zero in a
+/// meta page.
 const PAGE_HEADER: usize = 16;
 /// The position of the flags in a page header, and the flag of a meta page.
 const FLAGS: std::ops::Range<usize> = 10..12;
 const IS_META: u16 = 0x08;
 
-/// Metas are the first two pages, written in turn.
+/// The number of meta pages. They are the first pages of the file, and are written alternately.
 const METAS: u64 = 2;
 
-/// LMDB notes the length of a value in 32 bits.
+/// LMDB stores the length of a value in 32 bits.
 const VALUE_BYTES_MAX: usize = u32::MAX as usize;
 
-/// The bytes that every commit writes: the paths to the leaves of the one or two tables that it changes, the roots of
-/// the tables, and the list of free pages.
+/// An estimate of the bytes that every commit writes: the paths to the leaves of the one or two
+/// tables that it changes, the roots of the tables, and the freelist.
 const COMMIT_BYTES: u64 = 8 * 4096;
 
-/// The bytes that a change in the middle of a table writes beyond its own bytes. Neighbouring changes share a leaf, as
-/// in a compaction that deletes every other row.
+/// An estimate of the extra bytes written for a change in the middle of a table. It is less than a
+/// page because neighbouring changes share a leaf, as in a compaction that deletes every other row.
 const CHANGE_BYTES: u64 = 512;
 
 /// The settings for a data file.
@@ -70,11 +71,11 @@ pub(crate) struct Store {
     tables: [Rows; Table::ALL.len()],
     path: PathBuf,
     file: File,
-    /// Commits that have started to write their meta: see [`Store::read`].
+    /// The number of commits that have started to write their meta page. See [`Store::read`].
     begun: AtomicU64,
 }
 
-/// The file that LMDB keeps the readers in.
+/// Returns the path of the lock file, which holds LMDB's reader table.
 fn lock_path(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push("-lock");
@@ -87,13 +88,14 @@ pub(crate) fn remove(path: &Path) -> Result<(), EngineError> {
     remove_if_there(&lock_path(path))
 }
 
-/// Makes the lock file anew, with all of its blocks. LMDB would create the file as a single hole and write to it
-/// through a map. There a full disk ends the process (SIGBUS) instead of causing an error: on opening, and whenever the
-/// readers reach another page of the file. A file of zeros looks like a hole to LMDB, so it finds no other user and
-/// initialises the file.
+/// Recreates the lock file with all its blocks allocated. LMDB would create a sparse file and write
+/// to it through a memory map. A full disk would then kill the process (SIGBUS) instead of causing
+/// an error, on opening or whenever the reader table reaches a new page. LMDB cannot distinguish
+/// written zeros from a hole, so it finds no other user and initialises the file.
 fn make_lock_file(path: &Path) -> Result<(), EngineError> {
     let path = lock_path(path);
-    // the directory is ours alone, so readers noted in it are of a process that was killed
+    // This process has locked the directory, so any readers in the old file belong to a killed
+    // process.
     remove_if_there(&path)?;
     let written = private_file()
         .write(true)
@@ -101,7 +103,7 @@ fn make_lock_file(path: &Path) -> Result<(), EngineError> {
         .open(&path)
         .and_then(|mut file| file.write_all(&vec![0; LOCK_BYTES]));
     written.map_err(|error| {
-        // the first error counts; a file that is left is created anew on opening
+        // The write error is the one to report. A leftover file is recreated on the next open.
         let _ = remove_if_there(&path);
         failed("create", &path, error)
     })
@@ -125,7 +127,7 @@ fn read_meta(file: &File, path: &Path, at: u64) -> Result<Meta, EngineError> {
     }
 }
 
-/// The number of the newest transaction that a data file names, durable or not.
+/// Returns the ID of the newest transaction in a data file's meta pages, durable or not.
 pub(crate) fn newest_transaction(path: &Path) -> Result<u64, EngineError> {
     let file = File::open(path).map_err(|error| failed("open", path, error))?;
     let first = read_meta(&file, path, 0)?;
@@ -133,7 +135,8 @@ pub(crate) fn newest_transaction(path: &Path) -> Result<u64, EngineError> {
     Ok(first.transaction().max(second.transaction()))
 }
 
-/// Puts the file back to its durable state: no page of it has been written over since.
+/// Rolls the file back to the durable state `point`. This works because none of that state's pages
+/// has been overwritten.
 fn restore(path: &Path, point: &Checkpoint) -> Result<(), EngineError> {
     let file = match File::options().read(true).write(true).open(path) {
         Ok(file) => file,
@@ -201,14 +204,14 @@ impl Store {
             .map_size(settings.map_bytes)
             .max_dbs(Table::ALL.len() as u32)
             .max_readers(READERS_MAX);
-        // this engine makes commits durable itself: see the crate's documentation
+        // The engine makes commits durable itself; see the crate's documentation.
         let mut flags = EnvFlags::NO_SUB_DIR | EnvFlags::NO_SYNC;
         if !settings.read_ahead {
             flags |= EnvFlags::NO_READ_AHEAD;
         }
-        // SAFETY: nothing else changes or truncates the file, as the caller holds the lock of the directory;
-        // NO_SYNC risks that a crash leaves a meta whose pages are missing, and `restore` replaces the metas
-        // before a file is opened after one.
+        // SAFETY: Nothing else changes or truncates the file, because the caller holds the
+        // directory lock. With `NO_SYNC`, a crash can leave a meta page whose pages are missing,
+        // but `restore` replaces the meta pages before an existing file is opened.
         let opened = unsafe { options.flags(flags).open(path) };
         let env = opened.map_err(|error| match error {
             heed::Error::Io(error) if error.kind() == io::ErrorKind::OutOfMemory => {
@@ -237,7 +240,7 @@ impl Store {
         &self.path
     }
 
-    /// Verifies that the path still leads to the open file.
+    /// Verifies that the path still refers to the open file.
     pub(crate) fn verify_path(&self) -> Result<(), EngineError> {
         FileId::of(&self.file, &self.path)?.verify(&self.path)
     }
@@ -250,7 +253,7 @@ impl Store {
         &self.tables[table as usize]
     }
 
-    /// A transaction over the last commit.
+    /// Starts a read transaction on the last commit.
     pub(crate) fn read(&self) -> Result<ReadTxn, EngineError> {
         loop {
             let before = self.begun.load(Ordering::Acquire);
@@ -264,8 +267,9 @@ impl Store {
                 }
                 read => read.map_err(|error| self.failed("read", error))?,
             };
-            // LMDB first chooses one of the two metas and then copies it. Were two commits to pass in
-            // between, the second would write over it; they are fast enough for that as they sync nothing.
+            // LMDB first chooses one of the two meta pages and then copies it. If two commits
+            // happened in between, the second would overwrite that page. Commits do not sync, so
+            // they are fast enough for this race.
             fence(Ordering::Acquire);
             if self.begun.load(Ordering::Relaxed) == before {
                 return Ok(read);
@@ -290,8 +294,8 @@ impl Store {
         Ok(())
     }
 
-    /// Applies `batch`, which has been checked and has no key that is too long, and makes it
-    /// visible. Returns an estimate of the bytes of pages that it has written.
+    /// Applies and commits `batch`, which must have been checked and have no overlong keys. Returns
+    /// an estimate of the page bytes written.
     pub(crate) fn commit(&self, batch: &Batch) -> Result<u64, EngineError> {
         let failed = |error| self.failed("write", error);
         failpoint!("beforeStartDBTxn");
@@ -305,7 +309,8 @@ impl Store {
 
     fn apply<'b>(&self, write: &mut RwTxn<'_>, batch: &'b Batch) -> heed::Result<u64> {
         let mut written = COMMIT_BYTES;
-        // the greatest key of a table that was put to; deletes may leave it too high, which only costs speed
+        // This caches the greatest key of each table that gets a put. Deletes may leave it too
+        // high, which only costs speed.
         let mut highest: [Option<Cow<'b, [u8]>>; Table::ALL.len()] = Default::default();
         for op in &batch.ops {
             match op {
@@ -314,13 +319,14 @@ impl Store {
                     let rows = self.rows(*table);
                     let highest = &mut highest[*table as usize];
                     if highest.is_none() {
-                        // the empty key is below every key
+                        // For an empty table, use the empty key, which sorts below every key.
                         let last = rows.last(write)?.map_or_else(Vec::new, |(key, _)| key.to_vec());
                         *highest = Some(last.into());
                     }
                     if highest.as_deref().is_none_or(|highest| key[..] > *highest) {
                         *highest = Some(Cow::Borrowed(key));
-                        // fills pages where an ordinary put would leave them half full
+                        // `APPEND` fills pages completely, whereas an ordinary put would leave them
+                        // half full.
                         rows.put_with_flags(write, PutFlags::APPEND, key, value)?;
                     } else {
                         written += CHANGE_BYTES;
@@ -336,16 +342,16 @@ impl Store {
         Ok(written)
     }
 
-    /// Brings all commits to the disk. They survive a crash once their [`Store::point`] is in the head.
+    /// Syncs all commits. They survive a crash once their [`Store::point`] is written to `head`.
     pub(crate) fn sync(&self) -> Result<(), EngineError> {
         self.env.force_sync().map_err(|error| self.failed("sync", error))
     }
 
-    /// The state after the last commit. The caller keeps other commits out.
+    /// Returns the state after the last commit. The caller must exclude concurrent commits.
     pub(crate) fn point(&self, generation: u64) -> Result<Checkpoint, EngineError> {
         let transaction = self.env.info().last_txn_id as u64;
         let page_bytes = u64::from(self.env.unnamed_database_stat().page_size);
-        // which of the two pages a transaction writes follows from its number
+        // The parity of the transaction ID determines which meta page was written.
         let meta = read_meta(&self.file, &self.path, transaction % METAS * page_bytes)?;
         if meta.transaction() != transaction {
             return Err(corrupt(
@@ -356,8 +362,8 @@ impl Store {
         Ok(Checkpoint { generation, file_bytes: self.file_bytes()?, meta })
     }
 
-    /// Bytes up to the last page in use or free. The file is shorter if it ends with free pages that were
-    /// never written.
+    /// Returns the size up to the last page that is in use or free. The file is shorter if it ends
+    /// with free pages that were never written.
     pub(crate) fn used_bytes(&self) -> u64 {
         let page_bytes = u64::from(self.env.unnamed_database_stat().page_size);
         (self.env.info().last_page_number as u64 + 1) * page_bytes
@@ -375,7 +381,7 @@ impl Store {
         Ok(metadata.len())
     }
 
-    /// Bytes of the pages that hold rows or lead to them.
+    /// Returns the size of the meta, branch, leaf and overflow pages in use.
     pub(crate) fn bytes_in_use(&self) -> Result<u64, EngineError> {
         let read = self.read()?;
         let root = self.env.unnamed_database_stat();
@@ -392,7 +398,7 @@ impl Store {
     }
 }
 
-/// Opens all tables and makes those that are missing.
+/// Opens all tables, creating those that are missing.
 fn open_tables(env: &Env<WithoutTls>) -> heed::Result<[Rows; Table::ALL.len()]> {
     let opened = env.create_databases_and_commit(env.write_txn()?, |opener, write| {
         let mut tables = [const { None }; Table::ALL.len()];
@@ -442,9 +448,9 @@ fn translate(doing: &str, path: &Path, error: heed::Error) -> EngineError {
     }
 }
 
-/// A frozen state of a file.
+/// A consistent snapshot of a file.
 pub(crate) struct Snapshot {
-    // before the store: it belongs to it
+    // The transaction belongs to the store, so it must be dropped first.
     read: ReadTxn,
     store: Arc<Store>,
 }
@@ -458,7 +464,7 @@ impl Snapshot {
 impl View for Snapshot {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         if key.is_empty() {
-            // LMDB refuses to look for it
+            // LMDB rejects a lookup of the empty key.
             return Ok(None);
         }
         let value = self.store.rows(table).get(&self.read, key);
@@ -475,7 +481,7 @@ impl View for Snapshot {
         if is_empty_range(from, to) {
             return Ok(());
         }
-        // no key is empty, and LMDB refuses to look for one
+        // No key is empty, and LMDB rejects the empty key as a bound.
         let from = match from {
             Bound::Included([]) | Bound::Excluded([]) => Bound::Unbounded,
             from => from,
@@ -496,7 +502,7 @@ impl View for Snapshot {
     }
 }
 
-/// The data files in `dir`, by generation.
+/// Returns the generation numbers of the data files in `dir`.
 pub(crate) fn data_files(dir: &Path) -> Result<Vec<u64>, EngineError> {
     let listed = || -> io::Result<Vec<u64>> {
         let mut generations = Vec::new();

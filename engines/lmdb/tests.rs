@@ -24,7 +24,7 @@ fn error_of(dir: &Path) -> EngineError {
     Lmdb::open(dir, &Options::defaults(&ABOUT)).err().expect("opening fails")
 }
 
-/// The data file of an engine that has made one.
+/// Returns the path of the only data file in `dir`.
 fn data(dir: &Path) -> PathBuf {
     let generations = store::data_files(dir).unwrap();
     assert_eq!(generations.len(), 1, "{generations:?}");
@@ -84,7 +84,7 @@ fn kill_leaves_the_last_durable_commit() {
             fs::copy(&file, copy.path().join(file.file_name().unwrap())).unwrap();
         }
         assert_eq!(check_numbered(&open(copy.path()), context), expected, "{context}");
-        // and again, now after an orderly end
+        // The result is the same after a clean shutdown.
         assert_eq!(check_numbered(&open(copy.path()), context), expected, "{context}");
     };
     copy_holds(0, "nothing committed");
@@ -100,8 +100,8 @@ fn kill_leaves_the_last_durable_commit() {
     copy_holds(51, "after an empty durable commit");
 }
 
-/// A disk that loses power: it holds all synced bytes. Every sector that was written since is as any of the later
-/// commits left it.
+/// Simulates a power loss. All synced bytes survive, and each sector written since then is as a
+/// random later commit left it.
 #[test]
 fn power_loss_keeps_what_was_durable() {
     needs::require!(Slow);
@@ -111,13 +111,13 @@ fn power_loss_keeps_what_was_durable() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());
     let mut durable = 0;
-    // the data file at the last durable commit, and after each later commit
+    // These are images of the data file at the last durable commit, and after each later commit.
     let mut images = vec![fs::read(data(dir.path())).unwrap()];
     let mut lost = 0;
     for n in 1..=400 {
         let mut batch = numbered(n);
         for _ in 0..rng.below(30) {
-            // churn, so that pages are freed and reused
+            // Add churn, so that pages are freed and reused.
             let key = rng.below(50).to_be_bytes().to_vec();
             let len = rng.below(700) as usize;
             batch.put(Table::Lease, key, rng.bytes(len));
@@ -125,7 +125,7 @@ fn power_loss_keeps_what_was_durable() {
         let durability = if rng.one_in(8) { Durability::Durable } else { Durability::Buffered };
         engine.commit(&batch, durability).unwrap();
         let context = format!("seed {seed}, batch {n}, {durable} was durable");
-        // a power loss brings back no state from before a durable commit
+        // A power loss cannot revert a sector to before a durable commit.
         if durability == Durability::Durable {
             durable = n;
             images.clear();
@@ -154,7 +154,8 @@ fn power_loss_keeps_what_was_durable() {
         fs::write(copy.path().join(data(dir.path()).file_name().unwrap()), crashed).unwrap();
         let survivor = open(copy.path());
         assert_eq!(check_numbered(&survivor, &context), durable, "{context}");
-        // every page is reachable, and the free pages are free
+        // Further commits and a reclaim show that all pages are reachable and the freelist is
+        // right.
         for k in 1..=20 {
             survivor.commit(&numbered(durable + k), Durability::Durable).unwrap();
         }
@@ -206,7 +207,7 @@ fn keys_as_long_as_a_page_allows_are_kept() {
     for round in 0..60 {
         let mut batch = Batch::default();
         for _ in 0..20 {
-            // long common beginnings too, so that branches hold long keys
+            // Use long common prefixes too, so that branches hold long keys.
             let mut key = vec![rng.below(3) as u8; rng.below(KEY_BYTES_MAX as u64 - 8) as usize];
             key.extend_from_slice(&rng.next_u64().to_be_bytes());
             let len = rng.below(300) as usize;
@@ -220,7 +221,7 @@ fn keys_as_long_as_a_page_allows_are_kept() {
         let longest = vec![round; KEY_BYTES_MAX];
         batch.put(Table::AuthUsers, longest, "value");
         engine.commit(&batch, Durability::Buffered).unwrap();
-        // the mirror compares
+        // The mirror compares each read with the model.
         let view = engine.view().unwrap();
         let mut found = 0;
         view.scan(Table::AuthRoles, Bound::Unbounded, Bound::Unbounded, &mut |_, _| {
@@ -264,7 +265,7 @@ fn views_beyond_the_readers_are_refused_and_harm_nothing() {
             Err(error) => break error,
         }
     };
-    // the engine itself uses one of the readers
+    // The engine itself uses one of the reader slots.
     assert_eq!(views.len(), store::READERS_MAX as usize - 1);
     assert!(matches!(error, EngineError::Io { .. }), "{error:?}");
     assert!(error.to_string().ends_with("8192 views are open already"), "{error}");
@@ -315,7 +316,8 @@ fn full_map_is_a_full_disk_and_a_larger_one_opens_it() {
     assert_eq!(check_numbered(&engine, "a larger map"), durable + 1);
 }
 
-/// Whether the disk is full. If only a part of a write fits, LMDB just says that the write failed.
+/// Whether `error` means a full disk. If only part of a write fits, LMDB reports a generic I/O
+/// error.
 fn is_full(error: &io::Error) -> bool {
     const EIO: i32 = 5;
     error.kind() == ErrorKind::FileTooLarge || error.raw_os_error() == Some(EIO)
@@ -343,7 +345,7 @@ fn in_a_limited_process(name: &str, shell: &str, dir: &Path) -> String {
     text
 }
 
-/// A limit on the length of files stands for a full disk: writes beyond it fail.
+/// A file size limit simulates a full disk, because writes beyond it fail.
 #[test]
 fn full_disk_stops_commits_and_keeps_what_was_durable() {
     let dir = tempfile::tempdir().unwrap();
@@ -389,7 +391,7 @@ fn write_until_the_disk_is_full() {
     println!("durable: {n}");
 }
 
-/// A page that is gone stands for a page that the disk cannot read.
+/// Truncating the file simulates a page that the disk cannot read.
 #[test]
 fn a_page_that_cannot_be_read_ends_the_process_with_a_message() {
     let dir = tempfile::tempdir().unwrap();
@@ -416,17 +418,18 @@ fn read_a_file_that_was_cut() {
     check_numbered(&engine, "a file that was cut");
 }
 
-/// A hole in it would be filled through a map, where a full disk ends the process.
+/// LMDB would fill a hole in the lock file through a memory map, where a full disk kills the
+/// process.
 #[test]
 fn lock_file_has_all_that_lmdb_wants_and_no_hole() {
     let dir = tempfile::tempdir().unwrap();
     let synced = |path: &Path| {
         let file = File::open(path).unwrap();
-        // blocks may be assigned late
+        // With delayed allocation, the block count is only right after a sync.
         file.sync_all().unwrap();
         file.metadata().unwrap()
     };
-    // some file systems keep no zeros
+    // Some file systems do not store zeros, so compare with a reference file.
     let filled = dir.path().join("filled");
     fs::write(&filled, vec![0; (store::READERS_MAX as usize + 2) * 64]).unwrap();
     let filled = synced(&filled);
@@ -450,7 +453,7 @@ fn lock_file_has_all_that_lmdb_wants_and_no_hole() {
 #[test]
 fn disk_too_full_for_the_lock_file_is_told() {
     let dir = tempfile::tempdir().unwrap();
-    // in blocks of 512 bytes or of 1024: either way less than the lock file
+    // The limit is in blocks of 512 or 1024 bytes, and either way smaller than the lock file.
     in_a_limited_process("opening_lacks_room", "trap '' XFSZ; ulimit -f 300", dir.path());
     let engine = open(dir.path());
     engine.commit(&numbered(1), Durability::Durable).unwrap();
@@ -506,10 +509,10 @@ fn reclaim_fails() {
             }
             other => panic!("{other}"),
         }
-        // and no copy is left
+        // `data` asserts that no copy is left.
         data(Path::new(&dir));
     }
-    // within the part of the file that is there
+    // This commit succeeds, because it stays within the existing part of the file.
     engine.commit(&numbered(31), Durability::Durable).unwrap();
     assert_eq!(check_numbered(&engine, "after reclaim"), 31);
 }
@@ -690,7 +693,7 @@ fn damaged_foreign_and_older_files_are_named() {
     fs::remove_file(&data).unwrap();
     expect("removed", "the data file is missing");
 
-    // the file as it was some commits ago, as a partial restore from a backup leaves it
+    // Use the file as of some commits ago, as a partial restore from a backup would leave it.
     fs::write(&data, &whole).unwrap();
     {
         let engine = open(dir.path());

@@ -1,6 +1,7 @@
 //! Checksums, in memory, of the blocks that redb has read or written.
 //!
-//! redb cannot read past its cache, which holds all of a small store. So a scrub compares the file with these.
+//! redb cannot bypass its cache, which holds all of a small store. So a scrub reads the file
+//! directly and compares it with these checksums.
 
 use std::io;
 use std::ops::Range;
@@ -8,7 +9,7 @@ use std::ops::Range;
 use parking_lot::Mutex;
 use twox_hash::XxHash3_64;
 
-/// redb's smallest page. Only its header is shorter.
+/// redb's smallest page size. Only the file header is shorter.
 pub(crate) const BLOCK: usize = 4096;
 
 const UNKNOWN: u64 = 0;
@@ -21,12 +22,13 @@ pub(crate) struct BlockSums {
 }
 
 impl BlockSums {
-    /// The number behind the last known block.
+    /// Returns the number of the last known block, plus one.
     pub(crate) fn end(&self) -> usize {
         self.sums.lock().len()
     }
 
-    /// Notes what a read has returned. redb writes no page while it is read.
+    /// Records the checksums of blocks that are read for the first time. redb never writes a page
+    /// while it is being read.
     pub(crate) fn note_read(&self, offset: u64, data: &[u8]) {
         for (block, bytes) in whole_blocks(offset, data) {
             if self.get(block) == UNKNOWN {
@@ -35,7 +37,7 @@ impl BlockSums {
         }
     }
 
-    /// Runs `write`, which writes `data` at `offset`.
+    /// Runs `write`, which writes `data` at `offset`, and updates the checksums.
     pub(crate) fn write(
         &self,
         offset: u64,
@@ -52,13 +54,14 @@ impl BlockSums {
         Ok(())
     }
 
-    /// To be called before the file gets this length.
+    /// Drops the checksums beyond `length`. Call this before the file's length is set.
     pub(crate) fn truncate(&self, length: u64) {
         let _writing = self.writing.lock();
         self.sums.lock().truncate(length as usize / BLOCK);
     }
 
-    /// The offset of the first of these blocks for which `read` returns other bytes than redb has seen.
+    /// Reads `blocks` with `read`, and returns the offset of the first one that does not match its
+    /// checksum.
     pub(crate) fn first_changed(
         &self,
         blocks: Range<usize>,
@@ -71,7 +74,7 @@ impl BlockSums {
                 UNKNOWN => Ok(true),
                 sum => read(offset, &mut bytes).map(|()| XxHash3_64::oneshot(&bytes) == sum),
             };
-            // The first try holds up no commit, but may meet a write.
+            // The first attempt does not block commits, but may race with a write.
             if !is_same().unwrap_or(false) {
                 let _writing = self.writing.lock();
                 if !is_same()? {

@@ -1,4 +1,4 @@
-//! The file under redb: redb's own backend, and the additions that the engine needs.
+//! The storage backend for redb: redb's own file backend, plus the additions that the engine needs.
 
 use std::fs::File;
 use std::io;
@@ -23,7 +23,7 @@ use crate::write_coalescing::WriteBuffer;
 /// write fails, redb keeps the page and evicts a clean one instead.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum Writers {
-    /// While the file is opened or closed.
+    /// Any thread may write. This applies while the file is being opened or closed.
     All,
     Only(ThreadId),
     Nobody,
@@ -32,16 +32,17 @@ pub(crate) enum Writers {
 /// The state of a file that the engine and redb share.
 #[derive(Debug)]
 pub(crate) struct DiskState {
-    /// Sends pages to the disk early. Its handle also tells the size of the file.
+    /// Starts writeback of pages early. Its file handle is also used to get the file's size.
     pub(crate) write_back: WriteBack,
     write_buffer: WriteBuffer,
     writers: Mutex<Writers>,
     pub(crate) sums: BlockSums,
-    /// Set once the engine works with this file. A copy has to end in time instead.
+    /// Set once the engine serves from this file, whose flushes then favour low latency. A
+    /// reclaim's copy favours throughput, so that it finishes in time.
     in_use: AtomicBool,
-    /// Set once another file has taken the place of this file.
+    /// Set once another file has replaced this file.
     retired: AtomicBool,
-    /// Set if redb is to close the file without a last commit. Writes then fail.
+    /// Set if redb must close the file without a final commit. Writes then fail.
     abandoned: AtomicBool,
     #[cfg(test)]
     pub(crate) faults: faults::Faults,
@@ -62,7 +63,8 @@ impl DiskState {
         }
     }
 
-    /// From now on, nobody else waits for the disk, and the file takes more memory.
+    /// Switches to bulk loading, which uses more memory and assumes that no WAL competes for the
+    /// disk.
     pub(crate) fn start_bulk_load(&self) {
         self.write_back.start_bulk_load();
         self.write_buffer.begin();
@@ -88,15 +90,15 @@ impl DiskState {
         }
     }
 
-    /// Does `work`, whose pages are written in long runs. Also returns whether the last of them
-    /// could be written.
+    /// Runs `work` with its page writes coalesced into long runs. Returns its result, and the
+    /// result of writing the remaining buffered pages.
     pub(crate) fn in_runs<T>(&self, work: impl FnOnce() -> T) -> (T, io::Result<()>) {
         self.write_buffer.begin();
         (work(), self.write_buffer.end(&self.write_back))
     }
 
-    /// Bytes of the file that have blocks on the disk. redb doubles the length of a file that is too short, so the
-    /// length may be twice the bytes that were ever written.
+    /// Returns the file's disk usage. redb grows a file by doubling its length, so the length may
+    /// be twice the bytes that were ever written.
     pub(crate) fn size(&self) -> io::Result<u64> {
         let metadata = self.write_back.file().metadata()?;
         Ok(metadata.len().min(metadata.blocks() * 512))
@@ -110,7 +112,7 @@ impl DiskState {
         })
     }
 
-    /// From now on, the engine works with this file.
+    /// Marks this file as the one that the engine serves from.
     pub(crate) fn put_in_use(&self) {
         self.in_use.store(true, Ordering::Relaxed);
     }
@@ -120,12 +122,12 @@ impl DiskState {
         self.retired.store(true, Ordering::Release);
     }
 
-    /// Lets writes fail from now on.
+    /// Makes all later writes fail.
     pub(crate) fn abandon(&self) {
         self.abandoned.store(true, Ordering::Release);
     }
 
-    /// Sends the writes to this file, or to its file of values, before a sync.
+    /// Starts writeback for `written`, which is this file or its value file, ahead of a sync.
     pub(crate) fn send(&self, written: &WriteBack) {
         match self.in_use.load(Ordering::Relaxed) {
             true => written.flush_low_latency(),
@@ -153,7 +155,7 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// `path` is where `file` lies.
+    /// Wraps `file`, which was opened from `path`.
     pub(crate) fn new(file: File, path: &Path) -> Result<(Self, Arc<DiskState>), DatabaseError> {
         let state = Arc::new(DiskState::new(WriteBack::open(path)?));
         Ok((Disk { file: FileBackend::new(file)?, state: Arc::clone(&state) }, state))
@@ -166,7 +168,7 @@ impl StorageBackend for Disk {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
-        // A commit reads too, and its error must tell lost data from a failed write.
+        // A commit reads too, and its error must distinguish lost data from a failed write.
         let as_damage = |error: io::Error| match error.raw_os_error() {
             Some(libc::EIO | libc::EBADMSG | libc::EUCLEAN | libc::ENODATA) => io::Error::new(
                 io::ErrorKind::InvalidData,
@@ -252,7 +254,7 @@ impl StorageBackend for Disk {
 
 #[cfg(test)]
 pub(crate) mod faults {
-    //! Errors on demand, and a record of what reached the file when.
+    //! Fault injection, and a trace of the operations on the file.
 
     use std::cell::Cell;
     use std::io;
@@ -268,7 +270,7 @@ pub(crate) mod faults {
         NEXT_FILES.set([writes.into(), -1]);
     }
 
-    /// The file behind the next, which has the values, has no space.
+    /// The second file that this thread opens from now on, which is the value file, has no space.
     pub(crate) fn fill_disk_of_next_values() {
         NEXT_FILES.set([-1, 0]);
     }
@@ -282,7 +284,7 @@ pub(crate) mod faults {
 
     #[derive(Debug)]
     pub(crate) struct Faults {
-        /// Writes that still succeed before the disk is full; negative: it never is.
+        /// The number of writes that succeed before the disk is full. Negative means unlimited.
         writes_left: AtomicI64,
         sync_fails: AtomicBool,
         record: Mutex<Option<Vec<DiskOp>>>,
@@ -301,7 +303,7 @@ pub(crate) mod faults {
     }
 
     impl Faults {
-        /// Lets `writes` more writes pass, then returns `ENOSPC` for good.
+        /// Lets `writes` more writes succeed, and fails all later ones with `ENOSPC`.
         pub(crate) fn fill_disk_after(&self, writes: u32) {
             self.writes_left.store(writes.into(), Ordering::Release);
         }
@@ -311,7 +313,7 @@ pub(crate) mod faults {
             self.sync_fails.store(true, Ordering::Release);
         }
 
-        /// Lets syncs succeed again, as the system does once it has told of a failure.
+        /// Lets syncs succeed again, as the kernel does once it has reported a failure.
         pub(crate) fn pass_syncs(&self) {
             self.sync_fails.store(false, Ordering::Release);
         }
@@ -321,12 +323,12 @@ pub(crate) mod faults {
             *self.record.lock().unwrap() = Some(Vec::new());
         }
 
-        /// Operations recorded so far.
+        /// Returns the number of operations recorded so far.
         pub(crate) fn recorded(&self) -> usize {
             self.record.lock().unwrap().as_ref().map_or(0, Vec::len)
         }
 
-        /// Ends the record.
+        /// Stops recording, and returns the operations.
         pub(crate) fn take_record(&self) -> Vec<DiskOp> {
             self.record.lock().unwrap().take().unwrap_or_default()
         }

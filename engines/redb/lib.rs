@@ -1,4 +1,5 @@
-//! The default engine: redb, a copy-on-write B-tree in a single file. Large values lie in a second file.
+//! The default engine: redb, a copy-on-write B-tree in a single file. Large values are stored in a
+//! second file, the value file.
 //!
 //! In `dir`:
 //!
@@ -9,10 +10,10 @@
 //! | `data.redb.new` | an unfinished copy ([`Engine::reclaim`], first start); removed on opening |
 //! | `lock` | nothing; locked by the process that has the engine open |
 //!
-//! A buffered commit stays in memory until a durable commit or an orderly drop, which makes all commits durable.
-//! Buffered commits take at most half the cache; older commits spill into free pages of the file. After a crash the
-//! file holds the state of the last durable commit. Opening it takes milliseconds, because each durable commit records
-//! which pages are free.
+//! A buffered commit stays in memory until the next durable commit or a clean shutdown, either of
+//! which makes all commits durable. Buffered commits take at most half the cache; older commits
+//! spill into free pages of the file. After a crash, the file holds the state of the last durable
+//! commit. Opening it takes milliseconds, because each durable commit records which pages are free.
 //!
 //! Freed pages are reused only after a durable commit, so a long run of buffered commits grows the file. Views between
 //! two commits share a read transaction. An open view keeps the pages that later commits free from being reused, so the
@@ -58,7 +59,7 @@ const NEW: &str = "data.redb.new";
 
 const CACHE_BYTES: &str = "cache-bytes";
 
-/// The promises and options of the engine.
+/// The guarantees and options of the engine.
 pub const ABOUT: About = About {
     name: "redb",
     summary: "copy-on-write B-tree, with large values beside it; the default",
@@ -82,25 +83,26 @@ pub const ABOUT: About = About {
     ],
 };
 
-/// The engine over one directory.
+/// The redb engine, open on one directory.
 pub struct Redb {
     dir: PathBuf,
     cache_bytes: usize,
-    /// The bytes a second that reclaim copies; 0 if no rate is set.
+    /// The copy rate of a reclaim in bytes per second, or 0 if none is set.
     reclaim_rate: u64,
-    /// Held by a commit from its start to its end, so there is one committer at a time. It holds the changed keys for a
-    /// reclaim.
+    /// Held for the duration of a commit, which serialises commits. Guards the keys that changed
+    /// while a reclaim is running.
     writer: Mutex<Changes>,
     shared: RwLock<Shared>,
     reclaiming: ReclaimLock,
     poison: Poison,
-    // last: another process may open the directory only when the file is closed
+    // This field is dropped last, so that another process cannot open the directory before the file
+    // is closed.
     _lock: Lock,
 }
 
 struct Shared {
     store: Arc<Store>,
-    /// The state after the last commit, once a view has asked for it.
+    /// A snapshot of the last commit, created when a view first needs it.
     snapshot: Option<Arc<Snapshot>>,
 }
 
@@ -108,8 +110,9 @@ impl Redb {
     /// Opens the engine in `dir`, which is created if it is absent.
     ///
     /// # Errors
-    /// `Unusable`: another process has it open, or the file is another program's. `Corrupt`: the file is
-    /// damaged. `Io`: the system refused. Each names the file.
+    /// `Unusable` if another process has the directory open or the file is another program's,
+    /// `Corrupt` if the file is damaged, and `Io` if a system call fails. Each error names the
+    /// file.
     pub fn open(dir: &Path, options: &Options) -> Result<Redb, EngineError> {
         create_dir(dir)?;
         restrict(dir)?;
@@ -119,13 +122,15 @@ impl Redb {
         remove_if_there(&new)?;
         if !exists(&data)? {
             refuse_lone_values(dir)?;
-            // under another name first: a crash leaves either no file or a complete one
+            // Create the file under a temporary name, so that a crash leaves either no file or a
+            // complete one.
             drop(Store::create(&new, 0, cache_bytes)?);
             fs::rename(&new, &data).map_err(|error| failed("rename", &new, error))?;
             sync_new_dir(dir)?;
         }
         let store = Arc::new(Store::open(&data, &data, cache_bytes)?);
-        // A reclaim has left them. The store has synced the directory, so no crash brings their redb file back.
+        // Other value files are leftovers of a reclaim. The store has synced the directory, so a
+        // crash cannot bring back the redb file that uses them.
         for path in values::paths(dir)?.iter().filter(|path| *path != store.values().file.path()) {
             remove_if_there(path)?;
         }
@@ -145,8 +150,8 @@ impl Redb {
         })
     }
 
-    /// Whether opening had to read the whole file to find its free pages: after a crash before the first
-    /// durable commit, or after a broken disk.
+    /// Whether opening had to scan the entire file to find its free pages. That happens after a
+    /// crash before the first durable commit, or after a disk failure.
     pub fn repaired(&self) -> bool {
         self.shared.read().store.repaired()
     }
@@ -159,7 +164,8 @@ impl Redb {
         if let Some(snapshot) = &self.shared.read().snapshot {
             return Ok(Arc::clone(snapshot));
         }
-        // taken and kept under a single lock, because a commit in between would leave an old snapshot behind
+        // Create and cache the snapshot under one lock, or a commit in between could leave a stale
+        // snapshot cached.
         let mut shared = self.shared.write();
         if let Some(snapshot) = &shared.snapshot {
             return Ok(Arc::clone(snapshot));
@@ -195,24 +201,26 @@ impl Engine for Redb {
         store.commit(batch, durability).map_err(|error| self.poison.stop(error))?;
         changes.note(batch);
         let outdated = self.shared.write().snapshot.take();
-        // after the lock: closing a read transaction takes redb's own locks
+        // Closing a read transaction takes redb's own locks, so do it after releasing `shared`.
         drop(outdated);
         drop(changes);
-        // A durable commit has to write all that has spilled before it, and the applier waits for a commit that takes long.
+        // Start writeback early. Otherwise the next durable commit has to sync everything that has
+        // spilled, and a slow commit stalls the applier.
         store.start_write_back();
         Ok(())
     }
 
-    /// The blocks that both files occupy. The length of redb's file can be more, since redb doubles
-    /// it when it needs space.
+    /// Returns the disk usage of both files. redb's file can be longer than that, since redb
+    /// doubles its length when it needs space.
     fn size(&self) -> Result<u64, EngineError> {
         // Committed rows in memory will soon be in the file, so a quota must count them.
         let store = self.store();
         Ok(store.size()?.max(occupied(store.live_bytes())))
     }
 
-    /// This is an estimate, because redb's exact figure needs a walk of all pages. It is the file's own header, the bytes
-    /// of all rows, and a sixteenth for page headers and branches. Pages that deletes have thinned out are not counted.
+    /// Returns an estimate, because redb's exact figure needs a walk of all pages. The estimate is
+    /// the file header, plus the bytes of all rows, plus a sixteenth for page headers and branches.
+    /// It ignores the space that deletes have left unused within pages.
     fn size_in_use(&self) -> Result<u64, EngineError> {
         Ok(occupied(self.store().live_bytes()))
     }
@@ -239,7 +247,7 @@ impl Engine for Redb {
         pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>, EngineError> {
         const SLICE_BLOCKS: usize = 256;
-        // a reclaim switches files under this lock, and stops the engine if it fails halfway
+        // A reclaim switches files under this lock, and poisons the engine if it fails halfway.
         let writer = self.writer.lock();
         self.poison.check()?;
         self.store().verify_paths()?;
@@ -256,20 +264,21 @@ impl Engine for Redb {
     }
 }
 
-/// A new engine would overwrite values whose redb file may only have been moved away.
+/// Fails if `dir` has a non-empty value file. Its redb file may only have been moved away, and a
+/// new engine would overwrite the values.
 fn refuse_lone_values(dir: &Path) -> Result<(), EngineError> {
     let Some(path) = values::any_filled(dir)? else { return Ok(()) };
     let what = format!("the file is missing, but {} has its large values", path.display());
     Err(EngineError::Corrupt { at: dir.join(DATA).display().to_string(), what })
 }
 
-/// The space in a file for rows of this many bytes. It is never 0, because clients take a size of 0 for a missing
-/// answer.
+/// Estimates the file space that `live` bytes of rows need. Never returns 0, because clients treat
+/// a size of 0 as missing.
 fn occupied(live: u64) -> u64 {
     HEADER_BYTES + live + live / 16
 }
 
-/// The page that every file begins with.
+/// The size of the header page at the start of every file.
 const HEADER_BYTES: u64 = 4096;
 
 #[cfg(test)]

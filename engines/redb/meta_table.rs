@@ -1,4 +1,4 @@
-//! The engine's own table, which marks a file as ours and has the facts about its content.
+//! The engine's own table, which marks a file as ours and holds metadata about its content.
 
 use engine_api::{EngineError, Table};
 use redb::{ReadTransaction, TableDefinition, TableError, TableHandle, WriteTransaction};
@@ -15,19 +15,20 @@ const PADDING_BYTES: &str = "padding_bytes";
 const RECLAIMED_PADDED: &str = "reclaimed_padded";
 const RECLAIMED_SIZE: &str = "reclaimed_size";
 
-/// The format of a file whose rows have always had their whole values. Release 0.2.0 reads only this one.
+/// The format of a file that has only ever stored values inline and unsplit. Release 0.2.0 reads
+/// only this format.
 const WHOLE_VALUES: u64 = 1;
-/// The format of a file that has had a pointer. Format 2 had values in parts, but no pointers. In format 3, no two
-/// values shared a sector.
+/// The format of a file that has ever stored a pointer to the value file. Format 2 split values
+/// into parts, but had no pointers. In format 3, no two values shared a sector.
 const POINTERS: u64 = 4;
 
 pub(crate) struct MetaRecord {
     pub usage: Usage,
-    /// The number of the file of values.
+    /// The number in the value file's name.
     pub values: u64,
 }
 
-/// Checks that the file is ours, and of a known format.
+/// Reads the metadata, and checks that the file is ours and has a known format.
 pub(crate) fn read(read: &ReadTransaction, place: &DbPath) -> Result<MetaRecord, EngineError> {
     let (path, name) = (place.path().display(), OWN.name());
     let own = match read.open_table(OWN) {
@@ -67,7 +68,7 @@ pub(crate) fn read(read: &ReadTransaction, place: &DbPath) -> Result<MetaRecord,
     }
 }
 
-/// Fills the table of a new file.
+/// Initialises the table in a new file.
 pub(crate) fn create(
     write: &WriteTransaction,
     values: u64,
@@ -76,7 +77,7 @@ pub(crate) fn create(
     insert(write, [(FORMAT, WHOLE_VALUES), (LIVE_BYTES, 0), (VALUES, values)], place)
 }
 
-/// Enters what a batch has changed.
+/// Records the usage after a batch, and upgrades the format if the batch added pointers.
 pub(crate) fn update(
     write: &WriteTransaction,
     usage: Usage,
@@ -88,7 +89,7 @@ pub(crate) fn update(
     insert(write, format.into_iter().chain(counts), place)
 }
 
-/// Enters the result of a reclaim.
+/// Records the result of a reclaim.
 pub(crate) fn set_reclaimed(
     write: &WriteTransaction,
     measured: ReclaimStats,

@@ -1,9 +1,9 @@
-//! Reads and removes the large values of format 2, which lie in parts that fill a page each. A reclaim moves them into
-//! the file of values.
+//! Reads and removes the large values of format 2, which are split into parts that fill a page
+//! each. A reclaim moves these values into the value file.
 //!
-//! The row has the first part of its value. The other parts are rows of a second table, under the
-//! same key with the part's number behind it. Only a row that fills a large page exactly can have a
-//! next part. So short rows need no second look, and rows that were stored whole need no mark.
+//! The row holds the first part of its value. The other parts are rows of a second table, under the
+//! same key with the part number appended. Only a row that fills a large page exactly can have a
+//! next part. So short rows need no second lookup, and unsplit rows need no marker.
 
 use engine_api::Table;
 use redb::{ReadableTable, StorageError};
@@ -11,10 +11,11 @@ use redb::{ReadableTable, StorageError};
 /// A table of redb that is open for writing.
 pub(crate) type Rows<'w> = redb::Table<'w, &'static [u8], &'static [u8]>;
 
-/// The bytes of a page with a single row beside key and value: a header, and the ends of both.
+/// The overhead of a page with a single row: the header, and the end offsets of the key and the
+/// value.
 const FRAME: usize = 12;
 
-/// The shortest page that counts as long.
+/// The size of the smallest page whose row can have a next part.
 const LONG_PAGE: usize = 16 << 10;
 
 /// The name of the table with the later parts of the values of `table`.
@@ -28,7 +29,8 @@ pub(crate) fn may_go_on(key: &[u8], part: &[u8]) -> bool {
     needed >= LONG_PAGE && needed.is_power_of_two()
 }
 
-/// The key of a later part. The page of each part is at most half of the page before, so a byte counts them all.
+/// The key of a later part. Each part's page is at most half as large as the previous one, so one
+/// byte is enough for the part number.
 struct PartKey(Vec<u8>);
 
 impl PartKey {
@@ -42,7 +44,7 @@ impl PartKey {
     }
 }
 
-/// Removes the later parts of the value under `key`, and returns their bytes.
+/// Removes the later parts of the value under `key`, and returns their total length.
 pub(crate) fn remove(parts: &mut Rows<'_>, key: &[u8]) -> Result<usize, StorageError> {
     let (mut key, mut bytes) = (PartKey::behind(key), 0);
     while let Some(part) = parts.remove(&key.0[..])? {
@@ -55,7 +57,7 @@ pub(crate) fn remove(parts: &mut Rows<'_>, key: &[u8]) -> Result<usize, StorageE
     Ok(bytes)
 }
 
-/// The whole value under `key`, which begins with `first`.
+/// Reassembles the value under `key` from `first` and its later parts.
 pub(crate) fn join(
     parts: &impl ReadableTable<&'static [u8], &'static [u8]>,
     key: &[u8],

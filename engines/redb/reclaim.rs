@@ -1,9 +1,10 @@
-//! Gives space back while commits go on. `engine_shared::reclaim` copies all rows into a second file, and this module
-//! puts the second file in the place of the first.
+//! Online defragmentation. `engine_shared::reclaim` copies all rows into a new file while commits
+//! continue, and this module replaces the old file with the new one.
 //!
-//! Once the copy has caught up with the commits, commits wait for a last small slice and for the rename. The new file
-//! is complete and synced before the rename. A crash before the rename leaves the old file, which no step has changed.
-//! Each of the two names its own file of values, so the rename replaces that too.
+//! Once the copy has caught up, commits block for one last small slice and for the rename. The new
+//! file is complete and synced before the rename. A crash before the rename leaves the old file,
+//! which the reclaim does not modify. Each redb file refers to its own value file, so the rename
+//! switches value files too.
 
 use std::fs;
 use std::sync::Arc;
@@ -16,13 +17,14 @@ use failpoint::failpoint;
 use crate::store::Store;
 use crate::{DATA, NEW, Redb, Shared, values};
 
-/// Memory for pages of the new file while it is filled. Half of it holds pages back until a sync, so this also bounds
-/// the work of a sync.
+/// The cache size of the new file while it is filled. Half of the cache buffers dirty pages until a
+/// sync, so this also bounds the work of a sync.
 const COPY_CACHE_BYTES: usize = 8 << 20;
 
 impl Redb {
-    /// Copies all rows into a new file, which then takes the place of the old file. The copy has a rate of `rate` bytes
-    /// a second. With 0, [`Copier`] chooses the pace, which has no limit while there are no commits.
+    /// Copies all rows into a new file at `rate` bytes per second, and replaces the old file with
+    /// it. If `rate` is 0, [`Copier`] chooses the rate, which is unlimited while there are no
+    /// commits.
     pub(crate) fn rebuild(&self, rate: u64) -> Result<Reclaimed, EngineError> {
         let _running = self.reclaiming.begin();
         self.poison.check()?;
@@ -34,15 +36,16 @@ impl Redb {
         remove_copy()?;
         let result = self.copy_and_switch(number, rate);
         self.writer.lock().end();
-        // After the rename, the new values have to stay.
+        // If the rename has happened, the new value file is in use and must stay.
         if result.is_err() && new.exists() {
-            // a file that cannot be removed now is removed on opening
+            // If the removal fails, the files are removed when the engine is next opened.
             let _ = remove_copy();
         }
         Ok(Reclaimed { before, after: result? })
     }
 
-    /// `values` is the number of the new file of values. Returns the size of the new files.
+    /// Copies the rows and switches to the new files. `values` is the number of the new value file.
+    /// Returns the size of the new files.
     fn copy_and_switch(&self, values: u64, rate: u64) -> Result<u64, EngineError> {
         let (data, new) = (self.dir.join(DATA), self.dir.join(NEW));
         let target = Store::create(&new, values, self.cache_bytes.min(COPY_CACHE_BYTES))?;
@@ -64,8 +67,8 @@ impl Redb {
                 Ok(())
             })
         })?;
-        // done while commits go on, so that the switch is short: closing trims the file, and opening it again shows
-        // that it is whole
+        // Closing trims the file, and reopening shows that it is intact. Both happen while commits
+        // continue, to keep the switch short.
         drop(target);
         let target = Store::open(&new, &data, self.cache_bytes)?;
         target.record_reclaim(padded_max)?;
@@ -73,13 +76,13 @@ impl Redb {
         self.switch(target, copier)
     }
 
-    /// The current rows, and the keys that have changed since the last call.
+    /// Returns a view of the current rows, and the keys that have changed since the last call.
     fn committed(&self, changes: &mut Changes) -> Result<CommittedView<'_>, EngineError> {
         Ok(CommittedView { view: self.view()?, changed: changes.take() })
     }
 
-    /// Completes the new file, puts it in the old one's place and returns its size. Commits wait:
-    /// for the rows of the commits since the last slice, two syncs of the file and one of the
+    /// Completes the new file, renames it over the old one and returns its size. Blocks commits
+    /// while it copies the rows changed since the last slice, syncs the file twice and syncs the
     /// directory.
     fn switch(&self, target: Store, copier: Copier<'_>) -> Result<u64, EngineError> {
         let mut changes = self.writer.lock();
@@ -89,7 +92,8 @@ impl Redb {
         let (data, new) = (self.dir.join(DATA), self.dir.join(NEW));
         failpoint!("defragBeforeRename");
         fs::rename(&new, &data).map_err(|error| failed("rename", &new, error))?;
-        // the old name may come back in a crash until this is done: no commit may succeed before
+        // Until the directory is synced, a crash can undo the rename, so no commit may succeed
+        // before then.
         sync_dir(&self.dir).map_err(|error| self.poison.stop(error))?;
         target.disk().put_in_use();
         let mut shared = self.shared.write();
@@ -98,9 +102,9 @@ impl Redb {
             std::mem::replace(&mut *shared, Shared { store: Arc::new(target), snapshot: None });
         drop(shared);
         drop(changes);
-        // a file that cannot be removed now is removed on opening
+        // If the removal fails, the file is removed when the engine is next opened.
         let _ = fs::remove_file(replaced.store.values().file.path());
-        // closes the old files, unless a view has them open
+        // This closes the old files, unless a view has them open.
         drop(replaced);
         Ok(size)
     }

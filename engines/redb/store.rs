@@ -1,4 +1,4 @@
-//! A redb file: the tables, commits into them and snapshots of them.
+//! One redb file, with its tables, commits and snapshots.
 
 use std::borrow::Cow;
 use std::fs::File;
@@ -30,7 +30,7 @@ use crate::write::apply;
 /// First bytes of every redb file.
 const MAGIC: &[u8] = b"redb\x1A\x0A\xA9\x0D\x0A";
 
-/// The path of a file. It names the file in errors, and translates redb's errors.
+/// The path of a redb file. Translates redb's errors into errors that name the file.
 #[derive(Clone, Debug)]
 pub(crate) struct DbPath(Arc<PathBuf>);
 
@@ -49,7 +49,7 @@ impl DbPath {
 
     pub(crate) fn storage(&self, doing: &str, error: StorageError) -> EngineError {
         match error {
-            // a file that ends early, or bytes that are no redb header
+            // These errors mean a truncated file or an invalid redb header.
             StorageError::Io(error)
                 if matches!(
                     error.kind(),
@@ -74,7 +74,7 @@ impl DbPath {
     pub(crate) fn table(&self, doing: &str, error: TableError) -> EngineError {
         match error {
             TableError::Storage(error) => self.storage(doing, error),
-            // the names are ours: a table of another shape was not written by us
+            // The engine chooses the table names, so a table of another type means corruption.
             other => self.corrupt(other.to_string()),
         }
     }
@@ -99,7 +99,7 @@ impl DbPath {
             DatabaseError::DatabaseAlreadyOpen => {
                 EngineError::Unusable(format!("{} is in use by another process", self.0.display()))
             }
-            // Also `UpgradeRequired`: no release has written an older format of redb.
+            // This includes `UpgradeRequired`, because no release has written an older redb format.
             other => self.corrupt(other.to_string()),
         }
     }
@@ -122,15 +122,15 @@ impl Inner {
 impl Drop for Inner {
     fn drop(&mut self) {
         self.disk.allow(Writers::All);
-        // redb makes all commits durable when it closes a file. That is wasted work for a replaced file, and must not
-        // happen without their values.
+        // redb makes all commits durable when it closes a file. That is wasted work for a replaced
+        // file, and must not happen unless the value file is synced first.
         if self.disk.retired() || self.sync_values().is_err() {
             self.disk.abandon();
         }
     }
 }
 
-/// An open redb file, and the known facts about its content.
+/// An open redb file, with its usage counters.
 pub(crate) struct Store {
     inner: Arc<Inner>,
     usage: Mutex<Usage>,
@@ -139,7 +139,8 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Creates `path`, which must not exist, and beside it the file of values with this number. Both are durable.
+    /// Durably creates `path`, which must not exist, and the value file with the number `values`
+    /// next to it.
     pub(crate) fn create(
         path: &Path,
         values: u64,
@@ -160,8 +161,8 @@ impl Store {
         })
     }
 
-    /// Opens `path`, which must exist. Errors call it `name`, which is `path` unless it is about to be
-    /// renamed.
+    /// Opens `path`, which must exist. Error messages use `name`, which differs from `path` only if
+    /// the file is about to be renamed.
     ///
     /// # Errors
     /// `Corrupt` or `Unusable` for a file that is damaged, not ours or in use.
@@ -176,7 +177,7 @@ impl Store {
         Store::over(file, path, place, cache_bytes, |_| Ok(()))
     }
 
-    /// Verifies that both paths still lead to the open files.
+    /// Verifies that both paths still refer to the open files.
     pub(crate) fn verify_paths(&self) -> Result<(), EngineError> {
         self.file_id.verify(self.inner.place.path())?;
         self.inner.values.file.verify_path()
@@ -204,7 +205,8 @@ impl Store {
         let read = database.begin_read().map_err(|error| place.begin(error))?;
         let MetaRecord { usage, values } = meta_table::read(&read, &place)?;
         let values = Values::open(path, values, &read, &place)?;
-        // No checksum covers this count, and one that is too high raises NOSPACE for the whole cluster.
+        // No checksum covers this count, and too high a value would raise NOSPACE for the entire
+        // cluster.
         let metadata =
             disk.write_back.file().metadata().map_err(|error| place.io("examine", error))?;
         if usage.live > metadata.len() + values.file.length() {
@@ -221,19 +223,19 @@ impl Store {
         })
     }
 
-    /// Whether opening had to walk the whole file, because the last process that had it open ended before its first
-    /// durable commit.
+    /// Whether opening had to scan the entire file, because the previous process crashed before its
+    /// first durable commit.
     pub(crate) fn repaired(&self) -> bool {
         self.repaired
     }
 
-    /// Bytes that both files occupy.
+    /// Returns the disk usage of both files.
     pub(crate) fn size(&self) -> Result<u64, EngineError> {
         let size = self.inner.disk.size().map_err(|error| self.inner.place.io("examine", error))?;
         Ok(size + self.values().file.length())
     }
 
-    /// Checks that the file still has what redb has read from these blocks, or written to them.
+    /// Checks that these blocks still hold the bytes that redb last read or wrote.
     pub(crate) fn verify_blocks(&self, blocks: Range<usize>) -> Result<(), EngineError> {
         let place = &self.inner.place;
         match self.disk().first_changed(blocks) {
@@ -243,19 +245,20 @@ impl Store {
         }
     }
 
-    /// From now on, nobody else waits for the disk.
+    /// Switches both files to bulk loading, which assumes that no WAL competes for the disk.
     pub(crate) fn start_bulk_load(&self) {
         self.disk().start_bulk_load();
         self.values().file.write_back.start_bulk_load();
     }
 
-    /// Sends writes to the disk if the next durable commit would take long with them.
+    /// Starts writeback if so many bytes are dirty that the next durable commit would be slow.
     pub(crate) fn start_write_back(&self) {
         self.disk().write_back.start_write_back();
         self.values().file.write_back.start_write_back();
     }
 
-    /// Does `work`, which calls its argument after each commit. Other threads send its writes to the disk meanwhile.
+    /// Runs `work` while background threads flush its writes to the disk. `work` must call its
+    /// argument after each commit.
     pub(crate) fn with_background_flush<T>(&self, work: impl FnOnce(&dyn Fn()) -> T) -> T {
         self.disk().write_back.with_background_flush(|pages| {
             self.values().file.write_back.with_background_flush(|values| {
@@ -275,8 +278,8 @@ impl Store {
         &self.inner.disk
     }
 
-    /// Bytes of all rows, each with redb's overhead in a leaf; pages are not full, so the rows occupy more space than
-    /// this.
+    /// Returns the size of all rows, including redb's overhead per row. Pages are not full, so the
+    /// rows occupy more space than this.
     pub(crate) fn live_bytes(&self) -> u64 {
         self.usage().live
     }
@@ -285,8 +288,8 @@ impl Store {
         *self.usage.lock()
     }
 
-    /// Records the current size as the result of a reclaim that has copied `padded` bytes. The next durable commit
-    /// brings the record to the disk.
+    /// Records the current size as the result of a reclaim that has copied `padded` bytes. The next
+    /// durable commit persists the record.
     pub(crate) fn record_reclaim(&self, padded: u64) -> Result<(), EngineError> {
         let (place, measured) = (&self.inner.place, ReclaimStats { padded, size: self.size()? });
         self.disk().as_writer(|| {
@@ -312,9 +315,9 @@ impl Store {
 
     /// Applies `batch` and commits.
     ///
-    /// `Durable` also records which pages are free ("quick repair") and commits in two phases, so that
-    /// opening after a crash reads that record instead of the whole file. With two phases, redb also never goes back to
-    /// the commit before, whose large values may be overwritten by then.
+    /// `Durable` also records which pages are free ("quick repair") and commits in two phases, so
+    /// that recovery reads that record instead of the entire file. With two phases, redb also never
+    /// falls back to the previous commit, whose large values may have been overwritten by then.
     pub(crate) fn commit(&self, batch: &Batch, durability: Durability) -> Result<(), EngineError> {
         self.disk().as_writer(|| self.write(batch, durability))
     }
@@ -329,7 +332,8 @@ impl Store {
         let change = match apply(&write, batch, &mut values, place) {
             Ok(change) => change,
             Err(error) => {
-                // an abort that fails has met the same broken disk; the first error says more
+                // A failed abort would have the same cause, and the first error is more
+                // informative.
                 let _ = write.abort();
                 return Err(error);
             }
@@ -355,7 +359,7 @@ impl Store {
         Ok(())
     }
 
-    /// The state after the last commit.
+    /// Returns a snapshot of the last commit.
     pub(crate) fn snapshot(&self) -> Result<Snapshot, EngineError> {
         let inner = Arc::clone(&self.inner);
         let _hold = inner.values.hold();
@@ -380,12 +384,12 @@ fn check_magic(file: &File, place: &DbPath) -> Result<(), EngineError> {
 
 type ReadRows = ReadOnlyTable<&'static [u8], &'static [u8]>;
 
-/// A table that is opened when it is needed first. `None` if the file does not have it.
+/// A table that is opened on first use. Holds `None` if the file does not have the table.
 type LazyTable = OnceLock<Option<ReadRows>>;
 
-/// A frozen state of a file; shared by all views between two commits.
+/// A consistent snapshot of a file, shared by all views between two commits.
 pub(crate) struct Snapshot {
-    // in the order in which they must be dropped
+    // The fields are declared in the order in which they must be dropped.
     tables: [LazyTable; Table::ALL.len()],
     parts: [LazyTable; Table::ALL.len()],
     read: ReadTransaction,
@@ -414,7 +418,8 @@ impl Snapshot {
         self.open(&self.tables[table as usize], table.name())
     }
 
-    /// The value of the row that has `stored` under `key`.
+    /// Returns the full value of the row that holds `stored` under `key`, following a pointer or
+    /// joining parts if necessary.
     fn value<'v>(
         &self,
         table: Table,

@@ -1,19 +1,22 @@
-//! Counts the space of the rows, and estimates the size of the files after a reclaim. It does no I/O.
+//! Tracks the space that the rows use, and estimates the size of the files after a reclaim. Does no
+//! I/O.
 //!
-//! redb's exact figure needs a walk of all pages. So each row counts with the padding that it would have among rows of
-//! its own length, and each reclaim records how far this sum was from the real size.
+//! redb's exact figure needs a walk of all pages. So each row is counted with the padding that it
+//! would have in a page of equally long rows, and each reclaim calibrates this sum against the real
+//! size.
 
-/// redb's smallest page. Larger pages are powers of two, and have a single row.
+/// redb's smallest page size. Larger pages are powers of two, and hold a single row.
 pub(crate) const PAGE: u64 = 4096;
 const PAGE_HEADER: u64 = 4;
 
-/// Bytes that redb adds to a row in a leaf: the ends of key and value.
+/// The bytes that redb adds to a row in a leaf, for the end offsets of the key and the value.
 const ROW_OVERHEAD: u64 = 8;
 
-/// Bytes in redb for a value that lies outside: its pointer, and its row in the table of places.
+/// The bytes that a value in the value file takes in redb: its pointer, and its row in the `PLACES`
+/// table.
 const POINTER_OVERHEAD: u64 = 64;
 
-/// The space of a row.
+/// The space that one row uses.
 #[derive(Clone, Copy)]
 pub(crate) struct Row {
     live: u64,
@@ -21,7 +24,7 @@ pub(crate) struct Row {
 }
 
 impl Row {
-    /// A row whose value lies in a page.
+    /// A row whose value is stored inline in a page.
     pub(crate) fn inline(key: &[u8], value_bytes: u64) -> Row {
         let live = key.len() as u64 + ROW_OVERHEAD + value_bytes;
         let padded = match (PAGE - PAGE_HEADER) / live {
@@ -31,14 +34,15 @@ impl Row {
         Row { live, padding: padded - live }
     }
 
-    /// A row whose value lies in the file of values. The length may be damaged, which its commit notices later.
+    /// A row whose value is in the value file. The length may be corrupt, which the commit detects
+    /// later, so the sum may wrap.
     pub(crate) fn long(key: &[u8], value_bytes: u64) -> Row {
         let live = (key.len() as u64 + ROW_OVERHEAD).wrapping_add(value_bytes);
         Row { live, padding: POINTER_OVERHEAD }
     }
 }
 
-/// What a batch adds to the counts.
+/// The amounts by which a batch changes the counters.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Change {
     pub live: i64,
@@ -61,21 +65,22 @@ impl Change {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Usage {
     pub live: u64,
-    /// Earlier releases do not count it, so it is inexact for their rows until a reclaim.
+    /// Earlier releases do not count padding, so this is inexact for their rows until a reclaim.
     pub padding: u64,
     pub reclaimed: ReclaimStats,
 }
 
-/// The result of the reclaim that has made the files; zeros if there was none.
+/// The result of the reclaim that created the files, or zeros if there was none.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct ReclaimStats {
-    /// The highest [`Usage::padded`] during the copy. Rows that were deleted meanwhile have left free pages.
+    /// The highest [`Usage::padded`] during the copy. The peak counts, because rows that were
+    /// deleted meanwhile have left free pages.
     pub padded: u64,
     pub size: u64,
 }
 
 impl Usage {
-    /// `None` if more live bytes are removed than there are.
+    /// Returns the usage after `change`, or `None` if the live bytes would become negative.
     pub(crate) fn after(self, change: Change) -> Option<Usage> {
         let live = self.live.checked_add_signed(change.live)?;
         let padding = self.padding.saturating_add_signed(change.padding).min(live);
@@ -89,7 +94,8 @@ impl Usage {
     pub(crate) fn size_after_reclaim(self) -> u64 {
         let ReclaimStats { padded, size } = self.reclaimed;
         match self.padded().checked_sub(padded) {
-            // Not in proportion: a small file consists mostly of pages that any file has.
+            // Growth is added rather than scaled, because a small file consists mostly of fixed
+            // overhead.
             Some(grown) => size.saturating_add(grown),
             None => (u128::from(size) * u128::from(self.padded()) / u128::from(padded)) as u64,
         }

@@ -11,18 +11,18 @@ use crate::store::DbPath;
 use crate::usage::{Change, PAGE, Row};
 use crate::values::{Edit, Pointer};
 
-/// The least number of ascending puts that are worth moving a cursor to the table's end.
+/// The minimum number of ascending puts for which a cursor at the table's end pays off.
 const APPEND_MIN: usize = 4;
 
-/// The least and the most ascending deletes that are repacked together. The maximum limits the copy
-/// of the rows between them to about 1 MiB.
+/// The minimum and maximum number of ascending deletes that are repacked together. The maximum
+/// limits the copy of the rows between them to about 1 MiB.
 const REPACK_MIN: usize = 32;
 const REPACK_MAX: usize = 256;
 
-/// The pages of rows without a delete that a repack may copy, beyond one for each delete.
+/// A repack may copy one page of surviving rows per delete, plus this many pages.
 const REPACK_SLACK_PAGES: usize = 4;
 
-/// Applies the operations of each table in their order. Returns by how much their space changes.
+/// Applies the operations of each table in order. Returns the change in space usage.
 pub(crate) fn apply<'b>(
     write: &WriteTransaction,
     batch: &'b Batch,
@@ -64,13 +64,13 @@ fn new_row(key: &[u8], value: &[u8]) -> Row {
     }
 }
 
-/// Changes a table.
+/// Applies operations to one table.
 struct Writer<'w, 'b> {
     write: &'w WriteTransaction,
     place: &'w DbPath,
     table: Table,
     rows: Rows<'w>,
-    /// The later parts of its values, once they are needed.
+    /// The table with the later parts of split values, opened on first use.
     parts: Option<Rows<'w>>,
     values: &'w mut Edit<'b>,
     change: &'w mut Change,
@@ -78,7 +78,8 @@ struct Writer<'w, 'b> {
 
 impl<'w, 'b> Writer<'w, 'b> {
     fn apply(&mut self, mut ops: &[&'b Op]) -> Result<(), EngineError> {
-        // no key of the table is above it; deletes may leave it too high, which only costs speed
+        // `highest` is an upper bound on the table's keys. Deletes may leave it too high, which
+        // only costs speed.
         let last = self.rows.last().map_err(failed(self.place))?;
         let mut highest = last.map(|(key, _)| Bytes::copy_from_slice(key.value()));
         while let [op, rest @ ..] = ops {
@@ -109,7 +110,7 @@ impl<'w, 'b> Writer<'w, 'b> {
         Ok(())
     }
 
-    /// Puts rows behind all others.
+    /// Appends rows whose keys ascend and are greater than all existing keys.
     fn append(&mut self, run: &[(&Bytes, &'b Bytes)]) -> Result<(), EngineError> {
         let (place, table) = (self.place, self.table);
         let end: Bound<&[u8]> = Bound::Unbounded;
@@ -122,12 +123,13 @@ impl<'w, 'b> Writer<'w, 'b> {
         cursor.close().map_err(failed(place))
     }
 
-    /// Deletes the ascending `keys`, and rewrites the rows between them into full pages. redb merges
-    /// a page only below a third, and no new revision ever fills an old page. So single deletes
-    /// would leave pages half empty, and each later compaction would write nearly twice the bytes.
+    /// Deletes the ascending `keys`, and rewrites the rows between them into full pages. redb
+    /// merges a page only when it is less than a third full, and new revisions never go into old
+    /// pages. So individual deletes would leave pages half empty, and each later compaction would
+    /// write nearly twice the bytes.
     ///
-    /// Returns false, with nothing changed, if there is less than one delete for each page. Single
-    /// deletes write less then.
+    /// Returns false and changes nothing if there is less than one delete per page, because
+    /// individual deletes then write less.
     fn repack(&mut self, keys: &[&[u8]]) -> Result<bool, EngineError> {
         let failed = failed(self.place);
         let range = keys[0]..=keys[keys.len() - 1];
@@ -150,7 +152,8 @@ impl<'w, 'b> Writer<'w, 'b> {
                 change.remove(Row::long(key, pointer.length));
                 pointers.push(pointer);
             } else if parts::may_go_on(key, stored) {
-                // Only `change` deletes the parts that an older format has split a value into.
+                // Only `Self::change` deletes the parts into which an older format has split a
+                // value.
                 return Ok(false);
             } else {
                 change.remove(Row::inline(key, stored.len() as u64));
@@ -215,7 +218,7 @@ fn insert_failed(place: &DbPath, table: Table) -> impl Fn(CursorError) -> Engine
     }
 }
 
-/// The keys of the ascending deletes at the start of `ops`, up to [`REPACK_MAX`].
+/// Returns the keys of the ascending deletes at the start of `ops`, up to [`REPACK_MAX`].
 fn delete_run<'ops>(ops: &[&'ops Op]) -> Vec<&'ops [u8]> {
     let mut keys: Vec<&[u8]> = Vec::new();
     for op in ops.iter().take(REPACK_MAX) {
@@ -229,7 +232,7 @@ fn delete_run<'ops>(ops: &[&'ops Op]) -> Vec<&'ops [u8]> {
     keys
 }
 
-/// The puts at the start of `ops` whose keys rise from above `highest`.
+/// Returns the puts at the start of `ops` whose keys ascend and are greater than `highest`.
 fn append_run<'ops: 'h, 'h>(
     ops: &[&'ops Op],
     mut highest: Option<&'h Bytes>,

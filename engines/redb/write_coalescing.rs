@@ -1,8 +1,8 @@
-//! Pages that wait until many of them can be written together.
+//! Buffers page writes, so that adjacent pages can be written together.
 //!
-//! redb writes one page at a time, and neighbours long after each other. A page in a long run costs the file system less
-//! than half as much. Pages take memory while they wait. So they are gathered only during a durable commit, which writes
-//! most of them, and by an engine during a bulk load.
+//! redb writes one page at a time, and often writes adjacent pages far apart in time. A page in a
+//! long run costs the file system less than half as much. Buffered pages take memory, so they are
+//! buffered only during a durable commit, which writes most of them, and during a bulk load.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,27 +12,28 @@ use engine_shared::files::write_parts;
 use engine_shared::write_back::WriteBack;
 use parking_lot::{RwLock, RwLockUpgradableReadGuard as Turn};
 
-/// Bytes that are written together: more than redb holds back by default, so that few neighbours are missing.
+/// The size of the buffer. It exceeds redb's default write buffer, so that few adjacent pages are
+/// missing from a run.
 const BUFFERED_MAX: usize = 32 << 20;
 
-/// A page of this length is a long run by itself.
+/// A page of at least this length is a long run by itself.
 const LONG_PAGE: usize = 32 << 10;
 
-/// The writes to a file. A single thread writes at a time. Reads do not wait for it.
+/// The write buffer of a file. Only one thread writes at a time, and reads do not wait for its I/O.
 #[derive(Default, Debug)]
 pub(crate) struct WriteBuffer(RwLock<Pages>);
 
 #[derive(Default, Debug)]
 struct Pages {
-    /// By their places in the file. No two overlap.
+    /// The buffered pages, keyed by file offset. No two overlap.
     pages: BTreeMap<u64, Box<[u8]>>,
     bytes: usize,
-    /// How many calls of [`WriteBuffer::begin`] have had no [`WriteBuffer::end`] yet.
+    /// The number of calls of [`WriteBuffer::begin`] without a matching [`WriteBuffer::end`].
     reasons: usize,
 }
 
 impl Pages {
-    /// The pages that have any of these bytes of the file.
+    /// Returns the buffered pages that overlap the range `bytes` of the file.
     fn within(&self, bytes: Range<u64>) -> impl Iterator<Item = (u64, &[u8])> {
         let before = self.pages.range(..bytes.end).rev().map(|(at, page)| (*at, &**page));
         before.take_while(move |(at, page)| at + page.len() as u64 > bytes.start)
@@ -40,21 +41,21 @@ impl Pages {
 }
 
 impl WriteBuffer {
-    /// From now on, pages wait.
+    /// Starts buffering writes.
     pub(crate) fn begin(&self) {
         self.0.write().reasons += 1;
     }
 
-    /// Takes back a call of [`WriteBuffer::begin`], and writes all pages.
+    /// Undoes one call of [`WriteBuffer::begin`], and writes all buffered pages.
     pub(crate) fn end(&self, file: &WriteBack) -> io::Result<()> {
         self.0.write().reasons -= 1;
         self.flush(file)
     }
 
-    /// Writes a page, now or later.
+    /// Writes a page, or adds it to the buffer.
     ///
     /// # Errors
-    /// The system's. All pages that have waited stay then.
+    /// The I/O error of a failed write. All buffered pages are kept in that case.
     pub(crate) fn write(&self, offset: u64, page: &[u8], file: &WriteBack) -> io::Result<()> {
         let mut turn = self.0.upgradable_read();
         let replaces = turn.pages.get(&offset).is_some_and(|old| old.len() == page.len());
@@ -72,7 +73,8 @@ impl WriteBuffer {
         Ok(())
     }
 
-    /// Fills `out` with the bytes from `offset` on. `read` reads the same from the file.
+    /// Fills `out` from `offset`, overlaying the buffered pages on the file's content. `read` reads
+    /// the same range from the file.
     pub(crate) fn read(
         &self,
         offset: u64,
@@ -82,11 +84,12 @@ impl WriteBuffer {
         let end = offset + out.len() as u64;
         let waiting = self.0.read();
         if waiting.within(offset..end).next().is_none() {
-            // The disk may take long. redb writes no page while it is read.
+            // Release the lock, because the read may be slow. redb never writes a page while it is
+            // being read.
             drop(waiting);
             return read(out);
         }
-        // Mostly, a single page is all that is asked for.
+        // Usually one buffered page covers the entire range, and the file need not be read.
         if waiting.pages.get(&offset).is_none_or(|page| page.len() < out.len()) {
             read(out)?;
         }
@@ -98,10 +101,10 @@ impl WriteBuffer {
         Ok(())
     }
 
-    /// Writes all pages that wait.
+    /// Writes all buffered pages.
     ///
     /// # Errors
-    /// The system's. All pages stay then.
+    /// The I/O error of a failed write. All buffered pages are kept in that case.
     pub(crate) fn flush(&self, file: &WriteBack) -> io::Result<()> {
         flush(&mut self.0.upgradable_read(), file)
     }
@@ -118,7 +121,7 @@ fn flush(turn: &mut Turn<'_, Pages>, file: &WriteBack) -> io::Result<()> {
         }
         write_run(&run, *start, file)?;
     }
-    // They are freed while readers can go on.
+    // The pages are freed after the write lock is released, so that readers do not wait for that.
     let _written = turn.with_upgraded(|waiting| {
         waiting.bytes = 0;
         std::mem::take(&mut waiting.pages)
@@ -140,7 +143,7 @@ mod tests {
     fn pages_that_cannot_be_written_stay_and_fail_each_flush() {
         let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
         let (write_buffer, file) = (WriteBuffer::default(), WriteBack::open(&path).unwrap());
-        // No file can be as long.
+        // No file can be this long, so the write fails.
         let beyond = i64::MAX as u64 - 1;
         write_buffer.begin();
         for (offset, byte) in [(0, 1), (beyond, 2)] {

@@ -1,9 +1,9 @@
-//! The file with the checksums: a record for each durable commit, with its meta and the checksums of the pages that it
-//! wrote. The first record has all pages. docs/formats.md has the bytes.
+//! The checksum log. Each durable commit appends a record with its meta and the checksums of the
+//! pages that it wrote. The first record covers all pages. docs/formats.md describes the format.
 //!
-//! A record is durable before its meta page is written. So after a crash, and after a fallback to the older meta page,
-//! the records up to that of the database's meta give the checksums of exactly this state. If no record has the meta,
-//! another program has written the database.
+//! A record is synced before its meta page is written. So after a crash, or a fallback to the older
+//! meta page, replaying the log up to the record with the database's meta yields the checksums of
+//! exactly that state. If no record has that meta, another program has written the database.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -26,20 +26,22 @@ use crate::{CHECKSUMS_SUFFIX, NEXT_CHECKSUMS_SUFFIX, sync_dir};
 
 const MAGIC: &[u8; 8] = b"qrtpsum\x01";
 
-/// Ends the name of a log that is being rewritten.
+/// The file name suffix of a log that is being rewritten.
 const UNFINISHED_SUFFIX: &str = ".new";
 
-/// A log is rewritten when it has twice the length of all checksums, and this much more. So rewrites cost no more than
-/// the records between them.
+/// A log is rewritten once it exceeds twice the size of all checksums by this many bytes, so a
+/// rewrite costs no more than the records appended since the previous one.
 const SLACK_BYTES: u64 = if cfg!(test) { 1 << 10 } else { 1 << 20 };
 
-/// The records that a log has before it gets its name. No crash tears them.
+/// The number of records written before a log is renamed into place. A crash cannot tear them.
 const FIRST_RECORDS: usize = 2;
 
-/// The checksums of the database `data` as of `meta`, and the file that has them.
+/// Returns the checksums of the database `data` as of `meta`, and the path of the log that holds
+/// them.
 ///
 /// # Errors
-/// `Corrupt` if no log has them and one is damaged: new checksums would hide damage of the database. `Io`.
+/// `Corrupt` if no log has the checksums and a log is damaged, because recomputing them would hide
+/// damage to the database. `Io` if a read fails.
 pub(crate) fn load(data: &Path, meta: &Meta) -> Result<Option<(Checksums, PathBuf)>, EngineError> {
     let mut result = Ok(None);
     for suffix in [CHECKSUMS_SUFFIX, NEXT_CHECKSUMS_SUFFIX] {
@@ -70,14 +72,15 @@ fn read(path: &Path, meta: &Meta) -> Result<Option<Checksums>, EngineError> {
     })
 }
 
-/// Whether the database `data` has a log, for whichever meta.
+/// Whether the database `data` has a checksum log, even one for another meta.
 pub(crate) fn exists(data: &Path) -> bool {
     beside(data, CHECKSUMS_SUFFIX).exists()
 }
 
 /// Removes the checksum log at `path`, and an unfinished rewrite of it.
 pub(crate) fn remove(path: &Path) -> Result<(), EngineError> {
-    // `remove_if_there` shortens a large file, which would count as damaged if a power loss brought its name back
+    // `remove_if_there` truncates a large file, which would look damaged if a power loss undid the
+    // unlink.
     match fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(failed("remove", path, error)),
         _ => remove_if_there(&beside(path, UNFINISHED_SUFFIX)),
@@ -88,8 +91,8 @@ fn meta_bytes(meta: &Meta) -> Vec<u8> {
     meta.encode(0)[HEADER_BYTES..HEADER_BYTES + META_BYTES].to_vec()
 }
 
-/// Applies the records up to that of `meta`. `None` if another program may have written `meta`. The error is damage
-/// that no crash explains.
+/// Replays the log up to the record with `meta`. Returns `None` if another program may have written
+/// `meta`. Fails on damage that a crash cannot explain.
 fn replay(log: &[u8], meta: &Meta) -> Result<Option<Checksums>, String> {
     let mut rest = log.strip_prefix(MAGIC).ok_or("the magic number is wrong")?;
     let wanted = meta_bytes(meta);
@@ -101,8 +104,9 @@ fn replay(log: &[u8], meta: &Meta) -> Result<Option<Checksums>, String> {
         }
         (rest, records) = (after, records + 1);
     }
-    // A torn length cannot tell whether this record is the last. But if the meta is in the rest, its record and all
-    // before it were synced. Either part identifies the meta, and the damage may be in the other.
+    // With a torn length field, this record may or may not be the last. But if the meta occurs in
+    // the remaining bytes, its record and all earlier ones were synced. The meta's fields and its
+    // hash are searched separately, because either may be damaged.
     let (fields, hash) = wanted.split_at(META_BYTES - 8);
     let has = |part: &[u8]| rest.windows(part.len()).any(|bytes| bytes == part);
     if records < FIRST_RECORDS || has(fields) || has(hash) {
@@ -111,7 +115,7 @@ fn replay(log: &[u8], meta: &Meta) -> Result<Option<Checksums>, String> {
     Ok(None)
 }
 
-/// Applies the first record of `rest`, if it is whole. Returns its meta and the bytes after the
+/// Applies the first record of `rest`, if it is intact. Returns its meta and the bytes after the
 /// record.
 fn apply_record<'l>(
     mut rest: &'l [u8],
@@ -140,8 +144,8 @@ pub(crate) struct ChecksumLog {
     files: Arc<dyn Files>,
     data: PathBuf,
     path: PathBuf,
-    /// `None` if the next record begins a new file. An opening never appends to the file that it finds, whose end may be
-    /// torn or ahead of the database.
+    /// `None` if the next record starts a new file. A log found at startup is never appended to,
+    /// because its tail may be torn or ahead of the database.
     disk: Option<Box<dyn Disk>>,
     bytes: u64,
     /// The hash of the last record.
@@ -151,7 +155,8 @@ pub(crate) struct ChecksumLog {
 }
 
 impl ChecksumLog {
-    /// The checksum log of `data`, or of its successor, as `suffix` says. No file is touched yet.
+    /// Creates the writer of the log of `data` or of its replacement, depending on `suffix`. Does
+    /// no I/O.
     pub(crate) fn new(files: &Arc<dyn Files>, data: &Path, suffix: &str) -> Self {
         ChecksumLog {
             files: Arc::clone(files),
@@ -164,7 +169,7 @@ impl ChecksumLog {
         }
     }
 
-    /// Goes on from the checksum log that [`load`] has `found` for `meta`, and removes all other
+    /// Resumes from the checksum log that [`load`] has `found` for `meta`, and removes all other
     /// logs of the database.
     pub(crate) fn resume(&mut self, found: Option<PathBuf>, meta: Meta) -> Result<(), EngineError> {
         match found {
@@ -178,7 +183,7 @@ impl ChecksumLog {
         remove(&beside(&self.data, NEXT_CHECKSUMS_SUFFIX))
     }
 
-    /// Gives the checksum log its final name, once its database has got its own.
+    /// Renames the checksum log into place. Call this after its database has been renamed.
     pub(crate) fn promote(&mut self) -> Result<(), EngineError> {
         let from = std::mem::replace(&mut self.path, beside(&self.data, CHECKSUMS_SUFFIX));
         if from == self.path { Ok(()) } else { self.replace_with(&from) }
@@ -194,12 +199,12 @@ impl ChecksumLog {
         self.last.is_some()
     }
 
-    /// Lets the next record begin a new file.
+    /// Makes the next record start a new file.
     pub(crate) fn rewrite_next(&mut self) {
         self.disk = None;
     }
 
-    /// Durably records the commit of `meta`, which has `written` these pages.
+    /// Durably records the commit of `meta`, which wrote the pages in `written`.
     pub(crate) fn record(
         &mut self,
         meta: Meta,
@@ -224,7 +229,8 @@ impl ChecksumLog {
         let disk = disk.ok_or_else(|| failed("lock", &new, ErrorKind::WouldBlock.into()))?;
         own_like(&File::open(&new).map_err(|error| failed("open", &new, error))?, &self.data);
         (self.bytes, self.chain) = (0, 0);
-        // a commit writes no page of the state before it, so the checksums hold for that state too
+        // A commit overwrites no page of the previous state, so the checksums are valid for that
+        // state too.
         let (before, all) = (self.last.unwrap_or(meta), 0..meta.pages);
         let first = self.encode(&before, &[all], sums);
         let second = self.encode(&meta, &[], sums);

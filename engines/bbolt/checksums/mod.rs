@@ -1,7 +1,8 @@
 //! A checksum for each page, overflow pages included. The meta pages have their own.
 //!
-//! All checksums are in memory, and [`log`] keeps them in a file beside the database. They are not in their pages, so
-//! they also find a page that is whole, but stale or misplaced.
+//! All checksums are held in memory, and [`log`] persists them in a file next to the database.
+//! Because they are stored outside the pages, they also detect a page that is intact but stale or
+//! misplaced.
 
 pub(crate) mod log;
 
@@ -10,7 +11,7 @@ use std::ops::Range;
 use parking_lot::RwLock;
 use twox_hash::XxHash3_64;
 
-/// Stands for the checksum of a page that has none yet.
+/// The placeholder for a page that has no checksum yet.
 const UNKNOWN: u32 = 0;
 
 fn checksum(page: &[u8]) -> u32 {
@@ -22,7 +23,7 @@ fn checksum(page: &[u8]) -> u32 {
 pub(crate) struct Checksums(RwLock<Vec<u32>>);
 
 impl Checksums {
-    /// Notes the new content of a page.
+    /// Records the checksum of a page's new content.
     pub(crate) fn set(&self, id: u64, page: &[u8]) {
         let (id, sum) = (id as usize, checksum(page));
         let mut sums = self.0.write();
@@ -32,7 +33,8 @@ impl Checksums {
         sums[id] = sum;
     }
 
-    /// Whether a page that was read matches its checksum. A page without a checksum gets one.
+    /// Returns whether a page that was read matches its checksum. If the page has no checksum yet,
+    /// records one and accepts the page.
     pub(crate) fn accept(&self, id: u64, page: &[u8]) -> bool {
         let expected = self.0.read().get(id as usize).copied().unwrap_or(UNKNOWN);
         if expected == UNKNOWN {

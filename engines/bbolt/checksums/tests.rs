@@ -15,7 +15,7 @@ fn commit(engine: &Bbolt, numbers: impl IntoIterator<Item = u64>) {
     numbers.into_iter().for_each(|n| engine.commit(&numbered(n), Durability::Durable).unwrap());
 }
 
-/// The database and its checksums.
+/// Returns the contents of the database and of its checksum log.
 fn files(dir: &Path) -> [Vec<u8>; 2] {
     [DATA, CHECKSUMS].map(|name| fs::read(dir.join(name)).unwrap())
 }
@@ -38,7 +38,7 @@ fn rows(engine: &Bbolt) -> Result<Vec<Vec<u8>>, EngineError> {
     Ok(rows)
 }
 
-/// The offset of the newer meta page, and its meta.
+/// Returns the offset of the newer meta page, and its meta.
 fn newer_meta(data: &[u8]) -> (usize, Meta) {
     let metas = [0, PAGE_BYTES].map(|at| (at, Meta::decode(&data[at..]).unwrap()));
     metas.into_iter().max_by_key(|(_, meta)| meta.transaction).unwrap()
@@ -95,7 +95,7 @@ fn no_random_fault_is_silent() {
                     None => continue,
                 },
             }
-            // in a stopped engine
+            // Inject the fault into the file of a stopped engine.
             let stopped = directory(&data, &checksums);
             let verified = verify(&stopped.path().join(DATA));
             assert!(files(stopped.path()) == [data.clone(), checksums.clone()], "{context}");
@@ -105,7 +105,7 @@ fn no_random_fault_is_silent() {
                 }
                 rows(&engine)
             });
-            // in a running engine, which has all pages in its cache
+            // Inject the fault under a running engine, which has all pages cached.
             let file = File::options().write(true).open(dir.path().join(DATA)).unwrap();
             file.write_all_at(&data, 0).unwrap();
             file.set_len(data.len() as u64).unwrap();
@@ -140,7 +140,7 @@ fn the_state_of_the_older_meta_page_is_verified_too() {
     let dir = tempdir().unwrap();
     let engine = open_small(dir.path(), false);
     commit(&engine, 1..=2);
-    // enough for several rewrites of the checksums
+    // These commits cause several rewrites of the checksum log.
     for n in 3..30 {
         let [before, _] = files(dir.path());
         commit(&engine, [n]);
@@ -157,7 +157,7 @@ fn the_state_of_the_older_meta_page_is_verified_too() {
         }
     }
     let [_, outdated] = files(dir.path());
-    // after a reclaim, it has all rows
+    // After a reclaim, the older meta page also leads to all rows.
     engine.reclaim().unwrap();
     let [mut data, checksums] = files(dir.path());
     let (at, _) = newer_meta(&data);
@@ -166,7 +166,7 @@ fn the_state_of_the_older_meta_page_is_verified_too() {
     assert_eq!(check_numbered(&open_small(copy.path(), false), "reclaimed"), 29);
     fs::write(dir.path().join(DATA), &data).unwrap();
     assert_corrupt(scrub(&engine));
-    // without checksums for it, or without it, the file is damaged
+    // The file counts as damaged if the older meta page has no checksums, or is lost too.
     assert_corrupt(try_open(directory(&data, &outdated).path(), &small(false)));
     data[..2 * PAGE_BYTES].fill(0);
     assert_corrupt(try_open(directory(&data, &checksums).path(), &small(false)));
@@ -202,7 +202,7 @@ fn deleted_checksums_are_rebuilt_between_commits() {
         while engine.add_checksums(30_000).unwrap().is_continue() {
             n += 1;
             commit(&engine, [n]);
-            // a kill at this point leaves no half of the checksums
+            // A kill at this point would leave no partial set of checksums.
             assert!(!engine.has_checksums() && !verify(&path).unwrap());
         }
         assert_eq!(n > 24, sync_freelist);

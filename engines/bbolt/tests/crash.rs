@@ -1,5 +1,5 @@
-//! Crashes with the smallest cache, so that buffered commits spill into the file, and with a stored list of free pages,
-//! which an opening then trusts.
+//! Crash tests with the smallest cache, so that buffered commits spill into the file, and with a
+//! stored freelist, which recovery trusts.
 
 use std::path::Path;
 

@@ -1,8 +1,8 @@
 //! A file that etcd and the engine use in turn: etcd writes it, the engine reads and changes it, and etcd continues
 //! with it.
 //!
-//! `etcdctl snapshot status` is the referee: it checks every page as bbolt does, and its hash covers all buckets, keys
-//! and values. Both programs must be in PATH.
+//! `etcdctl snapshot status` is the reference: it checks every page as bbolt does, and its hash
+//! covers all buckets, keys and values. `etcd` and `etcdctl` must be in PATH.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -15,11 +15,11 @@ use engine_bbolt::{ABOUT, Bbolt};
 use launcher::{Process, ports::free_address, sole_member_flags};
 use parking_lot::Mutex;
 
-/// Lets a single test run at a time. Between fork and exec, a child has copies of all open files with their locks. So
-/// an engine that was just closed by another test would still seem to be open.
+/// Serialises the tests. Between fork and exec, a child process shares all open files and their
+/// locks, so an engine that another test has just closed would still seem to be open.
 static ALONE: Mutex<()> = Mutex::new(());
 
-/// A running etcd, which ends with this value.
+/// An etcd process, which is killed on drop.
 struct Etcd {
     process: Process,
     endpoint: String,
@@ -61,7 +61,7 @@ impl Etcd {
         lines.chunks(2).map(|row| (row[0].to_owned(), row[1].to_owned())).collect()
     }
 
-    /// Ends it in order, so that the file holds everything.
+    /// Shuts etcd down cleanly, so that the file holds all writes.
     fn stop(mut self) {
         self.process.terminate();
     }
@@ -166,7 +166,7 @@ fn turn_about(sync_freelist: bool) {
     etcd.ctl(&["del", "--prefix", "gone/"], "");
     etcd.ctl(&["lease", "grant", "3600"], "");
     etcd.ctl(&["role", "add", "reader"], "");
-    // while it runs, the file is its own
+    // While etcd runs, it holds the file lock.
     let refused =
         Bbolt::open(&data_dir.join("member/snap"), &options(sync_freelist)).err().unwrap();
     assert!(
@@ -175,14 +175,14 @@ fn turn_about(sync_freelist: bool) {
     );
     etcd.stop();
 
-    // the engine reads the file of etcd
+    // The engine reads etcd's file.
     let before = status(&data_dir);
     let engine = open(&data_dir, sync_freelist);
     engine.check().unwrap();
     assert_eq!(expected_status(&engine), before);
     assert!(before.1 > 7_000, "{} rows", before.1);
 
-    // the engine grows the tree, and deletes two thirds of the new rows again
+    // The engine grows the tree, and then deletes most of the new rows.
     let first = last_main(&engine) + 1;
     let ours = pairs("ours", OURS);
     for (chunk, rows) in ours.chunks(1_000).enumerate() {
@@ -210,7 +210,7 @@ fn turn_about(sync_freelist: bool) {
     drop(engine);
     assert_eq!(status(&data_dir), expected);
 
-    // etcd goes on with it
+    // etcd continues with the modified file.
     let mut rows: BTreeMap<String, String> = pairs("theirs", 4_000).into_iter().collect();
     rows.extend((0..OURS).filter(|n| is_kept(*n)).map(|n| ours[n as usize].clone()));
     let etcd = Etcd::start(&data_dir);
@@ -219,7 +219,7 @@ fn turn_about(sync_freelist: bool) {
     rows.extend(pairs("more", 2_000));
     etcd.stop();
 
-    // then the engine continues with the file, and gives space back this time
+    // The engine takes the file over again, and this time defragments it.
     let engine = open(&data_dir, sync_freelist);
     engine.check().unwrap();
     assert_eq!(expected_status(&engine), status_of_copy(&data_dir, temp.path()));
@@ -235,7 +235,7 @@ fn turn_about(sync_freelist: bool) {
     open(&data_dir, sync_freelist).check().unwrap();
 }
 
-/// The status of a file that is open, and thus locked.
+/// Returns the status of a copy of the file, because the original is open and locked.
 fn status_of_copy(data_dir: &Path, temp: &Path) -> (u32, u64) {
     let copy = temp.join("copy");
     std::fs::create_dir_all(copy.join("member/snap")).unwrap();
@@ -270,7 +270,7 @@ fn what_the_engine_makes_is_accepted() {
             open(temp.path(), sync_freelist)
         };
         let mut engine = accept(engine);
-        // keys of the largest length for a branch, values over several pages, thousands of rows, then no rows
+        // Write very long keys, multi-page values and thousands of rows, and then delete all rows.
         for round in 0..6_u64 {
             let mut batch = Batch::default();
             for n in 0..1_500_u64 {

@@ -1,7 +1,8 @@
-//! Changes of the trees of a version.
+//! Applies changes to the trees of a version.
 //!
-//! A change never touches a page. It makes new pages, up to the root, and leaves the old pages to the views that still
-//! see them. All changes of a batch go down the tree together, in key order, so each page on the way is made once:
+//! Changes are copy-on-write: they create new pages up to the root, and leave the old pages to the
+//! views that still see them. All changes of a batch descend the tree together, in key order, so
+//! each page on their paths is built once:
 //!
 //! ```text
 //! edit       merges the changes into a leaf, or passes them on to the children of a branch
@@ -21,7 +22,7 @@ use crate::format::{
 };
 use crate::space::PageAllocator;
 
-/// A change of a key.
+/// A put or delete of one key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Change<'a> {
     pub(crate) key: &'a Bytes,
@@ -44,12 +45,12 @@ impl DirtyPages {
     }
 }
 
-/// The kind of the changed tree.
+/// The kind of tree that is being edited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
     /// The bucket tree, whose values are buckets. Its root always has a page of its own.
     Buckets,
-    /// A bucket whose keys are appended in order: pages are filled further.
+    /// A bucket whose keys are appended in order, so its pages get a higher fill factor.
     Ascending,
     /// Any other bucket.
     Any,
@@ -64,31 +65,33 @@ pub(crate) struct Editor<'a> {
     pub(crate) kind: Kind,
 }
 
-/// A row of a leaf in the making; it shares the bytes of the page or batch that it comes from.
+/// A row of a leaf that is being built. Shares the bytes of the page or batch that it comes from.
 struct Row {
     flags: u32,
     key: Bytes,
     value: Bytes,
 }
 
-/// An element of a branch in the making.
+/// An element of a branch that is being built.
 struct Child {
     key: Bytes,
     id: u64,
 }
 
-/// A changed page, of any size and without a number. The children of a branch have numbers, except a child that waits.
+/// A modified page, which has no size limit and no page number yet. The children of a branch have
+/// page numbers, except in `Items::Only`.
 struct Node {
     items: Items,
-    /// Something was taken out, so that it may be too small now.
+    /// Whether content was removed, so that the node may be underfull.
     shrunk: bool,
 }
 
 enum Items {
     Rows(Vec<Row>),
     Children(Vec<Child>),
-    /// An only child that is too small. It gets no page until its parent was joined with another branch, and the child
-    /// with a child of that branch. Otherwise it would stay alone in a branch, which makes bbolt panic.
+    /// An only child that is underfull. It gets no page until its parent has been merged with a
+    /// sibling branch, where the child can merge too. Otherwise it would stay alone in a branch,
+    /// which makes bbolt panic.
     Only(Box<Node>),
 }
 
@@ -129,7 +132,7 @@ impl Node {
         }
     }
 
-    /// The bytes that the node would take as a single page.
+    /// Returns the size that the node would have as a single page.
     fn bytes(&self) -> usize {
         HEADER_BYTES
             + match &self.items {
@@ -145,7 +148,7 @@ impl Node {
     }
 }
 
-/// The key and value bytes of an element, shared with its page.
+/// Returns element `at` of a leaf as a row that shares the page's bytes.
 fn shared(page: &Page<Bytes>, at: usize) -> Row {
     Row {
         flags: page.flags(at),
@@ -167,8 +170,8 @@ impl Editor<'_> {
         self.tree.store.damaged(id, damage)
     }
 
-    /// Makes `changes`, which are ascending by key, with a single change for each key. Returns the
-    /// new root, or `None` if the tree stays as it is.
+    /// Applies `changes`, which must be sorted by key, with one change per key. Returns the new
+    /// root, or `None` if the tree is unchanged.
     pub(crate) fn apply(
         &mut self,
         root: &Root,
@@ -184,7 +187,7 @@ impl Editor<'_> {
             let bytes = node.bytes();
             let children = match node.items {
                 Items::Rows(rows) => {
-                    // the same limit as bbolt's
+                    // bbolt has the same size limit for inline buckets.
                     if self.kind != Kind::Buckets && bytes <= page_bytes / 4 {
                         return Ok(Some(Root::Inline(inline(&rows), 0)));
                     }
@@ -213,7 +216,7 @@ impl Editor<'_> {
         }
     }
 
-    /// Changes the subtree of a page; `None` if it stays as it is.
+    /// Applies `changes` to the subtree of page `id`. Returns `None` if the subtree is unchanged.
     fn edit(
         &mut self,
         id: u64,
@@ -235,7 +238,7 @@ impl Editor<'_> {
         for at in 0..page.count() {
             let next = (at + 1 < page.count()).then(|| page.key(at + 1));
             let here = match next {
-                // a page seldom has many changes: the search need not start in the middle of all
+                // A page seldom has many changes, so a linear search beats a binary search.
                 Some(next) => rest.iter().take_while(|change| &change.key[..] < next).count(),
                 None => rest.len(),
             };
@@ -255,7 +258,7 @@ impl Editor<'_> {
         self.replace(id, &page);
         let shrunk = self.settle(&mut slots)?;
         if depth == 0 && slots.len() == 1 {
-            // the root is needed no more
+            // A root with a single child is replaced by that child.
             match slots.pop() {
                 Some(Slot::Changed(node)) => return Ok(Some(node)),
                 kept => slots.extend(kept),
@@ -264,7 +267,7 @@ impl Editor<'_> {
         Ok(Some(self.branch(slots, shrunk)))
     }
 
-    /// A branch of children that are settled.
+    /// Builds a branch from children that `settle` has already rebalanced.
     fn branch(&mut self, mut slots: Vec<Slot>, shrunk: bool) -> Node {
         let page_bytes = self.page_bytes();
         let only =
@@ -316,7 +319,7 @@ impl Editor<'_> {
         Ok(Some(Node { items: Items::Rows(rows), shrunk }))
     }
 
-    /// An element of a leaf, which has to be of the kind that this tree holds.
+    /// Returns an element of a leaf. Fails if it is a bucket in a tree of rows, or the reverse.
     fn row(&self, id: u64, page: &Page<Bytes>, index: usize) -> Result<Row, EngineError> {
         let row = shared(page, index);
         let is_bucket = row.flags & IS_BUCKET != 0;
@@ -334,8 +337,8 @@ impl Editor<'_> {
         self.space.replace(id, length as u64, self.version);
     }
 
-    /// Drops empty children. Joins each child that is too small with the child before it, or with
-    /// the next child if it is the first. Returns whether there are fewer children now.
+    /// Drops empty children, and merges each underfull child with its left sibling, or with its
+    /// right sibling if it is the first. Returns whether the number of children fell.
     fn settle(&mut self, slots: &mut Vec<Slot>) -> Result<bool, EngineError> {
         let page_bytes = self.page_bytes();
         let mut shrunk = false;
@@ -379,7 +382,7 @@ impl Editor<'_> {
             (left, right) => {
                 let mut slots = left.into_slots();
                 slots.extend(right.into_slots());
-                // the child that waited finds other children here
+                // An underfull only child now has siblings to merge with.
                 self.settle(&mut slots)?;
                 return Ok(self.branch(slots, true));
             }
@@ -387,13 +390,14 @@ impl Editor<'_> {
         Ok(Node { items, shrunk: true })
     }
 
-    /// The content of a child. If the child has a page, the page will be replaced.
+    /// Returns the content of a child. If the child has a page, marks that page as replaced.
     fn take_up(&mut self, slot: Slot) -> Result<Items, EngineError> {
         let child = match slot {
             Slot::Changed(node) => return Ok(node.items),
             Slot::Kept(child) => child,
         };
-        // not the root; the pages above were checked on the way here
+        // Any depth above 0 will do for a page that is not the root. Its ancestors were checked on
+        // the way down.
         let page = self.tree.open(child.id, (&child.key, None), 1)?;
         self.replace(child.id, &page);
         if !page.is_leaf() {
@@ -404,8 +408,9 @@ impl Editor<'_> {
         Ok(Items::Rows(rows.collect::<Result<_, _>>()?))
     }
 
-    /// Gives all children pages. A child that is a branch has at least two children itself: `settle` leaves a smaller
-    /// branch only if it has no neighbour, and then this branch waits.
+    /// Allocates pages for all changed children. A child that is a branch has at least two children
+    /// itself: `settle` leaves a smaller branch only if it has no sibling, and that branch becomes
+    /// `Items::Only` instead.
     fn place(&mut self, slots: Vec<Slot>) -> Vec<Child> {
         let mut children = Vec::with_capacity(slots.len());
         for slot in slots {
@@ -425,7 +430,7 @@ impl Editor<'_> {
         children
     }
 
-    /// The bytes to fill a page with, if the content needs several pages.
+    /// Returns how many bytes to put into each page when a node is split.
     fn fill_bytes(&self) -> usize {
         match self.kind {
             Kind::Ascending => self.page_bytes() / 10 * 9,
@@ -447,7 +452,7 @@ impl Editor<'_> {
 
     fn place_branches(&mut self, children: &[Child]) -> Vec<Child> {
         let fill = self.fill_bytes();
-        // bbolt does not survive taking its only child away from a branch
+        // Each branch needs two children, because bbolt panics when it removes an only child.
         let cuts = cut(children.iter().map(Child::bytes), self.page_bytes(), fill, 2);
         let mut from = 0;
         let place = |to| {
@@ -508,9 +513,9 @@ pub(crate) fn empty() -> Page<Bytes> {
     inline(&[])
 }
 
-/// Cuts elements of these sizes into pages; returns the index after the last element of each page.
-/// Like bbolt, it cuts off pages of about `fill` bytes until the rest fits into one page. Each page
-/// gets at least `least` elements.
+/// Splits elements of these sizes into pages, and returns the end index of each page. Like bbolt,
+/// splits off pages of about `fill` bytes until the rest fits into one page. Each page gets at
+/// least `least` elements.
 fn cut(
     sizes: impl ExactSizeIterator<Item = usize> + Clone,
     page_bytes: usize,

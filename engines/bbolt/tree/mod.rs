@@ -11,28 +11,28 @@ pub(crate) use self::editor::{Change, DirtyPages, Editor, Kind, empty};
 use crate::format::{DEPTH_MAX, Page, PageDamage};
 use crate::store::Store;
 
-/// The place of a bucket's rows.
+/// The location of a bucket's rows.
 #[derive(Clone, Debug)]
 pub(crate) enum Root {
     Page(u64),
-    /// A small bucket is a leaf within the bucket tree's page of that number.
+    /// A small bucket's leaf, and the number of the bucket tree's page that embeds it.
     Inline(Page<Bytes>, u64),
 }
 
-/// The bounds of the keys under a page: the first possible key, and the first key beyond them.
+/// The bounds of the keys under a page: an inclusive lower bound and an exclusive upper bound.
 type Bounds<'k> = (&'k [u8], Option<&'k [u8]>);
 
 const EVERYTHING: Bounds<'static> = (&[], None);
 
-/// A tree to be read.
+/// Read access to the trees of one version.
 #[derive(Clone, Copy)]
 pub(crate) struct Tree<'a> {
     pub(crate) store: &'a Store,
-    /// Pages of the file, as of the version that is read.
+    /// The number of pages in the file, as of that version.
     pub(crate) pages: u64,
 }
 
-/// Takes a leaf and the position of an element in it.
+/// A visitor, called with a leaf and the index of an element in that leaf.
 type Visit<'v> = dyn FnMut(&Page<Bytes>, usize) -> Result<ControlFlow<()>, PageDamage> + 'v;
 
 impl Tree<'_> {
@@ -45,7 +45,7 @@ impl Tree<'_> {
         Ok(page)
     }
 
-    /// The leaf and the place in it where `key` is.
+    /// Returns the leaf that contains `key`, and the key's index in that leaf.
     pub(crate) fn find(
         &self,
         root: &Root,
@@ -121,7 +121,7 @@ impl Tree<'_> {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// The leaf and the place in it of the greatest key.
+    /// Returns the leaf that contains the greatest key, and the key's index in that leaf.
     pub(crate) fn last(&self, root: &Root) -> Result<Option<(Page<Bytes>, usize)>, EngineError> {
         let page = match root {
             Root::Page(id) => self.last_under(*id, EVERYTHING, 0)?,

@@ -1,4 +1,5 @@
-//! Crashes with the smallest buffer, so that buffered commits soon become durable by themselves.
+//! Crash tests with the smallest buffer, so that buffered commits are soon made durable
+//! automatically.
 
 use std::path::Path;
 

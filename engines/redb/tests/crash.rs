@@ -1,4 +1,4 @@
-//! Crashes with the smallest cache, so that buffered commits spill into the file.
+//! Crash tests with the smallest cache, so that buffered commits spill into the file.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
-//! Ascending deletes, as a compaction makes them. Descending deletes are never repacked, so they
-//! serve as the control.
+//! Tests of ascending deletes, which a compaction produces. Descending deletes are never repacked,
+//! so they serve as the control.
 
 use redb::{Database, ReadableDatabase, ReadableTableMetadata, TableDefinition};
 

@@ -1,4 +1,4 @@
-//! Files of each format.
+//! Tests that files of each format version can be used.
 
 use redb::{ReadableDatabase, ReadableTableMetadata};
 
@@ -8,7 +8,8 @@ use super::*;
 type Rows<'n> = redb::TableDefinition<'n, &'static [u8], &'static [u8]>;
 const OWN: redb::TableDefinition<&str, u64> = redb::TableDefinition::new("quorate");
 
-/// A directory as an earlier release has left it. Each key has the parts of its value.
+/// Creates a directory as an earlier release would have left it. `rows` lists each key with the
+/// parts of its value.
 fn earlier(format: u64, rows: &[(&[u8], Vec<Vec<u8>>)]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let file = redb::Database::create(dir.path().join(DATA)).unwrap();
@@ -39,7 +40,7 @@ fn format(dir: &Path) -> u64 {
 
 #[test]
 fn a_file_of_the_first_format_keeps_it_until_it_gets_a_large_value() {
-    // The first fills its page.
+    // The first row fills its page exactly.
     let rows = [(&b"a"[..], vec![vec![1; (32 << 10) - 13]]), (b"b", vec![vec![2; 70_000]])];
     let dir = earlier(1, &rows);
     for (length, expected) in [(2047, 1), (2048, 4), (100, 4)] {
@@ -57,7 +58,8 @@ fn a_file_of_the_first_format_keeps_it_until_it_gets_a_large_value() {
 fn values_in_parts_are_read_moved_and_removed_without_a_rest() {
     let mut rng = Rng::new(1);
     let mut parts = |lengths: &[usize]| lengths.iter().map(|length| rng.bytes(*length)).collect();
-    // The second key is the first with the number of a part. Its last part fills its page.
+    // The second key equals the first key plus a part number, and its last part fills its page
+    // exactly.
     let rows: [(&[u8], Vec<_>); 3] = [
         (b"a", parts(&[(64 << 10) - 13, (16 << 10) - 14, 70])),
         (b"a\x01", parts(&[(64 << 10) - 14, (32 << 10) - 15])),
@@ -88,7 +90,7 @@ fn values_in_parts_are_read_moved_and_removed_without_a_rest() {
 #[test]
 fn values_of_the_third_format_stay_beside_packed_ones() {
     let dir = tempfile::tempdir().unwrap();
-    // With a commit for each, they lie as in that format.
+    // With one commit per value, no two values share a sector, as in format 3.
     (0..3).for_each(|n| put(&open(dir.path()), &[n], &[n; 17_000], Durability::Durable));
     let file = undisturbed(|dir: &Path| redb::Database::open(dir.join(DATA)).unwrap())(dir.path());
     let write = file.begin_write().unwrap();

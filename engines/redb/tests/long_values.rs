@@ -1,4 +1,4 @@
-//! The file of values. The conformance suite also kills it and cuts its power.
+//! Tests of the value file. The conformance suite covers it with kills and power losses too.
 
 use bytes::Bytes;
 use engine_api::Durability::{Buffered, Durable};
@@ -23,17 +23,17 @@ pub(super) fn delete(engine: &Redb, key: &[u8], durability: Durability) {
     engine.commit(&batch, durability).unwrap();
 }
 
-/// Empty if the row is absent.
+/// Returns the value of `key`, or empty bytes if the row is absent.
 pub(super) fn get(engine: &Redb, key: &[u8]) -> Bytes {
     engine.view().unwrap().get(Table::Key, key).unwrap().unwrap_or_default()
 }
 
-/// For how many values the file has space.
+/// Returns how many values of `LENGTH` bytes fit into the value file.
 fn room(engine: &Redb) -> u64 {
     engine.store().values().file.length() / LENGTH as u64
 }
 
-/// The files as a killed process leaves them.
+/// Returns a copy of the files, as a killed process would leave them.
 pub(super) fn killed(dir: &Path) -> tempfile::TempDir {
     let copy = tempfile::tempdir().unwrap();
     for entry in fs::read_dir(dir).unwrap().map(Result::unwrap) {
@@ -52,7 +52,7 @@ fn they_match_a_model_in_old_views_too_and_leave_no_space_taken() {
         let mut batch = Batch::default();
         for _ in 0..=rng.below(6) {
             let (table, key) = (tables[rng.below(2) as usize], vec![rng.below(5) as u8]);
-            // Around the ends of sectors, and the least length.
+            // The lengths cluster around sector boundaries and the threshold for large values.
             let length = ((rng.below(12) << 10) + 2).saturating_sub(rng.below(5));
             match rng.one_in(5) {
                 true => batch.delete(table, key),
@@ -79,7 +79,7 @@ fn they_match_a_model_in_old_views_too_and_leave_no_space_taken() {
     engine.commit(&batch, Durable).unwrap();
     drop(views);
     drop(engine);
-    // Only a file without values may be missing.
+    // The value file may be missing only if it holds no values.
     let [only] = &values::paths(dir.path()).unwrap()[..] else { panic!("not a single file") };
     fs::remove_file(only).unwrap();
     assert_eq!(open(dir.path()).store().live_bytes(), 0);
@@ -183,7 +183,7 @@ fn they_take_little_more_than_their_length_and_reclaim_gives_it_back() {
     assert_eq!(values::paths(dir.path()).unwrap(), [values::path(dir.path(), 1)]);
     drop(engine);
 
-    // A crash after the last reclaim, and one during the next.
+    // Simulate the leftovers of a crash after the last reclaim, and of a crash during the next.
     for number in [0, 2] {
         fs::write(values::path(dir.path(), number), "left").unwrap();
     }

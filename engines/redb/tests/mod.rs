@@ -27,7 +27,7 @@ fn open(dir: &Path) -> Redb {
     undisturbed(|dir: &Path| Redb::open(dir, &Options::defaults(&ABOUT)).unwrap())(dir)
 }
 
-/// The least cache, so that pages spill.
+/// Returns options with the smallest cache, so that pages spill.
 fn small() -> Options {
     engine_conformance::options(&ABOUT, &[(CACHE_BYTES, "1048576")])
 }
@@ -77,7 +77,7 @@ fn opening_after_a_kill_walks_nothing_and_finds_the_last_durable_commit() {
     assert!(!copied.repaired(), "opening has walked the file");
     assert_eq!(check_numbered(&copied, "the copy"), 40);
 
-    // the same after a reclaim and some more commits
+    // The same holds after a reclaim and another buffered commit.
     engine.reclaim().unwrap();
     engine.commit(&numbered(51), Durability::Buffered).unwrap();
     let copy = long_values::killed(dir.path());
@@ -86,8 +86,8 @@ fn opening_after_a_kill_walks_nothing_and_finds_the_last_durable_commit() {
     assert_eq!(check_numbered(&copied, "the reclaimed copy"), 50);
 }
 
-/// A disk that loses power: it holds all synced bytes, and any part of the later writes, in any order, torn between
-/// sectors.
+/// Simulates a power loss. All synced bytes survive, and a random subset of the sectors written
+/// since.
 #[test]
 fn power_loss_keeps_what_was_durable() {
     needs::require!(Slow);
@@ -101,14 +101,15 @@ fn power_loss_keeps_what_was_durable() {
     let store = engine.store();
     let faults = &store.disk().faults;
     faults.record();
-    // No value is overwritten, so the last file of values suits each image. The conformance suite tears that file.
+    // With this pin no value is overwritten, so the final value file fits every crash image. The
+    // conformance suite tests torn writes to that file.
     let _pin = store.values().hold();
-    // (operations recorded when it was acknowledged, number)
+    // For each durable commit: the operations recorded when it was acknowledged, and its number.
     let mut durable = vec![(0, 0)];
     for n in 1..=250 {
         let mut batch = numbered(n);
         if rng.one_in(50) {
-            // beyond the cache, so that buffered pages spill into the file
+            // These rows exceed the cache, so buffered pages spill into the file.
             for row in 0..480_u16 {
                 batch.put(Table::Lease, format!("{n} {row}"), rng.bytes(1900));
             }
@@ -159,7 +160,7 @@ fn power_loss_keeps_what_was_durable() {
         let (_, acknowledged) = durable[durable.partition_point(|(at, _)| *at <= end) - 1];
         assert!(n >= acknowledged, "{context}: {n} is the last, {acknowledged} was durable");
         assert!(!survivor.repaired(), "{context}: opening has walked the file");
-        // and it works
+        // The recovered engine accepts further commits.
         survivor.commit(&numbered(n + 1), Durability::Durable).unwrap();
         assert_eq!(check_numbered(&survivor, &context), n + 1);
     }
@@ -200,7 +201,7 @@ fn full_disk_stops_commits_and_keeps_what_was_durable() {
             assert!(matches!(engine.reclaim(), Err(EngineError::Poisoned(_))), "{context}");
         }
         let n = check_numbered(&open(dir.path()), &context);
-        // the failed commit may have become durable: it was not acknowledged either way
+        // The failed commit was not acknowledged, so it may or may not have become durable.
         assert!(
             n == durable || n == durable + 1,
             "{context}: {n} is the last, {durable} was durable"
@@ -242,8 +243,8 @@ fn reclaim_on_a_full_disk_leaves_the_engine_as_it_was() {
                     [engine.store().values().file.path()]
                 );
             }
-            // the file had space enough, or only redb's closing had not, which redb hides; then
-            // opening has repaired it
+            // Either the space was sufficient, or it ran out only while redb closed the file. redb
+            // hides that error, and reopening has repaired the file.
             Ok(_) => {
                 assert!(writes > 5, "reclaim did not notice a full disk after {writes} writes")
             }
@@ -357,8 +358,7 @@ fn truncated_and_overwritten_files_are_corrupt() {
     }
 }
 
-/// A durable commit, and one that makes the file larger, waits for everything that was written
-/// before it.
+/// A durable commit, or a commit that grows the file, waits until all earlier writes are on disk.
 #[test]
 fn buffered_commits_leave_little_for_the_next_sync() {
     needs::require!(Slow);
@@ -395,7 +395,7 @@ fn a_file_has_what_was_written_last_whether_or_not_pages_are_gathered() {
             disk.set_len(pages * PAGE).unwrap();
             written.resize((pages * PAGE) as usize, 0);
         }
-        // As long as its place in the file allows, like the pages of redb.
+        // Like redb's pages, each write is aligned to its own length.
         let bytes = PAGE << rng.below(4);
         let offset = rng.below(written.len() as u64 / bytes) * bytes;
         let place = offset as usize..(offset + bytes) as usize;

@@ -1,4 +1,4 @@
-//! The file of values: its name, writes, syncs and checked reads.
+//! The value file: naming, writes, syncs and verified reads.
 
 use std::fs::{self, File};
 use std::io;
@@ -24,7 +24,7 @@ pub(crate) fn path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{PREFIX}{number}"))
 }
 
-/// All files of values in `dir`.
+/// Returns the paths of all value files in `dir`.
 pub(crate) fn paths(dir: &Path) -> Result<Vec<PathBuf>, EngineError> {
     let entries = fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>);
     let number =
@@ -33,7 +33,7 @@ pub(crate) fn paths(dir: &Path) -> Result<Vec<PathBuf>, EngineError> {
     Ok(entries.iter().filter_map(number).map(|number| path(dir, number)).collect())
 }
 
-/// A file of values in `dir` that is not empty.
+/// Returns the path of a non-empty value file in `dir`, if there is one.
 pub(crate) fn any_filled(dir: &Path) -> Result<Option<PathBuf>, EngineError> {
     for path in paths(dir)? {
         if fs::metadata(&path).map_err(|error| failed("examine", &path, error))?.len() > 0 {
@@ -47,7 +47,7 @@ pub(crate) fn any_filled(dir: &Path) -> Result<Option<PathBuf>, EngineError> {
 enum State {
     Synced,
     Written,
-    /// A sync has failed. The system would let the next one succeed without writing anything.
+    /// A sync has failed. The kernel would let the next one succeed without writing anything.
     Lost,
 }
 
@@ -59,15 +59,15 @@ pub(crate) struct ValueFile {
     state: Mutex<State>,
     /// The first damage that a read has found.
     damage: OnceLock<String>,
-    /// Behind `file`, because its handle has to be the last.
+    /// Declared after `file`, because its handle must be closed last.
     pub(crate) write_back: WriteBack,
     #[cfg(test)]
     pub(crate) faults: crate::disk::faults::Faults,
 }
 
 impl ValueFile {
-    /// Opens the file beside the redb file `data`. Its values end at `end`. Without values, it may be absent. All names in
-    /// the directory are durable afterwards.
+    /// Opens the value file next to the redb file `data`, and syncs the directory. `end` is the
+    /// offset at which the stored values end. If it is 0, a missing file is created.
     pub(super) fn open(data: &Path, number: u64, end: u64) -> Result<Self, EngineError> {
         let dir = parent(data).unwrap_or(Path::new("."));
         let path = path(dir, number);
@@ -75,7 +75,8 @@ impl ValueFile {
         if is_new && end > 0 {
             return Err(corrupt(&path, "the file is missing, and with it all large values".into()));
         }
-        // No crash leaves this, but a person who has exchanged one of the two files.
+        // A crash cannot cause this state, but an operator who replaces only one of the two files
+        // can.
         if is_new
             && data.ends_with(DATA)
             && let Some(other) = any_filled(dir)?
@@ -114,7 +115,7 @@ impl ValueFile {
         &self.path
     }
 
-    /// Verifies that the path still leads to the open file.
+    /// Verifies that the path still refers to the open file.
     pub(crate) fn verify_path(&self) -> Result<(), EngineError> {
         FileId::of(&self.file, &self.path)?.verify(&self.path)
     }
@@ -139,7 +140,7 @@ impl ValueFile {
         Ok(())
     }
 
-    /// Makes all writes durable. `send` sends them to the disk first.
+    /// Makes all writes durable. Calls `send` first to start their writeback.
     pub(crate) fn sync(&self, send: impl FnOnce(&WriteBack)) -> Result<(), EngineError> {
         let failed = |error| failed("sync", &self.path, error);
         let mut state = self.state.lock();
@@ -157,13 +158,14 @@ impl ValueFile {
         Ok(())
     }
 
-    /// Fails once a read has found damage. Work in the background only logs its errors, so the next commit has to stop
-    /// the member. It would stay the leader otherwise, and never send a snapshot again.
+    /// Fails once a read has found damage. Background tasks only log their errors, so the next
+    /// commit has to stop the member. Otherwise the member would stay leader, but could never send
+    /// a snapshot again.
     pub(crate) fn check(&self) -> Result<(), EngineError> {
         self.damage.get().map_or(Ok(()), |what| Err(corrupt(&self.path, what.clone())))
     }
 
-    /// Reads a value, and checks it.
+    /// Reads a value and verifies its checksum.
     pub(crate) fn read(&self, pointer: Pointer) -> Result<Vec<u8>, EngineError> {
         let Pointer { offset, length, .. } = pointer;
         let damaged = |how| {

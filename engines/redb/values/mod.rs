@@ -1,16 +1,20 @@
-//! Keeps large values in a file beside redb's. Their rows have pointers.
+//! Stores large values in a separate value file. Their rows in redb hold pointers.
 //!
-//! redb would clear a page for each such value, copy the value into it, hold it in its cache, write it alone, and read it
-//! again to delete it. Here, values go to their file in long runs, from the memory of the batch. A run fills whole
-//! sectors, and has no padding between its values. A sector is free once its last value is removed.
+//! redb would zero a page for each such value, copy the value into it, cache it, write it
+//! separately, and read it again to delete it. This module writes values in long runs, directly
+//! from the batch's memory. A run fills complete sectors, and has no padding between its values. A
+//! sector is free once its last value is removed.
 //!
-//! redb alone says which bytes of the file count, so its commit is the commit of both files. Two rules make this safe:
+//! Only redb records which bytes of the value file are live, so a redb commit covers both files.
+//! Two rules make this safe:
 //!
-//! - Values are written before the commit with their pointers, and synced before this commit becomes durable.
-//! - The space of a removed value is reused only when the removal is durable, and no view from before it is open.
+//! - Values are written before the commit that stores their pointers, and synced before that commit
+//!   becomes durable.
+//! - The space of a removed value is reused only when the removal is durable, and no older view is
+//!   open.
 //!
-//! The price: each read of a large value takes a system call and a checksum, and neither file can
-//! use the free space of the other.
+//! The cost is that each read of a large value takes a system call and a checksum, and that neither
+//! file can use the free space of the other.
 
 mod file;
 mod pointer;
@@ -34,13 +38,16 @@ use self::pointer::{SECTOR, sectors};
 use self::space::FreeList;
 use crate::store::DbPath;
 
-/// Offset and length of each value. With this table, opening finds the free space without a walk of all rows.
+/// The offset and length of each value. With this table, opening finds the free space without
+/// scanning all rows.
 const PLACES: TableDefinition<'static, u64, u64> = TableDefinition::new("quorate.values");
 
-/// Bytes after which values are written, while their checksums have left them in the CPU cache.
+/// A run is written once it has this many bytes, while its values are still in the CPU cache from
+/// checksumming.
 const RUN: u64 = 1 << 20;
 
-/// Keeps the values that are there now from being overwritten. A view takes it before it begins.
+/// Prevents the current values from being overwritten. A view takes a pin before it starts its read
+/// transaction.
 #[derive(Clone, Default)]
 pub(crate) struct ReadPin(Arc<()>);
 
@@ -48,22 +55,24 @@ pub(crate) struct ReadPin(Arc<()>);
 pub(crate) struct Values {
     pub(crate) number: u64,
     pub(crate) file: ValueFile,
-    /// For the views since the last removal.
+    /// The pin shared by all views created since the last removal.
     hold: Mutex<ReadPin>,
     allocator: Mutex<Allocator>,
 }
 
-/// The space that is free, or will be.
+/// Tracks free space, and space that is waiting to become free.
 struct Allocator {
     space: FreeList,
-    /// For each commit that has removed values, oldest first: the hold of the views before it, and the space.
+    /// For each commit that removed values, oldest first: the pin of the views that precede it, and
+    /// the byte ranges to free.
     removals: VecDeque<(ReadPin, Vec<Range<u64>>)>,
-    /// How many of them are durable.
+    /// How many of the `removals` are durable.
     durable: usize,
 }
 
 impl Allocator {
-    /// Frees space in the order of its removal, because a view may also read all that was removed later.
+    /// Frees the space of durable removals that no view can read. Stops at the first pinned
+    /// removal, because its views can also read everything that was removed later.
     fn free_unused(&mut self) {
         while self.durable > 0
             && let Some((_, removed)) =
@@ -76,7 +85,8 @@ impl Allocator {
 }
 
 impl Values {
-    /// Opens the file with this number, beside the redb file at `data`, which `read` is of.
+    /// Opens value file `number` next to the redb file at `data`. `read` is a transaction on that
+    /// redb file.
     pub(crate) fn open(
         data: &Path,
         number: u64,
@@ -129,7 +139,8 @@ fn read_space(read: &ReadTransaction, place: &DbPath) -> Result<FreeList, Engine
     Ok(space)
 }
 
-/// The sectors of the `removed` bytes, without those at the ends that other values touch.
+/// Returns the sectors that the `removed` bytes cover, except for a first or last sector that is
+/// shared with another value.
 fn unused_sectors(
     places: &impl ReadableTable<u64, u64>,
     removed: Range<u64>,
@@ -152,11 +163,12 @@ fn misplaced(offset: u64, length: u64, place: &DbPath) -> EngineError {
     place.corrupt(format!("a large value of {length} bytes cannot lie at {offset}"))
 }
 
-/// The values that a commit adds and removes. If the commit fails, their space stays taken until the next opening.
+/// The values that a commit adds and removes. If the commit fails, their space stays allocated
+/// until the engine is reopened.
 pub(crate) struct Edit<'e> {
     values: &'e Values,
     allocator: MutexGuard<'e, Allocator>,
-    /// Values that are still to be written, and where.
+    /// The values that are not yet written, and their byte range in the file.
     run: Vec<&'e [u8]>,
     at: Range<u64>,
     added: Vec<Pointer>,
@@ -166,7 +178,8 @@ pub(crate) struct Edit<'e> {
 }
 
 impl<'e> Edit<'e> {
-    /// What the row of this value has to store: the value, or a pointer to it.
+    /// Returns the bytes to store in the row: the value itself, or a pointer if the value goes to
+    /// the value file.
     pub(crate) fn store(&mut self, value: &'e [u8]) -> Result<Cow<'e, [u8]>, EngineError> {
         if !Pointer::is_needed(value) {
             return Ok(value.into());
@@ -199,7 +212,7 @@ impl<'e> Edit<'e> {
         Ok(())
     }
 
-    /// Takes note that the row with this pointer is gone.
+    /// Records that the row with this pointer has been deleted or overwritten.
     pub(crate) fn remove(&mut self, pointer: Pointer) {
         self.removed.push(pointer);
     }
@@ -208,7 +221,7 @@ impl<'e> Edit<'e> {
         !self.added.is_empty()
     }
 
-    /// Writes the last values, and enters all changes into the transaction.
+    /// Writes the remaining values, and records all changes in the transaction's `PLACES` table.
     pub(crate) fn complete(
         &mut self,
         write: &WriteTransaction,
@@ -243,7 +256,8 @@ impl<'e> Edit<'e> {
         Ok(())
     }
 
-    /// To be called once the transaction is committed.
+    /// Queues the space of the removed values for reuse. Call this once the transaction is
+    /// committed.
     pub(crate) fn committed(mut self, durability: Durability) {
         if !self.removed.is_empty() {
             let hold = std::mem::take(&mut *self.values.hold.lock());

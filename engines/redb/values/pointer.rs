@@ -1,22 +1,24 @@
-//! What a row has in the place of a large value.
+//! The pointer that a row stores instead of a large value.
 
 use std::ops::Range;
 
 use twox_hash::XxHash3_64;
 
-/// The shortest value that counts as long. redb would give it a page of its own, rounded up to a power of two.
+/// Values of at least this length go to the value file. redb would give each its own page, rounded
+/// up to a power of two.
 const LONG: usize = 2 << 10;
 
-/// Only values of the same write share a sector, so a write that a power failure tears spoils no older value.
+/// The unit of allocation. Only values of the same write share a sector, so a torn write cannot
+/// damage an older value.
 pub(super) const SECTOR: u64 = 4096;
 
-/// The first bytes of a pointer. Neither a protobuf message nor a text begins with a zero, so no row of an earlier format
-/// looks like this.
+/// The prefix of a pointer. Neither protobuf messages nor text begin with a zero byte, so no row of
+/// an earlier format looks like a pointer.
 const MARK: &[u8; 16] = b"\0\xffquorate.value\xfe";
 
 const BYTES: usize = MARK.len() + 3 * 8;
 
-/// The place of a value in the file of values.
+/// The location and checksum of a value in the value file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pointer {
     pub offset: u64,
@@ -25,7 +27,8 @@ pub(crate) struct Pointer {
 }
 
 impl Pointer {
-    /// Whether the row of this value gets a pointer. A value that looks like a pointer does, so it is never taken for one.
+    /// Whether `value` must go to the value file. A short value that looks like a pointer goes
+    /// there too, so that it is never mistaken for one.
     pub(crate) fn is_needed(value: &[u8]) -> bool {
         value.len() >= LONG || Pointer::decode(value).is_some()
     }
@@ -38,7 +41,7 @@ impl Pointer {
         self.checksum == XxHash3_64::oneshot(value)
     }
 
-    /// `None` if the row has a value of its own.
+    /// Decodes a pointer, or returns `None` if `stored` is an inline value.
     pub(crate) fn decode(stored: &[u8]) -> Option<Self> {
         let (numbers, _) = <&[u8; BYTES]>::try_from(stored).ok()?.strip_prefix(MARK)?.as_chunks();
         let [offset, length, checksum] = [0, 1, 2].map(|at| u64::from_le_bytes(numbers[at]));
@@ -51,7 +54,8 @@ impl Pointer {
     }
 }
 
-/// The sectors that a value touches. `None` if no value can lie there.
+/// Returns the byte range of the sectors that a value touches, or `None` if the value is empty or
+/// its end overflows.
 pub(super) fn sectors(offset: u64, length: u64) -> Option<Range<u64>> {
     let end = offset.checked_add(length)?.checked_next_multiple_of(SECTOR)?;
     (length > 0).then_some(offset - offset % SECTOR..end)

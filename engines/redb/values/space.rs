@@ -1,14 +1,15 @@
-//! Knows which bytes of the file of values are free. It does no I/O.
+//! Tracks the free space of the value file. Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// The gaps between values, and the end of the last value. No gap adjoins another, or the end.
+/// The gaps between values, and the end of the last value. Adjacent gaps are merged, and no gap
+/// touches the end.
 #[derive(Default, Debug)]
 pub(super) struct FreeList {
-    /// Start and length.
+    /// The length of each gap, keyed by its start.
     gaps: BTreeMap<u64, u64>,
-    /// Length and start.
+    /// The same gaps as (length, start).
     by_length: BTreeSet<(u64, u64)>,
     end: u64,
 }
@@ -19,15 +20,15 @@ impl FreeList {
         self.end
     }
 
-    /// Takes these bytes, which lie behind all others.
+    /// Marks `bytes` as allocated. The range must lie after all earlier allocations.
     pub(super) fn take_behind(&mut self, bytes: Range<u64>) {
         assert!(self.end <= bytes.start);
         self.add_gap(self.end..bytes.start);
         self.end = bytes.end;
     }
 
-    /// Takes this many bytes from the shortest gap that has them, or else from the end. Returns
-    /// their start.
+    /// Allocates `bytes` bytes from the shortest gap that is large enough, or else at the end.
+    /// Returns their offset.
     pub(super) fn take(&mut self, bytes: u64) -> u64 {
         let Some(&(_, start)) = self.by_length.range((bytes, 0)..).next() else {
             self.end += bytes;
@@ -38,8 +39,9 @@ impl FreeList {
         start
     }
 
-    /// Takes `more`, into which a value of `length` bytes would reach, if it is free. The end moves
-    /// only if no gap has space for the value.
+    /// Extends a run by allocating `more`, if that range is free, to make room for a value of
+    /// `length` bytes. Grows the file only if no gap is large enough for the value. Returns whether
+    /// it succeeded.
     pub(super) fn try_extend(&mut self, more: Range<u64>, length: u64) -> bool {
         if more.is_empty() {
             return true;
@@ -56,7 +58,7 @@ impl FreeList {
         fits
     }
 
-    /// Frees bytes that were taken.
+    /// Frees an allocated range.
     pub(super) fn free(&mut self, Range { mut start, mut end }: Range<u64>) {
         assert!(end <= self.end, "these bytes are free");
         if let Some((&before, &length)) = self.gaps.range(..end).next_back() {
@@ -80,7 +82,7 @@ impl FreeList {
         }
     }
 
-    /// Returns the end of the gap, or `start` if none begins there.
+    /// Removes the gap at `start` and returns its end. Returns `start` if no gap begins there.
     fn remove_gap(&mut self, start: u64) -> u64 {
         let length = self.gaps.remove(&start).unwrap_or(0);
         self.by_length.remove(&(length, start));

@@ -1,8 +1,8 @@
-//! A future beside another one that is polled all the time.
+//! Avoids needless polls of a future that shares a task with a busy one.
 //!
-//! Each request polls the task of its connection. The task also waits for what ends the connection, which rarely comes.
-//! To ask for all of that with each request costs more than to find a key. So a [`PollIfWoken`] is polled only after something
-//! has woken it, and not for whatever else has woken the task.
+//! Each request wakes the task of its connection. That task also waits for the rare events that
+//! close the connection, and polling all of them on each request would cost more than a key lookup.
+//! So a [`PollIfWoken`] polls its inner future only after that future's own waker has fired.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,16 +15,17 @@ pub struct PollIfWoken<F> {
     flag: Arc<WakeFlag>,
 }
 
-/// Wakes a task, and notes that it was for the inner future.
+/// A waker that wakes the task, and records that the wake-up was for the inner future.
 struct WakeFlag {
     is_set: AtomicBool,
-    /// Never taken out. The task may see the flag before the thread that set it calls the waker. If that thread took the
-    /// waker then, the next wake-up would be lost.
+    /// The task's waker, which is never removed. The task may see the flag before the thread that
+    /// set it calls the waker. If that thread took the waker out then, the next wake-up would be
+    /// lost.
     task: OnceLock<Waker>,
 }
 
 impl Default for WakeFlag {
-    /// Set, so that the first poll reaches the future.
+    /// Starts with the flag set, so that the first poll reaches the inner future.
     fn default() -> Self {
         WakeFlag { is_set: AtomicBool::new(true), task: OnceLock::new() }
     }
@@ -37,7 +38,8 @@ impl WakeFlag {
             return false;
         }
         self.task.get_or_init(|| cx.waker().clone());
-        // A wake-up that comes from here on wakes the task again. The poll finds the causes of all others.
+        // A wake-up after this swap wakes the task again. The following poll handles all earlier
+        // ones.
         self.is_set.swap(false, Ordering::AcqRel);
         true
     }
@@ -57,7 +59,7 @@ impl Wake for WakeFlag {
 }
 
 impl<F: Future + Unpin> PollIfWoken<F> {
-    /// Wraps `future`. The first poll reaches it.
+    /// Wraps `future`. The first poll always reaches it.
     pub fn new(future: F) -> Self {
         PollIfWoken { future, flag: Arc::default() }
     }
@@ -111,7 +113,8 @@ mod tests {
         assert_eq!(polls.get(), 1);
         sender.send(1).unwrap();
         assert!(poll().await.is_pending());
-        // It takes the number, and waits for the next.
+        // The future was polled twice more: once to receive the number, and once to wait for the
+        // next.
         assert_eq!(polls.get(), 3);
         sender.send(2).unwrap();
         assert_eq!(poll().await, Poll::Ready(3));
@@ -144,7 +147,7 @@ mod tests {
     }
 
     impl Task {
-        /// Sleeps until the task is woken. The answer is `false` if nobody does that.
+        /// Waits until the task is woken. Returns false on a timeout.
         fn sleep(&self) -> bool {
             let since = Instant::now();
             while !self.is_woken.swap(false, Ordering::AcqRel) {
@@ -172,7 +175,8 @@ mod tests {
                 }
             });
             while is_woken && started.elapsed() < Duration::from_millis(200) {
-                // Other things wake the task too, so some wake-ups are seen as they come.
+                // Other events wake the task too, so it sometimes sees the flag before the waker is
+                // called.
                 for _ in 0..100 {
                     flag.take(&cx);
                 }

@@ -1,4 +1,5 @@
-//! The client API while a member is repaired: it refuses all calls, and answers probes and scrapes.
+//! The client API while a member is being repaired. Rejects all calls, but serves health probes and
+//! metrics.
 
 use std::hash::BuildHasher;
 use std::sync::Arc;
@@ -28,11 +29,12 @@ use super::{gateway, v2};
 use crate::admission::memory_budget::Account;
 use crate::status;
 
-/// Delays refusals for the clients that would fare worse with a quick one than with a stopped etcd.
+/// Delays the errors for clients that would cope worse with an immediate error than with a stopped
+/// etcd.
 ///
-/// Clients such as Patroni take a quick HTTP error for the answer of the cluster, and try another
-/// member only after their own timeout. etcd's Go client would use up its attempts. Other gRPC
-/// clients see `Unavailable`, as they do for a refused connection.
+/// Clients such as Patroni treat an immediate HTTP error as the cluster's response, and try another
+/// member only after their own timeout. etcd's Go client would exhaust its retries. Other gRPC
+/// clients get `Unavailable` at once, as they do for a refused connection.
 #[derive(Clone)]
 pub struct Hold {
     request_timeout: Duration,
@@ -42,7 +44,8 @@ pub struct Hold {
 }
 
 impl Hold {
-    /// The sender of `repair` is dropped when the member serves again.
+    /// Creates the delay state. The sender of `repair` must be dropped when the member serves
+    /// again, which ends all delays.
     pub fn new(
         heartbeat: Duration,
         request_timeout: Duration,
@@ -56,7 +59,7 @@ impl Hold {
         tokio::time::timeout(time, self.repair.changed()).await.ok();
     }
 
-    /// Waits before a call of the Go client is refused. Its message is never read.
+    /// Delays the rejection of a call from etcd's Go client. The request message is never read.
     async fn pace(&mut self, request: Parts) {
         let connection = request.extensions.get::<Arc<Account>>().map(|account| account.id());
         let arrived = self.started.elapsed();
@@ -72,7 +75,8 @@ impl Hold {
     }
 }
 
-/// A whole client port, gRPC included. `rules` makes the rules for browsers.
+/// Returns the router for an entire client port, including gRPC. `rules` builds the host and CORS
+/// rules.
 pub fn client_router(rules: impl FnOnce(Arc<dyn PageSource>) -> ClientRules, hold: Hold) -> Router {
     let paced = hold.clone();
     let grpc = from_fn(move |request, next| refuse_grpc(request, next, paced.clone()));
@@ -81,7 +85,7 @@ pub fn client_router(rules: impl FnOnce(Arc<dyn PageSource>) -> ClientRules, hol
     rules(Arc::new(UnderRepair)).guard(http).layer(grpc)
 }
 
-/// A whole metrics port.
+/// Returns the router for a metrics port.
 pub fn metrics_router() -> Router {
     pages::metrics_router(Arc::new(UnderRepair), Metrics::global())
 }
@@ -110,7 +114,7 @@ async fn refuse_http(request: Request, mut hold: Hold) -> Response {
     }
 }
 
-/// A member without any state.
+/// The page source of a member under repair, which has no state.
 struct UnderRepair;
 
 impl PageSource for UnderRepair {

@@ -1,4 +1,4 @@
-//! The counter that bounds the watch hub's mailbox. `actors/watch/backlog.rs` has its rule.
+//! The counter that bounds the watch hub's mailbox. `actors/watch/backlog.rs` enforces the bound.
 
 use std::sync::atomic::AtomicUsize;
 

@@ -15,7 +15,7 @@ pub struct Liveness {
     apply_v2: Mutex<HashMap<MemberId, bool>>,
     /// Whether each member runs etcd, judging by the last stream that it opened.
     run_etcd: Mutex<HashMap<MemberId, bool>>,
-    /// Whether each member holds the cluster version, judging by the same stream.
+    /// Whether each member runs with `--hold-cluster-version`, judging by the same stream.
     hold_version: Mutex<HashMap<MemberId, bool>>,
 }
 

@@ -10,8 +10,8 @@ use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message;
 use tokio::time::Instant;
 
-/// The counters since the start. The raft actor owns them, and has none unless the v2 API is
-/// served.
+/// The counters since startup. The raft actor owns them, and keeps them only if the v2 API is
+/// enabled.
 #[derive(Clone, Default, Debug)]
 pub struct AppendStats {
     pub received: AppendRate,
@@ -58,7 +58,8 @@ impl AppendRate {
         (!time.is_zero()).then(|| amounts.map(|amount| amount as f64 / time.as_secs_f64()))
     }
 
-    /// The fields of `/v2/stats/self` whose names begin with `way`.
+    /// Returns the JSON fields of `/v2/stats/self` for one direction. `way` is their prefix, `send`
+    /// or `recv`.
     pub fn to_fields(&self, way: &str) -> String {
         let rates = self.rates().map_or_else(String::new, |[appends, bytes]| {
             format!(",\"{way}PkgRate\":{appends},\"{way}BandwidthRate\":{bytes}")
@@ -98,7 +99,7 @@ impl Default for Follower {
 }
 
 impl AppendStats {
-    /// The counters for a client.
+    /// Returns a copy of the counters for a client, after clearing stale rate samples.
     pub fn read(&mut self) -> Self {
         self.received.note_silence();
         self.sent.note_silence();
@@ -156,7 +157,7 @@ impl Follower {
         self.maximum = self.maximum.max(took);
     }
 
-    /// The follower in a reply of `/v2/stats/leader`.
+    /// Returns the follower's JSON for `/v2/stats/leader`.
     pub fn to_json(&self) -> String {
         let Follower { current, maximum, failed, answered, .. } = self;
         // Print the initial value as an integer. As a float, its last digits would differ from

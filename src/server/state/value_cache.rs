@@ -67,7 +67,8 @@ impl Shard {
         self.small.bytes + self.large.bytes
     }
 
-    /// The queue that has to shrink before a value of this length fits.
+    /// Returns the queue that has to shrink before a value of this length fits, or `None` if it
+    /// fits already.
     fn full_queue(&mut self, length: usize, capacity: usize) -> Option<&mut Queue> {
         let bytes = length + ENTRY_BYTES;
         if length >= LARGE && self.large.bytes + bytes > capacity / LARGE_PART {
@@ -138,7 +139,7 @@ impl ValueCache {
         self.capacity.store(bytes.min(CAPACITY_MAX), Relaxed);
     }
 
-    /// The memory of all entries.
+    /// Returns the memory used by all entries.
     pub fn used_bytes(&self) -> usize {
         self.used.load(Relaxed)
     }

@@ -1,11 +1,13 @@
-//! The prefix counter: keeps the ledger of `max-bytes` and `max-keys` current.
+//! The prefix counter. Maintains the ledger, which holds the usage that counts against `max-bytes`
+//! and `max-keys`.
 //!
 //! - in: `CatchUp` from the rule keeper, and from writes that are near a limit (member/limits.rs)
 //! - out: the ledger to the shared limiter
 //!
-//! It reads the MVCC history by itself, so the write path sends it nothing. It pins the revision
-//! that it has reached, and counts again from the start only if it loses that history, as it can
-//! to a raft snapshot. It reads the engine, so it has its own thread. Without such limits it is idle.
+//! The counter reads the MVCC history itself, so the write path sends it nothing. It pins the
+//! revision that it has reached, and recounts from scratch only if it loses that history, for
+//! example to a raft snapshot. It reads the engine, so it has its own thread. Without storage
+//! limits it is idle.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,12 +21,13 @@ use tokio::sync::oneshot;
 use crate::state::limiter::{Counted, Policy};
 use crate::state::shared::{RevisionPin, Shared};
 
-/// The time between two reads of the history, unless a write asks for one.
+/// The interval between reads of the history, unless a write requests one earlier.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// Each message is from an open call, which goes on without an answer if there is no room.
+/// The mailbox capacity. Each message comes from an open call, which proceeds without a reply if
+/// the mailbox is full.
 pub const MAILBOX: usize = 4096;
 
-/// Asks for a ledger with the current rules, and with all changes up to `revision`.
+/// Requests a ledger that has the current rules and all changes up to `revision`.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct CatchUp {
@@ -59,7 +62,7 @@ impl PrefixCounter {
         Arc::ptr_eq(&self.policy, &self.shared.limiter.policy())
     }
 
-    /// Does a slice of work, and publishes the ledger. Returns whether more is left.
+    /// Does a slice of work, and publishes the ledger. Returns whether work remains.
     pub(super) fn step(&mut self) -> bool {
         if !self.has_current_rules() {
             self.policy = Arc::clone(&self.shared.limiter.policy());
@@ -115,7 +118,7 @@ impl PrefixCounter {
         }
         self.is_scheduled = true;
         let pause = async move {
-            // Between two slices, the mailbox gets its turn.
+            // Yield between two slices, so that the mailbox is served.
             if has_more {
                 tokio::task::yield_now().await
             } else {

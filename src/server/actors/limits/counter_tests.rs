@@ -1,4 +1,4 @@
-//! The prefix counter against a model, on a store that the test changes.
+//! Tests the prefix counter against a model, while the store changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -57,7 +57,7 @@ fn the_sums_are_never_too_high_and_end_equal_to_the_model() {
         for round in 0..400 {
             let key =
                 format!("{}{}", random.pick(&["/r/a/", "/r/b/", "/r/", "/s/"]), random.below(20));
-            // Values so large that a scan takes several slices.
+            // The values are so large that a scan takes several slices.
             let bytes = random.index(60_000);
             match random.below(12) {
                 0 => {
@@ -79,7 +79,7 @@ fn the_sums_are_never_too_high_and_end_equal_to_the_model() {
                     && bench.shared.published.load().store.compact_revision()
                         < bench.revision() =>
                 {
-                    // As a raft snapshot does, this takes away history that the counter has pinned.
+                    // Like a raft snapshot, this removes history that the counter has pinned.
                     bench.shared.pins.lose_below(bench.revision());
                     bench.compact(bench.revision());
                 }

@@ -8,13 +8,14 @@ use quorate_core::limits::Rule;
 
 use crate::runtime::spawn::blocking;
 
-/// The file is read instead of watched, which also works for a ConfigMap and on a network.
+/// The polling interval. Unlike a file watch, polling also works for a ConfigMap and on a network
+/// file system.
 const POLL: Duration = Duration::from_millis(500);
 
 /// The bytes of the file, or why it cannot be read.
 type Content = Result<Vec<u8>, String>;
 
-/// The file of `--limits-file`, as it was at the start.
+/// The file that `--limits-file` names, as it was loaded at startup.
 pub struct LimitsFile {
     path: PathBuf,
     quota: Option<u64>,
@@ -27,7 +28,8 @@ fn read(path: &Path) -> Content {
 }
 
 impl LimitsFile {
-    /// `quota` is what a percentage refers to. The error names the file, the line and the rule.
+    /// Reads and parses the file. Percentages are relative to `quota`. An error names the file, the
+    /// line and the rule.
     pub fn load(path: &Path, quota: Option<u64>) -> Result<Self, String> {
         let mut file =
             LimitsFile { path: path.to_owned(), quota, content: read(path), rules: Vec::new() };
@@ -45,8 +47,9 @@ impl LimitsFile {
         rules.map_err(|why| format!("limits file {}: {why}", self.path.display()))
     }
 
-    /// Reports each change. A change counts once two reads in a row agree, because a file that is
-    /// being written can be empty or cut short, and still be valid.
+    /// Polls the file, and calls `changed` on each change. A change counts once two consecutive
+    /// reads agree, because a file that is being written can be empty or truncated, and still be
+    /// valid.
     pub(super) async fn follow(mut self, changed: impl Fn(Result<Vec<Rule>, String>)) {
         let mut last = self.content.clone();
         loop {

@@ -1,4 +1,4 @@
-//! Keeps the gauges of the limits current, and drops the series of rules that are gone.
+//! Updates the gauges of the limits, and removes the series of deleted rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::state::limiter::{Limiter, Origin, Outcome};
 
 pub(super) struct Gauges {
     metrics: &'static Metrics,
-    /// The rules that have series, each with its refusals so far.
+    /// The number of refusals so far of each rule that has metric series.
     refusals: BTreeMap<String, u64>,
     /// The labels of the series of `limit_used`.
     limits: BTreeSet<(String, &'static str)>,
@@ -29,7 +29,8 @@ impl Gauges {
         metrics.limit_digest.set(f64::from(policy.digest()));
         metrics.limit_file_unusable.set(f64::from(policy.file_error.is_some()));
 
-        // A reloaded file can give a rule the name of a temporary one. They share their series.
+        // A reloaded file can give a rule the name of a temporary rule. The two then share their
+        // series.
         let mut refusals = BTreeMap::<String, u64>::new();
         let mut shares = BTreeMap::<(String, &'static str), f64>::new();
         for active in policy.in_force() {

@@ -4,8 +4,8 @@
 //! - out: the policy to the shared limiter; `RulesChanged` to the watch hub; `CatchUp` to the prefix
 //!   counter (`counter.rs`)
 //!
-//! Rules are not keys, because they have to be changeable under NOSPACE and without a quorum. A
-//! change is in force before it is saved, and this actor never waits for a disk.
+//! Rules are not stored as keys, because they must be changeable under NOSPACE and without a
+//! quorum. A change takes effect before it is saved, and this actor never blocks on the disk.
 
 pub mod counter;
 #[cfg(test)]
@@ -32,12 +32,14 @@ use crate::runtime::spawn::{blocking, task};
 use crate::state::limiter::{ActiveRule, Origin, Policy};
 use crate::state::shared::Shared;
 
-/// The longest time between two updates of the metrics, while there are rules.
+/// The maximum interval between metric updates while there are rules.
 const TICK: Duration = Duration::from_secs(1);
-/// The time that a caller waits for the disk. It is below the default timeout of `quorate ctl`.
+/// How long a caller waits for a change to be saved. This is below the default timeout of
+/// `quorate ctl`.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Adds a temporary rule, in place of one with the same name. The error says why it cannot.
+/// Adds a temporary rule, replacing any temporary rule with the same name. On failure, the error
+/// gives the reason.
 #[derive(Message)]
 #[rtype(result = "Result<Change, String>")]
 pub struct AddRule {
@@ -50,16 +52,16 @@ pub struct AddRule {
 #[rtype(result = "Result<Change, String>")]
 pub struct RemoveRule(pub String);
 
-/// A change that is in force.
+/// The result of a change that has taken effect.
 pub struct Change {
     /// Whether there was a temporary rule of that name.
     pub existed: bool,
-    /// Why the change is not on disk.
+    /// Why the change could not be saved, or `None` if it is on disk.
     pub save_error: Option<String>,
 }
 
-/// Lets rules count what they would refuse, until the returned trial is dropped. `None` while
-/// another trial runs.
+/// Starts a dry run, in which these rules only count what they would refuse, until the returned
+/// trial is dropped. Returns `None` while another trial runs.
 #[derive(Message)]
 #[rtype(result = "Option<Trial>")]
 pub struct BeginTrial(pub Vec<Rule>);
@@ -92,7 +94,7 @@ pub struct Dependencies {
     pub metrics: &'static Metrics,
 }
 
-/// Owns the rules, and the file of the temporary ones.
+/// Owns the rules, and the file that persists the temporary ones.
 pub struct RuleKeeper {
     deps: Dependencies,
     file: Option<LimitsFile>,
@@ -101,13 +103,13 @@ pub struct RuleKeeper {
     has_trial: bool,
     gauges: Gauges,
     timer: Option<SpawnHandle>,
-    /// Whether the last save has failed. It is locked during a save.
+    /// Whether the last save has failed. The lock is held during a save.
     save_failed: Rc<Mutex<bool>>,
 }
 
 impl RuleKeeper {
-    /// Puts the rules of the file and the saved ones in force, before any client is served.
-    /// `quota` is what a percentage refers to.
+    /// Activates the limits file's rules and the saved temporary rules, before any client is
+    /// served. Percentages are relative to `quota`.
     pub fn new(deps: Dependencies, file: Option<LimitsFile>, quota: Option<u64>) -> Self {
         let mut keeper = RuleKeeper {
             gauges: Gauges::new(deps.metrics),
@@ -128,7 +130,8 @@ impl RuleKeeper {
         keeper
     }
 
-    /// A damaged file must not keep the member down. `doctor` then shows that its rules differ.
+    /// Restores the saved temporary rules. Errors are only logged, because a damaged file must not
+    /// prevent startup. `doctor` then shows that this member's rules differ.
     fn restore(&mut self, quota: Option<u64>) {
         let lost = |error: &dyn std::fmt::Display| {
             tracing::error!(%error, "cannot restore a temporary limit; add it again");
@@ -157,7 +160,8 @@ impl RuleKeeper {
         self.rules.push(ActiveRule::new(rule, origin, self.uptime(), self.deps.metrics));
     }
 
-    /// A rule that has not changed keeps its buckets and counts.
+    /// Replaces the rules from the limits file. An unchanged rule keeps its rate buckets and
+    /// counters.
     fn set_file_rules(&mut self, rules: Vec<Rule>) {
         tracing::info!(rules = rules.len(), "loaded the limits file");
         let (before, others): (Vec<_>, Vec<_>) =
@@ -175,7 +179,7 @@ impl RuleKeeper {
         self.rules.iter().filter_map(|active| expiry(active))
     }
 
-    /// Returns whether there was such a rule.
+    /// Removes the temporary rule `name`, and returns whether it existed.
     fn remove_temporary(&mut self, name: &str) -> bool {
         let count = self.rules.len();
         self.rules.retain(|active| expiry(active).is_none() || active.rule.name != name);
@@ -234,14 +238,16 @@ impl RuleKeeper {
         self.set_timer(ctx);
     }
 
-    /// Starts to save the temporary rules. The result says why that has not succeeded in time.
+    /// Starts saving the temporary rules. The future returns the reason if the save fails or times
+    /// out.
     fn save(&self) -> impl Future<Output = Option<String>> + use<> {
         let (shared, file) = (self.deps.shared.clone(), self.deps.saved.clone());
         let (save_failed, (done, outcome)) =
             (self.save_failed.clone(), tokio::sync::oneshot::channel());
         task(async move {
             let mut failed = save_failed.lock().await;
-            // The rules are taken only now, so an earlier save never overwrites a later one.
+            // Read the rules only under the lock, so that an earlier save never overwrites a later
+            // one.
             let rules = shared.limiter.policy().rules().iter().filter_map(|it| saved(it)).collect();
             let error = match blocking(move || file.write(rules)).await {
                 Ok(written) => written.err().map(|error| error.to_string()),
@@ -270,7 +276,7 @@ impl RuleKeeper {
     ) -> ResponseFuture<Result<Change, String>> {
         self.publish();
         let saving = self.save();
-        // This tick also repeats the save if it fails.
+        // This tick also retries the save if it fails.
         self.timer.take().map(|timer| ctx.cancel_future(timer));
         self.timer = Some(ctx.run_later(Duration::from_millis(1), Self::tick));
         Box::pin(async move { Ok(Change { existed, save_error: saving.await }) })

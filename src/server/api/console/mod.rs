@@ -1,7 +1,7 @@
 //! The web console at `/console/` of a client port. The crate `quorate-console` has the page and its API.
 //!
-//! The console calls this member's gRPC services within the process, as the visitor's own connection would. It never uses
-//! the member's certificates.
+//! The console calls this member's gRPC services in-process, with the identity of the visitor's own
+//! connection. It never uses the member's certificates.
 
 mod transport;
 
@@ -35,14 +35,15 @@ use crate::auth::identity::ClientCert;
 use crate::socket::{ConnectionScoped, OverTls};
 
 const BASE: &str = "/console";
-/// How long the overview waits for a member.
+/// How long the overview page waits for a member.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// The limit for each call that the console makes.
+/// The timeout of each call that the console makes.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Headers by which a reverse proxy reveals itself.
+/// Headers that show that a request came through a reverse proxy.
 const PROXIED: [&str; 3] = ["forwarded", "x-forwarded-for", "via"];
 
-/// Puts the console before `rest`, which answers all other paths. The rules of `--cors` are those of `rest` alone.
+/// Adds the console's routes in front of `rest`, which handles all other paths. `--cors` applies
+/// only to `rest`.
 pub fn mount(config: &Config, services: Arc<Services>, rest: Router) -> Router {
     let console = Arc::new(Console::new(Arc::new(MemberHost::new(config, services))));
     Router::new()
@@ -63,7 +64,7 @@ async fn serve(State(console): State<Arc<Console>>, request: Request) -> Respons
     response
 }
 
-/// Sends a browser to the console. Every other client gets what etcd answers.
+/// Redirects a browser from `/` to the console. Other clients get the same response as from etcd.
 async fn root(State(rest): State<Router>, request: Request) -> Response {
     if matches!(*request.method(), Method::GET | Method::HEAD) && wants_html(request.headers()) {
         return (StatusCode::FOUND, [(LOCATION, "/console/"), (VARY, "Accept")]).into_response();
@@ -79,13 +80,15 @@ fn wants_html(headers: &HeaderMap) -> bool {
 
 struct MemberHost {
     services: Arc<Services>,
-    /// `--host-whitelist`, if it restricts anything.
+    /// The names in `--host-whitelist`, or `None` if it allows all hosts.
     whitelist: Option<BTreeSet<String>>,
-    /// The names that the operator has given this member.
+    /// This member's known host names: those of its advertised client URLs, the whitelist, and
+    /// `localhost`.
     names: BTreeSet<String>,
-    /// Then the other members most likely do too, and would log a refused handshake at each poll.
+    /// Whether this member requires client certificates. If so, the other members most likely do
+    /// too, and would log a failed handshake each time the console polls them.
     demands_certificates: bool,
-    /// Made at the first visit, because they read the system's CAs.
+    /// Created on the first visit, because they load the system's CA certificates.
     dialers: OnceLock<(Dialer, Arc<Connections>)>,
 }
 
@@ -108,7 +111,8 @@ impl MemberHost {
 
     fn dialers(&self) -> &(Dialer, Arc<Connections>) {
         self.dialers.get_or_init(|| {
-            // No certificate and no password: the console has nothing to lend to a visitor.
+            // Use no certificate and no password, so that a visitor cannot gain privileges through
+            // the console.
             let options = Options {
                 security: Security::default(),
                 call_timeout: Some(CALL_TIMEOUT),
@@ -122,7 +126,8 @@ impl MemberHost {
 }
 
 impl Host for MemberHost {
-    /// Against DNS rebinding. Unlike etcd's routes, the console takes no unknown name by default.
+    /// Checks the host name, to prevent DNS rebinding. Unlike etcd's routes, the console rejects
+    /// unknown names by default.
     fn check_name(&self, head: &Parts, name: &Authority) -> Result<(), String> {
         let name = name.host().trim_matches(['[', ']']).to_ascii_lowercase();
         let is_own = match &self.whitelist {
@@ -145,7 +150,7 @@ impl Host for MemberHost {
 
     fn visitor(&self, head: &Parts, token: Option<HeaderValue>) -> Visitor {
         let mut connection = head.extensions.clone();
-        // The certificate of a proxy is not its visitors'.
+        // A reverse proxy's client certificate does not identify the visitors behind it.
         if PROXIED.iter().any(|name| head.headers.contains_key(*name)) {
             connection.remove::<ClientCert>();
         }
@@ -187,7 +192,8 @@ impl Host for MemberHost {
         let member = self.services.all().access.member.clone();
         Some(Box::pin(async move {
             let _held = held;
-            // The HTTP server no longer watches this connection.
+            // After the upgrade, the HTTP server no longer manages this connection, so watch for
+            // its end here.
             tokio::select! {
                 () = member.stopped() => {}
                 _ = account.ended() => {}

@@ -1,6 +1,6 @@
-//! gRPC from the console to this member, through memory.
+//! An in-memory gRPC transport from the console to this member.
 //!
-//! The calls carry what the listener knows of the visitor's connection: its account, address and certificate. So
+//! The calls carry the account, address and certificate of the visitor's connection. So
 //! authentication, admission control and the audit log treat them as the visitor's own.
 
 use std::convert::Infallible;
@@ -20,10 +20,11 @@ use crate::admission::metered_body::MeteredRequest;
 use crate::api::listener::{LocalExecutor, Services};
 use crate::runtime::spawn::task;
 
-/// The bytes that may wait in each direction.
+/// The buffer size in each direction.
 const BUFFER: usize = 64 << 10;
 
-/// Has to be called on a transport thread, which then serves the calls.
+/// Returns a connector to `services`. Must be called on a transport thread, which then serves the
+/// calls.
 pub fn connector(services: Arc<Services>, connection: Extensions) -> Connector {
     let thread = actix::Arbiter::current();
     Arc::new(move || {
@@ -37,7 +38,8 @@ pub fn connector(services: Arc<Services>, connection: Extensions) -> Connector {
     })
 }
 
-/// Ends when the console drops its client, and cancels the calls that are left.
+/// Serves one in-memory connection. Returns when the console drops its client, which cancels the
+/// remaining calls.
 async fn serve(stream: DuplexStream, services: Arc<Services>, connection: Extensions) {
     let Some(account) = connection.get::<Arc<Account>>().cloned() else { return };
     let connection = Rc::new(connection);

@@ -1,4 +1,4 @@
-//! Reads the requests in a body while its bytes arrive.
+//! Parses the JSON requests in an HTTP body incrementally, as the bytes arrive.
 
 use std::future::poll_fn;
 use std::marker::PhantomData;
@@ -22,22 +22,24 @@ use crate::admission::request_charge::{RequestCharge, length_max};
 use crate::runtime::spawn::task;
 use crate::status;
 
-/// Bytes of JSON for each byte of a message. base64 makes four bytes of three, and a large request is mostly a value.
+/// The bytes of JSON allowed per byte of a protobuf message. base64 encodes three bytes as four,
+/// and a large request consists mostly of a value.
 const BYTES_PER_BYTE: usize = 2;
 
-/// Bytes that are read behind the request, to notice when the client leaves. Behind these, it is not noticed.
+/// The most bytes that are read and discarded after the request, to detect a client disconnect.
+/// After that many, a disconnect goes unnoticed.
 const DISCARDED_MAX: usize = 1 << 20;
 
-/// JSON values that follow each other in a body.
+/// Reads consecutive JSON values from a body.
 pub struct JsonValues {
     body: Body,
-    /// The unread rest of the last part of the body.
+    /// The unread rest of the latest body frame.
     part: Bytes,
-    /// The beginning of a value, from earlier parts.
+    /// The start of the current value, from earlier frames.
     begun: BytesMut,
-    /// Accounts for the current value.
+    /// Charges the current value's memory to the connection.
     charge: Option<RequestCharge>,
-    /// The bytes that a large value reserves.
+    /// The number of bytes to reserve for a large value.
     length_max: usize,
     scanner: Scanner,
     bytes_max: usize,
@@ -45,10 +47,10 @@ pub struct JsonValues {
     gone: Option<oneshot::Sender<()>>,
 }
 
-/// Notices a client that leaves before it has sent its request.
+/// Detects a client that disconnects before it has finished sending its body.
 pub struct DisconnectSignal {
     gone: Option<oneshot::Receiver<()>>,
-    /// The memory of a single request, until its call has run.
+    /// The memory charge of a unary request, held until its call has finished.
     request: Option<RequestCharge>,
 }
 
@@ -58,15 +60,15 @@ impl DisconnectSignal {
         if ready!(Pin::new(gone).poll(cx)).is_ok() {
             return Poll::Ready(());
         }
-        // The client has sent its whole request.
+        // The client has sent its entire body.
         self.gone = None;
         Poll::Pending
     }
 
-    /// Runs `work` until it ends or the client leaves.
+    /// Runs `work` until it completes or the client disconnects.
     ///
     /// # Errors
-    /// `Canceled` if the client leaves; the errors of `work`.
+    /// `Canceled` if the client disconnects, or the error of `work`.
     pub async fn unless<T>(
         &mut self,
         work: impl Future<Output = Result<T, Status>>,
@@ -81,7 +83,8 @@ impl DisconnectSignal {
 }
 
 impl JsonValues {
-    /// `receive_max` is the greatest message, in bytes of its gRPC form.
+    /// Creates a reader of `body`. `receive_max` is the maximum size of a message in its protobuf
+    /// encoding.
     pub fn new(body: Body, receive_max: usize, account: Option<Arc<Account>>) -> Self {
         let bytes_max = receive_max.saturating_mul(BYTES_PER_BYTE);
         JsonValues {
@@ -104,23 +107,23 @@ impl JsonValues {
         }
     }
 
-    /// The next message. `None` if there is no further message.
+    /// Returns the next message, or `None` at the end of the body.
     ///
     /// # Errors
-    /// With the fault in the message. Nothing behind a faulty message is read.
+    /// If the message is invalid. Nothing after an invalid message is read.
     pub async fn next<T: Json>(&mut self) -> Result<Option<T>, Status> {
         poll_fn(|cx| self.poll_next(cx)).await
     }
 
-    /// As [`JsonValues::next`], for a message that is not read yet: see [`decoded`].
+    /// Like [`JsonValues::next`], but returns the JSON text without decoding it. See [`decoded`].
     ///
     /// # Errors
-    /// If the body has no JSON value, or one that is too large.
+    /// If the body is not valid JSON, or the value is too large.
     pub async fn next_text(&mut self) -> Result<Option<Bytes>, Status> {
         poll_fn(|cx| self.poll_text(cx)).await
     }
 
-    /// Reads and drops the rest of the body, to notice when the client leaves.
+    /// Reads and discards the rest of the body in the background, to detect a client disconnect.
     pub fn discard(mut self) -> DisconnectSignal {
         let signal = DisconnectSignal { request: self.charge.take(), ..self.watch() };
         if signal.gone.is_some() {
@@ -129,8 +132,8 @@ impl JsonValues {
         signal
     }
 
-    /// Notices from now on if the client leaves in the middle of its body. After the end of the body, hyper
-    /// itself drops the call of a client that leaves.
+    /// Returns a signal that fires if the client disconnects in the middle of its body. After the
+    /// end of the body, hyper itself cancels the call on a disconnect.
     pub fn watch(&mut self) -> DisconnectSignal {
         if self.body.is_end_stream() {
             return DisconnectSignal { gone: None, request: None };
@@ -154,10 +157,10 @@ impl JsonValues {
         }
     }
 
-    /// The client has gone away.
+    /// Signals that the client has disconnected.
     fn lost(&mut self) {
         if let Some(gone) = self.gone.take() {
-            // The call may be at its end.
+            // The call may already have finished.
             gone.send(()).ok();
         }
     }
@@ -185,7 +188,8 @@ impl JsonValues {
         Poll::Ready(Ok(None))
     }
 
-    /// Reads on in the body; returns the bytes of a value if the value ends in the current part.
+    /// Scans the next body frame, and returns the bytes of the current value if it ends in that
+    /// frame.
     fn poll_step(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         if self.part.is_empty() {
             let polled = match &mut self.charge {
@@ -209,7 +213,7 @@ impl JsonValues {
         }
         let taken = self.part.split_to(taken);
         if found.is_none() {
-            // White space before a value does not belong to it.
+            // Whitespace before a value is not buffered.
             if !self.scanner.is_fresh() {
                 self.begun.extend_from_slice(&taken);
                 if let Some(charge) = &mut self.charge {
@@ -235,13 +239,13 @@ impl JsonValues {
         Ok(Some(self.take_begun()))
     }
 
-    /// The received part of a value whose rest is no longer waited for.
+    /// Takes the bytes buffered for the current value.
     fn take_begun(&mut self) -> Bytes {
         std::mem::take(&mut self.begun).freeze()
     }
 }
 
-/// The message in a value of a body.
+/// Decodes a message from one JSON value of a body.
 pub fn decoded<T: Json>(text: &[u8]) -> Result<T, Status> {
     json::decode_scanned(text).map_err(refused)
 }
@@ -250,7 +254,7 @@ fn refused(error: json::Error) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-/// The values of a body as messages of type `T` in gRPC's framing.
+/// Re-encodes the JSON values of a body as gRPC-framed messages of type `T`.
 pub struct FramedBody<T> {
     first: Option<T>,
     /// `None` once the messages have ended.
@@ -258,8 +262,9 @@ pub struct FramedBody<T> {
 }
 
 impl<T: Json + Message + 'static> FramedBody<T> {
-    /// The messages for a service: `first` and the messages behind it. A message that cannot be read ends the stream,
-    /// as the end of the body does, and the service answers the messages before it.
+    /// Returns the request stream for a service: `first`, followed by the messages in `values`. An
+    /// invalid message ends the stream like the end of the body, and the service still responds to
+    /// the earlier messages.
     pub fn stream(first: Option<T>, values: JsonValues, receive_max: usize) -> Streaming<T> {
         let framed = FramedBody { first, values: Some(values) };
         Streaming::new_request(FrameDecoder(PhantomData), framed, None, Some(receive_max))
@@ -345,7 +350,7 @@ mod tests {
                 Ok(Some(request)) => found.push(request.id),
                 Ok(None) => return (found, None),
                 Err(status) => {
-                    // Nothing behind a broken value is read.
+                    // Nothing after an invalid value is read.
                     let after = values.next::<pb::LeaseKeepAliveRequest>().await;
                     assert!(after.unwrap().is_none());
                     return (found, Some(status));

@@ -14,9 +14,10 @@ use hyper_util::rt::TokioIo;
 const SAMPLE: &[u8] =
     b"GET / HTTP/1.0\r\nSec-WebSocket-Accept: x\r\nSec-WebSocket-Protocol: x\r\n\r\n";
 
-/// The extensions for the reply to a handshake.
+/// Returns the response extensions that give a handshake's headers this spelling.
 ///
-/// hyper takes spellings from an extension whose type is private. Only its parser makes one, so it parses a sample.
+/// hyper takes header spellings from an extension whose type is private. Only hyper's parser
+/// creates one, so this function has it parse a sample request.
 pub async fn websocket() -> Extensions {
     let parsed = OnceLock::new();
     let keep = service_fn(|request: Request<Incoming>| {

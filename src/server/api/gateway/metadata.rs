@@ -1,8 +1,8 @@
-//! The headers of a request as metadata for the services.
+//! Converts the headers of a request to gRPC metadata.
 //!
-//! Services get only the headers that they read: credentials, headers that begin with `Grpc-Metadata-`, the deadline, and
-//! a mark that the call came through the gateway. etcd's gateway passes on the other headers under names of its own, but
-//! no service reads them.
+//! Services get only the headers that they read: credentials, headers that begin with
+//! `Grpc-Metadata-`, the deadline, and a marker that the call came through the gateway. etcd's
+//! gateway also forwards the other headers under prefixed names, but no service reads them.
 
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName};
@@ -16,15 +16,15 @@ const PREFIX: &str = "grpc-metadata-";
 const TIMEOUT: &str = "grpc-timeout";
 const GATEWAY_AUTHORIZATION: HeaderName = HeaderName::from_static("grpcgateway-authorization");
 
-/// Names that are reserved for gRPC, so that a client cannot set them.
+/// Whether `name` is reserved for gRPC, so that a client may not set it.
 fn is_reserved(name: &str) -> bool {
     name.starts_with("grpc-") || matches!(name, "content-type" | "te" | "user-agent")
 }
 
-/// The metadata of a call.
+/// Returns the metadata for a call with these headers.
 ///
 /// # Errors
-/// If it has a deadline that cannot be read.
+/// If the `grpc-timeout` header is malformed.
 pub fn of(headers: &HeaderMap) -> Result<MetadataMap, Status> {
     let mut metadata = HeaderMap::with_capacity(4);
     let accepted = headers.get(http::header::ACCEPT).cloned();
@@ -35,7 +35,7 @@ pub fn of(headers: &HeaderMap) -> Result<MetadataMap, Status> {
             metadata.append(AUTHORIZATION, value.clone());
             metadata.append(GATEWAY_AUTHORIZATION, value.clone());
         } else if let Some(name) = name.as_str().strip_prefix(PREFIX) {
-            // The text behind the prefix may be empty, or otherwise no valid name.
+            // The text after the prefix may be empty, or otherwise not a valid header name.
             if let Ok(name) = HeaderName::try_from(name)
                 && !is_reserved(name.as_str())
             {
@@ -51,7 +51,7 @@ pub fn of(headers: &HeaderMap) -> Result<MetadataMap, Status> {
         metadata.insert(TIMEOUT, timeout.clone());
     }
     let mut metadata = MetadataMap::from_headers(metadata);
-    // Unlike gRPC, etcd's gateway takes zero for no deadline.
+    // Unlike gRPC, etcd's gateway treats a zero timeout as no deadline.
     if deadline::timeout(&metadata).is_some_and(|timeout| timeout.is_zero()) {
         metadata.remove(TIMEOUT);
     }

@@ -1,8 +1,9 @@
 //! The gRPC services as JSON over HTTP, below `/v3/`: docs/etcd/api.md, "JSON gateway".
 //!
-//! A request becomes the message that a gRPC client would have sent. The same service in this process answers it, and the
-//! reply is written as JSON. There is no second connection and no second copy of the services' checks, limits and
-//! accounting. `body.rs` reads requests and bounds their size, `metadata.rs` translates headers.
+//! Each request is converted to the message that a gRPC client would have sent. The same service
+//! handles it in-process, and the response is encoded as JSON. There is no second connection and no
+//! second copy of the services' checks, limits and accounting. `body.rs` reads requests and bounds
+//! their size, and `metadata.rs` translates headers.
 
 mod body;
 mod header_case;
@@ -34,13 +35,13 @@ use crate::admission::memory_budget::Account;
 use crate::api::grpc;
 use crate::api::grpc::read::Encoding;
 
-/// The services behind the paths below `/v3/`.
+/// Routes the paths below `/v3/` to the gRPC services.
 pub struct Gateway {
     services: grpc::TonicRoutes,
 }
 
 impl Gateway {
-    /// The gateway to these services.
+    /// Creates the gateway to these services.
     pub fn new(services: grpc::TonicRoutes) -> Self {
         Gateway { services }
     }
@@ -99,7 +100,7 @@ async fn serve(State(gateway): State<Arc<Gateway>>, request: Request) -> Respons
     gateway.handle(request).await
 }
 
-/// Redirects to the path with a slash at its end, as Go's server does: the client asks there by the same method.
+/// Redirects `/v3` to `/v3/`, as Go's server does. The status makes the client keep its method.
 async fn moved() -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
@@ -117,15 +118,15 @@ struct Call {
 }
 
 impl Call {
-    /// The request of a method with a single request, and the body that it was in.
+    /// Reads the request of a unary or server-streaming call. Also returns the rest of the body.
     async fn single(self) -> Result<(JsonRequest, JsonValues), Status> {
         let Call { metadata, extensions, mut body, receive_max, .. } = self;
         let text = body.next_text().await?;
         Ok((JsonRequest { metadata, extensions, text, receive_max }, body))
     }
 
-    /// The requests of a method with a stream of requests. This waits for the first, so that a client whose first request
-    /// is faulty gets an error at once.
+    /// Returns the request stream of a bidirectional call. Waits for the first request, so that the
+    /// client gets an error at once if that request is invalid.
     async fn stream<T: Json + Message + 'static>(
         mut self,
     ) -> Result<(tonic::Request<Streaming<T>>, DisconnectSignal), Status> {
@@ -160,7 +161,7 @@ impl JsonRequest {
     }
 }
 
-/// The refusal of a large message, with the text of grpc-go.
+/// Returns the error for an oversized message, with grpc-go's text.
 fn too_large(bytes: usize, max: usize) -> Status {
     Status::resource_exhausted(format!(
         "grpc: received message larger than max ({bytes} vs. {max})"

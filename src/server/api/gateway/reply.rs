@@ -1,4 +1,4 @@
-//! The replies of services as HTTP responses.
+//! Converts the responses of the gRPC services to HTTP responses.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -31,7 +31,7 @@ const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
-        // nginx's, for a client that has closed its request.
+        // 499 is nginx's status for a request that the client has closed.
         Code::Cancelled => StatusCode::from_u16(499).expect("a status has three digits"),
         Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
@@ -48,7 +48,7 @@ fn http_status(code: Code) -> StatusCode {
     }
 }
 
-/// A gRPC status as a message.
+/// The JSON form of a gRPC status.
 #[derive(Default)]
 struct ErrorBody {
     code: i32,
@@ -57,7 +57,7 @@ struct ErrorBody {
 
 impl Json for ErrorBody {
     fn fields(&self, out: &mut Object<'_>) {
-        // An enumeration without names is written as a number.
+        // With no variant names, the code is written as a number.
         out.enumeration("code", &[], self.code);
         if !self.message.is_empty() {
             out.string("message", &self.message);
@@ -80,7 +80,7 @@ impl From<&Status> for ErrorBody {
     }
 }
 
-/// Writes a refusal as JSON.
+/// Writes an error as JSON.
 fn write(refusal: &ErrorBody, out: &mut Vec<u8>) {
     json::encode(refusal, out).expect("it carries no key and value");
 }
@@ -103,14 +103,14 @@ fn failure(status: &Status, body: Vec<u8>) -> Response {
     response
 }
 
-/// The response to a call that failed, or that could not be made.
+/// Returns the response for a call that failed or was rejected.
 pub fn refused(status: &Status) -> Response {
     let mut body = Vec::with_capacity(32 + status.message().len());
     write(&status.into(), &mut body);
     failure(status, body)
 }
 
-/// The reply of a method with a single reply, as JSON.
+/// Awaits a unary call, and encodes its response as JSON.
 pub fn text<'s, T: Json + Message + 'static>(
     call: BoxFuture<'s, Result<tonic::Response<T>, Status>>,
 ) -> BoxFuture<'s, Result<Vec<u8>, Status>> {
@@ -122,7 +122,8 @@ pub fn text<'s, T: Json + Message + 'static>(
     })
 }
 
-/// The response with a reply that may be large. After an error in its middle, the body is aborted.
+/// Builds the response for a call whose result may be large. If an error occurs partway through,
+/// the body is aborted.
 pub async fn long<T: Json + Message + 'static>(
     services: &TonicRoutes,
     origin: RequestContext<'_>,
@@ -140,14 +141,14 @@ pub async fn long<T: Json + Message + 'static>(
     Ok(response)
 }
 
-/// The response with this reply.
+/// Returns a 200 response with the JSON `text`.
 pub fn single(text: impl Into<Body>) -> Response {
     let mut response = response(StatusCode::OK, text.into());
     response.headers_mut().insert(GRPC_CONTENT_TYPE, GRPC);
     response
 }
 
-/// An estimate of the JSON's length, with base64 of all values and the names of fields.
+/// Estimates the length of a message as JSON, allowing for base64 and field names.
 fn capacity<T: Message>(message: &T) -> usize {
     128 + message.encoded_len() * 2
 }
@@ -156,7 +157,7 @@ fn damaged(error: &prost::DecodeError) -> Status {
     Status::internal(format!("a stored key and value cannot be read: {error}"))
 }
 
-/// The response of a method with a stream of replies. The first reply decides the HTTP status.
+/// Builds the response for a streaming call. The first message or error decides the HTTP status.
 pub async fn stream<T: Json + Message + 'static>(
     call: impl Future<Output = Result<tonic::Response<Responses<T>>, Status>>,
     gone: DisconnectSignal,
@@ -170,7 +171,7 @@ fn encode_lines<T: Json + Message + 'static>(
     Box::pin(replies.into_inner().map(|reply| line(&reply?)))
 }
 
-/// As [`stream`], for lines whose memory the service accounts for.
+/// Like [`stream`], but for encoded lines whose memory the service has already accounted for.
 pub async fn reserved_lines(
     opened: Result<Responses<Bytes>, Status>,
     gone: DisconnectSignal,
@@ -201,7 +202,7 @@ async fn lines(
     response
 }
 
-/// A reply of a stream.
+/// Encodes one message of a stream as a line of JSON.
 fn line<T: Json + Message>(message: &T) -> Result<Bytes, Status> {
     let mut line = Vec::with_capacity(16 + capacity(message));
     line.extend_from_slice(b"{\"result\":");
@@ -210,7 +211,7 @@ fn line<T: Json + Message>(message: &T) -> Result<Bytes, Status> {
     Ok(line.into())
 }
 
-/// The end of a stream that failed.
+/// Encodes the error that ends a stream as a line of JSON.
 fn last_line(status: &Status) -> Vec<u8> {
     let mut line = Vec::with_capacity(48 + status.message().len());
     line.extend_from_slice(b"{\"error\":");
@@ -219,7 +220,8 @@ fn last_line(status: &Status) -> Vec<u8> {
     line
 }
 
-/// The replies of a stream, a line for each. Each line is a part of the body, so that it is sent at once.
+/// A response body with one line per message. Each line is its own frame, so that it is sent
+/// immediately.
 struct Lines {
     first: Option<Bytes>,
     /// `None` once the stream has ended.

@@ -8,17 +8,17 @@ use tonic::Status;
 use super::{Call, JsonRequest, reply};
 use crate::api::grpc;
 
-/// How a method is called. Only these functions know the types of its messages, so the steps around them are compiled
-/// once.
+/// Calls one method. Only these functions depend on the method's message types, so the code around
+/// them is compiled once.
 enum Handler {
-    /// Reads the request, and begins a call whose result is its reply.
+    /// Decodes the request, and starts a unary call that returns the JSON response.
     Single(
         fn(
             &grpc::TonicRoutes,
             JsonRequest,
         ) -> Result<BoxFuture<'_, Result<Vec<u8>, Status>>, Status>,
     ),
-    /// Runs a call with a stream of replies, or of the pieces of a reply.
+    /// Runs a call whose response is a stream of messages, or is sent in pieces.
     Stream(fn(&grpc::TonicRoutes, Call) -> BoxFuture<'_, Result<Response, Status>>),
 }
 

@@ -1,5 +1,6 @@
-//! The same calls over WebSocket, which is the only way for browsers to send a stream. Each text from the client is a part
-//! of the request body, and each line of the response is a text to the client.
+//! The JSON gateway over WebSocket, which is the only way for browsers to stream requests. Each
+//! WebSocket message from the client is a chunk of the request body, and each line of the response
+//! is sent as a message.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -38,33 +39,34 @@ use crate::admission::request_charge::RequestCharge;
 use crate::api::http::response::text_error;
 use crate::runtime::spawn::task;
 
-/// Texts of the client that wait until the call reads them.
+/// How many client messages may be queued until the call reads them.
 const TEXTS_AHEAD: usize = 1;
-/// Time for the last lines of a call when the member stops, and for the last word to a client that closes.
+/// The grace period for a call's last lines when the member stops, and for replying to a client's
+/// close frame.
 const STOPPING: Duration = Duration::from_secs(1);
-/// Bytes before the payload in a client's control frame.
+/// The header size of a client's control frame.
 const CONTROL_HEADER: usize = 6;
 /// The sub-protocol that a client names before its token, and that the server selects.
 const BEARER: &str = "Bearer";
 const TOKEN_COOKIE: &str = "token";
 
-/// Marks a call whose texts have waited for their memory. If its JSON values waited too, each could hold what the other
-/// waits for.
+/// Marks a call whose WebSocket messages have already reserved their memory. If its JSON values
+/// reserved memory too, the two reservations could deadlock.
 #[derive(Clone, Copy)]
 pub(super) struct Admitted;
 
-/// Whether a list in a header contains `wanted`.
+/// Whether the comma-separated `header` contains `wanted`, ignoring case.
 fn names(headers: &HeaderMap, header: HeaderName, wanted: &str) -> bool {
     let lists = headers.get_all(header).into_iter().filter_map(|value| value.to_str().ok());
     lists.flat_map(|list| list.split(',')).any(|item| item.trim().eq_ignore_ascii_case(wanted))
 }
 
-/// Whether a client wants a WebSocket.
+/// Whether the request is a WebSocket handshake.
 pub fn is_upgrade(headers: &HeaderMap) -> bool {
     names(headers, CONNECTION, "upgrade") && names(headers, UPGRADE, "websocket")
 }
 
-/// The token in the headers of a handshake.
+/// Builds an `Authorization` value from the token in a handshake's cookie or sub-protocol list.
 fn authorization(headers: &HeaderMap) -> Option<HeaderValue> {
     let cookies = headers.get_all(COOKIE).into_iter().filter_map(|value| value.to_str().ok());
     let token = cookies.flat_map(|list| list.split(';')).find_map(|pair| {
@@ -79,7 +81,7 @@ fn authorization(headers: &HeaderMap) -> Option<HeaderValue> {
     HeaderValue::from_str(&format!("Bearer {}", token?)).ok()
 }
 
-/// Handles a handshake, and runs the call over the bytes behind it.
+/// Responds to a handshake, and spawns a task that runs the call on the upgraded connection.
 pub fn upgrade(gateway: Arc<Gateway>, mut request: Request) -> Response {
     let headers = request.headers();
     let version = headers.get(SEC_WEBSOCKET_VERSION).is_some_and(|version| version == "13");
@@ -106,7 +108,8 @@ pub fn upgrade(gateway: Arc<Gateway>, mut request: Request) -> Response {
     if protocols.is_some_and(|list| list.as_bytes().starts_with(BEARER.as_bytes())) {
         told.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(BEARER));
     }
-    // The account of the connection, which has only this call from now on.
+    // The connection carries only this call from here on. The call is counted on the connection's
+    // account.
     let account = request.extensions().get::<Arc<Account>>().cloned();
     let counted = match &account {
         None => None,
@@ -120,7 +123,7 @@ pub fn upgrade(gateway: Arc<Gateway>, mut request: Request) -> Response {
     response
 }
 
-/// The call that the handshake asked for. `body` is the body that the client's messages will fill.
+/// Builds the gateway request for a handshake. The client's messages will be fed into `body`.
 fn call(handshake: &Request, body: Body) -> Request {
     let mut call = Request::new(body);
     *call.method_mut() = Method::POST;
@@ -177,7 +180,8 @@ async fn converse(
                 Message::Text(text) => Bytes::from(text),
                 Message::Binary(bytes) => bytes,
                 Message::Close(_) => return true,
-                // tungstenite answers pings by itself. They may come in the middle of a text.
+                // tungstenite replies to pings itself. Control frames may arrive in the middle of a
+                // fragmented message.
                 Message::Ping(bytes) | Message::Pong(bytes) => {
                     partial.borrow_mut().sub(CONTROL_HEADER + bytes.len());
                     continue;
@@ -210,7 +214,8 @@ async fn converse(
         gateway.services.access.member.stopped().await;
         tokio::time::sleep(STOPPING).await;
     };
-    // The HTTP server no longer watches this connection.
+    // After the upgrade, the HTTP server no longer manages this connection, so watch for its end
+    // here.
     let ended = async {
         match &account {
             Some(account) => {
@@ -225,10 +230,11 @@ async fn converse(
         () = stopped => false,
         () = ended => false,
     };
-    // Without an answer to its close, the client would take the connection for lost.
+    // Without a reply to its close frame, the client would consider the connection lost.
     if is_closed && let Ok(mut socket) = sink.reunite(source) {
         let last_word = async {
-            // tungstenite has the answer ready, and writes it now. It does not flush the connection below after that.
+            // tungstenite has queued the reply and writes it here, but does not flush the
+            // underlying connection afterwards.
             socket.flush().await.ok();
             socket.get_mut().flush().await.ok();
         };
@@ -236,7 +242,7 @@ async fn converse(
     }
 }
 
-/// The received part of an unfinished text of the client.
+/// Accounts for the bytes received so far of an incomplete client message.
 struct PartialMessage {
     charge: Option<RequestCharge>,
     come: usize,
@@ -248,7 +254,7 @@ impl PartialMessage {
         PartialMessage { charge: account.map(RequestCharge::new), come: 0, bytes_max }
     }
 
-    /// Polls `read`, which returns a number of bytes, once the text has its memory.
+    /// Polls `read`, which returns a number of bytes, once the message's memory is reserved.
     fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
@@ -270,13 +276,15 @@ impl PartialMessage {
         }
     }
 
-    /// A text is complete. Of the next text, at most the bytes that were read with it have come.
+    /// Releases the charge of a complete message. Of the next message, only bytes from the same
+    /// read can have arrived.
     fn whole(&mut self) {
         self.sub(self.come);
     }
 }
 
-/// A connection that counts its received bytes, since tungstenite gathers a text without telling.
+/// A connection that counts its received bytes, because tungstenite does not report how much of a
+/// message it has buffered.
 struct MeteredIo<IO> {
     io: IO,
     partial: Rc<RefCell<PartialMessage>>,
@@ -314,7 +322,7 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for MeteredIo<IO> {
     }
 }
 
-/// The texts of a client as a body.
+/// The client's WebSocket messages as a request body.
 struct MessageBody(mpsc::Receiver<(Bytes, Option<Charge>)>);
 
 impl HttpBody for MessageBody {
@@ -398,7 +406,8 @@ mod tests {
         client.write_all(&[0; 50_000]).await.unwrap();
         assert!(io.read_exact(&mut [0; 60_000]).now_or_never().is_none());
         assert_eq!(account.held(), 50_000);
-        // A ping in the middle of a text does not count as a part of the text, and does not complete it.
+        // A ping in the middle of a message does not count towards that message, and does not
+        // complete it.
         partial.borrow_mut().sub(CONTROL_HEADER + 4);
         assert!(io.read_u8().now_or_never().is_none());
         assert_eq!(account.held(), 50_000 - 10);

@@ -1,4 +1,4 @@
-//! Audit lines about HTTP requests that are denied before they reach a service, or by a page.
+//! Audits HTTP requests that are denied before they reach a service, or by a plain HTTP page.
 
 use std::sync::Arc;
 
@@ -15,7 +15,8 @@ use crate::audit::{AuditLog, Class, Outcome, Record, Subject};
 #[derive(Clone, Copy)]
 pub struct Denial(pub &'static str);
 
-/// Writes a line for each response of `router` that is a [`Denial`], and for each 401 or 403 of a page.
+/// Wraps `router` to write an audit line for each response that is a [`Denial`], and for each 401
+/// or 403 from a page.
 pub fn log_denials(router: Router, log: Option<&Arc<AuditLog>>) -> Router {
     match log {
         Some(log) => router.layer(middleware::from_fn_with_state(log.clone(), pass)),
@@ -43,7 +44,8 @@ async fn pass(State(log): State<Arc<AuditLog>>, request: Request, next: Next) ->
     response
 }
 
-/// The method as a part of `op`, which no client may choose freely.
+/// Returns the method's name for the `op` field. Unknown methods become `OTHER`, so that a client
+/// cannot put arbitrary text there.
 pub(in crate::api) fn method_name(method: &Method) -> &'static str {
     let known = ["GET", "HEAD", "PUT", "POST", "DELETE", "OPTIONS"];
     known.into_iter().find(|name| method == name).unwrap_or("OTHER")

@@ -1,12 +1,14 @@
-//! `/health`, `/livez` and `/readyz`: three questions, each with an answer that its caller can act on.
+//! The health endpoints `/health`, `/livez` and `/readyz`. Each supports one decision of its
+//! caller.
 //!
-//! - `/livez`: would a restart help? It fails only when this process cannot read its own state, and does not repair it.
-//! - `/readyz`: should clients be sent here? It fails when committed data cannot be read here, and
-//!   when nothing can be written because the disk under the WAL does not answer.
-//! - `/health`: does an operator have to look? It fails for any alarm as well. With `serializable=true` it checks the
-//!   same as `/livez`, and alarms.
+//! - `/livez`: would a restart help? Fails only if this process cannot read its own state and is
+//!   not repairing it.
+//! - `/readyz`: should clients be sent here? Fails if committed data cannot be read here, or if
+//!   nothing can be written because the WAL's disk is stalled.
+//! - `/health`: does an operator have to look? Also fails on any alarm. With `serializable=true`,
+//!   it checks the same as `/livez`, plus alarms.
 //!
-//! Callers soon give up. So if the answer is known to be no, the page answers at once.
+//! Probes have short timeouts, so a check that is already known to fail responds immediately.
 
 use std::fmt::Write as _;
 
@@ -20,7 +22,7 @@ use quorate_proto::etcdserverpb::AlarmType;
 use super::pages::{PageSource, Subject, query_values};
 use super::response::{PLAIN_TEXT, json_string, method_not_allowed, page, plain, text_error};
 
-/// The routes of all three, and of each check.
+/// Returns the routes of the three endpoints, and of each individual check.
 pub(super) fn routes() -> Router<Subject> {
     let mut router = Router::new().route("/health", any(health));
     for probe in [Probe::Livez, Probe::Readyz] {
@@ -71,7 +73,7 @@ async fn health(State(subject): State<Subject>, request: Request) -> Response {
     }
 }
 
-/// Why `/health` is false. `None` if it is true.
+/// Returns why `/health` is false, or `None` if the member is healthy.
 async fn ill(member: &dyn PageSource, excluded: &[String], serializable: bool) -> Option<String> {
     if member.is_damaged() {
         // Older kubeadm and RKE2 probe liveness with `serializable=true`, and a restart would only interrupt the repair.
@@ -94,7 +96,7 @@ async fn ill(member: &dyn PageSource, excluded: &[String], serializable: bool) -
     member.read(serializable).await.err().map(|error| format!("RANGE ERROR:{error}"))
 }
 
-/// The two questions of an orchestrator: restart this process? send it requests?
+/// An orchestrator's two probes: liveness and readiness.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Probe {
     Livez,
@@ -151,8 +153,8 @@ impl Check {
             Check::NonLearner if member.is_learner() => Err("not supported for learner".into()),
             Check::DataCorruption | Check::NonLearner => Ok(()),
             Check::SerializableRead => member.read(true).await,
-            // A member alone answers reads while its disk hangs. Still the member is not ready, because every write
-            // would wait.
+            // A sole member still serves reads while its disk hangs. It is not ready, though,
+            // because every write would block.
             Check::LinearizableRead => {
                 member.log_disk().await?;
                 member.read(false).await
@@ -306,7 +308,8 @@ mod tests {
         assert_eq!((answer.status, answer.text()), (503, body));
         let answer = get(sick(), &format!("{path}&exclude=non_learner")).await;
         assert_eq!((answer.status, answer.text()), (200, "[+]serializable_read ok\nok\n"));
-        // A check asked for by name cannot be excluded; livez has no such checks.
+        // A check that is requested by name cannot be excluded. `/livez` runs none of the failing
+        // checks.
         let answer = get(sick(), "/readyz/non_learner?exclude=non_learner").await;
         assert_eq!(answer.status, 503);
         assert_eq!(get(sick(), "/livez").await.status, 200);

@@ -1,4 +1,4 @@
-//! The running member as the plain HTTP pages see it.
+//! Gives the plain HTTP pages access to the running member.
 
 use std::sync::Arc;
 
@@ -9,8 +9,8 @@ use super::pages::{PageSource, ReadFuture};
 use crate::member::Member;
 use crate::status;
 
-/// Ends when this member has known no leader for two election timeouts. A quorum elects a leader within that time, so
-/// there is no quorum and a read would wait in vain.
+/// Completes once this member has had no leader for two election timeouts. A quorum would have
+/// elected one by then, so a linearizable read would wait in vain.
 async fn stays_without_leader(member: &Member) {
     let election = member.limits().election;
     while member.leaderless_for().is_none_or(|time| time < 2 * election) {
@@ -18,7 +18,7 @@ async fn stays_without_leader(member: &Member) {
     }
 }
 
-/// Answers the questions of [`PageSource`] from a running member.
+/// Implements [`PageSource`] for a running member.
 pub struct HttpMember(pub Arc<Member>);
 
 impl PageSource for HttpMember {
@@ -74,7 +74,7 @@ impl PageSource for HttpMember {
                 keys_only: true,
                 ..Default::default()
             };
-            // A probe has no user, so the member reads with its own rights.
+            // A probe has no user, so the read bypasses authorisation.
             let read = member.read(|now, values| now.store.range(values, &request));
             read.map(|_| ()).map_err(|error| status::of(error).message().to_string())
         })
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
     use crate::member::tests::silent;
 
-    /// The answer, if it is known without a wait.
+    /// Polls `answer` once, without waiting.
     fn now(answer: &mut ReadFuture) -> Poll<Result<(), String>> {
         answer.as_mut().poll(&mut Context::from_waker(Waker::noop()))
     }
@@ -137,7 +137,7 @@ mod tests {
             raft.appended.store(1, Ordering::Release);
             let mut asked = page.log_disk();
             assert!(now(&mut asked).is_pending());
-            // More entries come all the time. The page does not wait for them.
+            // New entries keep arriving. The check waits only for those appended before it started.
             raft.appended.store(2, Ordering::Release);
             raft.persisted.store(1, Ordering::Release);
             asked.await.expect("it is on disk");
@@ -157,7 +157,7 @@ mod tests {
             let error = page.read(false).await.expect_err("nobody leads");
             assert_eq!(error, "etcdserver: no leader");
             page.read(true).await.expect("nobody is asked");
-            // A leader that has only just gone may have a successor soon.
+            // If the leader was only just lost, a new one may be elected soon, so the read waits.
             silent.member.shared().set_leader(MemberId(2));
             silent.member.shared().set_leader(MemberId(0));
             assert!(now(&mut page.read(false)).is_pending());

@@ -1,8 +1,8 @@
-//! The pages about this member for plain HTTP clients: version, metrics, variables, and the routes to health
-//! (docs/etcd/operations.md, "HTTP pages").
+//! The plain HTTP pages about this member: version, metrics, debug variables, and the health
+//! endpoints (docs/etcd/operations.md, "HTTP pages").
 //!
-//! All futures here are `Send` and none is spawned, so that the routers run on a single-threaded runtime as on any
-//! other.
+//! All futures here are `Send` and none is spawned, so the routers work on any runtime, including a
+//! single-threaded one.
 
 use std::future::Future;
 use std::io::Write as _;
@@ -24,13 +24,14 @@ use super::response::{json_string, method_not_allowed, not_found, page};
 
 /// The member that the pages describe.
 pub trait PageSource: Send + Sync {
-    /// The release whose behaviour this server has, as `3.7.1`.
+    /// Returns the etcd release whose behaviour this server reproduces, such as `3.7.1`.
     fn server_version(&self) -> String;
 
-    /// The version that the cluster runs at, as `3.7.0`. `None` until the cluster has decided.
+    /// Returns the cluster version, such as `3.7.0`, or `None` until the cluster has decided on
+    /// one.
     fn cluster_version(&self) -> Option<String>;
 
-    /// The version of the storage schema, as `3.7.0`. `None` until the version is known.
+    /// Returns the version of the storage schema, such as `3.7.0`, or `None` until it is known.
     fn storage_version(&self) -> Option<String>;
 
     /// The active alarms of all members.
@@ -49,12 +50,13 @@ pub trait PageSource: Send + Sync {
     /// Whether users and roles are enforced.
     fn auth_enabled(&self) -> bool;
 
-    /// Reads a single key without its value, with root's rights. Reads from the local store if `serializable`, else
-    /// after a read index round. Ends within the request timeout. Its error is shown as it is.
+    /// Reads a single key without its value, as root. Reads locally if `serializable`, and
+    /// otherwise after a read-index round. Completes within the request timeout. The error text is
+    /// shown unchanged.
     fn read(&self, serializable: bool) -> ReadFuture;
 
-    /// Waits until everything that the write-ahead log holds now is on disk. Fails as soon as it is known that the disk
-    /// does not answer.
+    /// Waits until everything appended to the WAL so far is on disk. Fails as soon as the disk is
+    /// known to be stalled.
     fn log_disk(&self) -> ReadFuture;
 
     /// The object `raft.status` of `/debug/vars`: id, term, vote, commit, lead, raftState, applied,
@@ -65,18 +67,18 @@ pub trait PageSource: Send + Sync {
     fn cmdline(&self) -> Vec<String>;
 }
 
-/// The end of a read by [`PageSource::read`].
+/// The future that [`PageSource::read`] returns.
 pub type ReadFuture = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
-/// The subject of a page.
+/// The state that the page handlers share.
 #[derive(Clone)]
 pub(super) struct Subject {
     pub(super) member: Arc<dyn PageSource>,
     pub(super) metrics: &'static Metrics,
 }
 
-/// Serves `/version`, `/debug/vars` and the pages of [`metrics_router`]. Other paths get 404. To be
-/// merged with the other routes of a client port, then wrapped by
+/// Serves `/version`, `/debug/vars` and the pages of [`metrics_router`]. Other paths get 404. The
+/// caller merges this router with the other routes of a client port, and wraps the result in
 /// [`super::rules::ClientRules::guard`].
 pub fn client_router(member: Arc<dyn PageSource>, metrics: &'static Metrics) -> Router {
     let subject = Subject { member: member.clone(), metrics };
@@ -87,8 +89,8 @@ pub fn client_router(member: Arc<dyn PageSource>, metrics: &'static Metrics) -> 
         .merge(metrics_router(member, metrics))
 }
 
-/// Serves the pages of a port of listen-metrics-urls: `/metrics`, `/health`, `/livez`, `/readyz`.
-/// Other paths get 404.
+/// Serves the pages of a `--listen-metrics-urls` port: `/metrics`, `/health`, `/livez` and
+/// `/readyz`. Other paths get 404.
 pub fn metrics_router(member: Arc<dyn PageSource>, metrics: &'static Metrics) -> Router {
     let router = Router::new().route("/metrics", any(scrape)).merge(health::routes());
     router.fallback(not_found).with_state(Subject { member, metrics })
@@ -98,7 +100,7 @@ async fn version(State(Subject { member, .. }): State<Subject>, request: Request
     version_page(&*member, &member.server_version(), request.method())
 }
 
-/// The page `/version`, which the peer port has as well.
+/// Renders `/version`, which the peer port also serves.
 pub fn version_page(member: &dyn PageSource, server: &str, method: &Method) -> Response {
     if method != Method::GET {
         return method_not_allowed("GET");
@@ -131,7 +133,7 @@ async fn scrape(State(Subject { metrics, .. }): State<Subject>, headers: HeaderM
     response
 }
 
-/// Whether the client accepts gzip, and not with weight zero.
+/// Whether the client accepts gzip with a non-zero weight.
 fn accepts_gzip(headers: &HeaderMap) -> bool {
     let values = headers.get_all(ACCEPT_ENCODING).iter().filter_map(|v| v.to_str().ok());
     values.flat_map(|v| v.split(',')).any(|coding| {
@@ -145,7 +147,7 @@ async fn variables(State(Subject { member, .. }): State<Subject>, request: Reque
     if request.method() != Method::GET {
         return method_not_allowed("GET");
     }
-    // The other members of memstats describe Go's garbage collector.
+    // The other fields of `memstats` describe Go's garbage collector, so they are omitted.
     let memory = serde_json::json!({ "Sys": resident_bytes() });
     let limit = OpenFiles::count().map_or(0, |files| files.limit);
     let body = format!(
@@ -210,7 +212,7 @@ mod tests {
             let answer = get(Fake::default(), path).await;
             assert_eq!(answer.seen(), (404, TEXT, true, "404 page not found\n"), "{path}");
         }
-        // The metrics port tells less.
+        // The metrics port serves fewer pages.
         for path in ["/version", "/debug/vars"] {
             let router = metrics_router(Arc::new(Fake::default()), leaked());
             assert_eq!(send(router, Request::get(path)).await.status, 404, "{path}");

@@ -1,7 +1,8 @@
 //! `/debug/pprof/`: profiles of this process, for `go tool pprof` and every other tool that reads its format.
 //!
-//! The pages are a Go program's, as far as they have a meaning here. Other pages answer 404 with the reason. They are
-//! served only with `--enable-pprof`, and then to every client that can reach the port.
+//! The pages are those of a Go program, as far as they apply here. The others return 404 with the
+//! reason. All are served only with `--enable-pprof`, and then to every client that can reach the
+//! port.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -22,11 +23,11 @@ use super::pages::query_values;
 use super::response::{PLAIN_TEXT, page, plain, text_error};
 use crate::runtime::spawn::blocking;
 
-/// The length of a CPU profile, unless the request names a length.
+/// The default duration of a CPU profile.
 const SECONDS: u64 = 30;
-/// The greatest length of a profile.
+/// The maximum duration of a CPU profile.
 const SECONDS_MAX: u64 = 3600;
-/// The longest question for names.
+/// The maximum body size of a symbol lookup.
 const QUESTION_MAX: usize = 1 << 20;
 
 /// The pages, with their descriptions in the index.
@@ -50,7 +51,7 @@ const MISSING: [(&str, &str); 4] = [
     ("trace", "it is a record of Go's scheduler; profile shows what runs"),
 ];
 
-/// The routes, to be merged into those of a client port.
+/// Returns the routes, to be merged into those of a client port.
 pub fn router() -> Router {
     let to_index = || async {
         let mut response = plain(StatusCode::TEMPORARY_REDIRECT, String::new());
@@ -94,7 +95,7 @@ async fn cmdline() -> Response {
     plain(StatusCode::OK, args.join("\0"))
 }
 
-/// Returns the functions at the addresses asked for, which stand between plus signs.
+/// Returns the function names for the requested addresses, which are separated by plus signs.
 async fn symbol(request: Request) -> Response {
     let query = request.uri().query().unwrap_or_default().to_string();
     let Ok(body) = Limited::new(request.into_body(), QUESTION_MAX).collect().await else {
@@ -112,7 +113,7 @@ async fn symbol(request: Request) -> Response {
     .await
 }
 
-/// Ends a profile whose asker has gone.
+/// Cancels a profile when its client disconnects.
 struct CancelOnDrop(Arc<AtomicBool>);
 
 impl Drop for CancelOnDrop {
@@ -121,7 +122,8 @@ impl Drop for CancelOnDrop {
     }
 }
 
-/// Makes an answer on a thread that may take its time. `make` gets a flag that turns true when the client has gone.
+/// Builds a response on a blocking thread. `make` gets a flag that is set when the client
+/// disconnects.
 async fn work(make: impl FnOnce(&AtomicBool) -> Response + Send + 'static) -> Response {
     let gone = Arc::<AtomicBool>::default();
     let asker = CancelOnDrop(gone.clone());
@@ -200,7 +202,7 @@ mod tests {
     async fn get(path: &str) -> Answer {
         loop {
             let answer = send(router(), Request::get(path)).await;
-            // Tests run side by side, and only a single profile can be taken at a time.
+            // Tests run in parallel, and only one profile can be taken at a time.
             if answer.status != 500 {
                 return answer;
             }
@@ -214,7 +216,7 @@ mod tests {
         Profile::decode(bytes.as_slice()).expect("it is a profile")
     }
 
-    /// For each sample, its functions from the innermost on, its last value, and its thread.
+    /// Returns each sample's stack (innermost function first), last value and thread name.
     fn samples(profile: &Profile) -> Vec<(Vec<&str>, i64, &str)> {
         let text = |at: i64| profile.string_table[at as usize].as_str();
         let by_id = |id: u64| &profile.location[id as usize - 1];
@@ -231,7 +233,7 @@ mod tests {
         functions.iter().any(|function| function.ends_with(name))
     }
 
-    /// Ends its thread when it is dropped.
+    /// A thread that is stopped and joined on drop.
     struct Thread(Arc<AtomicBool>, Option<std::thread::JoinHandle<()>>);
 
     impl Thread {
@@ -279,7 +281,7 @@ mod tests {
             let busy = samples.iter().filter(|(_, _, thread)| *thread == "busy");
             let nanos: i64 = busy.clone().map(|(_, nanos, _)| nanos).sum();
             assert!(nanos <= 2 * profile.duration_nanos, "{nanos} in {}", profile.duration_nanos);
-            // On a busy machine it may hardly run.
+            // On a busy machine the thread may hardly run, so retry until it is sampled.
             if busy
                 .clone()
                 .any(|(functions, _, _)| is_in(functions, "tests::spins") && functions.len() > 5)
@@ -300,7 +302,7 @@ mod tests {
                 *thread == "lazy" && is_in(functions, "tests::waits")
             });
             let text = get("/debug/pprof/goroutine?debug=2").await;
-            // The thread may just have begun.
+            // The thread may only just have started, so retry until it is seen.
             if found && text.text().contains("(lazy):\n") && text.text().contains("tests::waits\n")
             {
                 return;

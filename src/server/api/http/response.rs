@@ -1,24 +1,25 @@
-//! Responses as Go's net/http makes them. etcd's clients and peers know these texts and headers.
+//! Builds responses in the format of Go's `net/http`. etcd's clients and peers expect these texts
+//! and headers.
 
 use axum::body::Body;
 use axum::response::Response;
 use http::header::{ALLOW, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, StatusCode};
 
-/// A response of plain text as Go's `http.Error` makes it: the message, a newline, and a promise of
-/// the content type.
+/// Returns a plain-text error like Go's `http.Error`: the message and a newline, with the `nosniff`
+/// header.
 pub fn text_error(status: StatusCode, message: &str) -> Response {
     plain(status, format!("{message}\n"))
 }
 
-/// 405 for a request to a path that only answers `allow`.
+/// Returns 405 for a path that accepts only the methods in `allow`.
 pub fn method_not_allowed(allow: &'static str) -> Response {
     let mut response = text_error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
     response.headers_mut().insert(ALLOW, HeaderValue::from_static(allow));
     response
 }
 
-/// 404 for a path that nothing answers.
+/// Returns 404 for an unknown path.
 pub async fn not_found() -> Response {
     text_error(StatusCode::NOT_FOUND, "404 page not found")
 }
@@ -38,7 +39,7 @@ pub fn page(status: StatusCode, content_type: HeaderValue, body: impl Into<Body>
     response
 }
 
-/// A JSON string as Go writes it, which also escapes the characters that have a meaning in HTML.
+/// Encodes `text` as a JSON string the way Go does, which also escapes HTML's special characters.
 pub fn json_string(text: &str) -> String {
     serde_json::Value::from(text)
         .to_string()

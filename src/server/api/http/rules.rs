@@ -1,5 +1,5 @@
-//! The rules that every HTTP request on a client port passes before a page or the JSON gateway answers it: hosts,
-//! origins, renamed paths. gRPC requests do not come here.
+//! Middleware for every HTTP request on a client port, ahead of the pages and the JSON gateway: the
+//! host whitelist, CORS and path rewriting. gRPC requests bypass it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,8 +31,8 @@ pub struct ClientRules {
 }
 
 impl ClientRules {
-    /// Rules from the settings `host-whitelist` (`hosts`) and `cors` (`origins`). An empty set, or a set with `*`,
-    /// allows all. Requests that came [`OverTls`] may name any host.
+    /// Creates the rules from the settings `host-whitelist` (`hosts`) and `cors` (`origins`). An
+    /// empty set, or a set with `*`, allows all. Requests that came [`OverTls`] may name any host.
     pub fn new(
         hosts: impl IntoIterator<Item = String>,
         origins: impl IntoIterator<Item = String>,
@@ -45,11 +45,11 @@ impl ClientRules {
         }
     }
 
-    /// Puts the rules before `router`, which gets only requests that passed. Paths below `/v3beta/` are renamed to
-    /// `/v3/`.
+    /// Wraps `router`, which then gets only requests that pass the rules. Paths below `/v3beta/`
+    /// are rewritten to `/v3/`.
     pub fn guard(self, router: Router) -> Router {
-        // A fallback is entered after the path is renamed. A layer on the router itself would run after the route is
-        // chosen.
+        // As a fallback service, `router` sees the rewritten path. A layer on `router` itself would
+        // run after the route is chosen.
         Router::new()
             .fallback_service(router)
             .layer(middleware::from_fn_with_state(Arc::new(self), pass))
@@ -59,7 +59,8 @@ impl ClientRules {
         request.extensions().get::<OverTls>().is_some() || allows(&self.hosts, host)
     }
 
-    /// The value of Access-Control-Allow-Origin in the response.
+    /// Returns the `Access-Control-Allow-Origin` value for the response, or `None` if the origin is
+    /// not allowed.
     fn origin_allowed(&self, headers: &HeaderMap) -> Option<HeaderValue> {
         if allows(&self.origins, "*") {
             return Some(HeaderValue::from_static("*"));
@@ -121,12 +122,13 @@ fn denied(mut response: Response, reason: &'static str) -> Response {
     response
 }
 
-/// Most bytes of a refused request that are read, and the time for this.
+/// The size and time limits for draining the body of a rejected request.
 const REFUSED_BODY_MAX: usize = 64 * 1024;
 const REFUSED_BODY_WAIT: Duration = Duration::from_secs(1);
 
-/// Reads the body of a request that is refused for its head. An HTTP/2 stream that is answered before its body was read
-/// is reset, and a client that still sends would report the reset instead of the answer.
+/// Drains the body of a request that is rejected because of its headers. Responding on an HTTP/2
+/// stream before its body is read resets the stream, and a client that is still sending would
+/// report the reset instead of the response.
 async fn hear_out(mut body: Body) {
     let read = async {
         let mut left = REFUSED_BODY_MAX;
@@ -137,11 +139,11 @@ async fn hear_out(mut body: Body) {
             }
         }
     };
-    // A client that sends without end is answered all the same.
+    // A client that never finishes its body still gets the response.
     tokio::time::timeout(REFUSED_BODY_WAIT, read).await.ok();
 }
 
-/// The URI with its path below `/v3/`, if the path was below `/v3beta/`.
+/// Rewrites a path below `/v3beta/` to `/v3/`. Returns `None` for other paths.
 fn renamed(uri: &Uri) -> Option<Uri> {
     let rest = uri.path_and_query()?.as_str().strip_prefix("/v3beta/")?;
     let mut parts = uri.clone().into_parts();
@@ -149,7 +151,7 @@ fn renamed(uri: &Uri) -> Option<Uri> {
     Uri::from_parts(parts).ok()
 }
 
-/// The host that the client asked for, without its port. Empty if the client named no host.
+/// Returns the request's host without its port, or an empty string if it names none.
 fn host_of(request: &Request) -> String {
     let named = match request.uri().authority() {
         Some(authority) => authority.as_str(),
@@ -158,7 +160,7 @@ fn host_of(request: &Request) -> String {
             None => "",
         },
     };
-    // Go splits the text in the same way: an IPv6 address loses its brackets only together with a port.
+    // As in Go, an IPv6 address loses its brackets only if a port follows.
     match named.rsplit_once(':') {
         Some((host, _)) if host.starts_with('[') && host.ends_with(']') => {
             host[1..host.len() - 1].to_owned()
@@ -220,7 +222,8 @@ mod tests {
                 assert!(answer.text().contains("CVE-2018-5702") && answer.text().contains(host));
             }
         }
-        // HTTP/2 and a request in absolute form name the host in the address. This request names no host at all.
+        // In HTTP/2 and in absolute-form requests, the host in the URI counts. The second request
+        // names no host at all.
         let router = guarded(&["a.example"], &[], false);
         let request = Request::get("http://a.example:80/version").header("host", "evil.example");
         assert_eq!(send(router.clone(), request).await.status, 200);

@@ -1,4 +1,4 @@
-//! For tests: a member whose pages are tested, and requests for these pages.
+//! A fake member and request helpers for testing the HTTP pages.
 
 use std::sync::{Arc, Mutex};
 
@@ -24,9 +24,9 @@ pub struct Fake {
     pub auth: bool,
     pub local_error: Option<String>,
     pub remote_error: Option<String>,
-    /// Why the disk under the WAL does not answer.
+    /// The error that `log_disk` returns, to simulate a stalled WAL disk.
     pub disk_error: Option<String>,
-    /// A value for each read: whether it was serializable.
+    /// For each read so far, whether it was serializable.
     pub reads: Mutex<Vec<bool>>,
 }
 
@@ -93,7 +93,7 @@ impl Answer {
         std::str::from_utf8(&self.body).expect("bodies are text")
     }
 
-    /// Status, content type, whether sniffing is forbidden, body.
+    /// Returns the status, the content type, whether `nosniff` is set, and the body.
     pub fn seen(&self) -> (u16, Option<&str>, bool, &str) {
         let nosniff = self.header("x-content-type-options") == Some("nosniff");
         (self.status, self.header("content-type"), nosniff, self.text())

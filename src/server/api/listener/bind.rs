@@ -1,4 +1,4 @@
-//! Sockets that are bound before anything is served on them.
+//! Binds the listening sockets, before the member starts to serve on them.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -17,7 +17,7 @@ pub enum BoundSocket {
 }
 
 impl BoundSocket {
-    /// The socket that was bound for `url` before an exec.
+    /// Wraps a socket that was bound for `url` and inherited across an exec.
     pub fn inherited(url: &Url, fd: OwnedFd) -> Self {
         match url.socket_path() {
             Some(path) => BoundSocket::Unix(fd.into(), path),
@@ -25,10 +25,10 @@ impl BoundSocket {
         }
     }
 
-    /// Another handle. The socket stays bound until the last one is dropped.
+    /// Duplicates the handle. The socket stays bound until the last handle is dropped.
     ///
     /// # Errors
-    /// There is no free file descriptor.
+    /// If there is no free file descriptor.
     pub fn try_clone(&self) -> io::Result<Self> {
         Ok(match self {
             BoundSocket::Tcp(socket) => BoundSocket::Tcp(socket.try_clone()?),
@@ -95,7 +95,7 @@ pub(super) fn remove_stale(path: &Path) -> io::Result<()> {
 fn has_listener(path: &Path) -> io::Result<bool> {
     use socket2::{Domain, SockAddr, Socket, Type};
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
-    // The backlog of a listener that hangs may be full.
+    // A blocking connect could hang, because a stuck listener's backlog may be full.
     socket.set_nonblocking(true)?;
     match socket.connect(&SockAddr::unix(path)?) {
         Ok(()) => Ok(true),

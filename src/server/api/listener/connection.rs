@@ -1,4 +1,4 @@
-//! Runs hyper on a connection: its protocol settings, and its end.
+//! Runs hyper on one connection, with its protocol settings and its shutdown.
 //!
 //! The layers from the socket up: TLS, write coalescing, the [`ReceiveWindow`], the [`Guard`], hyper, the [`Dispatcher`].
 
@@ -27,17 +27,19 @@ use quorate_net::connection_guard::{
     Guard, IDLE_PING_INTERVAL, PING_INTERVAL_DEFAULT, PingInterval, Rules,
 };
 
-/// Time that a client has to send the head of an HTTP/1.1 request.
+/// The timeout for the headers of an HTTP/1.1 request.
 const HTTP1_HEAD_TIMEOUT: Duration = Duration::from_secs(300);
-/// Streams that a client may reset before hyper accepts them, on a port without gRPC. Nobody cancels watches there.
+/// How many streams a client may reset before hyper has accepted them, on a port without gRPC. No
+/// client cancels watches on such a port.
 const HTTP_PENDING_RESETS_MAX: usize = 200;
-/// The least time between two pings of a client where HTTP is served over TLS too. etcd does not count pings there, so
-/// clients ping as they like. The limit stops only a client that does nothing else.
+/// The minimum interval between a client's pings on a TLS port that also serves plain HTTP. etcd
+/// does not limit pings there, so clients ping as often as they like. This limit stops only a
+/// client that does nothing but ping.
 const TLS_PING_INTERVAL: Duration = Duration::from_millis(100);
-/// Time that a client has to finish the headers of an HTTP/2 request. Honest clients send them in one piece, and
-/// unfinished headers take memory.
+/// The timeout for completing the headers of an HTTP/2 request. Well-behaved clients send them in
+/// one piece, and incomplete headers take memory.
 const HTTP2_HEADERS_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time for a connection's last calls once it was asked to make room for another.
+/// The grace period for the open calls of a connection that is closed to make room for another.
 const CAPACITY_GRACE: Duration = Duration::from_secs(1);
 
 /// Runs a connection's requests on the thread that the connection belongs to.
@@ -51,9 +53,9 @@ impl<F: Future + 'static> hyper::rt::Executor<F> for LocalExecutor {
     }
 }
 
-/// Polls hyper's connection until it ends. All that a poll has written leaves in one system call.
-/// `unsent` is the charge for the bytes that the socket has not taken. If the connection would take
-/// more, a large response gets its turn.
+/// Polls hyper's connection until it ends. Everything written during one poll is sent in one system
+/// call. `unsent` is the memory charge for the bytes that the socket has not accepted. While the
+/// connection can take more data, a large response gets a turn to send.
 async fn drive<C: Future>(
     mut connection: Pin<&mut C>,
     flush_handle: &FlushHandle<Stream>,
@@ -74,7 +76,7 @@ async fn drive<C: Future>(
     .await
 }
 
-/// hyper, with the limits of a port.
+/// Configures hyper with the limits of a port.
 fn http_builder(
     served: &ListenerServices,
     options: &Options,
@@ -82,7 +84,8 @@ fn http_builder(
 ) -> auto::Builder<LocalExecutor> {
     let interval = Some(options.keepalive_interval)
         .filter(|interval| !interval.is_zero() && !options.keepalive_timeout.is_zero());
-    // As in etcd, a gRPC response has no date. Only a port with TLS also serves plain HTTP over HTTP/2.
+    // As in etcd, a gRPC response has no `Date` header. A gRPC port also serves plain HTTP over
+    // HTTP/2 only with TLS.
     let dated = served.http.is_some() && (tls || served.grpc.is_none());
     let mut builder = auto::Builder::new(LocalExecutor);
     // Scripts match header names as Go spells them: `grep X-Etcd-Index`.
@@ -107,7 +110,7 @@ fn http_builder(
     builder
 }
 
-/// What the guard of a port lets a client do.
+/// Returns the timeouts and ping limits that the port's `Guard` enforces.
 fn rules(served: &ListenerServices, options: &Options, tls: bool) -> Rules {
     let ping_interval = if tls && served.http.is_some() {
         PingInterval { open: TLS_PING_INTERVAL, idle: TLS_PING_INTERVAL }
@@ -126,7 +129,7 @@ fn rules(served: &ListenerServices, options: &Options, tls: bool) -> Rules {
     }
 }
 
-/// Ends after `time`; with `None`, never.
+/// Sleeps for `time`, or for ever if it is `None`.
 async fn after(time: Option<Duration>) {
     match time {
         Some(time) => tokio::time::sleep(time).await,
@@ -134,9 +137,9 @@ async fn after(time: Option<Duration>) {
     }
 }
 
-/// Waits until a connection is to end: it is old, has to make room for another, or `stop` turns
-/// true. Returns the time for its last calls, which may be without a limit, or `None` if the
-/// connection ends at once.
+/// Waits until the connection must close, because it has reached its maximum age, has to make room
+/// for another, or `stop` is set. Returns `None` to close at once. Otherwise returns the grace
+/// period for open calls, in which `None` means unlimited.
 fn end_is_due(
     options: &Options,
     account: &Account,
@@ -155,7 +158,8 @@ fn end_is_due(
     }
 }
 
-/// Serves a connection until it ends, ages, makes room for another, or `stop` turns true.
+/// Serves a connection until it closes, reaches its maximum age, has to make room for another, or
+/// `stop` is set.
 pub async fn serve(
     opened: AcceptedConnection,
     served: ListenerServices,
@@ -177,7 +181,7 @@ pub async fn serve(
     let mut unsent = account.hold(0);
     let ending = pin!(end_is_due(&options, &account, &mut stop));
     let time_left = tokio::select! {
-        // hyper reads first: a shutdown before that would drop a request that has begun to come.
+        // Poll hyper first, or a shutdown could drop a request that has started to arrive.
         biased;
         ended = drive(connection.as_mut(), &flush_handle, &mut unsent) => return log_end(&account, ended),
         time_left = PollIfWoken::new(ending) => time_left,

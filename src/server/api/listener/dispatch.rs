@@ -1,7 +1,8 @@
 //! The entry point of every request: gRPC, JSON, WebSocket handshakes, the v2 API and the pages.
 //!
-//! hyper hands each request of each port to [`Dispatcher::dispatch`], and nothing else leads from a socket to a service.
-//! So a policy for all requests belongs there. A policy by v3 method and caller belongs in `begin_call` of `grpc/call.rs`.
+//! hyper passes every request on every port to [`Dispatcher::dispatch`], and there is no other path
+//! from a socket to a service. So a policy for all requests belongs there. A policy that depends on
+//! the v3 method and the caller belongs in `begin_call` of `grpc/call.rs`.
 //!
 //! `dispatch` knows the path, the headers, and the client's address and certificate; the body is
 //! still unread. `begin_call` knows the method and the credentials, which `Access::principal` turns
@@ -36,7 +37,7 @@ type Body = Either<
     metered_body::MeteredResponse<GrpcBody>,
     metered_body::MeteredResponse<axum::body::Body>,
 >;
-/// Boxed, so that a long-lived stream does not keep the memory that its start needed.
+/// Boxed, so that a long-lived stream does not keep the memory that was needed to start it.
 type ResponseFuture = LocalBoxFuture<'static, Result<Response<Body>, Infallible>>;
 
 /// Hands the requests of a connection to the services of its port.
@@ -44,9 +45,10 @@ pub struct Dispatcher {
     served: ListenerServices,
     account: Arc<Account>,
     tls: bool,
-    /// What the services know about the connection. Frequent calls borrow it, which saves them its allocations.
+    /// The connection's metadata for the services. Frequent calls borrow it, which avoids the
+    /// allocations of a clone.
     extensions: Extensions,
-    /// The value that a request gets if it turns the connection into a WebSocket.
+    /// Attached to upgrade requests, so that a WebSocket keeps the connection's resources alive.
     kept: ConnectionScoped,
 }
 
@@ -118,7 +120,8 @@ impl Dispatcher {
     }
 
     fn is_for_grpc(&self, request: &Request<Incoming>) -> bool {
-        // Over TLS a single server does both, as in etcd, and paths below /v3/ are always the gateway's.
+        // As in etcd, one server handles both gRPC and HTTP over TLS, and paths below `/v3/` always
+        // go to the gateway.
         let for_http = self.tls
             && self.served.http.is_some()
             && (content_subtype(request).is_none() || request.uri().path().starts_with("/v3/"));
@@ -132,12 +135,13 @@ impl Dispatcher {
     }
 }
 
-/// What follows `application/grpc` in the content type.
+/// Returns the rest of the content type after `application/grpc`, or `None` without that prefix.
 fn content_subtype(request: &Request<Incoming>) -> Option<&[u8]> {
     request.headers().get(header::CONTENT_TYPE)?.as_bytes().strip_prefix(b"application/grpc")
 }
 
-/// `application/grpc+proto` is gRPC; `application/grpc-web` is another protocol.
+/// Whether the content type is gRPC's. `application/grpc+proto` is, but `application/grpc-web` is
+/// another protocol.
 fn has_grpc_content_type(request: &Request<Incoming>) -> bool {
     matches!(content_subtype(request), Some([] | [b'+' | b';', ..]))
 }

@@ -1,16 +1,18 @@
-//! The client port: gRPC over HTTP/2 and plain HTTP/1.1, told apart by a connection's first bytes, in clear or over TLS.
+//! The client port. Serves gRPC over HTTP/2 and plain HTTP/1.1, with or without TLS. A connection's
+//! first bytes determine its protocol.
 //!
 //! `bind.rs` binds sockets, `connection.rs` runs hyper on a connection, `dispatch.rs` is the entry point of every request,
 //! `services.rs` finds the service of a gRPC request.
 //!
-//! Connections are accepted on a single thread and dealt out to the transport threads in turn. Each transport thread
-//! is a single-threaded runtime that serves its connections to the end, so a request never changes threads before it
-//! is handed to an actor. (SO_REUSEPORT would spread connections by a hash: few connections unevenly, and a second
-//! server on the same port would start without an error.)
+//! Connections are accepted on a single thread and assigned round-robin to the transport threads.
+//! Each transport thread is a single-threaded runtime that keeps its connections until they close,
+//! so a request never changes threads before it is handed to an actor. (`SO_REUSEPORT` would assign
+//! connections by hash, which is uneven for few connections, and would let a second server start on
+//! the same port without an error.)
 //!
-//! By default there is one transport thread less than there are CPUs, which leaves a CPU to the
-//! actors. On two CPUs, a second thread would halve the batch of each loop turn, and would have to
-//! be woken for each batch of answers.
+//! By default there is one transport thread fewer than there are CPUs, which leaves a CPU to the
+//! actors. On two CPUs, a second thread would halve the batch size of each event loop iteration,
+//! and would have to be woken for each batch of responses.
 
 mod bind;
 mod connection;
@@ -43,25 +45,27 @@ use crate::socket::{ConnectionScoped, DetachedSocket, Security};
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     pub max_concurrent_streams: u32,
-    /// The least time between two pings of a gRPC client; zero for gRPC's own default.
+    /// The minimum interval between the pings of a gRPC client. Zero means gRPC's own default.
     pub keepalive_min_time: Duration,
-    /// Idle time before the server pings a client; zero for never.
+    /// The idle time before the server pings a client. Zero disables pings.
     pub keepalive_interval: Duration,
-    /// Time for the answer to such a ping; zero to send none.
+    /// The timeout for the reply to such a ping. Zero disables pings.
     pub keepalive_timeout: Duration,
-    /// The greatest message that a client may send, in bytes.
+    /// The maximum size of a client's message, in bytes.
     pub receive_max: usize,
     pub reuse_port: bool,
     pub reuse_address: bool,
-    /// A connection ends if the client has acknowledged no data for this long. `None` for TCP's own limit.
+    /// A connection is closed if sent data stays unacknowledged for this long. `None` means TCP's
+    /// own limit.
     pub write_timeout: Option<Duration>,
-    /// Time for the first bytes of a connection. `None` for the long time that clients have.
+    /// The timeout for the first bytes of a connection. `None` means the long default for clients.
     pub first_bytes_timeout: Option<Duration>,
-    /// Time for the head of each HTTP/1.1 request, with the silence before it. `None` for the long time that clients have.
+    /// The timeout for the headers of each HTTP/1.1 request, including the idle time before them.
+    /// `None` means the long default for clients.
     pub head_timeout: Option<Duration>,
-    /// A connection is asked to end at this age, give or take a tenth. `None`: never.
+    /// A connection is closed gracefully at this age, with a jitter of 10%. `None` means never.
     pub connection_age: Option<Duration>,
-    /// Time that its open calls have after that. `None` for no limit.
+    /// The grace period for open calls once `connection_age` is reached. `None` means unlimited.
     pub connection_age_grace: Option<Duration>,
 }
 
@@ -71,12 +75,13 @@ impl Options {
     }
 }
 
-/// Time that a client has for its first bytes, which tell its protocol. gRPC's server allows as much to set a connection
-/// up.
+/// The default timeout for a client's first bytes, which identify its protocol. gRPC's server has
+/// the same timeout for connection setup.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(120);
 /// TCP keep-alive on accepted connections.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
-/// Bytes that the socket of a gRPC client takes beyond those in flight. A small reply cannot overtake them.
+/// The limit on unsent bytes in a gRPC client's socket (`TCP_NOTSENT_LOWAT`). It is low because a
+/// small response has to queue behind those bytes.
 const UNSENT_MAX: u32 = 128 << 10;
 
 /// The services of a listener.
@@ -99,7 +104,7 @@ pub struct Workers {
 }
 
 impl Workers {
-    /// Deals connections out to `threads`.
+    /// Creates workers that assign connections round-robin to `threads`.
     pub fn new(threads: Vec<ArbiterHandle>, connections_max: usize) -> Self {
         Workers {
             threads: threads.into(),
@@ -114,7 +119,7 @@ impl Workers {
         }
     }
 
-    /// Holds the connections to the memory budget of a member.
+    /// Makes the connections share the memory budget of a member's `scheduler`.
     pub fn within(self, scheduler: &Scheduler) -> Self {
         let pools = vec![
             scheduler.replies.clone(),
@@ -129,12 +134,13 @@ impl Workers {
         Workers { budget, ..self }
     }
 
-    /// The same workers for a listener that still accepts `headroom` connections when the others are at their limit.
+    /// Returns the same workers for a listener that accepts `headroom` more connections when the
+    /// other listeners are at their limit.
     pub fn with_headroom(self, headroom: usize) -> Self {
         Workers { connections_max: self.connections_max.saturating_add(headroom), ..self }
     }
 
-    /// Connections being served.
+    /// Returns the number of open connections.
     pub fn connections(&self) -> usize {
         self.connections.count.load(Ordering::Acquire)
     }
@@ -149,16 +155,17 @@ impl Workers {
         stop: watch::Receiver<bool>,
     ) {
         let held = Arc::new(ConnectionSlot::new(&self.connections));
-        // A single request is never refused, also as JSON.
+        // The account always has room for one request of the maximum size, even as JSON.
         let account = self.budget.open(socket.addresses(), options.receive_max.saturating_mul(2));
         let thread = self.next.fetch_add(1, Ordering::Relaxed) % self.threads.len();
         self.threads[thread].spawn(async move {
-            // A local task may hold values that cannot change threads.
+            // A local task may hold values that are not `Send`.
             task(async move {
                 match socket.attach() {
                     Ok((socket, remote)) => {
-                        // The handshake runs here, so that no other connection waits for it. It is boxed, because it
-                        // needs more memory than an idle connection and gives this memory back.
+                        // The handshake runs here, so that it blocks no other connection. Its
+                        // future is boxed, because it needs more memory than an idle connection,
+                        // and that memory is then freed afterwards.
                         let opened =
                             Box::pin(security.open(socket, remote, options.handshake_timeout()));
                         if let Some(opened) = unless_ended(opened, &account, stop.clone()).await {
@@ -202,7 +209,8 @@ impl Drop for ConnectionSlot {
     }
 }
 
-/// The result of `work`. `None` if `stop` turns true or the connection has to make room before that.
+/// Returns the result of `work`, or `None` if `stop` is set or the connection has to make room for
+/// another first.
 async fn unless_ended<T>(
     work: impl Future<Output = Option<T>>,
     account: &Account,
@@ -215,7 +223,7 @@ async fn unless_ended<T>(
     }
 }
 
-/// Accepts connections until `stop` turns true. Then the open connections are asked to end.
+/// Accepts connections until `stop` is set. The open connections then shut down gracefully.
 pub async fn accept(
     bound: BoundSocket,
     served: ListenerServices,
@@ -236,9 +244,11 @@ pub async fn accept(
     };
     let mut stopping = stop.clone();
     loop {
-        // Clients above the limit wait in the backlog. Idle connections are asked to end for them.
+        // Clients above the limit wait in the listen backlog, while idle connections are closed to
+        // make room for them.
         while workers.connections() >= workers.connections_max && !*stop.borrow() {
-            // No longer than it takes: a peer may wait behind thousands of silent connections.
+            // Continue as soon as a connection closes, because a peer may be queued behind
+            // thousands of idle connections.
             let closed = workers.connections.closed.notified();
             workers.budget.make_room();
             tokio::time::timeout(Duration::from_millis(10), closed).await.ok();
@@ -247,11 +257,13 @@ pub async fn accept(
             match &listener {
                 Listener::Tcp(listener) => {
                     let (stream, remote) = listener.accept().await?;
-                    // A client that came over IPv4 is known by its IPv4 address.
+                    // Convert an IPv4-mapped address, so that an IPv4 client is identified by its
+                    // IPv4 address.
                     let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
                     if let Err(error) = tune(&stream, options.write_timeout, served.grpc.is_some())
                     {
-                        // The client has left already. Serving the connection notices that.
+                        // The client has already disconnected, which the connection's task will
+                        // detect.
                         tracing::debug!(%error, "cannot set the options of a connection");
                     }
                     Ok::<_, io::Error>(DetachedSocket::Tcp(stream.into_std()?, remote))
@@ -280,7 +292,7 @@ pub async fn accept(
     }
     if let Listener::Unix(socket, path) = listener {
         drop(socket);
-        // The removal may fail, because the next start removes a stale socket too.
+        // An error is ignored, because the next start also removes a stale socket.
         bind::remove_stale(&path).ok();
     }
     stop.mark_unchanged();
@@ -306,8 +318,9 @@ fn tune(
     Ok(())
 }
 
-/// Whether the listener still works after `error`: the client left, its network failed (accept(2) reports such errors of
-/// the new connection), or descriptors are short at the moment.
+/// Whether the listener still works after `error`. It does if the client disconnected, the client's
+/// network failed (accept(2) reports such errors of the new connection), or file descriptors are
+/// temporarily exhausted.
 fn is_transient(error: &io::Error) -> bool {
     use nix::errno::Errno;
     matches!(

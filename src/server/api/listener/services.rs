@@ -1,4 +1,4 @@
-//! The gRPC services of the client port, and which of them answers a request.
+//! Routes gRPC requests on the client port to their services.
 
 use axum::Router;
 use http::{Extensions, Request, Response, StatusCode};
@@ -24,7 +24,7 @@ pub struct Services {
 }
 
 impl Services {
-    /// The services in `all`, and reflection.
+    /// Wraps the services in `all`, and adds server reflection.
     pub fn new(all: grpc::TonicRoutes) -> Self {
         let grpc::TonicRoutes { kv, lease, lock, receive_max, .. } = all.clone();
         Services {
@@ -34,12 +34,13 @@ impl Services {
         }
     }
 
-    /// The same services for calls that come as JSON, so that their limits hold for both ways together.
+    /// Returns the services for the JSON gateway. It uses the same instances, so that limits apply
+    /// to gRPC and JSON calls together.
     pub fn all(&self) -> &grpc::TonicRoutes {
         &self.all
     }
 
-    /// Handles a gRPC request. `connection` has what the services may know about its connection.
+    /// Handles a gRPC request. `connection` holds the metadata of its connection.
     pub(in crate::api) async fn call(
         &self,
         request: Request<metered_body::MeteredRequest>,
@@ -108,7 +109,7 @@ impl Services {
     }
 
     async fn call_tonic(&self, method: Method, request: Request<Body>) -> Response<GrpcBody> {
-        // Boxed, because all calls take as much memory as the largest of them needs.
+        // Boxed, because otherwise every call's future would be as large as the largest one.
         in_etcds_words(Box::pin(self.all.call(method, request)).await).map(GrpcBody::Tonic)
     }
 
@@ -126,7 +127,7 @@ impl Services {
 const REFLECTION_V1: &str = "/grpc.reflection.v1.ServerReflection/{method}";
 const REFLECTION_V1ALPHA: &str = "/grpc.reflection.v1alpha.ServerReflection/{method}";
 
-/// Server reflection, which etcd does not have: tools can list the services and call them.
+/// Builds server reflection, which lets tools list and call the services. etcd does not have it.
 fn reflection() -> Option<Router> {
     let builder = || {
         tonic_reflection::server::Builder::configure()
@@ -137,7 +138,7 @@ fn reflection() -> Option<Router> {
     Some(Router::new().route_service(REFLECTION_V1, v1).route_service(REFLECTION_V1ALPHA, v1alpha))
 }
 
-/// The answer to a call of an unknown service or method.
+/// Returns the response to a call of an unknown service or method.
 fn unknown(path: &str) -> Response<Body> {
     let text = match path.strip_prefix('/').and_then(|path| path.rsplit_once('/')) {
         Some((service, method)) => {
@@ -152,7 +153,7 @@ fn unknown(path: &str) -> Response<Body> {
     Status::unimplemented(text).into_http()
 }
 
-/// The refusal of a call whose HTTP method is not POST, with etcd's text.
+/// Returns an error response with etcd's text if the HTTP method is not POST.
 fn not_post(method: &http::Method) -> Option<Response<Body>> {
     (method != http::Method::POST).then(|| {
         let text =

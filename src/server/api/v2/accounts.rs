@@ -1,4 +1,4 @@
-//! `/v2/auth`: users and roles of the v2 API, which protect nothing else.
+//! `/v2/auth`: the users and roles of the v2 API. They do not apply to the v3 API.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ use crate::member::Member;
 
 const BODY_MAX: usize = 1 << 20;
 
-/// Why a call about users and roles is not done.
+/// Why a request about users or roles failed.
 enum HandlerError {
     Refused(AccountError),
     /// The request itself is wrong.
@@ -113,7 +113,7 @@ fn has_patterns(permissions: &Permissions) -> bool {
     kv.read.iter().chain(&kv.write).any(|patterns| !patterns.is_empty())
 }
 
-/// Handles a request whose path behind `/v2/auth` is `rest`.
+/// Handles a request. `rest` is its path after `/v2/auth`.
 pub async fn serve(access: &Arc<Access>, request: Request, rest: &[u8]) -> Response {
     let rest = String::from_utf8_lossy(rest).into_owned();
     let parts: Vec<&str> = rest.split('/').skip(1).collect();
@@ -150,18 +150,19 @@ pub async fn serve(access: &Arc<Access>, request: Request, rest: &[u8]) -> Respo
     with_cluster(member, answer.unwrap_or_else(HandlerError::response))
 }
 
-/// The tree as this member has it.
+/// Returns this member's local copy of the v2 tree.
 fn tree(member: &Member) -> Tree {
     member.now().v2.tree().clone()
 }
 
-/// The tree with all that was committed before this call.
+/// Returns the v2 tree after a read-index round, so that it includes all earlier commits.
 async fn newest(member: &Arc<Member>) -> Result<Tree, RequestError> {
     member.read_index().await?;
     Ok(tree(member))
 }
 
-/// Proposes a change, after the directories that it needs.
+/// Proposes `request`, after creating the directories for users and roles if necessary. The error
+/// code `expected` is reported as `refusal`.
 async fn change(
     member: &Arc<Member>,
     request: V2Request,
@@ -195,7 +196,7 @@ async fn change(
 async fn body<T: DeserializeOwned>(body: Body) -> Result<T, HandlerError> {
     let invalid = HandlerError::Request("Invalid JSON in request body.");
     let Ok(read) = Limited::new(body, BODY_MAX).collect().await else { return Err(invalid) };
-    // As Go's decoder, which stops behind the first value.
+    // Like Go's decoder, ignore everything after the first value.
     let bytes = read.to_bytes();
     let mut values = serde_json::Deserializer::from_slice(&bytes).into_iter();
     values.next().and_then(Result::ok).ok_or(invalid)
@@ -231,7 +232,7 @@ async fn enable(member: &Arc<Member>, method: &Method) -> Answer {
     Ok(json(StatusCode::OK, ""))
 }
 
-/// A user with its roles. Those that do not exist are left out.
+/// Returns the JSON of a user with its roles. Roles that do not exist are omitted.
 fn with_roles(accounts: Accounts<'_>, user: &User) -> String {
     let roles = user.roles.iter().flatten().filter_map(|name| accounts.role(name).ok());
     let roles: Vec<String> = roles.map(|role| text(role.to_json())).collect();
@@ -317,7 +318,7 @@ async fn put_a_user(access: &Arc<Access>, name: &str, sent: SentUser) -> Answer 
         Ok(user) if is_update || roles.is_empty() => {
             (user.changed(hash, &grant, &revoke)?, true, StatusCode::OK)
         }
-        // A user that exists is refused when the entry is applied, whatever is known here.
+        // If the user exists, the entry fails when it is applied, regardless of the lookup above.
         _ => {
             let status = if roles.is_empty() { StatusCode::CREATED } else { StatusCode::OK };
             let roles = (!roles.is_empty()).then_some(roles);

@@ -1,4 +1,5 @@
-//! The audit records of v2 requests. Queries, forms and the texts of errors hold values, so no line shows them.
+//! The audit records of v2 requests. Queries, forms and error texts may contain values, so they are
+//! never logged.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use crate::api::http::audit::method_name;
 use crate::audit::{Action, AuditLog, Class, KeyOp, Notes, Outcome, Record, Subject};
 use crate::status;
 
-/// Handles a request, and writes its line.
+/// Handles a request, and writes its audit line.
 pub(super) async fn audited(log: Arc<AuditLog>, api: Api, mut request: Request) -> Response {
     let (class, subject) = describe(&request);
     let op = ("v2", method_name(request.method()));
@@ -31,7 +32,8 @@ pub(super) async fn audited(log: Arc<AuditLog>, api: Api, mut request: Request) 
         }
         record.finish(match status {
             StatusCode::UNAUTHORIZED => Outcome::Denied,
-            // The API has a single status for a timeout and for other faults of the member.
+            // The v2 API uses this status for timeouts as well as other server errors, so the
+            // outcome is unknown.
             StatusCode::INTERNAL_SERVER_ERROR => Outcome::Unknown,
             _ if status.is_success() => Outcome::Ok,
             _ => Outcome::Failed,

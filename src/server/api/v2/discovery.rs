@@ -1,11 +1,11 @@
-//! A discovery service: other clusters find their members through this one.
+//! A v2 discovery service, through which the members of other clusters find each other.
 //!
 //! | request | answer |
 //! | --- | --- |
 //! | `/new?size=3`, with any method | the URL of a new token for three members |
 //! | `/TOKEN`, `/TOKEN/...` | that of the v2 API for `/v2/keys/_etcd/registry/TOKEN`, `/v2/keys/_etcd/registry/TOKEN/...` |
 //!
-//! A token that no member uses expires. The first write below it makes it permanent.
+//! An unused token expires. The first write below a token makes it permanent.
 
 use std::sync::Arc;
 
@@ -24,23 +24,24 @@ use crate::api::http::pages::query_values;
 use crate::api::http::response::{PLAIN_TEXT, method_not_allowed, not_found, page, text_error};
 
 const REGISTRY: &str = "/v2/keys/_etcd/registry";
-/// Members of a new cluster, if the request does not say it.
+/// The default size of a new cluster.
 const SIZE: u32 = 3;
-/// More members do not make a cluster safer, only slower. etcd's documentation advises at most seven.
+/// The maximum size of a new cluster. More members do not make a cluster safer, only slower. etcd's
+/// documentation advises at most seven.
 const SIZE_MAX: u32 = 99;
 /// Seconds after which an unused token expires.
 const UNUSED_S: u32 = 24 * 3600;
 
 #[derive(Clone)]
 struct Service {
-    /// The URL under which members reach this service, without a slash at its end.
+    /// The URL at which members reach this service, without a trailing slash.
     url: Arc<str>,
-    /// The v2 API, which keeps the tokens.
+    /// The v2 API, which stores the tokens.
     v2: Router,
 }
 
 /// Serves `/new` and the paths of tokens. `url` is the address of the service for the members of
-/// other clusters, and `v2` answers the paths of the v2 API.
+/// other clusters, and `v2` is the router of the v2 API.
 pub fn router(url: &str, v2: Router) -> Router {
     Router::new()
         .route("/new", any(create))
@@ -49,7 +50,7 @@ pub fn router(url: &str, v2: Router) -> Router {
         .with_state(Service { url: url.trim_end_matches('/').into(), v2 })
 }
 
-/// The number of members that a request for a token asks for.
+/// Parses the `size` parameter of a request for a new token.
 fn size(uri: &Uri) -> Result<u32, String> {
     let Some(text) = query_values(uri, "size").into_iter().next() else { return Ok(SIZE) };
     match text.parse() {
@@ -58,7 +59,8 @@ fn size(uri: &Uri) -> Result<u32, String> {
     }
 }
 
-/// The path of a token or of a key below it in the v2 API.
+/// Maps `/TOKEN/...` to the token and the corresponding v2 API path. Returns `None` if `path` does
+/// not start with a well-formed token.
 fn registered(path: &str) -> Option<(String, String)> {
     let path = path.strip_prefix('/')?;
     let token = path.split('/').next()?;
@@ -97,8 +99,9 @@ async fn forward(State(service): State<Service>, mut request: Request) -> Respon
     match *request.method() {
         Method::GET | Method::HEAD | Method::DELETE => {}
         Method::PUT => {
-            // A write shows that the token is in use. An expired token must not come into being again, without its
-            // size. Members of etcd that wait for others take every event for a member, also one of the directory.
+            // A write shows that the token is in use, so remove its TTL. `prevExist` keeps an
+            // expired token from being recreated without its size. The event is suppressed, because
+            // waiting etcd members would mistake it for a new member.
             let path = format!("{REGISTRY}/{token}?dir=true&prevExist=true");
             let mut keep = put(&path, String::new(), &request);
             keep.extensions_mut().insert(SuppressEvents);
@@ -119,7 +122,7 @@ async fn forward(State(service): State<Service>, mut request: Request) -> Respon
     service.ask(request).await
 }
 
-/// A write on behalf of the sender of `origin`.
+/// Builds a PUT request on behalf of the client that sent `origin`.
 fn put(path: &str, form: String, origin: &Request) -> Request {
     let mut request = Request::new(Body::from(form));
     request.extensions_mut().insert(client_of(origin.extensions()));
@@ -148,7 +151,8 @@ mod tests {
 
     type Asked = Arc<Mutex<Vec<String>>>;
 
-    /// A service over an API that keeps the requests and answers all of them with `status`.
+    /// Returns a service on top of a fake v2 API, which records all requests and responds with
+    /// `status`.
     fn service(status: u16) -> (Router, Asked) {
         let asked = Asked::default();
         let kept = asked.clone();

@@ -1,4 +1,4 @@
-//! Parameters as Go's `net/http` takes them from a query and a form, errors included.
+//! Parses queries and forms like Go's `net/http`, with the same errors.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -8,15 +8,15 @@ use smallvec::SmallVec;
 
 type Text<'a> = Cow<'a, [u8]>;
 
-/// The names and values of a form and a query, as bytes: a value need not be text.
+/// The names and values of a form and a query. They are bytes, because a value need not be UTF-8.
 #[derive(Default, Debug)]
 pub struct Form<'a>(SmallVec<[(Text<'a>, Text<'a>); 2]>);
 
 impl<'a> Form<'a> {
-    /// Reads the form in a body, which counts first, and the query.
+    /// Parses a form body and a query. Values in the body take precedence.
     ///
     /// # Errors
-    /// Go's text for what is wrong with the body, or else with the query.
+    /// Go's error text for the body, or else for the query.
     pub fn parse(body: &'a [u8], query: &'a [u8]) -> Result<Self, String> {
         let mut form = Form::default();
         form.add(body)?;
@@ -24,18 +24,18 @@ impl<'a> Form<'a> {
         Ok(form)
     }
 
-    /// The first value of a name.
+    /// Returns the first value of the parameter `name`.
     pub fn first(&self, name: &str) -> Option<&[u8]> {
         let (_, value) = self.0.iter().find(|(found, _)| **found == *name.as_bytes())?;
         Some(value)
     }
 
-    /// The first value of a name; empty if there is none.
+    /// Returns the first value of the parameter `name`, or an empty slice if there is none.
     pub fn value(&self, name: &str) -> &[u8] {
         self.first(name).unwrap_or_default()
     }
 
-    /// Whether there are no parameters but those with this name.
+    /// Whether every parameter is called `name`.
     pub fn has_only(&self, name: &str) -> bool {
         self.0.iter().all(|(found, _)| **found == *name.as_bytes())
     }
@@ -50,7 +50,7 @@ impl<'a> Form<'a> {
                 continue;
             }
             if memchr(b';', pair).is_some() {
-                // Go forgets the error before it.
+                // As in Go, this error replaces any earlier one.
                 error = Some("invalid semicolon separator in query".to_owned());
                 continue;
             }
@@ -64,15 +64,15 @@ impl<'a> Form<'a> {
     }
 }
 
-/// The parts before and behind the first `separator`. Without one, nothing is behind it.
+/// Splits `text` at the first `separator`. If there is none, the second part is empty.
 fn cut(text: &[u8], separator: u8) -> (&[u8], &[u8]) {
     memchr(separator, text).map_or((text, &[]), |at| (&text[..at], &text[at + 1..]))
 }
 
-/// Decodes percent codes, and `+` as a space if `plus` says so.
+/// Decodes percent-encoding. If `plus` is set, also decodes `+` as a space.
 ///
 /// # Errors
-/// Go's text for a code that is none.
+/// Go's error text for an invalid escape.
 pub fn unescape(text: &[u8], plus: bool) -> Result<Cow<'_, [u8]>, String> {
     if memchr2(b'%', if plus { b'+' } else { b'%' }, text).is_none() {
         return Ok(text.into());
@@ -98,7 +98,7 @@ pub fn unescape(text: &[u8], plus: bool) -> Result<Cow<'_, [u8]>, String> {
     Ok(out.into())
 }
 
-/// A text in quotes as Go's `%q` shows it.
+/// Quotes `text` like Go's `%q`.
 fn quoted(text: &[u8]) -> String {
     let mut out = String::from('"');
     for chunk in text.utf8_chunks() {

@@ -36,17 +36,17 @@ use crate::audit::Notes;
 use crate::member::{Member, UsageGuard};
 use crate::state::limiter::Receipt;
 
-/// Go's limit on a form.
+/// Go's limit on the size of a form.
 const FORM_MAX: usize = 10 << 20;
 
-/// Gets, as the metrics of etcd count them.
+/// The counter of gets in etcd's store metrics.
 static GETS: LazyLock<Counter> = LazyLock::new(|| Metrics::global().store_reads.with(&["get"]));
 
-/// An extension of requests that this process makes itself: watchers get no event of the write.
+/// A request extension that only internal requests carry. Watchers get no event for such a write.
 #[derive(Clone, Copy, Debug)]
 pub struct SuppressEvents;
 
-/// Handles a request whose path behind `/v2/keys` is `key`.
+/// Handles a request. `key` is its path after `/v2/keys`.
 pub async fn serve(access: &Arc<Access>, request: Request, key: &[u8]) -> Response {
     let (head, body) = request.into_parts();
     let response = respond(access, &head, body, key).await;
@@ -64,7 +64,7 @@ async fn respond(
     let posted = tokio::select! {
         biased;
         posted = posted(head, body, &mut charge) => posted?,
-        // A shutdown does not wait for the rest of a request that would be refused.
+        // A shutdown does not wait for the body of a request that would be rejected anyway.
         () = member.stopped() => return Err(of_request(RequestError::Stopped)),
     };
     let bytes = key.len() + head.uri.query().map_or(0, str::len) + posted.len();
@@ -136,7 +136,8 @@ async fn respond(
     }
 }
 
-/// Whether a request for keys has to be permitted. As in etcd, the question counts as a get if it is answered here.
+/// Returns whether v2 authentication is on. As in etcd, the lookup counts as a get in the
+/// statistics, unless a permission check follows.
 fn guard(member: &Member) -> AuthMode {
     let guard = member.published().v2.guard();
     if guard != AuthMode::On {
@@ -145,7 +146,8 @@ fn guard(member: &Member) -> AuthMode {
     guard
 }
 
-/// Proposes a write and waits until this member has applied it. With `is_short`, the reply leaves its nodes out.
+/// Proposes a write and waits until this member has applied it. With `is_short`, the response omits
+/// the nodes.
 async fn write(
     member: &Arc<Member>,
     flow: Flow,
@@ -169,12 +171,12 @@ async fn write(
     Ok(of_keys(member, status, event.index(), body))
 }
 
-/// The work for a reply or an event about a single node.
+/// Returns the usage to record for a response or an event about a single node.
 fn node_usage(body: &[u8]) -> Usage {
     Usage::more(Cost { keys: 1, bytes: body.len() as u64 })
 }
 
-/// The form in the body.
+/// Reads the body if it is a URL-encoded form. Returns no bytes otherwise.
 async fn posted(
     head: &Parts,
     mut body: Body,
@@ -212,9 +214,9 @@ async fn posted(
     Ok(bytes)
 }
 
-/// What a get has found.
+/// The result of a get.
 enum GetResult {
-    /// With the tree's index and the body of the reply.
+    /// A single key, with the tree's index and the response body.
     File(u64, Vec<u8>),
     Directory(Listing),
 }
@@ -255,7 +257,7 @@ async fn get(
     })
 }
 
-/// Headers at once, then each event when it comes.
+/// Starts a watch. Sends the headers immediately, and then each event as it occurs.
 async fn watch(
     member: &Arc<Member>,
     labels: Labels,
@@ -283,7 +285,7 @@ async fn watch(
     Ok(of_keys(member, StatusCode::OK, index, Body::from_stream(body)))
 }
 
-/// The next event; `None` if the watcher has ended.
+/// Returns the next event, or `None` if the watcher has ended.
 async fn next(events: &mut Option<Events>) -> Option<Arc<v2::Event>> {
     match events {
         Some(Events::Live(live)) => live.next().await,
@@ -292,7 +294,7 @@ async fn next(events: &mut Option<Events>) -> Option<Arc<v2::Event>> {
             *events = None;
             Some(event)
         }
-        // As in etcd, a stream stays open and says nothing more.
+        // As in etcd, a stream that began with a past event stays open but sends nothing more.
         None => pending().await,
     }
 }

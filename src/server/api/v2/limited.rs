@@ -1,5 +1,5 @@
-//! Submits v2 requests for keys to the blocks, the rates and `max-watches`, and holds the events of
-//! a watch back while its client may not have them. Storage limits count only v3 keys.
+//! Applies block rules, rate limits and `max-watches` to v2 key requests, and delays a watch's
+//! events while its client may not receive them. Storage limits count only v3 keys.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,22 +18,24 @@ use crate::actors::watch::GRACE;
 use crate::member::Member;
 use crate::state::limiter::{Holder, Receipt, WatchTicket};
 
-/// How often a held event is looked at again.
+/// How often a delayed event is checked again.
 const POLL: Duration = Duration::from_millis(100);
 
-/// The API has no code for this. That of an internal error makes clients try again later.
+/// Returns the 429 response for a request that a limit rejected. The v2 API has no error code for
+/// this, so it uses the code of an internal error, which makes clients retry later.
 pub fn refusal(status: &Status) -> Response {
     let mut response = refused(&Error::of_request(Code::RaftInternal, status.message()));
     *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
     response
 }
 
-/// A call about the content of a directory falls under the rules for the keys in it.
+/// Returns the key to match rules against. A directory gets a trailing slash, so that the rules for
+/// its keys apply.
 fn judged_key(key: &[u8], is_directory: bool) -> Vec<u8> {
     [key, if is_directory && !key.ends_with(b"/") { b"/" } else { b"" }].concat()
 }
 
-/// Waits until the limits let an authorized request go on.
+/// Waits until the limits admit an authorised request, or fails if they reject it.
 pub async fn take_turn(
     member: &Member,
     client: Client<'_>,
@@ -54,7 +56,7 @@ pub async fn take_turn(
     Ok(Box::pin(member.take_turn(client, &[operation], None, || true)).await?.receipt)
 }
 
-/// Who a watch was authorized for.
+/// The identity for which a watch was authorised.
 pub enum Reader {
     /// Authentication was off.
     Anyone,
@@ -62,7 +64,7 @@ pub enum Reader {
     User(String),
 }
 
-/// An open watch.
+/// Counts a watch as open, and holds what is needed to recheck its permission.
 pub struct WatchPermit {
     holder: Arc<Holder>,
     reader: Reader,
@@ -99,7 +101,8 @@ impl WatchPermit {
         }
     }
 
-    /// Waits until the client may have an event. Returns false if its right has ended for good.
+    /// Waits until the client may receive an event. Returns false if its permission has been
+    /// missing for the entire grace period.
     pub async fn until_allowed(&self, member: &Member) -> bool {
         let (client, watch) = (self.holder.client(), Operation::read(&self.key, b""));
         let mut denied_since = None;

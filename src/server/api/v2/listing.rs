@@ -1,4 +1,5 @@
-//! Sends a directory. A large one is written on reader threads, as fast as its client reads.
+//! Sends a directory listing. A large listing is encoded on the reader threads, only as fast as the
+//! client reads it.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -31,7 +32,7 @@ pub fn respond(
         member.charge_response(&receipt, whole.len());
         return of_keys(member, StatusCode::OK, index, whole);
     }
-    // It begins again, so that it holds no memory while it waits for some.
+    // Start over, so that the listing holds no memory while it waits for its reservation.
     let state = (ListingWriter::new(listing), member.clone(), receipt);
     let pieces = stream::unfold(state, move |(mut writer, member, receipt)| async move {
         if writer.is_done() {

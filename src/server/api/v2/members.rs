@@ -22,7 +22,7 @@ use crate::api::http::response::{PLAIN_TEXT, json_string, method_not_allowed, pa
 use crate::audit::Notes;
 use crate::member::{ChangeError, Member};
 
-/// Far more than the URLs of a member need.
+/// The limit on a request body, which is far more than a member's URLs need.
 const BODY_MAX: usize = 1 << 20;
 
 /// Serves `/v2/machines`: the client URLs of all members.
@@ -37,7 +37,7 @@ pub fn machines(member: &Member, method: &Method) -> Response {
     page(StatusCode::OK, PLAIN_TEXT, urls.join(", "))
 }
 
-/// Handles a request whose path behind `/v2/members` is `rest`.
+/// Handles a request. `rest` is its path after `/v2/members`.
 pub async fn serve(access: &Arc<Access>, request: Request, rest: &[u8]) -> Response {
     let member = &access.member;
     let (head, body) = request.into_parts();
@@ -54,7 +54,8 @@ pub async fn serve(access: &Arc<Access>, request: Request, rest: &[u8]) -> Respo
     let rest = String::from_utf8_lossy(rest.strip_prefix(b"/").unwrap_or(rest));
     let response = match head.method {
         Method::GET => shown(member, &rest),
-        // Users of the v3 API protect the members as well, and nobody can show here that he is such a user.
+        // v3 authentication also protects membership changes, and a v2 request cannot authenticate
+        // as a v3 user.
         _ if member.now().auth.enabled() => failed(&"authentication of the v3 API is on"),
         method => {
             let changed = tokio::time::timeout(member.limits().request_timeout, async {
@@ -92,7 +93,7 @@ fn shown(member: &Member, rest: &str) -> Response {
     }
 }
 
-/// A member as JSON, its fields in etcd's order.
+/// Returns a member as JSON, with the fields in etcd's order.
 fn record(member: &MemberRecord) -> String {
     let list =
         |urls: &[String]| urls.iter().map(|url| json_string(url)).collect::<Vec<_>>().join(",");
@@ -105,12 +106,12 @@ fn record(member: &MemberRecord) -> String {
     )
 }
 
-/// Why the members stay as they are.
+/// Why a membership change failed.
 enum MemberError {
     Message(StatusCode, String),
-    /// The request names no member. Unlike others with its status, the response names no methods.
+    /// The request names no member. Unlike other 405 responses, this one has no `Allow` header.
     NoId,
-    /// Clients get no reason.
+    /// An internal error. The reason is logged, but not sent to the client.
     Failed(String),
 }
 
@@ -207,7 +208,7 @@ struct MemberChange {
     peer_urls: Option<Vec<String>>,
 }
 
-/// The URLs in a request, sorted.
+/// Parses the peer URLs in a request body, and sorts them.
 async fn peer_urls(content_type: &str, body: Body) -> Result<Vec<String>, MemberError> {
     let media_type = match content_type.split_once(';') {
         Some((media_type, _)) => media_type.trim().to_ascii_lowercase(),
@@ -225,7 +226,7 @@ async fn peer_urls(content_type: &str, body: Body) -> Result<Vec<String>, Member
     parse_urls(&asked.peer_urls.unwrap_or_default()).map_err(bad)
 }
 
-/// What Go says of JSON that is none.
+/// Returns Go's error text for invalid JSON.
 fn fault(body: &[u8], error: &serde_json::Error) -> String {
     let first = body.trim_ascii_start().first();
     match first {

@@ -1,4 +1,5 @@
-//! Counts requests for keys as etcd up to 3.5 does: those that are well formed and permitted, without watches.
+//! Counts v2 key requests as etcd up to 3.5 does: only those that are well formed and authorised,
+//! and no watches.
 
 use std::sync::LazyLock;
 
@@ -10,9 +11,9 @@ use tokio::time::Instant;
 
 use super::params::Operation;
 
-/// The label `method`. `QGET` is a get with a quorum.
+/// The values of the label `method`. `QGET` is a get with `quorum=true`.
 const METHODS: [&str; 6] = ["GET", "QGET", "HEAD", "PUT", "POST", "DELETE"];
-/// The statuses of requests that fail.
+/// The HTTP statuses by which failed requests are counted.
 const STATUSES: [u16; 5] = [400, 403, 404, 412, 500];
 
 /// The counters of a method.

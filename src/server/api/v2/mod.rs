@@ -1,9 +1,9 @@
-//! The v2 API: a tree of keys over plain HTTP, with members, statistics, users and roles of its own
-//! (docs/etcd/v2.md).
+//! The v2 API: a tree of keys over plain HTTP, with its own endpoints for members, statistics,
+//! users and roles (docs/etcd/v2.md).
 //!
-//! A request for keys becomes a `Call`. Gets read this member's published tree, watches ask the
-//! applier for a watcher, and everything else goes through the raft log. Statuses, headers and
-//! texts are etcd's, byte by byte: its clients match on them.
+//! A key request is parsed into a `Call`. Gets read this member's published tree, watches register
+//! with the applier, and everything else goes through the raft log. Statuses, headers and texts
+//! match etcd's byte for byte, because clients depend on them.
 
 mod accounts;
 mod audit;
@@ -35,12 +35,13 @@ use quorate_core::v2::{Code, Error};
 use super::http::response::{method_not_allowed, not_found, text_error};
 use crate::access::Access;
 
-/// Says whether the cluster may use the API.
+/// Decides whether the cluster may use the v2 API.
 pub trait Admission: Send + Sync {
-    /// Ends at once as soon as all members have agreed.
+    /// Checks that all members support the API. Completes immediately once they all have confirmed
+    /// that.
     fn check(&self) -> BoxFuture<'_, Result<(), String>>;
 
-    /// Whether [`Admission::check`] would end at once, without a refusal.
+    /// Whether [`Admission::check`] would succeed immediately.
     fn is_open(&self) -> bool;
 }
 
@@ -56,7 +57,7 @@ pub fn router(access: Arc<Access>, admission: Arc<dyn Admission>) -> Router {
     routes(Router::new(), |router, path| router.route(path, any(serve))).with_state(api)
 }
 
-/// Serves everything below `/v2/` where the API is switched off.
+/// Returns a router that responds with 404 below `/v2/`, for a member with the API disabled.
 pub fn switched_off() -> Router {
     let refuse = || async {
         let how =
@@ -66,8 +67,8 @@ pub fn switched_off() -> Router {
     routes(Router::new(), |router, path| router.route(path, any(refuse)))
 }
 
-/// Answers paths that nothing else answers, on a port with the API. Clients may put a path behind a URL that ends with a
-/// slash: then they are sent to the clean path, as by etcd 3.4.
+/// Handles unmatched paths on a port with the v2 API. A client may append a path to a URL that ends
+/// with a slash. Such a request is redirected to the clean path, as in etcd 3.4.
 pub async fn elsewhere(request: Request) -> Response {
     let path = form::unescape(request.uri().path().as_bytes(), false);
     let clean = path.ok().and_then(|path| cleaned(&path));
@@ -81,7 +82,7 @@ fn routes<S>(router: Router<S>, add: impl Fn(Router<S>, &str) -> Router<S>) -> R
     ["/v2", "/v2/", "/v2/{*path}"].into_iter().fold(router, add)
 }
 
-/// The answer of a damaged member. Clients try their next endpoint after it.
+/// Returns the response of a damaged member, which makes clients try their next endpoint.
 pub(super) fn damaged() -> Response {
     unavailable(&crate::status::damaged())
 }
@@ -96,7 +97,7 @@ fn unavailable(reason: &tonic::Status) -> Response {
 async fn serve(State(api): State<Api>, request: Request) -> Response {
     match api.access.audit().cloned() {
         None => respond(api, request).await,
-        // Boxed, because all requests take as much memory as the largest of them needs.
+        // Boxed, because otherwise every request's future would be as large as an audited one.
         Some(log) => Box::pin(audit::audited(log, api, request)).await,
     }
 }
@@ -143,12 +144,13 @@ async fn respond(api: Api, request: Request) -> Response {
     }
 }
 
-/// The part of a path behind `prefix`: empty, or with a slash at its begin.
+/// Returns the rest of `path` after `prefix`, if that rest is empty or starts with a slash.
 fn below<'a>(path: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> {
     path.strip_prefix(prefix).filter(|rest| matches!(rest, [] | [b'/', ..]))
 }
 
-/// The path that Go's server sends a client to, if the one that it asked for has empty parts, `.` or `..`.
+/// Returns the path that Go's server would redirect to if `path` has empty segments, `.` or `..`.
+/// Returns `None` if it is already clean.
 fn cleaned(path: &[u8]) -> Option<Vec<u8>> {
     let mut parts: Vec<&[u8]> = Vec::new();
     for part in path.split(|byte| *byte == b'/') {

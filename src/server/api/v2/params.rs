@@ -1,4 +1,4 @@
-//! What a request for keys asks for, as etcd reads its parameters.
+//! Parses the parameters of a v2 key request, as etcd does.
 
 use bytes::Bytes;
 use http::Method;
@@ -7,36 +7,35 @@ use quorate_core::v2::{Code, Deadline, Error, Path, Timestamp};
 
 use super::form::Form;
 
-/// A request for keys that is well formed.
+/// A well-formed key request.
 #[derive(Debug)]
 pub struct Call {
     pub operation: Operation,
-    /// The place of the key in the tree.
+    /// The key's path in the tree.
     pub path: Path,
-    /// Whether the call is about everything below the key too.
+    /// Whether the call also covers everything below the key.
     pub recursive: bool,
-    /// Whether the reply to a write leaves its nodes out.
+    /// Whether the response to a write omits the nodes.
     pub is_short: bool,
 }
 
-/// How a request is done.
+/// How a request is executed.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Operation {
-    /// From this member's tree. With a quorum, the member first learns of everything that was committed before the
-    /// request.
+    /// Reads this member's tree. With `with_quorum`, a read-index round comes first.
     Get { with_quorum: bool },
-    /// By a watcher; `since` is 0 for the next event.
+    /// Registers a watcher. `since` is 0 to wait for the next event.
     Watch { since: u64, is_stream: bool },
-    /// Through the raft log.
+    /// Goes through the raft log.
     Write(V2Request),
 }
 
 impl Call {
-    /// Reads the parameters of a request. `key` is its path behind `/v2/keys`, decoded, and `now` the time that a TTL
-    /// begins at.
+    /// Parses the parameters of a request. `key` is its decoded path after `/v2/keys`, and `now` is
+    /// the time at which a TTL starts.
     ///
     /// # Errors
-    /// What etcd says of the first parameter that is wrong.
+    /// etcd's error for the first invalid parameter.
     pub fn parse(
         method: &Method,
         key: &[u8],
@@ -44,11 +43,12 @@ impl Call {
         now: Timestamp,
     ) -> Result<Self, Error> {
         let path = Path::of_client(key);
-        // A POST goes a level further down. What it has made there, or etcd deeper still, can be read and deleted.
+        // Only PUT and POST are limited. A POST creates its key one level deeper, and etcd may have
+        // created deeper keys still, so those must stay readable and deletable.
         let is_too_deep =
             matches!(*method, Method::PUT | Method::POST) && path.depth() >= Path::DEPTH_MAX;
         let is_read = matches!(*method, Method::GET | Method::HEAD);
-        // Nearly all calls are like this.
+        // Nearly all calls have no other parameter, so they take this fast path.
         if form.has_only("value") && !is_too_deep {
             let operation = match is_read {
                 true => Operation::Get { with_quorum: false },
@@ -69,7 +69,7 @@ impl Call {
         for (set, name) in flags.iter_mut().zip(names) {
             *set = flag(name)?;
         }
-        // Nodes are always sorted here.
+        // `sorted` is ignored, because nodes are always sorted.
         let [recursive, _, wait, dir, with_quorum, is_stream] = flags;
         if wait && method != Method::GET {
             return refuse(Code::InvalidField, "\"wait\" can only be used with GET requests");
@@ -120,13 +120,13 @@ impl Call {
     }
 }
 
-/// The request for the raft log that a write without parameters makes.
+/// Builds the raft log request for a write with no parameter other than `value`.
 fn write(method: &Method, path: &Path, form: &Form<'_>) -> V2Request {
     let (path, value) = (path.to_bytes().into(), Bytes::copy_from_slice(form.value("value")));
     V2Request { method: method.as_str().to_owned(), path, value, ..V2Request::default() }
 }
 
-/// A number as Go reads it: decimal digits without a sign. 0 if there is none.
+/// Parses a number as Go does: decimal digits without a sign. Returns 0 if the parameter is absent.
 fn number(form: &Form<'_>, name: &str, code: Code) -> Result<u64, Error> {
     let Some(text) = form.first(name) else { return Ok(0) };
     let are_digits = text.iter().all(u8::is_ascii_digit);
@@ -135,7 +135,8 @@ fn number(form: &Form<'_>, name: &str, code: Code) -> Result<u64, Error> {
     number.ok_or_else(|| Error::of_request(code, format!("invalid value for {name:?}")))
 }
 
-/// A flag as Go reads it; `None` if it is not given. `cause` is for one that is wrong.
+/// Parses a boolean as Go does. Returns `None` if the parameter is absent. `cause` builds the error
+/// text for an invalid value.
 fn flag(
     form: &Form<'_>,
     name: &str,
@@ -164,7 +165,7 @@ mod tests {
 
     #[test]
     fn the_first_wrong_parameter_is_named() {
-        // Each line is right in all that the lines before it are wrong in.
+        // The parameters are listed in the order in which they are validated.
         let wrong = [
             ("prevIndex=-1", 203, "invalid value for \"prevIndex\""),
             ("waitIndex=", 203, "invalid value for \"waitIndex\""),
@@ -221,7 +222,7 @@ mod tests {
         }
     }
 
-    /// The request for the raft log that a PUT makes.
+    /// Returns the raft log request for a PUT with this query.
     fn put(query: &str) -> V2Request {
         match parse("PUT", query).unwrap().operation {
             Operation::Write(request) => request,

@@ -23,7 +23,7 @@ pub fn json(status: StatusCode, body: impl Into<Body>) -> Response {
     page(status, JSON, body)
 }
 
-/// A successful response about keys. `index` is the tree's.
+/// Returns a successful response to a key request. `index` is the v2 tree's index.
 pub fn of_keys(member: &Member, status: StatusCode, index: u64, body: impl Into<Body>) -> Response {
     let mut response = json(status, body);
     let headers = response.headers_mut();
@@ -33,12 +33,12 @@ pub fn of_keys(member: &Member, status: StatusCode, index: u64, body: impl Into<
     response
 }
 
-/// The index of the tree that a response names.
+/// Returns the value of a response's `X-Etcd-Index` header.
 pub fn index_of(response: &Response) -> Option<i64> {
     response.headers().get(INDEX)?.to_str().ok()?.parse().ok()
 }
 
-/// A refusal of a request for keys.
+/// Returns the error response to a key request.
 pub fn refused(error: &Error) -> Response {
     let status = StatusCode::from_u16(error.code.status()).expect("every code has a status");
     let mut response = json(status, error.to_json());
@@ -46,12 +46,13 @@ pub fn refused(error: &Error) -> Response {
     response
 }
 
-/// A refusal of every other request.
+/// Returns the error response to any other kind of request.
 pub fn message(status: StatusCode, text: &str) -> Response {
     json(status, format!("{{\"message\":{}}}", json_string(text)))
 }
 
-/// The refusal of a request for which the cluster, or this member, had no answer. Clients get no reason; the log does.
+/// Returns 500 for a request that the cluster or this member failed to handle. The reason is
+/// logged, but not sent to the client.
 pub fn failed(error: &dyn std::fmt::Display) -> Response {
     tracing::warn!(%error, "failed to answer a request of the v2 API");
     message(StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error")
@@ -61,25 +62,25 @@ pub fn unauthorized() -> Response {
     message(StatusCode::UNAUTHORIZED, "Insufficient credentials")
 }
 
-/// Names the cluster in a response.
+/// Adds the cluster ID header to a response.
 pub fn with_cluster(member: &Member, mut response: Response) -> Response {
     let id = HeaderValue::from_str(&member.cluster_id().to_string());
     response.headers_mut().insert(CLUSTER_ID, id.expect("hex is a header value"));
     response
 }
 
-/// The refusal of a request for keys that went through the raft log.
+/// Converts the error of a key request that went through the raft log to a v2 error.
 pub fn of_request(error: RequestError) -> Error {
     let cause = match error {
         RequestError::Apply(ApplyError::V2(error)) => return error,
-        // etcd waits for a leader as long as for an answer.
+        // Without a leader, etcd waits until the request times out, so report a timeout.
         RequestError::NoLeader => status::timeout(),
         error => error.into(),
     };
     Error::of_request(Code::RaftInternal, cause.message())
 }
 
-/// Sends a client to another path, as Go's server does.
+/// Redirects the client to `path`, as Go's server does.
 pub fn moved(request: &Request, path: &[u8]) -> Response {
     let mut location = String::with_capacity(path.len());
     for &byte in path {

@@ -1,4 +1,4 @@
-//! `/v2/stats`: what this member, its store and its followers have done.
+//! `/v2/stats`: statistics about this member, its store and its followers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,13 +53,13 @@ pub async fn of_member(member: &Arc<Member>, method: &Method) -> Response {
     json(StatusCode::OK, body)
 }
 
-/// A moment some time after the member's start, as JSON has it.
+/// Formats the time `start + after` for a JSON response.
 fn time(start: Timestamp, after: Duration) -> String {
     let nanos = i64::try_from(after.as_nanos()).unwrap_or(i64::MAX);
     Deadline::new(start.0.saturating_add(nanos)).map(|at| at.to_string()).unwrap_or_default()
 }
 
-/// Serves `/v2/stats/leader`: the followers, which only the leader knows.
+/// Serves `/v2/stats/leader`: the followers' statistics, which only the leader has.
 pub async fn of_leader(member: &Arc<Member>, method: &Method) -> Response {
     if method != Method::GET {
         return method_not_allowed("GET");

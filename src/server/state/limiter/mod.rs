@@ -1,8 +1,10 @@
-//! The rules in force and their use (docs/limits.md), for the transport threads that judge calls.
+//! The active limit rules and their usage (docs/limits.md), shared with the transport threads that
+//! check calls against them. A rule counts usage per *name*: a directory, user or address.
 //!
 //! `actors/limits/` decides which rules are in force, and counts the stored keys. `requests.rs`
-//! judges blocks and rates, `writes.rs` storage, and `watches.rs` open watches. `report.rs` tells the
-//! use of each limit. Without rules, a call only loads the empty [`Policy`].
+//! enforces block rules and rate limits, `writes.rs` storage limits, and `watches.rs` the limit on
+//! open watches. `report.rs` reports the usage of each limit. Without rules, a call only loads the
+//! empty [`Policy`].
 
 mod policy;
 mod report;
@@ -25,11 +27,11 @@ pub use self::requests::{Receipt, Turn};
 pub use self::watches::{Holder, WatchTicket};
 pub use self::writes::StorageReservation;
 
-/// The ledger, as the prefix counter has last published it.
+/// The storage usage that the prefix counter last published.
 #[derive(Default)]
 pub struct Counted {
     pub ledger: Ledger,
-    /// The part of [`Limiter::written`] that it surely includes.
+    /// The part of [`Limiter::written`] that `ledger` is known to include.
     pub written: Cost,
 }
 
@@ -39,8 +41,8 @@ pub struct Limiter {
     pub counted: ArcSwap<Counted>,
     written_keys: AtomicU64,
     written_bytes: AtomicU64,
-    /// All open watches. The policy changes only under this lock, so each watch is taken from the
-    /// counts that it was added to.
+    /// All open watches. The policy changes only under this lock, so a closing watch decrements
+    /// exactly the counts that include it.
     watches: Mutex<Slab<watches::OpenWatch>>,
 }
 
@@ -49,7 +51,7 @@ impl Limiter {
         self.policy.load()
     }
 
-    /// Puts `policy` in force. Its new rules begin with the watches that are open.
+    /// Activates `policy`. Its new rules start by counting the watches that are already open.
     pub fn set_policy(&self, policy: Policy) {
         let open = self.watches.lock();
         let before = self.policy.load();
@@ -61,13 +63,14 @@ impl Limiter {
         self.policy.store(Arc::new(policy));
     }
 
-    /// Adds changes that the applier has published. They bound how far the ledger is behind.
+    /// Records writes that the applier has published. The totals bound how far the ledger lags
+    /// behind.
     pub fn note_written(&self, written: Cost) {
         self.written_keys.fetch_add(written.keys, Ordering::Release);
         self.written_bytes.fetch_add(written.bytes, Ordering::Release);
     }
 
-    /// The changes, and the bytes of the puts, since the member has started.
+    /// Returns the number of changes, and the bytes put, since the member started.
     pub fn written(&self) -> Cost {
         let [keys, bytes] =
             [&self.written_keys, &self.written_bytes].map(|sum| sum.load(Ordering::Acquire));

@@ -1,4 +1,4 @@
-//! A set of rules, each with the state that lasts as long as the rule.
+//! The set of active rules, each with its runtime state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +23,8 @@ pub enum Origin {
     Temporary {
         expires: UnixMs,
     },
-    /// A rule of `limit list --file`. It refuses nothing, and has no metrics and no log lines.
+    /// A dry-run rule from `limit list --file`. It refuses nothing, and has no metrics and no log
+    /// lines.
     Trial,
 }
 
@@ -32,7 +33,7 @@ pub enum Origin {
 pub enum Outcome {
     Refused,
     Delayed,
-    /// It would have refused or delayed the request.
+    /// The rule only warns, but would have refused or delayed the request.
     Warned,
 }
 
@@ -48,22 +49,22 @@ impl Outcome {
     }
 }
 
-/// A rule, and what it has counted.
+/// A rule with its counters.
 pub struct ActiveRule {
     pub rule: Rule,
     pub origin: Origin,
     pub(super) buckets: Mutex<Buckets>,
-    /// The open watches by name.
+    /// The number of open watches per directory, user or address.
     pub(super) watches: Mutex<BTreeMap<Box<[u8]>, u64>>,
-    /// For `max-bytes` and `max-keys`.
+    /// The reservations of in-flight writes, for `max-bytes` and `max-keys`.
     reservations: [Mutex<Reservations>; 2],
-    /// By [`Outcome`].
+    /// The request count and its metric, indexed by [`Outcome`].
     outcomes: [(AtomicU64, Counter); 3],
     log: Seldom,
 }
 
 impl ActiveRule {
-    /// `now` is the member's uptime.
+    /// Activates `rule`. `now` is the member's uptime.
     pub fn new(rule: Rule, origin: Origin, now: Duration, metrics: &Metrics) -> Arc<Self> {
         let counter = |outcome: Outcome| match origin {
             Origin::Trial => Counter::noop(),
@@ -80,7 +81,7 @@ impl ActiveRule {
         })
     }
 
-    /// Whether it refuses and delays, rather than only counts.
+    /// Whether the rule refuses and delays requests, rather than only counting them.
     pub fn enforces(&self) -> bool {
         !self.rule.warns && self.origin != Origin::Trial
     }
@@ -102,7 +103,7 @@ impl ActiveRule {
 
     /// Records a request that exceeds the rule, and refuses it unless the rule only counts.
     ///
-    /// The code is never `Unavailable`, which etcd's Go client would retry.
+    /// The status code is never `Unavailable`, which etcd's Go client would retry.
     pub(super) fn exceeded(&self, name: &[u8], excess: Excess) -> Result<(), Status> {
         let refusal = Refusal { rule: &self.rule, name, excess };
         self.count(Outcome::Refused);
@@ -117,21 +118,21 @@ impl ActiveRule {
     }
 }
 
-/// `max-bytes` or `max-keys` of a rule.
+/// The `max-bytes` or `max-keys` limit of a rule.
 pub(super) struct StorageLimit {
     pub active: Arc<ActiveRule>,
     pub scope: Arc<Scope>,
     pub max: f64,
 }
 
-/// All rules in force, sorted by what they judge.
+/// All active rules, grouped by what they limit.
 #[derive(Default)]
 pub struct Policy {
     rules: Vec<Arc<ActiveRule>>,
     pub(super) blocks: Vec<Arc<ActiveRule>>,
     pub(super) rates: Vec<Arc<ActiveRule>>,
     pub(super) storage: Vec<StorageLimit>,
-    /// Why the limits file is not in force as it is now.
+    /// Why the current content of the limits file could not be loaded.
     pub file_error: Option<String>,
 }
 
@@ -152,12 +153,12 @@ impl Policy {
         Policy { rules, blocks, rates, storage, file_error }
     }
 
-    /// Also those on trial.
+    /// Returns all rules, including those of a dry run.
     pub fn rules(&self) -> &[Arc<ActiveRule>] {
         &self.rules
     }
 
-    /// The rules of the file, and the temporary ones.
+    /// Returns the limits file's rules and the temporary rules, but not those of a dry run.
     pub fn in_force(&self) -> impl Iterator<Item = &Arc<ActiveRule>> {
         self.rules.iter().filter(|active| active.origin != Origin::Trial)
     }
@@ -166,7 +167,7 @@ impl Policy {
         digest(self.in_force().map(|active| &active.rule))
     }
 
-    /// Whether it has blocks or rates.
+    /// Whether there are block rules or rate limits.
     pub fn judges_requests(&self) -> bool {
         !self.blocks.is_empty() || !self.rates.is_empty()
     }

@@ -1,4 +1,4 @@
-//! The use of each limit, for `quorate ctl limit list` and the metrics.
+//! Reports the usage of each limit, for `quorate ctl limit list` and the metrics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +12,9 @@ const NAMES_SHOWN: usize = 10;
 pub struct LimitUse {
     pub measure: Measure,
     pub max: f64,
-    /// The fullest names with their use, in descending order.
+    /// The directories, users or addresses with the highest usage, in descending order.
     pub fullest: Vec<(Vec<u8>, f64)>,
-    /// Whether a scan has not ended.
+    /// Whether a scan is still running, so that the usage is incomplete.
     pub is_counting: bool,
     pub has_all_names: bool,
 }
@@ -28,14 +28,15 @@ impl LimitUse {
         LimitUse { measure, max, fullest: fullest.collect(), is_counting: false, has_all_names }
     }
 
-    /// The share of the limit that the fullest name uses.
+    /// Returns the highest usage as a fraction of the limit.
     pub fn share(&self) -> f64 {
         self.fullest.first().map_or(0.0, |(_, used)| share(*used, self.max))
     }
 }
 
 impl Limiter {
-    /// The use of each limit of a rule of `policy`. It also frees what the rule no longer needs.
+    /// Returns the usage of each limit of `active`, a rule of `policy`. Also frees state that the
+    /// rule no longer needs.
     pub fn uses(&self, policy: &Policy, active: &Arc<ActiveRule>, now: Duration) -> Vec<LimitUse> {
         let counted = self.counted.load();
         let of_storage = |measure, max| {
@@ -65,7 +66,8 @@ impl Limiter {
                     counts.iter().map(|(name, open)| (&**name, *open as f64)),
                 )
             }
-            // The table of a rate makes room by dropping idle names, so its size tells nothing.
+            // A rate limit evicts idle names to make room, so the size of its table does not show
+            // that it is full.
             _ => LimitUse {
                 has_all_names: false,
                 ..LimitUse::of(measure, max, active.buckets.lock().rates(now, measure))

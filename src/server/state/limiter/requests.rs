@@ -1,4 +1,4 @@
-//! Judges a request by the blocks and the rates.
+//! Checks a request against block rules and rate limits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,14 +9,14 @@ use tonic::Status;
 
 use super::{ActiveRule, Outcome, Policy};
 
-/// The permission of a request to go on.
+/// Admits a request, which must first be delayed by `wait`.
 #[derive(Default)]
 pub struct Turn {
     pub wait: Duration,
     pub receipt: Receipt,
 }
 
-/// The rules and names that the bytes of a response are charged to.
+/// The rate buckets, by rule and name, to which the bytes of a response are charged.
 #[derive(Clone, Default)]
 pub struct Receipt(Vec<(Arc<ActiveRule>, Box<[u8]>)>);
 
@@ -33,7 +33,7 @@ impl Receipt {
 }
 
 impl Policy {
-    /// Whether a block keeps the events of a watch from its client.
+    /// Whether a block rule withholds the events of a watch from its client.
     pub fn blocks_watch(&self, client: Client<'_>, watch: Operation<'_>) -> bool {
         let applies =
             |it: &Arc<ActiveRule>| it.enforces() && it.rule.name_of(client, watch.key).is_some();
@@ -50,11 +50,11 @@ impl Policy {
         blocks.try_for_each(|active| active.exceeded(b"", Excess::Blocked))
     }
 
-    /// Gives a request its turn under all rules, or refuses it and charges none. `now` is the
-    /// member's uptime, and `patience` the time until the request's deadline.
+    /// Admits and charges a request under all rules, or refuses it and charges none. `now` is the
+    /// member's uptime, and `patience` is the time until the request's deadline.
     ///
-    /// Writes are authorized only when they are applied. So an allowance that clients share is
-    /// charged only if the request `is_permitted`, or else a stranger could use it up.
+    /// Writes are authorised only when they are applied. So a rate that clients share is charged
+    /// only if the request `is_permitted`, or else an unauthorised client could exhaust it.
     pub fn turn(
         &self,
         now: Duration,

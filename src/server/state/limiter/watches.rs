@@ -74,7 +74,7 @@ impl ActiveRule {
 }
 
 impl Limiter {
-    /// Counts a new watch. A rule refuses it only if it `is_limited`.
+    /// Registers a new watch. Rules can refuse it only if `is_limited` is set.
     pub fn open_watch(
         self: &Arc<Self>,
         holder: Arc<Holder>,
@@ -93,7 +93,7 @@ impl Limiter {
 
     /// Calls `visit` with the client and the first key of each open watch.
     pub fn visit_watches(&self, mut visit: impl FnMut(Client<'_>, &[u8])) {
-        // The watch hub takes this lock, so it is held only to copy a few at a time.
+        // The watch hub needs this lock too, so hold it only to copy one chunk at a time.
         let slots = self.watches.lock().capacity();
         for from in (0..slots).step_by(VISIT_CHUNK) {
             let open = self.watches.lock();

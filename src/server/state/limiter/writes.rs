@@ -1,7 +1,8 @@
-//! Judges a write by `max-bytes` and `max-keys`.
+//! Checks a write against `max-bytes` and `max-keys`.
 //!
-//! The ledger is a little behind the store, and a put does not know the size of the value that it
-//! replaces. Far from a limit, neither matters. Near it, the caller has to find out both first.
+//! The ledger lags a little behind the store, and a put does not know the size of the value that it
+//! replaces. Far from a limit, neither matters. Near a limit, the caller must first let the ledger
+//! catch up and look up the old sizes.
 
 use std::sync::Arc;
 
@@ -12,8 +13,9 @@ use tonic::Status;
 use super::policy::StorageLimit;
 use super::{ActiveRule, Limiter, Policy};
 
-/// A write is near a limit with less room than this. Far from it, an overwrite reserves its whole
-/// size, and that must not make the limit refuse another write.
+/// A write is near a limit if it leaves less room than this. Far from a limit, an overwrite
+/// reserves its full size, and this margin keeps that overestimate from getting another write
+/// refused.
 const NEAR_BYTES: f64 = (16 << 20) as f64;
 
 struct Reserved {
@@ -23,7 +25,7 @@ struct Reserved {
     amount: u64,
 }
 
-/// The room that a write takes until it is applied or has failed.
+/// The quota that a write reserves until it is applied or has failed.
 #[derive(Default)]
 pub struct StorageReservation(SmallVec<[Reserved; 1]>);
 
@@ -51,15 +53,15 @@ impl Policy {
 }
 
 impl Limiter {
-    /// Whether the ledger has all limits of `policy`, and all changes up to `revision`.
+    /// Whether the ledger covers all limits of `policy`, and all changes up to `revision`.
     pub fn has_counted(&self, policy: &Policy, revision: i64) -> bool {
         let ledger = &self.counted.load().ledger;
         ledger.revision() >= revision
             && policy.storage.iter().all(|limit| ledger.tally(&limit.scope).is_some())
     }
 
-    /// Reserves room for `puts` if they are far from all limits, even if every change that the
-    /// ledger lacks was one of their directory.
+    /// Reserves quota for `puts` if they are far from all limits, even assuming that every change
+    /// missing from the ledger was in their directory. Returns `None` otherwise.
     pub fn reserve_far(&self, policy: &Policy, puts: &[Put<'_>]) -> Option<StorageReservation> {
         let (counted, written) = (self.counted.load(), self.written());
         let mut reservation = StorageReservation::default();
@@ -96,7 +98,7 @@ impl Limiter {
         })
     }
 
-    /// Reserves room for `puts`, whose old sizes are known, or refuses them.
+    /// Reserves quota for `puts`, whose old sizes are known, or refuses them.
     pub fn reserve_near(
         &self,
         policy: &Policy,

@@ -12,15 +12,15 @@ use super::Shared;
 
 #[derive(Default)]
 pub struct DiskState {
-    /// What this member tells its peers.
+    /// The disk status that this member reports to its peers.
     notice: watch::Sender<Notice>,
     peers: Mutex<BTreeMap<MemberId, (Notice, Uptime)>>,
     /// The disk monitor's last measurement, and its verdict.
     measured: Mutex<(Option<Usage>, Verdict)>,
-    /// Whether that verdict is `Full`. Each write reads it.
+    /// Whether that verdict is `Full`. It is a separate atomic because every write reads it.
     is_full: AtomicBool,
     overlay_bytes: AtomicU64,
-    /// The snapshots that are being copied from the engine.
+    /// The number of snapshots that are being copied from the engine.
     pub exports: AtomicUsize,
 }
 
@@ -54,7 +54,8 @@ impl DiskState {
         self.is_full.store(verdict == Verdict::Full, Ordering::Relaxed);
     }
 
-    /// Whether no quorum has room. Writes are refused from then on, before the alarm is committed.
+    /// Whether too few members have disk space to form a quorum. Writes are then refused, even
+    /// before the alarm is committed.
     pub fn is_full(&self) -> bool {
         self.is_full.load(Ordering::Relaxed)
     }
@@ -69,7 +70,7 @@ impl DiskState {
 }
 
 impl Shared {
-    /// Keeps the notice of a member. Those of former members are dropped.
+    /// Records the disk status that a peer reported, and drops the entries of removed members.
     pub fn heard_notice(&self, from: MemberId, notice: Notice) {
         let (now, mut peers) = (self.published.load(), self.disk.peers.lock());
         peers.insert(from, (notice, self.now()));

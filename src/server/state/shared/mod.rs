@@ -1,7 +1,7 @@
 //! The state that threads share. Everything else travels in messages (`actors/mod.rs`).
 //!
-//! State is shared only for reads, which pass no mailbox, and for checks that have to work while an
-//! actor hangs. The names in backticks are fields of [`Shared`].
+//! State is shared only for reads, which bypass the actors' mailboxes, and for checks that have to
+//! work while an actor hangs. The names in backticks are fields of [`Shared`].
 //!
 //! | state | writers | why it is not a message |
 //! | --- | --- | --- |
@@ -17,9 +17,10 @@
 //! | `reclaiming` | defragmentation, applier, committer | It guards files during blocking work |
 //! | `exit` | any part that fails | It overtakes all mailboxes, so nothing more is acknowledged |
 //!
-//! Three channels have a bound in bytes, which a mailbox lacks, and share it between their two
-//! ends: to the watch hub (`hub_backlog`), to watchers (`watch_deliveries`, `v2_watchers.rs`), and
-//! to the backup shipper (`Tap`). Request IDs, metrics and trace timings are shared too.
+//! Three channels are bounded in bytes, which a mailbox cannot be, so their two ends share a
+//! counter: the channels to the watch hub (`hub_backlog`), to watchers (`watch_deliveries`,
+//! `v2_watchers.rs`), and to the backup shipper (`Tap`). Request IDs, metrics and trace timings are
+//! shared too.
 
 mod clock;
 mod disk;
@@ -89,10 +90,10 @@ pub struct Shared {
     pub reachable: Arc<Liveness>,
     /// The raft log positions that peers have reported, to detect a peer that later loses data.
     pub witnessed: Mutex<Ledger>,
-    /// The origin of this member's raft log, which tells restored clusters with equal IDs apart.
+    /// The origin of this member's raft log, which distinguishes restored clusters with equal IDs.
     pub lineage: Lineage,
-    /// The peers that have ever claimed the same restore as this member, and whether their latest
-    /// connection did.
+    /// The peers that have ever claimed to descend from the same restore as this member, and
+    /// whether their latest connection did.
     pub same_restore: Mutex<BTreeMap<MemberId, bool>>,
     /// The engine's live and physical bytes, as last measured.
     sizes: [AtomicU64; 2],
@@ -214,7 +215,7 @@ impl Shared {
         self.witnessed.lock().reports.get(&id).copied()
     }
 
-    /// What this member tells its peers about its lineage.
+    /// Returns the lineage and term that this member reports to its peers.
     pub fn claim(&self) -> Claim {
         Claim { lineage: self.lineage, term: self.settled().term }
     }
@@ -224,7 +225,7 @@ impl Shared {
         trust::is_listed(&self.published.load().members, self.member_id, id)
     }
 
-    /// Whether the word of peer `id` may stop this member.
+    /// Whether a report from peer `id` is trusted enough to stop this member.
     pub fn trusts(&self, id: MemberId) -> bool {
         let ours = self.lineage.restore;
         let theirs = ours.filter(|_| self.same_restore.lock().get(&id) == Some(&true));

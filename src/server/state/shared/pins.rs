@@ -11,8 +11,8 @@ use tokio::time::{Instant, timeout};
 
 /// How long a compaction waits for pins at most. This is Kubernetes' compaction interval.
 const WAIT_MAX: Duration = Duration::from_secs(300);
-/// The limit if a client waits for the deletes (`--physical`). It is below etcdctl's default
-/// timeout.
+/// The maximum wait if a client is waiting for the deletes (`--physical`). It is below etcdctl's
+/// default timeout.
 const HURRIED_WAIT_MAX: Duration = Duration::from_secs(3);
 /// A compaction ignores a pin whose client has read nothing for this long.
 const IDLE_MAX: Duration = Duration::from_secs(10);
@@ -30,7 +30,7 @@ pub struct RevisionPins {
 struct State {
     pins: BTreeMap<u64, Pinned>,
     next_id: u64,
-    /// Revisions below it may have been dropped.
+    /// Revisions below this one may have been dropped.
     floor: i64,
     /// The deadline of each pending compaction that a client waits for, by revision.
     deadlines: BTreeMap<i64, Instant>,
@@ -90,12 +90,13 @@ impl RevisionPins {
         self.state.lock().raise_floor(at);
     }
 
-    /// No revision at or above the returned one was dropped since startup.
+    /// Returns a revision at or above which nothing has been dropped since startup.
     pub fn floor(&self) -> i64 {
         self.state.lock().floor
     }
 
-    /// Whether a pin has lost its revision. Its holder may still need later ones, and move it there.
+    /// Whether any pin has lost its revision. Its holder may still need later revisions, and move
+    /// the pin forward.
     pub fn has_lost_pin(&self) -> bool {
         let state = self.state.lock();
         state.pins.values().any(|pin| pin.revision.is_some_and(|revision| revision < state.floor))
@@ -138,8 +139,8 @@ impl RevisionPin {
         self.pins.state.lock().pins.entry(self.id).or_default().idle_since = since;
     }
 
-    /// Waits until this pin blocks a compaction that a client waits for. Returns when the pin will
-    /// become invalid.
+    /// Waits until this pin blocks a compaction that a client waits for. Returns the time at which
+    /// the pin will become invalid.
     pub async fn hurried(&self) -> Instant {
         loop {
             let hurried = self.pins.hurried.notified();

@@ -41,9 +41,10 @@ pub struct PublishedState {
 pub struct LocalState {
     /// Set if this member's data differs from the majority's, although its checksums are valid.
     pub divergence: Option<Divergence>,
-    /// For `HashKV` and the corruption check.
+    /// The hashes of recent compactions, for `HashKV` and the corruption check.
     pub compaction_hashes: CompactionHashes,
-    /// The entry that has lowered the cluster version, until a raft snapshot contains it.
+    /// The index of the entry that lowered the cluster version. Cleared once a raft snapshot
+    /// contains that entry.
     pub downgrade_snapshot: Option<Index>,
     /// The v2 tree as of the last two engine batches. The engine is always at one of them, so a
     /// snapshot export finds the tree that matches its engine view.
@@ -58,10 +59,10 @@ impl LocalState {
     }
 }
 
-/// A diverged member must not spread its data.
+/// Marks a member whose data has diverged, and which therefore must not send snapshots.
 #[derive(Clone)]
 pub struct Divergence {
-    /// Tells `peer/compare` that a snapshot was refused, so that it transfers the leadership.
+    /// Notifies `peer/compare` that a snapshot was refused, so that it transfers the leadership.
     pub snapshot_refused: mpsc::Sender<()>,
 }
 

@@ -51,7 +51,7 @@ pub struct RaftView {
 
 #[derive(Clone, Copy, Default)]
 struct Times {
-    /// The last election, and the last loss of a leader.
+    /// The times of the last election, and of the last loss of a leader.
     elected: Option<Uptime>,
     lost: Option<Uptime>,
     not_serving_since: Option<Uptime>,
@@ -75,7 +75,8 @@ impl Shared {
     /// the leader before.
     pub fn set_leader(&self, leader: MemberId) -> (bool, bool) {
         let view = &self.raft;
-        // Locked first, so that a thread that sees the change also finds its time.
+        // Take the lock first, so that a thread that sees the new leader also sees the time of the
+        // change.
         let mut times = view.times.lock();
         let before = MemberId(view.leader.swap(leader.0, Ordering::AcqRel));
         let (changed, led) = (before != leader, before == self.member_id);
@@ -101,8 +102,8 @@ impl Shared {
         *self.raft.synced.lock() = synced;
     }
 
-    /// The last applied entry that no crash takes from this member. Peers are told of no later one,
-    /// because its loss would look like a rollback.
+    /// Returns the last applied entry that survives a crash of this member. No later position is
+    /// reported to peers, because losing it would look like a rollback.
     pub fn settled(&self) -> Position {
         let now = self.published.load();
         self.synced().min(Position { term: now.term, index: now.applied })
@@ -118,7 +119,7 @@ impl Shared {
         self.raft.isolated.load(Ordering::Acquire)
     }
 
-    /// Whether this member can answer writes and linearizable reads.
+    /// Whether this member can serve writes and linearizable reads.
     pub fn is_serving(&self) -> bool {
         !self.is_fenced() && !self.is_isolated()
     }

@@ -18,7 +18,7 @@ use quorate_proto::{etcdserverpb as pb, raftpb};
 
 use super::{PublishedState, Shared, SharedHistory};
 
-/// A member without actors. The test changes its state.
+/// The state of a member without actors, which a test changes directly.
 pub struct Bench {
     pub shared: Arc<Shared>,
     machine: StateMachine,

@@ -21,7 +21,7 @@ use crate::audit::{AuditLog, Class, Client, Outcome, Record, Subject};
 use crate::auth::identity::{Credentials, Principal};
 use crate::status;
 
-/// The sender of a call. A stream keeps it for each of its requests.
+/// Creates the audit records for one caller. A stream uses the same auditor for all its requests.
 #[derive(Clone)]
 pub struct Auditor {
     log: Arc<AuditLog>,
@@ -30,7 +30,7 @@ pub struct Auditor {
 }
 
 impl Auditor {
-    /// `None` without an audit log.
+    /// Returns the auditor for a call, or `None` if there is no audit log.
     #[inline]
     pub fn of(access: &Access, origin: RequestContext<'_>) -> Option<Self> {
         access.audit().map(|log| Auditor {
@@ -58,7 +58,7 @@ impl Auditor {
         let service = service.rsplit('.').next().unwrap_or(service);
         let mut record = Record::new(&self.log, (service, name), class, self.client, subject);
         record.is_internal = self.is_internal;
-        // These calls ignore a token, and looking it up would extend its life.
+        // These calls ignore the auth token, and looking it up would extend its lifetime.
         if !matches!(service, "Health") && method != Method::Authenticate {
             record.user = access.user_of(credentials);
         }
@@ -92,7 +92,7 @@ impl CallRecord {
 
     /// Records that the caller is authorized, and that the request starts to run.
     pub fn run(&mut self, access: &Access, principal: &Principal) {
-        // This member may have learned of the token only meanwhile.
+        // The token may have been unknown to this member when the record was created.
         if self.0.user.is_none() {
             self.0.user = principal.user().map(str::to_owned);
         }
@@ -146,7 +146,7 @@ impl CallRecord {
 /// decision.
 ///
 /// # Errors
-/// Those of [`Access::let_in`] and [`CallRecord::check_writable`].
+/// The errors of [`Access::let_in`] and [`CallRecord::check_writable`].
 pub async fn let_in<Q: Authorize + 'static>(
     access: &Access,
     auditor: Option<&Auditor>,
@@ -169,7 +169,8 @@ fn revision(access: &Access) -> i64 {
     access.member.published().store.revision()
 }
 
-/// Compares the message text, because locks and elections do not preserve the status code.
+/// Whether `status` is an authentication or permission error. Also compares the message text,
+/// because locks and elections do not preserve the status code.
 fn is_denial(status: &Status) -> bool {
     let denials = [
         status::permission_denied,

@@ -1,4 +1,5 @@
-//! Carries the keys of a revoked lease to its audit record: etcd's response does not name them.
+//! Carries the keys of a revoked lease to its audit record, because etcd's response does not list
+//! them.
 
 use std::any::Any;
 

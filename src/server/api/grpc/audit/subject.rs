@@ -39,7 +39,7 @@ pub(super) fn of_request(access: &Access, request: &dyn Any) -> Subject {
         },
         pb::LeaseTimeToLiveRequest => |request| it.lease(request.id),
         pb::AuthenticateRequest => |login| {
-            // A name that no user has may be a password that was typed in the wrong place.
+            // An unknown user name may be a mistyped password, so it is not logged.
             if access.member.published().auth.user_roles(&login.name).is_ok() {
                 it.text("target_user", &login.name);
             }
@@ -72,14 +72,14 @@ fn delete(delete: &pb::DeleteRangeRequest) -> KeyOp {
     KeyOp::new(Action::Delete, &delete.key, &delete.range_end)
 }
 
-/// The decoders bound the depth.
+/// Describes a transaction recursively. The decoders limit the nesting depth.
 fn txn(access: &Access, request: &pb::TxnRequest) -> Op {
     let op = |op: &pb::RequestOp| match &op.request {
         Some(Request::RequestRange(range)) => Op::Key(get(range)),
         Some(Request::RequestPut(request)) => Op::Key(put(access, request)),
         Some(Request::RequestDeleteRange(request)) => Op::Key(delete(request)),
         Some(Request::RequestTxn(nested)) => txn(access, nested),
-        // It keeps its place, so that operations and responses stay in step.
+        // An empty operation gets a placeholder, so that operations and responses stay aligned.
         None => Op::Txn(Txn::default()),
     };
     let compare = |it: &pb::Compare| Op::Key(KeyOp::new(Action::Compare, &it.key, &it.range_end));
@@ -90,7 +90,8 @@ fn txn(access: &Access, request: &pb::TxnRequest) -> Op {
     })
 }
 
-/// The text of a search may be a part of a value.
+/// Records the key range of an inspection request, but not the search text, which may be part of a
+/// value.
 fn of_inspection(it: &mut Subject, request: &dyn Any) {
     let of_span = |span: &Option<quoratepb::Span>| {
         span.as_ref().map(|span| KeyOp::new(Action::Get, &span.key, &span.range_end))
@@ -188,7 +189,8 @@ fn of_cluster(it: &mut Subject, request: &dyn Any) {
     }
 }
 
-/// Adds what only the reply tells. Returns its revision, if it is about keys.
+/// Adds the fields that only the response has. Returns the response's revision, if it is about
+/// keys.
 pub(super) fn note_reply(record: &mut Record, reply: &dyn Any) -> Option<i64> {
     let it = &mut record.subject;
     let header = by_type! { reply,
