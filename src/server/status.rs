@@ -1,5 +1,7 @@
 //! The errors that clients get: etcd's codes and texts. Clients match on the text.
 
+use std::sync::Arc;
+
 use quorate_core::apply::ApplyError;
 use quorate_core::auth::AuthError;
 use quorate_core::cluster::downgrade::DowngradeError;
@@ -15,12 +17,45 @@ use tonic::{Code, Status};
 use crate::actors::request::RequestError;
 use crate::runtime::damage::EngineFailure;
 
+/// The class of one of etcd's errors, for the code that branches on it. Several errors share a gRPC
+/// code, and locks replace the code, so a status carries its kind as its source.
+#[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
+#[error("{self:?}")]
+pub enum Kind {
+    Compacted,
+    LeaseNotFound,
+    /// The caller is unknown, or lacks a permission.
+    Denied,
+    /// The member refused the request before proposing it, and may accept a retry.
+    Overloaded,
+    /// The member is stopping. The request may still be applied.
+    Stopped,
+    /// The member gave up waiting. The request may still be applied.
+    Interrupted,
+    Other,
+}
+
+impl Kind {
+    /// Returns `None` for a status that is none of etcd's errors, such as one of gRPC itself.
+    pub fn of(status: &Status) -> Option<Kind> {
+        std::error::Error::source(status)?.downcast_ref().copied()
+    }
+
+    pub fn status(self, code: Code, text: impl Into<String>) -> Status {
+        let mut status = Status::new(code, text);
+        status.set_source(Arc::new(self));
+        status
+    }
+}
+
 macro_rules! statuses {
-    ($($(#[$doc:meta])* $name:ident = $code:ident $text:literal;)*) => {
+    (@kind) => { Kind::Other };
+    (@kind $kind:ident) => { Kind::$kind };
+    ($($(#[$doc:meta])* $name:ident = $code:ident $text:literal $(as $kind:ident)?;)*) => {
         $(
             $(#[$doc])*
             pub fn $name() -> Status {
-                Status::new(Code::$code, $text)
+                statuses!(@kind $($kind)?).status(Code::$code, $text)
             }
         )*
 
@@ -39,10 +74,10 @@ statuses! {
     duplicate_key = InvalidArgument "etcdserver: duplicate key given in txn request";
     invalid_client_api_version = InvalidArgument "etcdserver: invalid client api version";
     invalid_sort_option = InvalidArgument "etcdserver: invalid sort option";
-    compacted = OutOfRange "etcdserver: mvcc: required revision has been compacted";
+    compacted = OutOfRange "etcdserver: mvcc: required revision has been compacted" as Compacted;
     future_revision = OutOfRange "etcdserver: mvcc: required revision is a future revision";
     no_space = ResourceExhausted "etcdserver: mvcc: database space exceeded";
-    lease_not_found = NotFound "etcdserver: requested lease not found";
+    lease_not_found = NotFound "etcdserver: requested lease not found" as LeaseNotFound;
     lease_exist = FailedPrecondition "etcdserver: lease already exists";
     lease_ttl_too_large = OutOfRange "etcdserver: too large lease TTL";
     watch_canceled = Cancelled "etcdserver: watch canceled";
@@ -60,11 +95,11 @@ statuses! {
     too_many_learners = FailedPrecondition "etcdserver: too many learner members in cluster";
     request_too_large = InvalidArgument "etcdserver: request is too large";
     /// The code is `Unknown`, because etcd's server returns the client-side variant of this error.
-    too_many_requests = Unknown "etcdserver: too many requests";
+    too_many_requests = Unknown "etcdserver: too many requests" as Overloaded;
     root_user_not_exist = FailedPrecondition "etcdserver: root user does not exist";
     root_role_not_exist = FailedPrecondition "etcdserver: root user does not have root role";
     user_already_exist = FailedPrecondition "etcdserver: user name already exists";
-    user_empty = InvalidArgument "etcdserver: user name is empty";
+    user_empty = InvalidArgument "etcdserver: user name is empty" as Denied;
     /// Specific to Quorate, because etcd has no such limit.
     user_name_too_long = InvalidArgument "etcdserver: user name exceeds 1024 bytes";
     role_name_too_long = InvalidArgument "etcdserver: role name exceeds 1024 bytes";
@@ -78,21 +113,21 @@ statuses! {
         "etcdserver: permission is not granted to the role";
     invalid_auth_mgmt = InvalidArgument "etcdserver: invalid auth management";
     no_password_user = Unknown
-        "auth: authentication failed, password was given for no password user";
+        "auth: authentication failed, password was given for no password user" as Denied;
     password_too_long = Unknown "bcrypt: password length exceeds 72 bytes";
     auth_failed = InvalidArgument
-        "etcdserver: authentication failed, invalid user ID or password";
-    permission_denied = PermissionDenied "etcdserver: permission denied";
+        "etcdserver: authentication failed, invalid user ID or password" as Denied;
+    permission_denied = PermissionDenied "etcdserver: permission denied" as Denied;
     /// etcd has no such error.
     revoke_first = FailedPrecondition "etcdserver: the role would keep its other permission for this range: revoke that first (role revoke-permission), then grant again";
-    auth_old_revision = InvalidArgument "etcdserver: revision of auth store is old";
-    invalid_auth_token = Unauthenticated "etcdserver: invalid auth token";
+    auth_old_revision = InvalidArgument "etcdserver: revision of auth store is old" as Denied;
+    invalid_auth_token = Unauthenticated "etcdserver: invalid auth token" as Denied;
     verify_only = Unknown "auth: token signing attempted with verify-only key";
     auth_not_enabled = FailedPrecondition "etcdserver: authentication is not enabled";
     no_leader = Unavailable "etcdserver: no leader";
     not_leader = FailedPrecondition "etcdserver: not leader";
-    leader_changed = Unavailable "etcdserver: leader changed";
-    stopped = Unavailable "etcdserver: server stopped";
+    leader_changed = Unavailable "etcdserver: leader changed" as Interrupted;
+    stopped = Unavailable "etcdserver: server stopped" as Stopped;
     /// Specific to Quorate, because etcd does not repair itself.
     damaged = Unavailable "etcdserver: member is damaged and under repair; use another endpoint";
     /// Specific to Quorate's `--audit-log-strict`. The request has not started.
@@ -100,15 +135,15 @@ statuses! {
         "etcdserver: this member cannot write its audit log; use another endpoint";
     revision_lost = Unavailable
         "etcdserver: a compaction or a snapshot removed the revision during a long read; read again";
-    timeout = Unavailable "etcdserver: request timed out";
+    timeout = Unavailable "etcdserver: request timed out" as Interrupted;
     timeout_due_to_leader_fail = Unavailable
-        "etcdserver: request timed out, possibly due to previous leader failure";
+        "etcdserver: request timed out, possibly due to previous leader failure" as Interrupted;
     timeout_due_to_connection_lost = Unavailable
-        "etcdserver: request timed out, possibly due to connection lost";
+        "etcdserver: request timed out, possibly due to connection lost" as Interrupted;
     timeout_leader_transfer = Unknown
-        "etcdserver: request timed out, leader transfer took too long";
+        "etcdserver: request timed out, leader transfer took too long" as Interrupted;
     timeout_wait_applied_index =
-        Unavailable "etcdserver: request timed out, waiting for the applied index took too long";
+        Unavailable "etcdserver: request timed out, waiting for the applied index took too long" as Interrupted;
     corrupt = DataLoss "etcdserver: corrupt cluster";
     not_supported_for_learner = FailedPrecondition "etcdserver: rpc not supported for learner";
     bad_leader_transferee = FailedPrecondition "etcdserver: bad leader transferee";
@@ -120,10 +155,14 @@ statuses! {
         FailedPrecondition "etcdserver: cluster version not found during downgrade";
     downgrade_in_process =
         FailedPrecondition "etcdserver: cluster has a downgrade job in progress";
-    canceled = Cancelled "etcdserver: request canceled";
-    deadline_exceeded = DeadlineExceeded "context deadline exceeded";
+    canceled = Cancelled "etcdserver: request canceled" as Interrupted;
     unknown_method = Unknown "etcdserver: unknown method";
-    proposal_dropped = Unknown "raft proposal dropped";
+    proposal_dropped = Unknown "raft proposal dropped" as Overloaded;
+}
+
+/// Go's own error, and none of etcd's, so it keeps its code in the reply to a lock.
+pub fn deadline_exceeded() -> Status {
+    Status::deadline_exceeded("context deadline exceeded")
 }
 
 /// Whether `status` stands for [`RequestError::NotServing`].
@@ -155,7 +194,7 @@ pub fn no_connection() -> Status {
 /// Returns the error for a call that is refused because clients already tie up too much of this
 /// member's capacity.
 pub fn budget_exceeded() -> Status {
-    Status::resource_exhausted("etcdserver: too many requests")
+    Kind::Other.status(Code::ResourceExhausted, "etcdserver: too many requests")
 }
 
 /// Returns the error for a request whose client has stopped sending it while others wait for its
@@ -348,7 +387,7 @@ impl From<RequestError> for Status {
             RequestError::NoLeader => deadline_exceeded(),
             RequestError::NotServing => {
                 let mut status = no_connection();
-                status.set_source(std::sync::Arc::new(error));
+                status.set_source(Arc::new(error));
                 status
             }
             RequestError::TimedOut => timeout(),
@@ -373,7 +412,6 @@ mod tests {
             assert!(seen.insert(text), "{text} twice");
             assert!(*code != Code::Ok);
             let plain = [
-                "context deadline exceeded",
                 "not a primary lessor",
                 "raft proposal dropped",
                 "auth: authentication failed, password was given for no password user",

@@ -70,10 +70,6 @@ pub fn cancel_reason(status: &Status) -> CancelReason {
     CancelReason(format!("rpc error: code = {:?} desc = {}", status.code(), status.message()))
 }
 
-fn denial() -> Status {
-    Status::permission_denied("etcdserver: permission denied")
-}
-
 impl WatchHub {
     pub(super) fn check_permits_if_changed(&mut self, ctx: &mut Context<Self>) {
         let (state, policy) = (self.shared.published.load(), self.shared.limiter.policy());
@@ -136,7 +132,7 @@ impl WatchHub {
         self.hub.pause(stream, id, true);
         if deadline <= now {
             open.permits.remove(&id);
-            self.hub.cancel_paused(stream, id, cancel_reason(&denial()));
+            self.hub.cancel_paused(stream, id, cancel_reason(&crate::status::permission_denied()));
             // Some clients ignore a cancellation that they did not ask for. None ignores this.
             if open.permits.is_empty() {
                 self.denied.push(stream);
@@ -157,7 +153,7 @@ impl WatchHub {
             if self.streams.get(&stream).is_some_and(|open| open.permits.is_empty())
                 && let Some(ended) = self.streams.remove(&stream)
             {
-                ended.responses.end_with(denial());
+                ended.responses.end_with(crate::status::permission_denied());
                 self.hub.close(stream);
             }
         }

@@ -20,7 +20,7 @@ use quorate_telemetry::spans::{self, Trace};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Response, Status};
 
-use super::audit::{Auditor, CallRecord};
+use super::audit::{Audited, Auditor, CallRecord};
 use super::deadline::{self, within};
 use super::read::Answer;
 use super::{failover, limited, slow_log, traced};
@@ -196,12 +196,12 @@ impl<M: Message + 'static> AnyMessage for M {
 }
 
 /// A request of any type.
-trait AnyRequest: AnyMessage + Authorize {}
+trait AnyRequest: AnyMessage + Authorize + Audited {}
 
-impl<Q: AnyMessage + Authorize> AnyRequest for Q {}
+impl<Q: AnyMessage + Authorize + Audited> AnyRequest for Q {}
 
 /// Adapts [`run_unary`] to tonic's request and response types.
-pub async fn unary<Q: Message + Authorize + 'static, R: Message + 'static, F>(
+pub async fn unary<Q: Message + Authorize + Audited, R: Message + 'static, F>(
     access: &Access,
     method: Method,
     on_learner: fn(&Q) -> bool,
@@ -218,7 +218,7 @@ where
 
 /// Runs a unary call. `run` is the method's handler, and `on_learner` says whether a learner may
 /// serve the request.
-pub async fn run_unary<Q: AnyMessage + Authorize, R: AnyMessage, F>(
+pub async fn run_unary<Q: AnyMessage + Authorize + Audited, R: AnyMessage, F>(
     access: &Access,
     method: Method,
     on_learner: impl FnOnce(&Q) -> bool,
@@ -294,7 +294,7 @@ impl<'c> UnaryCall<'c> {
         metrics.received(request_bytes);
         let credentials = origin.credentials();
         let mut audit = Auditor::of(access, origin)
-            .map(|auditor| auditor.begin(access, method, credentials, message));
+            .map(|auditor| auditor.begin(access, method, credentials, request));
         let accepted =
             accepted.and_then(|()| audit.as_mut().map_or(Ok(()), |record| record.check_writable()));
         let key = first_key(message);
@@ -396,7 +396,7 @@ impl<'c> UnaryCall<'c> {
 
 /// Begins a server-streaming call. Returns the call's metrics guard, which has to live as long as
 /// the stream, the authenticated caller, and the limits that its responses are charged to.
-pub async fn open_stream<Q: Authorize + Send + Sync + 'static>(
+pub async fn open_stream<Q: Authorize + Audited + Send + Sync>(
     access: &Access,
     method: Method,
     request: &Request<Q>,

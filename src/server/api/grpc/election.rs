@@ -14,11 +14,11 @@ use quorate_telemetry::metrics::Method;
 use tonic::{Request, Response, Status};
 
 use super::call::{RequestContext, open_stream, unary};
-use super::concurrency::{Caller, Changes, Queue, WaitOutcome, parse, told};
+use super::concurrency::{Caller, Changes, Queue, WaitOutcome, parse, to_unknown_status};
 use super::deadline::Deadline;
 use super::response_stream::{AbortableStream, MeteredStream, Responses, stopped_or_leaderless};
 use crate::access::Access;
-use crate::status;
+use crate::status::{self, Kind};
 
 #[derive(Clone)]
 pub struct Election(pub Arc<Access>);
@@ -135,7 +135,7 @@ impl Observer {
         }
         let reply = self.caller.retry(|| self.caller.range(request.clone())).await;
         let reply = match reply {
-            Err(status) if at.is_some() && status.message() == status::compacted().message() => {
+            Err(status) if at.is_some() && Kind::of(&status) == Some(Kind::Compacted) => {
                 return Ok(ObserverState::Look(None));
             }
             reply => reply?,
@@ -189,7 +189,7 @@ impl election_server::Election for Election {
         request: Request<election::CampaignRequest>,
     ) -> Result<Response<election::CampaignResponse>, Status> {
         let caller = Caller::of(&self.0, RequestContext::of(&request));
-        let run = |request, _| async { campaign(caller, request).await.map_err(told) };
+        let run = |request, _| async { campaign(caller, request).await.map_err(to_unknown_status) };
         unary(&self.0, Method::Campaign, |_| false, request, run).await
     }
 
@@ -198,7 +198,7 @@ impl election_server::Election for Election {
         request: Request<election::ProclaimRequest>,
     ) -> Result<Response<election::ProclaimResponse>, Status> {
         let caller = Caller::of(&self.0, RequestContext::of(&request));
-        let run = |request, _| async { proclaim(caller, request).await.map_err(told) };
+        let run = |request, _| async { proclaim(caller, request).await.map_err(to_unknown_status) };
         unary(&self.0, Method::Proclaim, |_| false, request, run).await
     }
 
@@ -207,7 +207,7 @@ impl election_server::Election for Election {
         request: Request<election::LeaderRequest>,
     ) -> Result<Response<election::LeaderResponse>, Status> {
         let caller = Caller::of(&self.0, RequestContext::of(&request));
-        let run = |request, _| async { leader(caller, request).await.map_err(told) };
+        let run = |request, _| async { leader(caller, request).await.map_err(to_unknown_status) };
         unary(&self.0, Method::Leader, |_| false, request, run).await
     }
 
@@ -239,7 +239,7 @@ impl election_server::Election for Election {
             if let Err(status) = &next {
                 observer.ended = true;
                 // As in etcd, any error except a shutdown ends the stream with `OK`.
-                if status.message() != status::stopped().message() {
+                if Kind::of(status) != Some(Kind::Stopped) {
                     tracing::debug!(
                         error = status.message(),
                         "an election can no longer be observed"
@@ -258,7 +258,7 @@ impl election_server::Election for Election {
         request: Request<election::ResignRequest>,
     ) -> Result<Response<election::ResignResponse>, Status> {
         let caller = Caller::of(&self.0, RequestContext::of(&request));
-        let run = |request, _| async { resign(caller, request).await.map_err(told) };
+        let run = |request, _| async { resign(caller, request).await.map_err(to_unknown_status) };
         unary(&self.0, Method::Resign, |_| false, request, run).await
     }
 }

@@ -14,7 +14,7 @@ use quorate_telemetry::metrics::Method;
 use tonic::{Request, Response, Status};
 
 use super::call::{ChargedResponse, RequestContext, response, run_unary};
-use super::concurrency::{Caller, Queue, WaitOutcome, told};
+use super::concurrency::{Caller, Queue, WaitOutcome, to_unknown_status};
 use crate::access::Access;
 
 #[derive(Clone)]
@@ -47,7 +47,7 @@ impl Lock {
         request: LockRequest,
     ) -> Result<ChargedResponse<LockResponse>, Status> {
         let caller = Caller::of(&self.0, origin);
-        let run = |request, _| async { lock(caller, request).await.map_err(told) };
+        let run = |request, _| async { lock(caller, request).await.map_err(to_unknown_status) };
         run_unary(&self.0, Method::Lock, |_| false, origin, request, run).await
     }
 
@@ -58,7 +58,7 @@ impl Lock {
         request: UnlockRequest,
     ) -> Result<ChargedResponse<UnlockResponse>, Status> {
         let caller = Caller::of(&self.0, origin);
-        let run = |request, _| async { unlock(caller, request).await.map_err(told) };
+        let run = |request, _| async { unlock(caller, request).await.map_err(to_unknown_status) };
         run_unary(&self.0, Method::Unlock, |_| false, origin, request, run).await
     }
 }

@@ -1,6 +1,6 @@
-//! The audit records of v3 calls. `call.rs` creates one for each call, so a new method needs no
-//! code here: it is always logged, unless [`class_of`] classifies it as a read or as routine.
-//! `subject.rs` adds the keys and names from the message types that it lists.
+//! The audit records of v3 calls. `call.rs` creates one for each call. A new method is always
+//! logged, unless [`class_of`] classifies it as a read or as routine, and it compiles only once
+//! `subject.rs` says which keys and names of its request the log shows.
 
 mod revoked;
 mod subject;
@@ -12,6 +12,7 @@ use quorate_proto::etcdserverpb as pb;
 use tonic::{Code, Status};
 
 pub use self::revoked::Revoked;
+pub use self::subject::Audited;
 use quorate_telemetry::metrics::{CODES, GrpcCall, Method};
 
 use super::call::{InternalCall, RequestContext};
@@ -19,7 +20,7 @@ use crate::access::{Access, Authorize};
 use crate::admission::client_of;
 use crate::audit::{AuditLog, Class, Client, Outcome, Record, Subject};
 use crate::auth::identity::{Credentials, Principal};
-use crate::status;
+use crate::status::{self, Kind};
 
 /// Creates the audit records for one caller. A stream uses the same auditor for all its requests.
 #[derive(Clone)]
@@ -46,9 +47,10 @@ impl Auditor {
         access: &Access,
         method: Method,
         credentials: Credentials<&str>,
-        request: &dyn Any,
+        request: &dyn Audited,
     ) -> Box<CallRecord> {
-        let subject = subject::of_request(access, request);
+        let mut subject = Subject::default();
+        request.describe(access, &mut subject);
         let class = match class_of(method, request, &subject) {
             // The outer lock or election call has its own audit line.
             Class::Read if self.is_internal => Class::Routine,
@@ -147,7 +149,7 @@ impl CallRecord {
 ///
 /// # Errors
 /// The errors of [`Access::let_in`] and [`CallRecord::check_writable`].
-pub async fn let_in<Q: Authorize + 'static>(
+pub async fn let_in<Q: Authorize + Audited>(
     access: &Access,
     auditor: Option<&Auditor>,
     method: Method,
@@ -169,31 +171,20 @@ fn revision(access: &Access) -> i64 {
     access.member.published().store.revision()
 }
 
-/// Whether `status` is an authentication or permission error. Also compares the message text,
-/// because locks and elections do not preserve the status code.
 fn is_denial(status: &Status) -> bool {
-    let denials = [
-        status::permission_denied,
-        status::invalid_auth_token,
-        status::user_empty,
-        status::auth_failed,
-        status::no_password_user,
-        status::auth_old_revision,
-    ];
     matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated)
-        || denials.iter().any(|denial| status.message().ends_with(denial().message()))
+        || Kind::of(status) == Some(Kind::Denied)
 }
 
 /// Whether the request may have reached the raft log, though its caller gets an error.
 fn is_in_doubt(status: &Status) -> bool {
-    let doubts = [status::timeout, status::stopped, status::leader_changed, status::canceled];
     matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled | Code::Unavailable)
-        || doubts.iter().any(|doubt| status.message().starts_with(doubt().message()))
+        || matches!(Kind::of(status), Some(Kind::Stopped | Kind::Interrupted))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::concurrency::told;
+    use super::super::concurrency::to_unknown_status;
     use super::*;
 
     #[test]
@@ -207,7 +198,7 @@ mod tests {
             (status::lease_not_found(), false, false),
             (status::too_many_requests(), false, false),
         ] {
-            for status in [status.clone(), told(status)] {
+            for status in [status.clone(), to_unknown_status(status)] {
                 assert_eq!((is_denial(&status), is_in_doubt(&status)), (denial, doubt), "{status}");
             }
         }

@@ -5,53 +5,154 @@ use std::any::Any;
 use quorate_core::types::LeaseId;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
-use quorate_proto::{etcdserverpb as pb, quoratepb, v3electionpb as election, v3lockpb as lock};
+use quorate_proto::{
+    etcdserverpb as pb, health, quoratepb, v3electionpb as election, v3lockpb as lock,
+};
 
 use super::Revoked;
 use crate::access::Access;
 use crate::api::grpc::range_stream::ChunkedRange;
 use crate::audit::{Action, KeyOp, Op, Record, Subject, Txn};
 
-/// A `match` on the type of a message.
+/// A `match` on the type of a reply.
 macro_rules! by_type {
     ($message:expr, $($type:ty => |$name:pat_param| $then:expr,)* else $otherwise:expr) => {
         $(if let Some($name) = $message.downcast_ref::<$type>() { $then } else)* { $otherwise }
     };
 }
 
-pub(super) fn of_request(access: &Access, request: &dyn Any) -> Subject {
-    let mut subject = Subject::default();
-    let it = &mut subject;
-    by_type! { request,
-        pb::RangeRequest => |range| it.key(get(range)),
-        pb::PutRequest => |request| it.key(put(access, request)),
-        pb::TxnRequest => |request| it.ops.push(txn(access, request)),
-        pb::DeleteRangeRequest => |request| it.key(delete(request)),
-        pb::LeaseKeepAliveRequest => |request| it.lease(request.id),
-        ChunkedRange => |ChunkedRange(range)| it.key(get(range)),
-        pb::WatchCreateRequest => |watch| {
-            it.key(KeyOp::new(Action::Watch, &watch.key, &watch.range_end))
-        },
-        pb::CompactionRequest => |request| it.number("compact_revision", request.revision),
-        pb::LeaseGrantRequest => |request| it.number("ttl", request.ttl),
-        pb::LeaseRevokeRequest => |request| {
-            it.ending_lease(LeaseId(request.id), &access.member.published().leases)
-        },
-        pb::LeaseTimeToLiveRequest => |request| it.lease(request.id),
-        pb::AuthenticateRequest => |login| {
-            // An unknown user name may be a mistyped password, so it is not logged.
-            if access.member.published().auth.user_roles(&login.name).is_ok() {
-                it.text("target_user", &login.name);
+/// A request, as the audit log shows it. Every call needs this of its request, so the compiler
+/// reports a method that is missing below.
+pub trait Audited: Any {
+    /// Adds the request's keys and names to `subject`.
+    fn describe(&self, access: &Access, subject: &mut Subject);
+}
+
+macro_rules! subjects {
+    (|$access:ident, $subject:ident| $($type:ty => |$request:pat_param| $describe:expr;)*) => {$(
+        impl Audited for $type {
+            fn describe(&self, $access: &Access, $subject: &mut Subject) {
+                // Most requests need only some of the arguments.
+                let _ = ($access, &$subject);
+                let $request = self;
+                $describe;
             }
-        },
-        else {
-            of_inspection(it, request);
-            of_locks(it, request);
-            of_users(it, request);
-            of_cluster(it, request);
         }
-    }
-    subject
+    )*};
+}
+
+macro_rules! without_subject {
+    ($($type:ty,)*) => {$(
+        impl Audited for $type {
+            fn describe(&self, _: &Access, _: &mut Subject) {}
+        }
+    )*};
+}
+
+subjects! { |access, it|
+    pb::RangeRequest => |range| it.key(get(range));
+    ChunkedRange => |ChunkedRange(range)| it.key(get(range));
+    pb::PutRequest => |request| it.key(put(access, request));
+    pb::DeleteRangeRequest => |request| it.key(delete(request));
+    pb::TxnRequest => |request| it.ops.push(txn(access, request));
+    pb::CompactionRequest => |request| it.number("compact_revision", request.revision);
+    pb::WatchCreateRequest => |watch| {
+        it.key(KeyOp::new(Action::Watch, &watch.key, &watch.range_end))
+    };
+
+    pb::LeaseGrantRequest => |request| it.number("ttl", request.ttl);
+    pb::LeaseKeepAliveRequest => |request| it.lease(request.id);
+    pb::LeaseTimeToLiveRequest => |request| it.lease(request.id);
+    pb::LeaseRevokeRequest => |request| {
+        it.ending_lease(LeaseId(request.id), &access.member.published().leases)
+    };
+
+    // The log has the key range of a search, but not its text, which may contain secrets.
+    quoratepb::ScopeRequest => |request| span(it, request.span.as_ref());
+    quoratepb::ListRequest => |request| span(it, request.span.as_ref());
+    quoratepb::SizesRequest => |request| span(it, request.span.as_ref());
+    quoratepb::VersionsRequest => |request| it.key(KeyOp::new(Action::Get, &request.key, b""));
+
+    lock::LockRequest => |request| queued(it, Action::Put, &request.name, request.lease);
+    lock::UnlockRequest => |request| queued(it, Action::Delete, &request.key, 0);
+    election::CampaignRequest => |request| queued(it, Action::Put, &request.name, request.lease);
+    election::LeaderRequest => |request| queued(it, Action::Get, &request.name, 0);
+    election::ProclaimRequest => |request| leader(it, Action::Put, request.leader.as_ref());
+    election::ResignRequest => |request| leader(it, Action::Delete, request.leader.as_ref());
+
+    pb::AuthenticateRequest => |login| {
+        // A name that no user has may be a password that was typed in the wrong place.
+        if access.member.published().auth.user_roles(&login.name).is_ok() {
+            it.text("target_user", &login.name);
+        }
+    };
+    pb::AuthUserAddRequest => |request| it.text("target_user", &request.name);
+    pb::AuthUserGetRequest => |request| it.text("target_user", &request.name);
+    pb::AuthUserDeleteRequest => |request| it.text("target_user", &request.name);
+    pb::AuthUserChangePasswordRequest => |request| it.text("target_user", &request.name);
+    pb::AuthUserGrantRoleRequest => |request| {
+        it.text("target_user", &request.user);
+        it.text("role", &request.role);
+    };
+    pb::AuthUserRevokeRoleRequest => |request| {
+        it.text("target_user", &request.name);
+        it.text("role", &request.role);
+    };
+    pb::AuthRoleAddRequest => |request| it.text("role", &request.name);
+    pb::AuthRoleGetRequest => |request| it.text("role", &request.role);
+    pb::AuthRoleDeleteRequest => |request| it.text("role", &request.role);
+    pb::AuthRoleGrantPermissionRequest => |request| {
+        if let Some(permission) = &request.perm {
+            let mut op = KeyOp::new(Action::Grant, &permission.key, &permission.range_end);
+            op.permission = Some(permission.perm_type().as_str_name());
+            it.key(op);
+        }
+        it.text("role", &request.name);
+    };
+    pb::AuthRoleRevokePermissionRequest => |request| {
+        it.key(KeyOp::new(Action::Revoke, &request.key, &request.range_end));
+        it.text("role", &request.role);
+    };
+
+    pb::MemberAddRequest => |request| {
+        it.peer_urls(request.peer_ur_ls.iter().map(String::as_str));
+        it.flag("learner", request.is_learner);
+    };
+    pb::MemberUpdateRequest => |request| {
+        it.member(request.id);
+        it.peer_urls(request.peer_ur_ls.iter().map(String::as_str));
+    };
+    pb::MemberRemoveRequest => |request| it.member(request.id);
+    pb::MemberPromoteRequest => |request| it.member(request.id);
+    pb::MoveLeaderRequest => |request| it.member(request.target_id);
+    pb::AlarmRequest => |request| {
+        it.text("action", request.action().as_str_name());
+        it.text("alarm", request.alarm().as_str_name());
+        it.member(request.member_id);
+    };
+    pb::DowngradeRequest => |request| {
+        it.text("action", request.action().as_str_name());
+        it.text("version", &request.version);
+    };
+
+    quoratepb::AddLimitRequest => |request| {
+        let settings = request.rule.iter().flat_map(|rule| &rule.settings);
+        let settings = Vec::from_iter(settings.map(|it| format!("{}={}", it.key, it.value)));
+        it.list("rule", settings.iter().map(String::as_str));
+        it.number("ttl", (request.duration_ms / 1000) as i64);
+    };
+    quoratepb::RemoveLimitRequest => |request| {
+        it.list("rule", [format!("name={}", request.name).as_str()])
+    };
+}
+
+without_subject! {
+    pb::LeaseLeasesRequest, pb::MemberListRequest, pb::StatusRequest, pb::DefragmentRequest,
+    pb::HashRequest, pb::HashKvRequest, pb::SnapshotRequest, pb::AuthEnableRequest,
+    pb::AuthDisableRequest, pb::AuthStatusRequest, pb::AuthUserListRequest, pb::AuthRoleListRequest,
+    quoratepb::TopRequest, quoratepb::ListLimitsRequest, quoratepb::TryLimitsRequest,
+    quoratepb::MetricsRequest, quoratepb::RevisionTimesRequest, health::HealthCheckRequest,
+    health::HealthListRequest,
 }
 
 fn get(range: &pb::RangeRequest) -> KeyOp {
@@ -90,102 +191,20 @@ fn txn(access: &Access, request: &pb::TxnRequest) -> Op {
     })
 }
 
-/// Records the key range of an inspection request, but not the search text, which may be part of a
-/// value.
-fn of_inspection(it: &mut Subject, request: &dyn Any) {
-    let of_span = |span: &Option<quoratepb::Span>| {
-        span.as_ref().map(|span| KeyOp::new(Action::Get, &span.key, &span.range_end))
-    };
-    let read = by_type! { request,
-        quoratepb::ScopeRequest => |request| of_span(&request.span),
-        quoratepb::ListRequest => |request| of_span(&request.span),
-        quoratepb::SizesRequest => |request| of_span(&request.span),
-        quoratepb::VersionsRequest => |request| Some(KeyOp::new(Action::Get, &request.key, b"")),
-        else None
-    };
-    it.ops.extend(read.map(Op::Key));
+fn span(subject: &mut Subject, span: Option<&quoratepb::Span>) {
+    let read = span.map(|span| KeyOp::new(Action::Get, &span.key, &span.range_end));
+    subject.ops.extend(read.map(Op::Key));
 }
 
-fn of_locks(it: &mut Subject, request: &dyn Any) {
-    let mut note = |action, key: &[u8], lease| {
-        it.key(KeyOp::new(action, key, b""));
-        it.lease(lease);
-    };
-    let mut of_leader = |action, leader: &Option<election::LeaderKey>| {
-        leader.iter().for_each(|leader| note(action, &leader.key, leader.lease));
-    };
-    by_type! { request,
-        election::ProclaimRequest => |request| of_leader(Action::Put, &request.leader),
-        election::ResignRequest => |request| of_leader(Action::Delete, &request.leader),
-        election::CampaignRequest => |request| note(Action::Put, &request.name, request.lease),
-        election::LeaderRequest => |request| note(Action::Get, &request.name, 0),
-        lock::LockRequest => |request| note(Action::Put, &request.name, request.lease),
-        lock::UnlockRequest => |request| note(Action::Delete, &request.key, 0),
-        else {}
-    }
+/// Adds the key and the lease of a lock or an election.
+fn queued(subject: &mut Subject, action: Action, key: &[u8], lease: i64) {
+    subject.key(KeyOp::new(action, key, b""));
+    subject.lease(lease);
 }
 
-fn of_users(it: &mut Subject, request: &dyn Any) {
-    let (user, role) = by_type! { request,
-        pb::AuthUserAddRequest => |request| (Some(&request.name), None),
-        pb::AuthUserGetRequest => |request| (Some(&request.name), None),
-        pb::AuthUserDeleteRequest => |request| (Some(&request.name), None),
-        pb::AuthUserChangePasswordRequest => |request| (Some(&request.name), None),
-        pb::AuthUserGrantRoleRequest => |request| (Some(&request.user), Some(&request.role)),
-        pb::AuthUserRevokeRoleRequest => |request| (Some(&request.name), Some(&request.role)),
-        pb::AuthRoleAddRequest => |request| (None, Some(&request.name)),
-        pb::AuthRoleGetRequest => |request| (None, Some(&request.role)),
-        pb::AuthRoleDeleteRequest => |request| (None, Some(&request.role)),
-        pb::AuthRoleGrantPermissionRequest => |request| {
-            if let Some(permission) = &request.perm {
-                let mut op = KeyOp::new(Action::Grant, &permission.key, &permission.range_end);
-                op.permission = Some(permission.perm_type().as_str_name());
-                it.key(op);
-            }
-            (None, Some(&request.name))
-        },
-        pb::AuthRoleRevokePermissionRequest => |request| {
-            it.key(KeyOp::new(Action::Revoke, &request.key, &request.range_end));
-            (None, Some(&request.role))
-        },
-        else (None, None)
-    };
-    user.into_iter().for_each(|user| it.text("target_user", user));
-    role.into_iter().for_each(|role| it.text("role", role));
-}
-
-fn of_cluster(it: &mut Subject, request: &dyn Any) {
-    by_type! { request,
-        pb::MemberAddRequest => |request| {
-            it.peer_urls(request.peer_ur_ls.iter().map(String::as_str));
-            it.flag("learner", request.is_learner);
-        },
-        pb::MemberUpdateRequest => |request| {
-            it.member(request.id);
-            it.peer_urls(request.peer_ur_ls.iter().map(String::as_str));
-        },
-        pb::MemberRemoveRequest => |request| it.member(request.id),
-        pb::MemberPromoteRequest => |request| it.member(request.id),
-        pb::MoveLeaderRequest => |request| it.member(request.target_id),
-        pb::AlarmRequest => |request| {
-            it.text("action", request.action().as_str_name());
-            it.text("alarm", request.alarm().as_str_name());
-            it.member(request.member_id);
-        },
-        pb::DowngradeRequest => |request| {
-            it.text("action", request.action().as_str_name());
-            it.text("version", &request.version);
-        },
-        quoratepb::AddLimitRequest => |request| {
-            let settings = request.rule.iter().flat_map(|rule| &rule.settings);
-            let settings = Vec::from_iter(settings.map(|it| format!("{}={}", it.key, it.value)));
-            it.list("rule", settings.iter().map(String::as_str));
-            it.number("ttl", (request.duration_ms / 1000) as i64);
-        },
-        quoratepb::RemoveLimitRequest => |request| {
-            it.list("rule", [format!("name={}", request.name).as_str()])
-        },
-        else {}
+fn leader(subject: &mut Subject, action: Action, leader: Option<&election::LeaderKey>) {
+    if let Some(leader) = leader {
+        queued(subject, action, &leader.key, leader.lease);
     }
 }
 

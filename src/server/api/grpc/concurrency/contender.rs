@@ -10,7 +10,7 @@ use super::local_client::Caller;
 use super::queue::{
     Queue, created_at, first_of, get, keys, kvs_of, modified_at, op, parse, revision,
 };
-use crate::status;
+use crate::status::{self, Kind};
 
 /// The lease of a contender's key.
 ///
@@ -51,7 +51,7 @@ impl Drop for Lease {
         let name = format!("{id:x}").into();
         self.caller.in_background(what, name, move |caller| async move {
             match caller.revoke(id).await {
-                Err(status) if status.message() == status::lease_not_found().message() => Ok(()),
+                Err(status) if Kind::of(&status) == Some(Kind::LeaseNotFound) => Ok(()),
                 other => other,
             }
         });

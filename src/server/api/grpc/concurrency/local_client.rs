@@ -18,9 +18,10 @@ use tonic::{Code, Extensions, Request, Response, Status};
 use super::contender::{Attempt, Contender, Entry, Lease};
 use super::queue::{Queue, created_at, op};
 use crate::access::Access;
+use crate::actors::watch::cancel_reason;
 use crate::api::grpc::{InternalCall, RequestContext, Responses, kv, lease, watch};
 use crate::runtime::spawn::task;
-use crate::status;
+use crate::status::{self, Kind};
 
 /// The TTL in seconds of the lease that is granted when the client supplies none. The member does
 /// not renew it.
@@ -32,23 +33,22 @@ const CLEANUP_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Converts the error of an inner call for the client of a lock or an election. As in etcd, it
 /// keeps its text, but its code becomes `Unknown`.
-pub fn told(status: Status) -> Status {
-    if status.message().starts_with("etcdserver: ") {
-        Status::unknown(status.message())
-    } else {
-        status
+pub fn to_unknown_status(status: Status) -> Status {
+    match Kind::of(&status) {
+        // A cancelled watcher's text already names a code.
+        Some(Kind::Denied) if status.code() == Code::FailedPrecondition => status,
+        Some(kind) => kind.status(Code::Unknown, status.message()),
+        None => status,
     }
 }
 
 /// Whether a call that failed with `status` may succeed if it is retried.
 fn is_transient(status: &Status) -> bool {
-    let of = |other: Status| status.message() == other.message();
     match status.code() {
-        Code::Unavailable => !of(status::stopped()),
+        Code::Unavailable => Kind::of(status) != Some(Kind::Stopped),
         // Inner calls have no client deadline, so this means that no leader was found in time.
         Code::DeadlineExceeded => true,
-        Code::Unknown => of(status::too_many_requests()) || of(status::proposal_dropped()),
-        _ => false,
+        _ => Kind::of(status) == Some(Kind::Overloaded),
     }
 }
 
@@ -312,6 +312,22 @@ impl<T> Drop for PendingEnqueue<T> {
     }
 }
 
+/// The protocol reports a cancelled watcher only as text. The watch service made that text from a
+/// status, so a denial is recognised here, for the audit log.
+fn status_of_cancel_reason(reason: String) -> Status {
+    let denials = [
+        status::permission_denied,
+        status::invalid_auth_token,
+        status::user_empty,
+        status::auth_old_revision,
+    ];
+    let mut status = Status::failed_precondition(reason);
+    if denials.iter().any(|denial| cancel_reason(&denial()).0 == status.message()) {
+        status.set_source(Arc::new(Kind::Denied));
+    }
+    status
+}
+
 /// The events of a watch.
 pub struct Changes(Responses<pb::WatchResponse>);
 
@@ -325,7 +341,7 @@ impl Changes {
                 return Ok(None);
             }
             if response.canceled {
-                return Err(Status::failed_precondition(response.cancel_reason));
+                return Err(status_of_cancel_reason(response.cancel_reason));
             }
             if !response.events.is_empty() {
                 return Ok(Some(response));
@@ -361,10 +377,10 @@ mod tests {
 
     #[test]
     fn the_errors_of_other_services_keep_their_texts_alone() {
-        let lost = told(status::lease_not_found());
+        let lost = to_unknown_status(status::lease_not_found());
         let text = "etcdserver: requested lease not found";
         assert_eq!((lost.code(), lost.message()), (Code::Unknown, text));
-        let late = told(status::deadline_exceeded());
+        let late = to_unknown_status(status::deadline_exceeded());
         assert_eq!(late.code(), Code::DeadlineExceeded);
     }
 
@@ -402,6 +418,9 @@ mod tests {
         };
         let refused = changes(vec![Ok(refused)]).next().await.unwrap_err();
         assert_eq!((refused.code(), refused.message()), (Code::FailedPrecondition, reason));
+        let refused = to_unknown_status(refused);
+        assert_eq!(refused.code(), Code::FailedPrecondition);
+        assert_eq!(Kind::of(&refused), Some(Kind::Denied));
         let ended = changes(vec![Err(status::stopped())]).next().await.unwrap_err();
         assert_eq!(ended.code(), Code::Unavailable);
     }

@@ -22,5 +22,5 @@ mod local_client;
 mod queue;
 
 pub use self::contender::WaitOutcome;
-pub use self::local_client::{Caller, Changes, told};
+pub use self::local_client::{Caller, Changes, to_unknown_status};
 pub use self::queue::{Queue, parse};
