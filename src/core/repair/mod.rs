@@ -66,15 +66,55 @@ pub struct Finding {
     pub kind: DamageKind,
     /// What is wrong and where, for the operator.
     pub cause: String,
+    pub evidence: Evidence,
 }
 
-/// The prefix of a rollback's cause. Damage marks on disk store a finding as text, so this is part
-/// of their format.
+/// What has revealed the damage, where a repair or its advice depends on that.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Evidence {
+    /// The files pass their checksums, but are older than what the member has acknowledged.
+    RolledBack,
+    /// A lone founder without data belongs to another cluster.
+    FoundedApart,
+    /// The cluster knows the member, but its directory is empty.
+    AlreadyBootstrapped,
+    /// The WAL ends before its sync mark.
+    SyncMark,
+    Other,
+}
+
+// A mark file holds only a finding's text, so these words are part of its format.
 const ROLLED_BACK: &str = "the data directory was rolled back";
-/// The corresponding prefix for a sole founder without data that belongs to another cluster.
 const FOUNDED_APART: &str = "this member has founded a cluster in an empty directory";
+const ALREADY_BOOTSTRAPPED: &str = "has already been bootstrapped";
+const SYNC_MARK: &str = "synced.tmp";
 
 impl Finding {
+    /// Decodes a finding that an earlier process has stored as text.
+    pub fn decode(kind: DamageKind, cause: &str) -> Self {
+        let evidence = match kind {
+            DamageKind::Engine | DamageKind::Diverged => Evidence::Other,
+            DamageKind::Wal if cause.starts_with(ROLLED_BACK) => Evidence::RolledBack,
+            DamageKind::Wal if cause.starts_with(FOUNDED_APART) => Evidence::FoundedApart,
+            DamageKind::Wal if cause.contains(ALREADY_BOOTSTRAPPED) => {
+                Evidence::AlreadyBootstrapped
+            }
+            DamageKind::Wal if cause.contains(SYNC_MARK) => Evidence::SyncMark,
+            DamageKind::Wal => Evidence::Other,
+        };
+        Finding { kind, cause: cause.to_owned(), evidence }
+    }
+
+    /// Creates a finding about the WAL.
+    ///
+    /// # Panics
+    /// In a debug build, if [`Finding::decode`] would not recognise the evidence in `cause` after a restart.
+    pub fn of_wal(evidence: Evidence, cause: impl fmt::Display) -> Self {
+        let finding = Finding::decode(DamageKind::Wal, &cause.to_string());
+        debug_assert_eq!(finding.evidence, evidence, "a mark would lose the evidence of: {cause}");
+        Finding { evidence, ..finding }
+    }
+
     /// Creates the finding for a sole founder that holds no client data, and has run in the
     /// `cluster` of `peer` before.
     pub fn founded_apart(cluster: ClusterId, peer: MemberId) -> Self {
@@ -82,26 +122,26 @@ impl Finding {
             "{FOUNDED_APART}, but member {peer} knows it as a member of cluster {cluster}: its WAL is \
              lost, or --data-dir or --wal-dir is wrong"
         );
-        Finding::new(DamageKind::Wal, cause)
+        Finding::of_wal(Evidence::FoundedApart, cause)
     }
 
     /// Whether this finding was created by [`Finding::founded_apart`].
     pub fn is_founded_apart(&self) -> bool {
-        self.kind == DamageKind::Wal && self.cause.starts_with(FOUNDED_APART)
+        self.evidence == Evidence::FoundedApart
     }
 
     /// Creates the finding for files that pass their checksums, but are older than what the member
     /// has acknowledged.
-    pub fn rollback(evidence: impl fmt::Display) -> Self {
-        Finding::new(DamageKind::Wal, format_args!("{ROLLED_BACK} or wiped: {evidence}"))
+    pub fn rollback(proof: impl fmt::Display) -> Self {
+        Finding::of_wal(Evidence::RolledBack, format_args!("{ROLLED_BACK} or wiped: {proof}"))
     }
 
     /// Whether this finding was created by [`Finding::rollback`].
     pub fn is_rollback(&self) -> bool {
-        self.kind == DamageKind::Wal && self.cause.starts_with(ROLLED_BACK)
+        self.evidence == Evidence::RolledBack
     }
 
     pub fn new(kind: DamageKind, cause: impl fmt::Display) -> Self {
-        Finding { kind, cause: cause.to_string() }
+        Finding { kind, cause: cause.to_string(), evidence: Evidence::Other }
     }
 }

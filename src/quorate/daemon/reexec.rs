@@ -86,7 +86,7 @@ pub unsafe fn enable_reexec() {
         *INHERITED.lock().expect("a panic aborts") = Some(Inherited {
             execs: handoff.execs,
             engine: engine_built_in::find(&handoff.engine),
-            finding: kind.map(|kind| Finding::new(kind, &handoff.cause)),
+            finding: kind.map(|kind| Finding::decode(kind, &handoff.cause)),
             sockets: handoff.sockets.into_iter().filter_map(adopt).collect(),
         });
     }

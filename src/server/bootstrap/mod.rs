@@ -22,7 +22,7 @@ use quorate_config::{ClusterState, Config, ConfigError};
 use quorate_core::cluster::membership::Version;
 use quorate_core::raft::confchange::ConfChangeError;
 use quorate_core::repair::bump::ADVISED_AMOUNT;
-use quorate_core::repair::{DamageKind, Finding};
+use quorate_core::repair::{DamageKind, Evidence, Finding};
 use quorate_core::types::{ClusterId, Index, MemberId};
 use quorate_discovery::DiscoveryError;
 use quorate_storage::FileError;
@@ -37,10 +37,6 @@ use crate::peer::cluster_info::RemoteError;
 pub const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
 pub const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
 
-/// etcd's error text for a member that has lost its WAL. The damage mark of an empty directory
-/// contains it too.
-pub const ALREADY_BOOTSTRAPPED: &str = "has already been bootstrapped";
-
 /// The reasons why a member cannot start. The operator has to correct the configuration or remove
 /// the obstacle.
 #[derive(thiserror::Error, Debug)]
@@ -50,8 +46,8 @@ pub enum BootstrapError {
     #[error(transparent)]
     MemberId(#[from] MemberIdError),
     #[error(
-        "member {0} {ALREADY_BOOTSTRAPPED}: the cluster knows it, but its WAL is not here. \
-         It is lost, or --data-dir or --wal-dir is wrong"
+        "member {0} has already been bootstrapped: the cluster knows it, but its WAL is not \
+         here. It is lost, or --data-dir or --wal-dir is wrong"
     )]
     AlreadyBootstrapped(MemberId),
     #[error(
@@ -148,9 +144,10 @@ impl BootstrapError {
     /// not count as damaged, because a repair would undo the restore.
     pub fn finding(&self) -> Option<Finding> {
         match self {
-            Self::AlreadyBootstrapped(_) | Self::NoWalAndNoPeer(_) => {
-                Some(Finding::new(DamageKind::Wal, self))
+            Self::AlreadyBootstrapped(_) => {
+                Some(Finding::of_wal(Evidence::AlreadyBootstrapped, self))
             }
+            Self::NoWalAndNoPeer(_) => Some(Finding::new(DamageKind::Wal, self)),
             Self::Wal(error) => error.finding(),
             _ => None,
         }

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 
 use quorate_core::repair::mounts::Directory;
 use quorate_core::repair::policy::Health;
-use quorate_core::repair::{DamageKind, Finding};
+use quorate_core::repair::{DamageKind, Evidence, Finding};
 use quorate_storage::disk::mounts;
 use quorate_storage::repair::{DamagedDir, ReplaceError};
 
 use super::cluster::Cluster;
 use super::{LOG_EVERY, Repair};
-use crate::bootstrap::{ALREADY_BOOTSTRAPPED, BootstrapError, Plan};
+use crate::bootstrap::{BootstrapError, Plan};
 
 impl Repair {
     /// Writes a damage mark into an empty directory, with the member ID by which a healthy peer
@@ -39,7 +39,7 @@ impl Repair {
         finding: &Finding,
         cluster: &mut Cluster<'_>,
     ) -> Result<bool, ReplaceError> {
-        if !finding.cause.contains(ALREADY_BOOTSTRAPPED) || cluster.awaits().is_some() {
+        if finding.evidence != Evidence::AlreadyBootstrapped || cluster.awaits().is_some() {
             return Ok(false);
         }
         // A complete WAL is not enough, because an interrupted repair leaves one too, after moving
@@ -61,7 +61,7 @@ impl Repair {
     ) -> Result<bool, ReplaceError> {
         let config = &self.deps.config;
         let may_join = cluster.survey.is_empty
-            && finding.cause.contains(ALREADY_BOOTSTRAPPED)
+            && finding.evidence == Evidence::AlreadyBootstrapped
             && Plan::of(config, false) == Plan::Join
             && config.check_join().is_ok();
         // The marked ID itself never counts as new, because a lagging peer may not know that it has

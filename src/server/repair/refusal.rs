@@ -6,7 +6,7 @@ use quorate_config::{Config, url};
 use quorate_core::repair::bump::ADVISED_AMOUNT;
 use quorate_core::repair::history::{REPAIRS_MAX, WINDOW_S};
 use quorate_core::repair::policy::Obstacle;
-use quorate_core::repair::{DamageKind, Finding};
+use quorate_core::repair::{DamageKind, Evidence, Finding};
 use quorate_core::types::MemberId;
 use quorate_flags::shell::word;
 use quorate_storage::repair::{DamagedDir, ReplaceError, history_path};
@@ -117,7 +117,7 @@ impl Remedies<'_> {
                  start it once with {forced}",
                 path(&mark)
             )
-        } else if finding.cause.contains(SYNC_MARK) {
+        } else if finding.evidence == Evidence::SyncMark {
             format!(
                 "{remedy}. If all members were restored over their old files, or if the only member is to go on without \
                  the lost writes, delete {}",
@@ -131,7 +131,8 @@ impl Remedies<'_> {
     /// Returns the advice to print first if the files are intact, but older than the peers expect.
     fn for_copies(&self, finding: &Finding) -> String {
         let is_copy = || {
-            finding.cause.contains(SYNC_MARK) && is_live_copy(&*self.dir.disk, &self.dir.wal_dir)
+            finding.evidence == Evidence::SyncMark
+                && is_live_copy(&*self.dir.disk, &self.dir.wal_dir)
         };
         if !finding.is_rollback() && !is_copy() {
             return String::new();

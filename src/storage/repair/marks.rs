@@ -55,7 +55,7 @@ impl Marks {
                 let text = read_file(&*self.disk, &path).unwrap_or_default();
                 findings.push(match String::from_utf8_lossy(&text).trim() {
                     "" => Finding::new(kind, format_args!("{} exists", path.display())),
-                    cause => Finding::new(kind, cause),
+                    cause => Finding::decode(kind, cause),
                 });
             }
         }

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use engine_built_in::Home;
 use quorate_core::repair::history::History;
-use quorate_core::repair::{DamageKind, Finding};
+use quorate_core::repair::{DamageKind, Evidence, Finding};
 
 pub use self::marks::Marks;
 pub use self::replace::{DAMAGED, ReceivedCopy, ReplaceError};
@@ -73,6 +73,9 @@ impl FileError {
 impl WalError {
     /// The damage that this error shows, if any.
     pub fn finding(&self) -> Option<Finding> {
+        if matches!(self, Self::Truncated { .. }) {
+            return Some(Finding::of_wal(Evidence::SyncMark, self));
+        }
         let is_unreadable = matches!(self, Self::Io(error) if error.is_unreadable());
         (self.is_damage() || is_unreadable).then(|| Finding::new(DamageKind::Wal, self))
     }
