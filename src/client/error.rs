@@ -6,6 +6,7 @@ use h2::Reason;
 use http::{HeaderMap, HeaderName, Response, StatusCode};
 use quorate_proto::CODES;
 
+use super::ServerError;
 use super::frame::Malformed;
 
 /// The gRPC status codes for errors that the client detects itself.
@@ -18,34 +19,11 @@ const UNAVAILABLE: u32 = 14;
 static STATUS: HeaderName = HeaderName::from_static("grpc-status");
 static MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 
-/// The server's error for a login while authentication is disabled.
-const AUTH_OFF: &str = "etcdserver: authentication is not enabled";
-
-/// The server's error for a call that was authorised before users or roles changed. The request was
-/// not executed.
-const OLDER_USERS: &str = "etcdserver: revision of auth store is old";
-
-/// The server's errors for an unknown or expired token. The request was not executed.
-const TOKEN_REFUSED: [&str; 3] =
-    ["etcdserver: invalid auth token", OLDER_USERS, "etcdserver: user name is empty"];
-
-/// The error with which a member that cannot serve refuses a client that can fail over.
-const EARLY_REFUSAL: &str = "there is no connection available";
-
-/// The errors with which a server refuses a request without processing it: the server is
-/// partitioned or damaged, has no leader, is a learner, or does not know the cluster's capabilities
-/// yet.
-const UNREAD: [&str; 4] = [
-    EARLY_REFUSAL,
-    "etcdserver: no leader",
-    "etcdserver: rpc not supported for learner",
-    "etcdserver: not capable",
-];
-
 /// Returns whether `message` means that the server refused the request without processing it. Even
 /// a write can then be retried on another server.
 pub fn is_unread(message: &str) -> bool {
-    UNREAD.contains(&message)
+    use ServerError::{Learner, NoConnection, NoLeader, NotCapable};
+    matches!(ServerError::exactly(message), Some(NoConnection | NoLeader | Learner | NotCapable))
 }
 
 /// A failure to connect or to log in to a server.
@@ -149,7 +127,7 @@ impl CallError {
 
     /// Returns whether the server cannot serve, and refused the call so that the client fails over.
     pub fn is_early_refusal(&self) -> bool {
-        matches!(self, CallError::Status { code: UNAVAILABLE, message } if message == EARLY_REFUSAL)
+        self.code() == UNAVAILABLE && self.is_exactly(ServerError::NoConnection)
     }
 
     fn is_unread(&self) -> bool {
@@ -159,11 +137,12 @@ impl CallError {
     }
 
     pub(super) fn is_token_refused(&self) -> bool {
-        matches!(self, CallError::Status { message, .. } if TOKEN_REFUSED.contains(&&**message))
+        use ServerError::{AuthOldRevision, InvalidAuthToken, UserEmpty};
+        [InvalidAuthToken, AuthOldRevision, UserEmpty].into_iter().any(|it| self.is_exactly(it))
     }
 
     pub(super) fn is_of_older_users(&self) -> bool {
-        matches!(self, CallError::Status { message, .. } if message == OLDER_USERS)
+        self.is_exactly(ServerError::AuthOldRevision)
     }
 
     /// Returns whether the server rejected the client's certificate. With TLS 1.3, the client only
@@ -174,7 +153,26 @@ impl CallError {
     }
 
     pub(super) fn is_auth_off(&self) -> bool {
-        matches!(self, CallError::Status { message, .. } if message == AUTH_OFF)
+        self.is_exactly(ServerError::AuthNotEnabled)
+    }
+
+    /// Returns the server's error, if it is one on which clients branch.
+    pub fn server_error(&self) -> Option<ServerError> {
+        match self {
+            CallError::Status { message, .. }
+            | CallError::Connect(ConnectError { login: Some(message), .. }) => {
+                ServerError::of(message)
+            }
+            _ => None,
+        }
+    }
+
+    pub fn is(&self, error: ServerError) -> bool {
+        self.server_error() == Some(error)
+    }
+
+    fn is_exactly(&self, error: ServerError) -> bool {
+        matches!(self, CallError::Status { message, .. } if ServerError::exactly(message) == Some(error))
     }
 }
 

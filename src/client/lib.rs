@@ -34,6 +34,7 @@ pub mod frame;
 mod login;
 pub mod methods;
 mod security;
+mod server_error;
 mod stream;
 mod task;
 pub mod v2;
@@ -51,6 +52,7 @@ pub use login::{Credentials, CredentialsError};
 pub use methods::Method;
 pub use quorate_net::tls::TlsError;
 pub use security::Security;
+pub use server_error::ServerError;
 pub use stream::Stream;
 pub use task::spawn;
 

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use http::StatusCode;
-use quorate_client::{CallError, ClientError, ConnectError};
+use quorate_client::{CallError, ClientError, ConnectError, ServerError};
 use serde::Serialize;
 
 use crate::{Response, json};
@@ -40,9 +40,9 @@ pub struct Error {
     pub hint: Option<String>,
     #[serde(skip)]
     status: StatusCode,
+    #[serde(skip)]
+    server_error: Option<ServerError>,
 }
-
-const FROM_LEARNER: &str = "not supported for learner";
 
 /// Substrings of Go's TLS handshake errors, each with a hint.
 const TLS_FAILURES: [(&str, &str); 4] = [
@@ -52,24 +52,27 @@ const TLS_FAILURES: [(&str, &str); 4] = [
     ("remote error: tls", "The server refuses this client's certificate: check --cert and --key."),
 ];
 
-/// Substrings of server errors, each with a code and a hint. Messages are matched because watch and
-/// login errors carry no gRPC code, and etcd's codes for these errors differ between releases.
-const KNOWN: [(&str, Code, &str); 14] = [
-    ("user name is empty", Code::Login, "Log in."),
-    ("invalid auth token", Code::Login, "The session has expired. Log in again."),
-    ("revision of auth store is old", Code::Login, "Users or roles have changed. Log in again."),
-    ("authentication failed", Code::Login, "Check the user name and the password."),
-    ("authentication is not enabled", Code::Invalid, "No login is needed. Reload the page."),
-    ("permission denied", Code::Denied, "Ask an administrator for a role that allows this."),
-    ("has been compacted", Code::Compacted, "Choose a later revision, or use a backup."),
-    ("is a future revision", Code::Invalid, "Choose an earlier revision."),
-    ("lease not found", Code::NotFound, "The lease has expired or was revoked."),
-    ("database space exceeded", Code::Failed, "Delete keys, compact, and defragment."),
-    ("no leader", Code::Unavailable, "Start members until a majority runs."),
-    ("no connection available", Code::Unavailable, "Nothing was written. Use another member."),
-    (FROM_LEARNER, Code::Unavailable, "Connect to a voting member."),
-    ("too many requests", Code::Unavailable, "The member is overloaded. Try again."),
-];
+/// Returns the page's code for a server's error, and what the visitor can do about it.
+fn advice(error: ServerError) -> Option<(Code, &'static str)> {
+    use ServerError::*;
+    Some(match error {
+        UserEmpty => (Code::Login, "Log in."),
+        InvalidAuthToken => (Code::Login, "The session has expired. Log in again."),
+        AuthOldRevision => (Code::Login, "Users or roles have changed. Log in again."),
+        AuthFailed | NoPasswordUser => (Code::Login, "Check the user name and the password."),
+        AuthNotEnabled => (Code::Invalid, "No login is needed. Reload the page."),
+        PermissionDenied => (Code::Denied, "Ask an administrator for a role that allows this."),
+        Compacted => (Code::Compacted, "Choose a later revision, or use a backup."),
+        FutureRevision => (Code::Invalid, "Choose an earlier revision."),
+        LeaseNotFound => (Code::NotFound, "The lease has expired or was revoked."),
+        NoSpace => (Code::Failed, "Delete keys, compact, and defragment."),
+        NoLeader => (Code::Unavailable, "Start members until a majority runs."),
+        NoConnection => (Code::Unavailable, "Nothing was written. Use another member."),
+        Learner => (Code::Unavailable, "Connect to a voting member."),
+        TooManyRequests => (Code::Unavailable, "The member is overloaded. Try again."),
+        _ => return None,
+    })
+}
 
 impl Error {
     pub fn new(code: Code, message: impl Display) -> Self {
@@ -84,7 +87,7 @@ impl Error {
             Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
             Code::Failed => StatusCode::INTERNAL_SERVER_ERROR,
         };
-        Error { code, message: message.to_string(), hint: None, status }
+        Error { code, message: message.to_string(), hint: None, status, server_error: None }
     }
 
     pub fn invalid(message: impl Display) -> Self {
@@ -98,14 +101,20 @@ impl Error {
 
     /// Wraps a server's error message. A known message overrides `code` and adds a hint.
     pub fn of_server(code: Code, message: &str) -> Self {
-        match KNOWN.iter().find(|(part, ..)| message.contains(part)) {
-            Some(&(_, code, hint)) => Error::new(code, message).hint(hint),
+        let server_error = ServerError::of(message);
+        let error = match server_error.and_then(advice) {
+            Some((code, hint)) => Error::new(code, message).hint(hint),
             None => Error::new(code, message),
-        }
+        };
+        Error { server_error, ..error }
+    }
+
+    pub fn is(&self, error: ServerError) -> bool {
+        self.server_error == Some(error)
     }
 
     pub fn is_from_learner(&self) -> bool {
-        self.message.contains(FROM_LEARNER)
+        self.is(ServerError::Learner)
     }
 
     pub fn hint(self, hint: impl Into<String>) -> Self {

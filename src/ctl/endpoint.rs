@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use clap::{Args, Subcommand};
-use quorate_client::methods;
+use quorate_client::{ServerError, methods};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use tokio::task::JoinSet;
@@ -64,8 +64,9 @@ pub async fn servers(
     let session = access.session(&named, Wait::Answer(globals.command_timeout))?;
     let request = pb::MemberListRequest { linearizable: true };
     let members = session.call(methods::MEMBER_LIST, &request).await.map_err(|failure| {
-        failure
-            .told(|why| format!("failed to fetch endpoints from etcd cluster member list: {why}"))
+        failure.reworded(|why| {
+            format!("failed to fetch endpoints from etcd cluster member list: {why}")
+        })
     })?;
     members
         .members
@@ -167,7 +168,7 @@ async fn committed(access: &Access, server: &Server, wait: Wait) -> Result<(), F
     let read = pb::RangeRequest { key: "health".into(), ..Default::default() };
     match session.call(methods::RANGE, &read).await {
         // As in etcdctl, a permission error counts as healthy: the request went through consensus.
-        Err(failure) if failure.message == "etcdserver: permission denied" => {}
+        Err(failure) if failure.is(ServerError::PermissionDenied) => {}
         answer => drop(answer?),
     }
     let request = pb::AlarmRequest { action: AlarmAction::Get.into(), ..Default::default() };

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io;
 
-use quorate_client::{CallError, ClientError};
+use quorate_client::{CallError, ClientError, ServerError};
 use quorate_proto::CODES;
 
 /// etcdctl's exit codes, and Quorate's own.
@@ -34,6 +34,9 @@ pub enum Exit {
 /// The exit code by which a shell reports a program that wrote to a closed pipe.
 const BROKEN_PIPE: u8 = 141;
 
+/// gRPC's code for an unknown method.
+const UNIMPLEMENTED: u32 = 12;
+
 /// etcdctl's message for a timeout. Scripts match on it.
 pub const DEADLINE: &str = "context deadline exceeded";
 
@@ -45,11 +48,36 @@ pub struct Failure {
     pub message: String,
     /// Advice that etcdctl does not give: where the failure occurred, or what to do next.
     pub hint: Option<String>,
+    pub cause: Cause,
+}
+
+/// Why a command has failed, where its caller branches on that.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Cause {
+    Server(ServerError),
+    /// The server does not have the method.
+    Unimplemented,
+    Timeout,
+    /// Two arguments exclude each other.
+    Conflict,
+    Other,
 }
 
 impl Failure {
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Failure { code: exit as u8, message: message.into(), hint: None }
+        Failure { code: exit as u8, message: message.into(), hint: None, cause: Cause::Other }
+    }
+
+    pub fn timeout() -> Self {
+        Failure::new(Exit::Error, DEADLINE).cause(Cause::Timeout)
+    }
+
+    pub fn cause(self, cause: Cause) -> Self {
+        Failure { cause, ..self }
+    }
+
+    pub fn is(&self, error: ServerError) -> bool {
+        self.cause == Cause::Server(error)
     }
 
     /// Returns the failure for invalid arguments.
@@ -64,7 +92,7 @@ impl Failure {
 
     /// Returns a failure that sets the exit code and prints nothing.
     pub fn silent(code: u8) -> Self {
-        Failure { code, message: String::new(), hint: None }
+        Failure { code, message: String::new(), hint: None, cause: Cause::Other }
     }
 
     pub fn hint(self, hint: impl Into<String>) -> Self {
@@ -77,8 +105,8 @@ impl Failure {
     }
 
     /// Rewrites the message with `tell`, for example to add context.
-    pub fn told(self, tell: impl FnOnce(&str) -> String) -> Self {
-        Failure { message: tell(&self.message), ..self }
+    pub fn reworded(self, reword: impl FnOnce(&str) -> String) -> Self {
+        Failure { message: reword(&self.message), ..self }
     }
 }
 
@@ -110,21 +138,24 @@ fn status(code: u32, message: &str) -> String {
 
 impl From<CallError> for Failure {
     fn from(error: CallError) -> Self {
+        let cause = match error.server_error() {
+            _ if error.code() == UNIMPLEMENTED => Cause::Unimplemented,
+            Some(error) => Cause::Server(error),
+            None => Cause::Other,
+        };
         match &error {
             CallError::Status { code: 4, .. } | CallError::Late(_) => {
-                Failure::new(Exit::Error, DEADLINE).hint(error.to_string())
+                Failure::timeout().hint(error.to_string())
             }
             CallError::Status { code, message } => {
-                Failure::new(Exit::Error, status(*code, message))
+                Failure::new(Exit::Error, status(*code, message)).cause(cause)
             }
             CallError::Connect(refused) => match &refused.login {
-                Some(answer) => Failure::new(Exit::Connection, answer),
+                Some(answer) => Failure::new(Exit::Connection, answer).cause(cause),
                 None => Failure::new(Exit::Error, error.to_string()),
             },
             // etcdctl would keep trying to connect, and then report a timeout.
-            _ if error.is_certificate_refused() => {
-                Failure::new(Exit::Error, DEADLINE).hint(error.message())
-            }
+            _ if error.is_certificate_refused() => Failure::timeout().hint(error.message()),
             _ => Failure::new(Exit::Error, status(error.code(), &error.message())),
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use prost::Message;
-use quorate_client::methods;
+use quorate_client::{ServerError, methods};
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -16,7 +16,7 @@ use crate::session::{Session, breathe};
 use crate::values::signed;
 
 /// The server's error for a lease that does not exist.
-pub const NOT_FOUND: &str = "etcdserver: requested lease not found";
+const NOT_FOUND: &str = "etcdserver: requested lease not found";
 
 /// The TTL that is assumed until the first keep-alive response arrives.
 const FIRST_ANSWER: Duration = Duration::from_secs(5);
@@ -132,10 +132,10 @@ pub async fn run(command: LeaseCommand, globals: &Globals) -> Result<(), Failure
                 .map_err(|error| Failure::arguments(format!("bad TTL ({error})")))?;
             let (session, printer) = globals.open()?;
             let request = pb::LeaseGrantRequest { ttl, id: 0 };
-            let granted = session
-                .call(methods::LEASE_GRANT, &request)
-                .await
-                .map_err(|failure| failure.told(|why| format!("failed to grant lease ({why})")))?;
+            let granted =
+                session.call(methods::LEASE_GRANT, &request).await.map_err(|failure| {
+                    failure.reworded(|why| format!("failed to grant lease ({why})"))
+                })?;
             printer.show(&granted)
         }
         LeaseCommand::Revoke { id } => revoke(&id, globals).await,
@@ -171,14 +171,16 @@ async fn revoke(ids: &[OsString], globals: &Globals) -> Result<(), Failure> {
                 printer.show(&Confirmation::new(format!("lease {id:016x} revoked"), reply))?
             }
             Err(failure) if ids.len() == 1 => {
-                return Err(failure.told(|why| format!("failed to revoke lease ({why})")));
+                return Err(failure.reworded(|why| format!("failed to revoke lease ({why})")));
             }
-            Err(failure) if failure.message == NOT_FOUND => {
+            Err(failure) if failure.is(ServerError::LeaseNotFound) => {
                 output::tell(format_args!("failed to revoke lease {id:016x} ({failure})"));
                 missing += 1;
             }
             Err(failure) => {
-                return Err(failure.told(|why| format!("failed to revoke lease {id:016x} ({why})")));
+                return Err(
+                    failure.reworded(|why| format!("failed to revoke lease {id:016x} ({why})"))
+                );
             }
         }
     }

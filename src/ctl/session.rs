@@ -10,7 +10,7 @@ use quorate_client::{
 };
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use crate::failure::{DEADLINE, Exit, Failure};
+use crate::failure::{Cause, Exit, Failure};
 use crate::output::tell;
 
 /// The initial and maximum backoff between attempts to reach a server. The backoff doubles each
@@ -107,7 +107,7 @@ impl Attempts {
     }
 
     fn late(&self) -> Failure {
-        let failure = Failure::new(Exit::Error, DEADLINE);
+        let failure = Failure::timeout();
         match &self.failures[..] {
             [] => failure.hint("no server has answered in time (--command-timeout)"),
             failures => {
@@ -152,7 +152,7 @@ impl Session {
     /// Makes a unary call.
     ///
     /// # Errors
-    /// The server's error, or [`DEADLINE`].
+    /// The server's error, or [`Failure::timeout`].
     pub async fn call<Q: Message, R: Message + Default>(
         &self,
         method: Method<Q, R>,
@@ -204,7 +204,7 @@ impl Session {
     pub async fn reached(&self) -> Result<Client, Failure> {
         match self.call(methods::HEALTH_CHECK, &Default::default()).await {
             Err(failure)
-                if failure.message == DEADLINE || failure.code == Exit::Connection as u8 =>
+                if failure.cause == Cause::Timeout || failure.code == Exit::Connection as u8 =>
             {
                 Err(failure)
             }
@@ -216,7 +216,7 @@ impl Session {
     /// stream.
     ///
     /// # Errors
-    /// The error of `work`, or [`DEADLINE`].
+    /// The error of `work`, or [`Failure::timeout`].
     pub async fn in_time<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>>,

@@ -1,11 +1,11 @@
 //! `top`: the users, addresses and key prefixes that cost each member the most. etcdctl has no such command.
 
 use clap::Args;
-use quorate_client::methods;
+use quorate_client::{ServerError, methods};
 use quorate_proto::quoratepb::{TopRequest, TopResponse, Usage};
 
 use crate::endpoint::{missed, servers};
-use crate::failure::{Exit, Failure};
+use crate::failure::{Cause, Exit, Failure};
 use crate::globals::Globals;
 use crate::output::{Format, Members, Object, Page, Reply, drawn, list, quoted, string};
 use crate::session::Wait;
@@ -42,11 +42,11 @@ pub async fn run(args: TopArgs, globals: &Globals) -> Result<(), Failure> {
 }
 
 fn explained(failure: Failure) -> Failure {
-    match failure.message.as_str() {
-        "etcdserver: permission denied" | "etcdserver: user name is empty" => {
+    match failure.cause {
+        Cause::Server(ServerError::PermissionDenied | ServerError::UserEmpty) => {
             failure.hint("top needs the role root: use --user, or --cert and --key")
         }
-        text if text.starts_with("rpc error: code = Unimplemented") => failure.hint(
+        Cause::Unimplemented => failure.hint(
             "top is an extension of Quorate. This endpoint is etcd, an older Quorate, or a proxy of either",
         ),
         _ => failure,

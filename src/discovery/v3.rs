@@ -5,7 +5,9 @@
 //! | `/_etcd/registry/TOKEN/_config/size` | the number of members |
 //! | `/_etcd/registry/TOKEN/members/ID` | a member's record |
 
-use quorate_client::{CallError, Client, Credentials, Dialer, Endpoint, Options, frame, methods};
+use quorate_client::{
+    CallError, Client, Credentials, Dialer, Endpoint, Options, ServerError, frame, methods,
+};
 use quorate_proto::KeyValueBytes;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
@@ -20,9 +22,6 @@ use super::roster::{self, Registration, Roster, RosterStatus};
 /// The gRPC codes of transient errors: `DeadlineExceeded`, `ResourceExhausted`, `Aborted` and
 /// `Unavailable`.
 const PASSING: [u32; 4] = [4, 8, 10, 14];
-/// The server's error for a login while authentication is disabled.
-const AUTH_OFF: &str = "etcdserver: authentication is not enabled";
-
 /// The settings for connecting to the registry.
 pub struct Settings {
     pub token: String,
@@ -61,7 +60,9 @@ impl Registry {
             let client = Client::new(Dialer::new(options.clone())?, endpoints.clone());
             let request = AuthenticateRequest { name: name.clone(), password: password.clone() };
             match client.call(methods::AUTHENTICATE, &request).await {
-                Err(failed) if is_final(&failed.error) && failed.error.message() != AUTH_OFF => {
+                Err(failed)
+                    if is_final(&failed.error) && !failed.error.is(ServerError::AuthNotEnabled) =>
+                {
                     return Err(DiscoveryError::V3 { endpoints: list, error: failed.error });
                 }
                 _ => options.credentials = Some(Credentials::new(name, password)),

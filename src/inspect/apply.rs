@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quorate_client::{CallError, methods};
+use quorate_client::{CallError, ServerError, methods};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
@@ -81,12 +81,8 @@ fn failed_guards(batch: &[&Change], reply: &pb::TxnResponse) -> Option<Vec<bool>
 }
 
 fn is_too_large(error: &CallError) -> bool {
-    const TEXTS: [&str; 3] = [
-        "too many operations in txn request",
-        "request is too large",
-        "received message larger than max",
-    ];
-    matches!(error, CallError::Status { message, .. } if TEXTS.iter().any(|it| message.contains(it)))
+    use ServerError::{MessageTooLarge, RequestTooLarge, TooManyOps};
+    matches!(error.server_error(), Some(TooManyOps | RequestTooLarge | MessageTooLarge))
 }
 
 /// Whether the error proves that the transaction was not applied. "database space exceeded" does
@@ -94,7 +90,7 @@ fn is_too_large(error: &CallError) -> bool {
 fn is_refusal(error: &CallError) -> bool {
     error.is_before_execution()
         || [INVALID_ARGUMENT, PERMISSION_DENIED, UNAUTHENTICATED].contains(&error.code())
-        || error.message() == "etcdserver: too many requests"
+        || error.is(ServerError::TooManyRequests)
 }
 
 fn keys<'a>(changes: impl IntoIterator<Item = &'a Change>) -> impl Iterator<Item = Bytes> {
@@ -180,21 +176,19 @@ impl Inspector {
                     done.error = Some(format!("{failed}: raise the server's --max-request-bytes"));
                 }
                 Err(failed) if is_too_large(&failed.error) => {
-                    match failed.error.message().contains("operations") {
+                    match failed.error.is(ServerError::TooManyOps) {
                         true => keys_max = len / 2,
                         false => bytes_max = half_bytes,
                     }
                 }
-                Err(failed)
-                    if lease.is_some() && failed.error.message().contains("lease not found") =>
-                {
+                Err(failed) if lease.is_some() && failed.error.is(ServerError::LeaseNotFound) => {
                     let ended: VecDeque<_>;
                     (ended, left) = left.into_iter().partition(|it| Some(it.lease()) == lease);
                     done.remaining.extend(keys(ended));
                     done.error = Some("a lease has ended since the plan".into());
                 }
                 Err(failed) => {
-                    done.lacks_space = failed.error.message().contains("database space exceeded");
+                    done.lacks_space = failed.error.is(ServerError::NoSpace);
                     // etcd may have applied the write despite this error, so a read has to decide.
                     let is_unwritten = done.lacks_space && self.is_unchanged(batch[0]).await;
                     if !is_refusal(&failed.error) && !is_unwritten {

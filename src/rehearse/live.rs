@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
-use quorate_client::{Client, Dialer, Endpoint, Options, Stream, methods, v2};
+use quorate_client::{Client, Dialer, Endpoint, Options, ServerError, Stream, methods, v2};
 use quorate_config::DEFAULT_QUOTA_BYTES;
 use quorate_console::doctor::GRACE;
 use quorate_console::health::Cluster;
@@ -141,7 +141,7 @@ impl Live<'_> {
         let (key, count_only, serializable) = (vec![0].into(), true, true);
         let request = pb::RangeRequest { key, count_only, serializable, ..Default::default() };
         match self.context.wait(self.timeout, self.client.call(methods::RANGE, &request))? {
-            Err(refused) if refused.error.message().contains("user name is empty") => {
+            Err(refused) if refused.error.is(ServerError::UserEmpty) => {
                 Err(failed("authentication is on: give --user, of a user with the role root"))
             }
             _ => Ok(()),

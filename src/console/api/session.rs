@@ -3,7 +3,7 @@
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use http::HeaderValue;
 use http::request::Parts;
-use quorate_client::methods;
+use quorate_client::{ServerError, methods};
 use quorate_proto::etcdserverpb as pb;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -102,7 +102,7 @@ async fn standing(visitor: &Visitor, user: Option<&str>) -> Result<Standing, Err
     };
     let roles = match roles_of(client, user).await {
         // The name in a certificate may not be an existing user.
-        Err(error) if error.message.contains("user name not found") => {
+        Err(error) if error.is(ServerError::UserNotFound) => {
             return Ok(Standing::Stranger);
         }
         roles => roles?,
@@ -135,7 +135,7 @@ pub(super) async fn is_auth_enabled(visitor: &Visitor) -> Result<bool, Error> {
         Code::Unsupported => {
             let refused = client.call(methods::AUTHENTICATE, &Default::default()).await.err();
             match refused.map(Error::from) {
-                Some(error) if error.message.contains("not enabled") => Ok(false),
+                Some(error) if error.is(ServerError::AuthNotEnabled) => Ok(false),
                 Some(error) if error.code != Code::Login => Err(error),
                 _ => Ok(true),
             }

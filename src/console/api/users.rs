@@ -1,7 +1,7 @@
 //! Users, roles and their permissions.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use quorate_client::{Client, methods};
+use quorate_client::{Client, ServerError, methods};
 use quorate_inspect::span::Span;
 use quorate_proto::authpb::{self, permission::Type};
 use quorate_proto::etcdserverpb as pb;
@@ -53,7 +53,7 @@ pub async fn permissions_of(client: &Client, role: &str) -> Result<Vec<Permissio
     match client.call(methods::ROLE_GET, &request).await {
         Ok(role) => Ok(role.perm.into_iter().map(Permission::from).collect()),
         // A user can have the role `root` even if that role is not defined.
-        Err(failed) if failed.error.message().contains("role name not found") => Ok(Vec::new()),
+        Err(failed) if failed.error.is(ServerError::RoleNotFound) => Ok(Vec::new()),
         Err(failed) => Err(failed.into()),
     }
 }

@@ -45,7 +45,9 @@ impl std::fmt::Display for Miss {
 impl From<Error> for Miss {
     fn from(error: Error) -> Self {
         match error.code {
-            Code::Unsupported if error.message.contains("unknown service") => Miss::NoLimits,
+            Code::Unsupported if error.is(quorate_client::ServerError::UnknownService) => {
+                Miss::NoLimits
+            }
             Code::Denied | Code::Login => Miss::Denied(error.message),
             _ => Miss::Failed(error.message),
         }

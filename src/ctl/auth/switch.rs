@@ -3,16 +3,13 @@
 use std::ffi::OsString;
 
 use clap::Subcommand;
-use quorate_client::methods;
+use quorate_client::{ServerError, methods};
 use quorate_proto::etcdserverpb as pb;
 
 use crate::failure::Failure;
 use crate::globals::Globals;
 use crate::output::{self, Page, Reply, as_message};
 use crate::session::Session;
-
-/// The server's error if the role `root` is missing or is not granted to the user `root`.
-const NO_ROOT_ROLE: &str = "etcdserver: root user does not have root role";
 
 #[derive(Subcommand, Debug)]
 pub enum AuthCommand {
@@ -30,7 +27,7 @@ pub enum AuthCommand {
 async fn enable(session: &Session) -> Result<(), Failure> {
     let request = pb::AuthEnableRequest {};
     match session.call(methods::AUTH_ENABLE, &request).await {
-        Err(failure) if failure.message == NO_ROOT_ROLE => {}
+        Err(failure) if failure.is(ServerError::RootRoleMissing) => {}
         answer => return answer.map(drop),
     }
     let (user, role) = ("root".to_owned(), "root".to_owned());

@@ -47,7 +47,7 @@ fn unstarted(program: &OsStr, error: &io::Error) -> String {
 }
 
 /// Describes an unsuccessful exit status in etcdctl's wording.
-pub fn told(status: ExitStatus) -> String {
+pub fn describe_exit(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit status {code}"),
         (None, signal) => format!("signal: {}", signal.unwrap_or_default()),

@@ -111,5 +111,5 @@ fn ended(status: ExitStatus) -> Result<(), Failure> {
     }
     // A child that was killed by a signal has no exit code.
     let code = status.code().map_or(u8::MAX, |code| code as u8);
-    Err(Failure { code, ..Failure::new(Exit::Error, child::told(status)) })
+    Err(Failure { code, ..Failure::new(Exit::Error, child::describe_exit(status)) })
 }

@@ -7,13 +7,13 @@ mod queue;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::{methods, spawn};
+use quorate_client::{ServerError, methods, spawn};
 use quorate_proto::etcdserverpb as pb;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::failure::{DEADLINE, Exit, Failure};
-use crate::lease::{NOT_FOUND, Renewal};
+use crate::failure::{Exit, Failure};
+use crate::lease::Renewal;
 use crate::output::tell;
 use crate::session::Session;
 
@@ -57,12 +57,12 @@ impl LeaseSession {
         self.renewing.abort();
         let request = pb::LeaseRevokeRequest { id: self.lease };
         match timeout(LEAVING, self.session.call(methods::LEASE_REVOKE, &request)).await {
-            Ok(Err(failure)) if failure.message == NOT_FOUND => {
+            Ok(Err(failure)) if failure.is(ServerError::LeaseNotFound) => {
                 tell("the lease had ended before: somebody else may have been in charge since");
                 Ok(())
             }
             Ok(left) => left.map(drop),
-            Err(_) => Err(Failure::new(Exit::Error, DEADLINE)
+            Err(_) => Err(Failure::timeout()
                 .hint("no server deletes the key now; it goes when its time is over")),
         }
     }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_client::{CallError, Client, methods};
+use quorate_client::{CallError, Client, ServerError, methods};
 use quorate_console::health::Cluster;
 use quorate_proto::etcdserverpb as pb;
 use tokio::task::JoinHandle;
@@ -47,13 +47,12 @@ impl Exclusion {
         let client = observer.target.client_of(&voter_endpoints(cluster, None)?);
         let request = pb::LeaseGrantRequest { id: LEASE, ttl: TTL.as_secs() as i64 };
         while let Err(failed) = client.call(methods::LEASE_GRANT, &request).await {
-            let message = failed.error.message();
-            if message.contains("database space exceeded") {
+            if failed.error.is(ServerError::NoSpace) {
                 let warning = "NOSPACE refuses the lease that excludes a second roll or replace";
                 return observer.warn(warning.to_owned());
-            } else if !message.contains("lease already exists") {
+            } else if !failed.error.is(ServerError::LeaseExists) {
                 return Err(
-                    Failure::from(failed).told(|why| format!("cannot grant a lease: {why}"))
+                    Failure::from(failed).reworded(|why| format!("cannot grant a lease: {why}"))
                 );
             }
             wait_for_expiry(&client).await?;

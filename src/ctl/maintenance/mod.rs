@@ -7,7 +7,7 @@ pub mod ok_to_stop;
 pub mod replace;
 pub mod roll;
 
-use quorate_client::{Endpoint, methods};
+use quorate_client::{Endpoint, ServerError, methods};
 use quorate_console::health::{Cluster, Id, Member};
 use quorate_proto::etcdserverpb as pb;
 
@@ -66,7 +66,7 @@ async fn check_root(observer: &Observer, cluster: &Cluster) -> Result<(), Failur
     let client = observer.target.client_of(&voter_endpoints(cluster, None)?);
     // Only root may list users. Other errors are ignored here, because the surveys report them.
     match client.call(methods::USER_LIST, &pb::AuthUserListRequest {}).await {
-        Err(failed) if failed.error.message().contains("permission denied") => {
+        Err(failed) if failed.error.is(ServerError::PermissionDenied) => {
             Err(refusal("this command needs a user with the role root")
                 .hint("give --user or --cert"))
         }

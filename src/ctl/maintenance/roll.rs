@@ -143,7 +143,7 @@ impl Roll<'_> {
                 refusal(format!("the command for {name} still runs after {limit}"))
             })??;
             if !status.success() {
-                let (name, status) = (member.called(), child::told(status));
+                let (name, status) = (member.called(), child::describe_exit(status));
                 return Err(refusal(format!("the command for {name} has failed: {status}")));
             }
             say(format!("{step}: waiting until it has restarted, and all members are sound."))?;

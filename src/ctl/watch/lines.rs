@@ -8,8 +8,8 @@ use tokio::sync::{broadcast, mpsc};
 use tokio::task::JoinSet;
 
 use super::stream::Watch;
-use super::{END_AND_PREFIX, Preset, WatchArgs, print};
-use crate::failure::{Exit, Failure};
+use super::{Preset, WatchArgs, print};
+use crate::failure::{Cause, Exit, Failure};
 use crate::kv::words;
 use crate::output::{Printer, tell};
 use crate::parser::{explain, with_rules};
@@ -75,9 +75,7 @@ pub async fn run(session: Session, printer: Printer, preset: &Preset) -> Result<
                     Ok(request) => request,
                     // As in etcdctl, a wrong number of arguments is fatal, while other invalid
                     // lines are only reported.
-                    Err(failure)
-                        if args.command.is_empty() && failure.message != END_AND_PREFIX =>
-                    {
+                    Err(failure) if args.command.is_empty() && failure.cause != Cause::Conflict => {
                         return Err(failure);
                     }
                     Err(failure) => {

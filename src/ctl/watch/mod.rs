@@ -12,7 +12,7 @@ use quorate_proto::KeyValue;
 use quorate_proto::etcdserverpb as pb;
 
 use crate::child;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Cause, Exit, Failure};
 use crate::globals::Globals;
 use crate::kv::prefix_range;
 use crate::output::{self, Printer, quoted, tell};
@@ -20,8 +20,6 @@ use crate::session::{Session, Wait};
 use crate::values::{argument, bytes};
 use reply::event_name;
 use stream::{Watch, WatchMessage};
-
-const END_AND_PREFIX: &str = "`range_end` and `--prefix` are mutually exclusive";
 
 #[derive(Args, Debug, Default)]
 pub struct WatchArgs {
@@ -92,7 +90,10 @@ impl WatchArgs {
         };
         let key = bytes(&range[0]);
         let (key, range_end) = match range {
-            [_, _] if self.prefix => return Err(Failure::arguments(END_AND_PREFIX)),
+            [_, _] if self.prefix => {
+                let why = "`range_end` and `--prefix` are mutually exclusive";
+                return Err(Failure::arguments(why).cause(Cause::Conflict));
+            }
             [_, end] => (key, bytes(end)),
             _ if self.prefix => prefix_range(key),
             _ => (key, Default::default()),
@@ -180,7 +181,7 @@ async fn run_for(
     ];
     let why = match child::run(command, variables).await {
         Ok(status) if status.success() => return Ok(()),
-        Ok(status) => child::told(status),
+        Ok(status) => child::describe_exit(status),
         Err(failure) => failure.message,
     };
     let words: Vec<String> = command

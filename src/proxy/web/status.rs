@@ -1,7 +1,7 @@
 //! gRPC error statuses.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Response, header};
-use quorate_client::{CallError, ClientError};
+use quorate_client::{CallError, ClientError, ServerError};
 
 use super::body::Body;
 
@@ -65,7 +65,7 @@ pub(crate) const AUTH_REFUSALS: [&str; 4] = [
 pub(crate) fn is_transient(error: &CallError) -> bool {
     error.is_of_endpoint()
         || matches!(error.code(), code::CANCELLED | code::DEADLINE_EXCEEDED)
-        || error.message() == "etcdserver: too many requests"
+        || error.is(ServerError::TooManyRequests)
 }
 
 /// Returns the trailers of a successful call.

@@ -2,12 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_client::CallError;
+use quorate_client::{CallError, ServerError};
 
 use crate::web::status::{Status, code, is_transient};
 
-/// etcd's client permanently ends its watches on this error.
-const NO_LEADER: &str = "etcdserver: no leader";
 /// How long `no leader` errors are retried. That leaves time to try the other members, and for a
 /// restarted member to find its leader.
 const LEADERLESS_MAX: Duration = Duration::from_secs(5);
@@ -33,7 +31,8 @@ impl Outage {
         now: Instant,
     ) -> Option<Status> {
         let lasted = now - *self.since.get_or_insert(now);
-        if error.message() == NO_LEADER {
+        // etcd's client ends its watches for good at this error.
+        if error.is(ServerError::NoLeader) {
             // Restart the timer after a gap, because the error then comes from a restarted member.
             // Failed dials do not restart it, because they may be to other members.
             let recent = self.leaderless.filter(|(_, last)| now - *last < LEADERLESS_MAX);
@@ -54,6 +53,8 @@ mod tests {
     use quorate_client::ConnectError;
 
     use super::*;
+
+    const NO_LEADER: &str = "etcdserver: no leader";
 
     fn status(code: u32, message: &str) -> CallError {
         CallError::Status { code, message: message.into() }
