@@ -94,6 +94,8 @@ async fn a_block_pauses_watches_which_then_go_on_without_a_gap() {
     api.put("/a/k", "").await;
     send(&member, v2(Method::PUT, "/v2/keys/a/k?value=v")).await;
     let mut old = Open::send(&member, v2(Method::GET, "/v2/keys/a/k?wait=true")).await;
+    let directory = v2(Method::GET, "/v2/keys/a?wait=true&recursive=true");
+    let mut recursive = Open::send(&member, directory).await;
     let mut watching = api.watching();
     watching.created(watch_of("/a/")).await;
     watching.created(watch_of("/b/")).await;
@@ -108,6 +110,7 @@ async fn a_block_pauses_watches_which_then_go_on_without_a_gap() {
     tokio::select! {
         biased;
         event = old.next() => panic!("a blocked watch has got {event}"),
+        event = recursive.next() => panic!("a blocked watch of the directory has got {event}"),
         _ = ctl.ok("limit list") => {}
     }
     for (method, path) in

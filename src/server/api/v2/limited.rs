@@ -82,7 +82,8 @@ impl WatchPermit {
         recursive: bool,
     ) -> Result<Self, Status> {
         let (holder, key) = (Holder::new(client), Bytes::copy_from_slice(key));
-        let ticket = member.limiter().open_watch(holder.clone(), key.clone(), true)?;
+        let judged = judged_key(&key, recursive).into();
+        let ticket = member.limiter().open_watch(holder.clone(), judged, true)?;
         let reader = if member.limits().recheck_watches { reader } else { Reader::Anyone };
         Ok(WatchPermit { holder, reader, key, recursive, _ticket: ticket })
     }
@@ -104,7 +105,8 @@ impl WatchPermit {
     /// Waits until the client may receive an event. Returns false if its permission has been
     /// missing for the entire grace period.
     pub async fn until_allowed(&self, member: &Member) -> bool {
-        let (client, watch) = (self.holder.client(), Operation::read(&self.key, b""));
+        let judged = judged_key(&self.key, self.recursive);
+        let (client, watch) = (self.holder.client(), Operation::read(&judged, b""));
         let mut denied_since = None;
         loop {
             if self.may_read(member) {
