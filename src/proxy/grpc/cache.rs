@@ -91,8 +91,10 @@ pub(super) fn overlap(one: &Keys, two: &Keys) -> bool {
 }
 
 impl Cache {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.len() == 0
+    /// Whether a read has ever consulted the cache. An empty cache may have reads in flight, which
+    /// a change has to invalidate too.
+    pub(crate) fn is_used(&self) -> bool {
+        self.is_used.load(Ordering::SeqCst)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -144,7 +146,7 @@ impl Cache {
     /// Records a write and invalidates the entries that it affects. An empty `end` means a single
     /// key.
     pub(crate) fn forget(&self, key: &[u8], end: &[u8]) {
-        if !self.is_used.load(Ordering::SeqCst) {
+        if !self.is_used() {
             return;
         }
         let written = Keys { key: Bytes::copy_from_slice(key), end: Bytes::copy_from_slice(end) };
@@ -304,7 +306,7 @@ mod tests {
                         let (question, keys, reply, asked) =
                             under_way.swap_remove(random.usize(..under_way.len()));
                         cache.keep(question, keys, 0, reply, asked, now);
-                        kept += usize::from(!cache.is_empty());
+                        kept += usize::from(cache.len() > 0);
                     }
                     _ => {}
                 }
@@ -322,6 +324,15 @@ mod tests {
             cache.keep(question, keys(1, &[]), 0, Bytes::from("r"), asked, at);
         }
         assert_eq!(cache.len(), 1);
+    }
+
+    #[test]
+    fn a_cache_is_in_use_during_its_first_read() {
+        let cache = Cache::default();
+        assert!(!cache.is_used());
+        let question = CacheKey { caller: Caller::default(), request: "a".into() };
+        cache.ask(&question, Instant::now()).unwrap_err();
+        assert!(cache.is_used());
     }
 
     #[test]
@@ -347,9 +358,9 @@ mod tests {
         cache.compact(7);
         assert_eq!(cache.len(), 1, "the compacted revision can still be read");
         cache.compact(8);
-        assert!(cache.is_empty());
+        assert_eq!(cache.len(), 0);
         (0..10).for_each(|revision| keep(6000 + revision, revision.into()));
         cache.forget_all();
-        assert!(cache.is_empty());
+        assert_eq!(cache.len(), 0);
     }
 }

@@ -285,7 +285,7 @@ impl Group {
 
     /// Invalidates the cached ranges that contain a changed key.
     fn forget_cached(&self, events: &Events) {
-        if !self.watches.cache.is_empty() {
+        if self.watches.cache.is_used() {
             for event in events.each().flatten() {
                 self.watches.cache.forget(&events.bytes[event.key], &[]);
             }
