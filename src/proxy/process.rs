@@ -27,12 +27,14 @@ pub(crate) fn page() -> String {
             seconds,
         );
     }
-    if let Some(pages) = fields.get(21) {
+    if let Some(pages) = fields.get(21)
+        && let Ok(Some(page_bytes)) = nix::unistd::sysconf(nix::unistd::SysconfVar::PAGE_SIZE)
+    {
         add(
             "process_resident_memory_bytes",
             "gauge",
             "Resident memory size in bytes.",
-            pages * 4096.0,
+            pages * page_bytes as f64,
         );
     }
     if let Ok(files) = std::fs::read_dir("/proc/self/fd") {
