@@ -53,7 +53,7 @@ pub struct LogsArgs {
     /// Program that explains the data of entries: it gets a line of hexadecimal digits for each, and answers STATUS|TEXT
     #[arg(long, value_name = "COMMAND", default_value = "")]
     stream_decoder: String,
-    /// Show every record of the WAL, also records that later records have replaced
+    /// Show every record of the WAL, also records that later records have replaced, as text and with passwords
     #[arg(long)]
     raw: bool,
 }

@@ -193,7 +193,8 @@ pub fn installer(
 /// Reads the data directory. For a member without a WAL, the WAL is created from `initial_log`.
 ///
 /// # Errors
-/// Returns a [`DirectoryError`], and leaves the directory's content unchanged.
+/// A [`DirectoryError`]. The steps before it may have finished an interrupted installation or cut
+/// off a torn tail, which the next start would do too.
 pub fn read_directory(
     config: &Config,
     member_storage: &MemberStorage,
