@@ -18,7 +18,7 @@ use std::time::Duration;
 use crate::points::{self, NAMES, PointError};
 
 /// How long a client may take to send its request.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// The most bytes of a request's head, and of its body.
 const BYTES_MAX: u64 = 64 * 1024;
 
@@ -68,8 +68,8 @@ pub fn read(client: impl Read) -> io::Result<Request> {
 }
 
 fn answer(client: &TcpStream) -> io::Result<()> {
-    client.set_read_timeout(Some(PATIENCE))?;
-    client.set_write_timeout(Some(PATIENCE))?;
+    client.set_read_timeout(Some(TIMEOUT))?;
+    client.set_write_timeout(Some(TIMEOUT))?;
     let request = read(client)?;
     let _answering = points::answering();
     let (status, text) = respond(&request);

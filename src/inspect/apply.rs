@@ -111,17 +111,17 @@ fn batch_len(left: &VecDeque<&Change>, keys_max: usize, bytes_max: usize) -> usi
 
 impl Inspector {
     /// Applies `plan`, except for keys that have changed since it was made. Before each
-    /// transaction, `go_on` receives the outcome so far and can return `false` to stop. Dropping
+    /// transaction, `should_continue` receives the outcome so far and can return `false` to stop. Dropping
     /// the future loses the outcome.
     pub async fn apply(
         &self,
         plan: &Plan,
-        mut go_on: impl FnMut(&Outcome) -> bool + Send,
+        mut should_continue: impl FnMut(&Outcome) -> bool + Send,
     ) -> Outcome {
         let (mut left, mut done) = (VecDeque::from_iter(&plan.changes), Outcome::default());
         let (mut keys_max, mut bytes_max) = (BATCH_KEYS, BATCH_BYTES);
         while !left.is_empty() {
-            if !go_on(&done) {
+            if !should_continue(&done) {
                 done.error = Some("interrupted".into());
                 break;
             }

@@ -16,7 +16,7 @@ use crate::scratch::{Scratch, sync};
 use crate::wal::WalTail;
 
 /// How long the watch or the WAL may lag behind the status that etcd has reported.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What the replay has shown.
 pub enum Replayed {
@@ -75,7 +75,7 @@ impl Traffic<'_> {
                 // etcd persists the commit index of its last entries only together with the next
                 // entries, so do not wait for it.
                 (None, Some(end)) if tail.last_index() >= end.index => break end,
-                (None, Some(end)) if progressed.elapsed() > PATIENCE => {
+                (None, Some(end)) if progressed.elapsed() > TIMEOUT => {
                     return Err(not_made(format!(
                         "{} ends at entry {}, but etcd is at {}: it is a copy, it is damaged, or \
                          its member lags",
@@ -94,7 +94,7 @@ impl Traffic<'_> {
             tail.pending().filter(|it| it.index <= end.index && !may_change_keys(it)).count();
         let left = end.index.saturating_sub(self.applied() + idle as u64);
         if last.saturating_add_unsigned(left) < end.revision {
-            let missing = self.watch.next(last, PATIENCE)?.ok_or_else(|| self.watch_lags())?;
+            let missing = self.watch.next(last, TIMEOUT)?.ok_or_else(|| self.watch_lags())?;
             return Err(missing[0].differs("the copy lacks it"));
         }
         if last < first {
@@ -152,7 +152,7 @@ impl Traffic<'_> {
     /// entries as the copy without creating a revision.
     fn next_revision(&self) -> Result<Vec<Change>, Stop> {
         let (last, started) = (self.expected.revision, Instant::now());
-        while started.elapsed() < PATIENCE {
+        while started.elapsed() < TIMEOUT {
             if let Some(changes) = self.watch.next(last, Duration::from_secs(1))? {
                 return Ok(changes);
             }

@@ -394,7 +394,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     /// Returns the TLS settings of a server that requires client certificates from `ca`.
     fn secured(ca: &Authority, dir: &tempfile::TempDir, checks_address: bool) -> ListenerTls {
@@ -437,7 +437,7 @@ mod tests {
         let (dialled, socket, remote) = pair().await;
         let name = ServerName::try_from("localhost").unwrap();
         let (opened, dialled) =
-            tokio::join!(security.open(socket, remote, PATIENCE), connector.connect(name, dialled));
+            tokio::join!(security.open(socket, remote, TIMEOUT), connector.connect(name, dialled));
         let mut opened = opened?;
         let mut read = [0; 4];
         dialled.unwrap().write_all(b"GET ").await.unwrap();
@@ -462,7 +462,7 @@ mod tests {
         {
             let (mut dialled, socket, remote) = pair().await;
             dialled.write_all(b"GET / HTTP/1.1").await.unwrap();
-            let opened = security.open(socket, remote, PATIENCE).await;
+            let opened = security.open(socket, remote, TIMEOUT).await;
             assert_eq!(opened.is_some(), served);
             if let Some(mut opened) = opened {
                 assert!(!opened.is_tls());
@@ -482,16 +482,14 @@ mod tests {
         let (ca, dir) = (Authority::new("the root"), tempfile::TempDir::new().unwrap());
         let alice = ca.issue(&Leaf::client("alice"));
         let mut secured = secured(&ca, &dir, false);
-        secured.handshakes = Handshakes::new(4, PATIENCE);
+        secured.handshakes = Handshakes::new(4, TIMEOUT);
         let security = Security::Tls(secured.clone());
         let mut silent = Vec::new();
         for _ in 0..12 {
             let (dialled, socket, remote) = pair().await;
             let security = security.clone();
             let ended =
-                tokio::spawn(
-                    async move { security.open(socket, remote, PATIENCE).await.is_some() },
-                );
+                tokio::spawn(async move { security.open(socket, remote, TIMEOUT).await.is_some() });
             silent.push((dialled, ended));
         }
         let opened = open(&security, client(&ca, &alice)).await;
@@ -499,7 +497,7 @@ mod tests {
         assert!(secured.handshakes.under_way() <= 4);
         // All but the newest handshakes were aborted, long before their timeout.
         for (_, ended) in silent.drain(..8) {
-            let ended = tokio::time::timeout(PATIENCE / 2, ended).await;
+            let ended = tokio::time::timeout(TIMEOUT / 2, ended).await;
             assert!(!ended.expect("it gave way").unwrap());
         }
         for (_, ended) in silent {

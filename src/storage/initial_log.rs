@@ -14,7 +14,7 @@ use quorate_core::types::{ClusterId, MemberId};
 use quorate_proto::{raftpb, walpb};
 
 use super::disk::SharedDisk;
-use super::wal::{WalError, WalLog, WalOptions};
+use super::wal::{Wal, WalError, WalOptions};
 
 /// The term of the initial entries of a bootstrapped or restored log. Every leader has a higher
 /// term.
@@ -66,7 +66,7 @@ impl InitialLog {
     ) -> Result<(), WalError> {
         let metadata = self.metadata();
         let (entries, state) = (&self.entries, &self.hard_state);
-        WalLog::create_holding(disk.clone(), wal_dir, &metadata, entries, state, options)?.close()
+        Wal::create_holding(disk.clone(), wal_dir, &metadata, entries, state, options)?.close()
     }
 }
 

@@ -20,7 +20,7 @@ use quorate_proto::{leasepb, raftpb, walpb};
 use quorate_storage::disk::{Disk, DiskFile, OpenMode, OsDisk, SharedDisk};
 use quorate_storage::lock::{DataDirLock, LockError};
 use quorate_storage::snap_dir::SnapDir;
-use quorate_storage::wal::{self, InspectedWal, RecoveredWal, WalError, WalLog, WalOptions};
+use quorate_storage::wal::{self, InspectedWal, RecoveredWal, Wal, WalError, WalOptions};
 use tempfile::TempDir;
 
 use crate::kit::etcd::Etcd;
@@ -51,7 +51,7 @@ fn disk() -> SharedDisk {
     Arc::new(OsDisk)
 }
 
-fn open_wal(dir: &Path) -> Result<(WalLog, RecoveredWal), WalError> {
+fn open_wal(dir: &Path) -> Result<(Wal, RecoveredWal), WalError> {
     InspectedWal::read(disk(), dir, 0, newest)?.open(WalOptions::default())
 }
 
@@ -283,7 +283,7 @@ fn etcd_starts_from_a_directory_that_we_wrote() {
     let snap_dir = data_dir.join("member/snap");
     let snaps = SnapDir::open(disk(), &snap_dir).unwrap();
     let metadata = walpb::Metadata { node_id: Some(MEMBER), cluster_id: Some(CLUSTER) };
-    let mut log = WalLog::create(disk(), &wal_dir(&data_dir), &metadata).unwrap();
+    let mut log = Wal::create(disk(), &wal_dir(&data_dir), &metadata).unwrap();
 
     let change = raftpb::ConfChange {
         id: 0,

@@ -117,7 +117,7 @@ impl Attack {
     fn call(&mut self, path: &str, headers: &[(&str, &str)], body: Bytes, end: bool) -> bool {
         let sender = self.senders.last().expect("a connection").clone();
         let begun = self.runtime.block_on(async {
-            let mut sender = tokio::time::timeout(PATIENCE, sender.ready()).await.ok()?.ok()?;
+            let mut sender = tokio::time::timeout(TIMEOUT, sender.ready()).await.ok()?.ok()?;
             let mut request = http::Request::post(format!("http://{}{path}", self.addr))
                 .header("content-type", "application/grpc")
                 .header("te", "trailers");
@@ -198,7 +198,7 @@ fn watches_that_are_never_read() {
     }
     target.assert_unharmed(1 << 30, "unread watches");
     drop(attack);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while target.server.metric("etcd_debugging_mvcc_watch_stream_total") != 0.0 {
         assert!(Instant::now() < deadline, "streams outlive their client");
         std::thread::sleep(Duration::from_millis(50));
@@ -264,7 +264,7 @@ fn calls_that_say_nothing() {
     assert_eq!((refused.stream, &refused.payload[..]), (last, &[0, 0, 0, 7][..]), "REFUSED_STREAM");
     target.assert_unharmed(384 << 20, "16384 calls that say nothing");
     drop(raw);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while target.server.metric("etcd_debugging_mvcc_watch_stream_total") != 0.0 {
         assert!(Instant::now() < deadline, "calls outlive their client");
         std::thread::sleep(Duration::from_millis(50));
@@ -353,7 +353,7 @@ fn headers_that_dribble() {
         let empty = frame(CONTINUATION, 0, 1, &[]);
         ended[1] = ended[1] || continued.stream.write_all(&empty).is_err();
         target.server.assert_serves();
-        assert!(started.elapsed() < 2 * PATIENCE, "headers dribble for ever: {ended:?}");
+        assert!(started.elapsed() < 2 * TIMEOUT, "headers dribble for ever: {ended:?}");
         std::thread::sleep(Duration::from_secs(4));
     }
     target.assert_unharmed(64 << 20, "slow headers");

@@ -223,7 +223,7 @@ fn a_burst_of_cancelled_calls_is_no_attack() {
     raw.send(&burst);
     // The connection goes on.
     raw.open_watch(2 * CALLS + 1);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while server.metric("etcd_server_proposals_pending") != 0.0 {
         assert!(Instant::now() < deadline, "cancelled proposals are counted for ever");
         std::thread::sleep(Duration::from_millis(20));

@@ -176,7 +176,7 @@ fn answer(stream: TcpStream, pages: &Pages, asked: &Mutex<Vec<String>>) {
     let (status, head, body) = pages.get(path).unwrap_or(&missing);
     let length = body.len();
     let text = format!(
-        "HTTP/1.1 {status} Said\r\n{head}content-length: {length}\r\nconnection: close\r\n\r\n{body}"
+        "HTTP/1.1 {status} GrpcError\r\n{head}content-length: {length}\r\nconnection: close\r\n\r\n{body}"
     );
     // Who asked may have given up.
     reader.get_mut().write_all(text.as_bytes()).ok();

@@ -94,7 +94,7 @@ fn settings_come_first_although_a_large_put_came_with_the_preface() {
     }
     for _ in 0..20 {
         let mut raw = Raw { stream: TcpStream::connect(server.addr).unwrap() };
-        raw.stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        raw.stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         raw.send(&bytes);
         let first = raw.next().unwrap();
         assert_eq!((first.kind, first.flags), (SETTINGS, 0));

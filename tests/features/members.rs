@@ -11,40 +11,44 @@ use quorate_proto::leasepb::LeaseInternalRequest;
 use rig::client::Client;
 use rig::cluster::{Cluster, Options};
 use rig::program::Program;
-use rig::{PATIENCE, run, wait_for};
+use rig::{TIMEOUT, run, wait_for};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Status, Streaming};
 
-type Said<T = ()> = Result<T, (Code, String)>;
+type CallResult<T = ()> = Result<T, (Code, String)>;
 
-fn said<T>(result: Result<T, Status>) -> Said<T> {
+fn said<T>(result: Result<T, Status>) -> CallResult<T> {
     result.map_err(|status| (status.code(), status.message().to_string()))
 }
 
-fn refused<T>(code: Code, text: &str) -> Said<T> {
+fn refused<T>(code: Code, text: &str) -> CallResult<T> {
     Err((code, format!("etcdserver: {text}")))
 }
 
-async fn add(client: &Client, urls: &[&str], is_learner: bool) -> Said<pb::MemberAddResponse> {
+async fn add(
+    client: &Client,
+    urls: &[&str],
+    is_learner: bool,
+) -> CallResult<pb::MemberAddResponse> {
     let peer_ur_ls = urls.iter().map(ToString::to_string).collect();
     let request = pb::MemberAddRequest { peer_ur_ls, is_learner };
     said(client.cluster.clone().member_add(request).await).map(tonic::Response::into_inner)
 }
 
-async fn update(client: &Client, id: u64, url: &str) -> Said {
+async fn update(client: &Client, id: u64, url: &str) -> CallResult {
     let request = pb::MemberUpdateRequest { id, peer_ur_ls: vec![url.to_string()] };
     said(client.cluster.clone().member_update(request).await.map(|_| ()))
 }
 
-async fn move_leader(client: &Client, target_id: u64) -> Said {
+async fn move_leader(client: &Client, target_id: u64) -> CallResult {
     let request = pb::MoveLeaderRequest { target_id };
     said(client.maintenance.clone().move_leader(request).await.map(|_| ()))
 }
 
-async fn left(client: &Client, id: i64) -> Said<pb::LeaseTimeToLiveResponse> {
+async fn left(client: &Client, id: i64) -> CallResult<pb::LeaseTimeToLiveResponse> {
     let request = pb::LeaseTimeToLiveRequest { id, keys: true };
     said(client.lease.clone().lease_time_to_live(request).await).map(tonic::Response::into_inner)
 }
@@ -63,7 +67,7 @@ impl KeepAlive {
     }
 
     /// The TTL that lease `id` has after a renewal.
-    async fn renew(&mut self, id: i64) -> Said<i64> {
+    async fn renew(&mut self, id: i64) -> CallResult<i64> {
         self.requests.send(pb::LeaseKeepAliveRequest { id }).await.unwrap();
         let reply = said(self.replies.message().await)?.expect("the stream goes on");
         assert_eq!(reply.id, id);
@@ -72,7 +76,10 @@ impl KeepAlive {
 }
 
 /// Repeats a request that may be refused while connections are young.
-async fn once_healthy<T, F: Future<Output = Said<T>>>(what: &str, mut ask: impl FnMut() -> F) -> T {
+async fn once_healthy<T, F: Future<Output = CallResult<T>>>(
+    what: &str,
+    mut ask: impl FnMut() -> F,
+) -> T {
     wait_for(what, || {
         let asked = ask();
         async move { asked.await.map_err(|(code, text)| format!("{code:?} {text}")) }
@@ -353,7 +360,7 @@ async fn answered(cluster: &Cluster, method: &str, path: &str, body: &[u8]) -> [
         stream.shutdown().await?;
         stream.read_to_end(&mut answer).await
     };
-    tokio::time::timeout(PATIENCE, reading).await.expect("an answer in time").unwrap();
+    tokio::time::timeout(TIMEOUT, reading).await.expect("an answer in time").unwrap();
     let answer = answer.escape_ascii().to_string();
     let (head, body) = answer.split_once("\\r\\n\\r\\n").expect("a head and a body");
     let mut lines = head.split("\\r\\n");
@@ -420,7 +427,7 @@ fn without_a_leader_each_call_says_so_in_its_way() {
         let options = Options::default().with(&["--fast-failover=false"]);
         let mut cluster = Cluster::start(Program::Quorate, 3, options).await;
         let leader = cluster.leader().await;
-        let client = cluster.client_within(leader, PATIENCE);
+        let client = cluster.client_within(leader, TIMEOUT);
         client.put("k", "v").await.unwrap();
         client.lease.clone().lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 1 }).await.unwrap();
         let with_leader = |request| {
@@ -487,12 +494,12 @@ fn without_a_leader_each_call_says_so_in_its_way() {
         cluster.wait_ready().await;
         assert_eq!(stream_after(&client).await, Ok(600));
         client.put("k", "x").await.unwrap();
-        let event = tokio::time::timeout(PATIENCE, patient.responses.message()).await;
+        let event = tokio::time::timeout(TIMEOUT, patient.responses.message()).await;
         assert!(event.expect("an event in time").unwrap().is_some());
     });
 }
 
-async fn stream_after(client: &Client) -> Said<i64> {
+async fn stream_after(client: &Client) -> CallResult<i64> {
     KeepAlive::open(client).await.renew(1).await
 }
 

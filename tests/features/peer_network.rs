@@ -45,7 +45,7 @@ use tokio::sync::{mpsc, watch};
 use tonic::transport::{Channel, Endpoint};
 
 /// Within this long whatever a test waits for must have happened.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const CLUSTER: ClusterId = ClusterId(0xc1);
 /// The node with this ID announces no stamped proposals.
 const WITHOUT_STAMPS: u64 = 0xe7cd;
@@ -285,7 +285,7 @@ impl Node {
     }
 
     async fn told(&mut self) -> Told {
-        let told = tokio::time::timeout(PATIENCE, self.told.recv()).await;
+        let told = tokio::time::timeout(TIMEOUT, self.told.recv()).await;
         told.expect("raft is told in time").expect("the network lives")
     }
 
@@ -331,7 +331,7 @@ impl Node {
 }
 
 async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !holds().await {
         assert!(Instant::now() < deadline, "not in time: {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -462,7 +462,7 @@ async fn ask(url: &str, request: &str, body: &[u8]) -> (u16, String, String) {
             }
         }
     };
-    tokio::time::timeout(PATIENCE, read).await.expect("an answer in time");
+    tokio::time::timeout(TIMEOUT, read).await.expect("an answer in time");
     let answer = String::from_utf8(answer).unwrap();
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
     let status = head.split(' ').nth(1).unwrap().parse().unwrap();
@@ -669,7 +669,7 @@ fn a_stream_that_nobody_reads_fills_up_and_is_replaced() {
                 assert!(first.read_buf(&mut body).await.unwrap() > 0);
             }
         };
-        tokio::time::timeout(PATIENCE, drained).await.expect("the replaced stream ends");
+        tokio::time::timeout(TIMEOUT, drained).await.expect("the replaced stream ends");
     });
 }
 
@@ -738,13 +738,13 @@ fn a_member_that_was_removed_is_told_and_stops() {
         a.send(vec![append(1, 2, 3)]);
         a.network.do_send(Members(Arc::new(membership(CLUSTER, 1, &both[..1], &[2]))));
         assert_eq!(b.messages(1).await, [append(1, 2, 3)]);
-        let reason = tokio::time::timeout(PATIENCE, b.exits.recv()).await.unwrap();
+        let reason = tokio::time::timeout(TIMEOUT, b.exits.recv()).await.unwrap();
         assert_eq!(reason, Some(Reason::Removed));
         assert_eq!(a.metric("etcd_network_known_peers{Local=\"1\",Remote=\"2\"}"), 0.0);
         assert!(a.network.send(GetPeer(b.id)).await.unwrap().is_none());
         // The member also learns of its removal by POST.
         let mut late = Node::start(listening().0, membership(CLUSTER, 2, &both[..1], &[]));
-        let reason = tokio::time::timeout(PATIENCE, late.exits.recv()).await.unwrap();
+        let reason = tokio::time::timeout(TIMEOUT, late.exits.recv()).await.unwrap();
         assert_eq!(reason, Some(Reason::Removed));
         assert!(a.exits.try_recv().is_err());
     });
@@ -788,7 +788,7 @@ fn only_the_first_sender_of_a_message_is_told_of_its_removal() {
         assert_eq!(node.told().await, Told::Unreachable(MemberId(2)));
         assert!(node.exits.try_recv().is_err(), "it stops because another member was removed");
         node.send(vec![proposal(1)]);
-        let reason = tokio::time::timeout(PATIENCE, node.exits.recv()).await.unwrap();
+        let reason = tokio::time::timeout(TIMEOUT, node.exits.recv()).await.unwrap();
         assert_eq!(reason, Some(Reason::Removed));
     });
 }
@@ -904,7 +904,7 @@ fn a_failed_snapshot_is_tried_again_after_growing_pauses() {
             if sender.metric("etcd_network_snapshot_send_failures{To=\"2\"}") == 3.0 {
                 break;
             }
-            assert!(began.elapsed() < PATIENCE, "it is not tried again");
+            assert!(began.elapsed() < TIMEOUT, "it is not tried again");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         // A slow machine only makes this longer.
@@ -985,7 +985,7 @@ impl Etcd {
     }
 
     fn channel(&self) -> Channel {
-        Endpoint::from_shared(self.client_url.clone()).unwrap().timeout(PATIENCE).connect_lazy()
+        Endpoint::from_shared(self.client_url.clone()).unwrap().timeout(TIMEOUT).connect_lazy()
     }
 
     fn kv(&self) -> pb::kv_client::KvClient<Channel> {
@@ -1099,7 +1099,7 @@ impl Follower {
 
     /// Follows until `done`.
     async fn follow(&mut self, node: &mut Node, mut done: impl FnMut(&Follower) -> bool) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !done(self) {
             assert!(Instant::now() < deadline, "{} entries at the deadline", self.entries.len());
             match node.told().await {
@@ -1168,7 +1168,7 @@ fn a_real_etcd_sends_its_log_and_takes_proposals() {
         // A removed member learns of its removal when it dials.
         let remove = pb::MemberRemoveRequest { id: node.id.0 };
         etcd.cluster().member_remove(remove).await.unwrap();
-        let reason = tokio::time::timeout(PATIENCE, node.exits.recv()).await.unwrap();
+        let reason = tokio::time::timeout(TIMEOUT, node.exits.recv()).await.unwrap();
         assert_eq!(reason, Some(Reason::Removed));
     });
 }

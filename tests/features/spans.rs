@@ -21,7 +21,7 @@ use tonic::Request;
 use crate::kit::peers;
 use crate::kit::ports::{free_listener, free_port};
 use crate::kit::process::{self, Setup};
-use crate::kit::server::{Kind, Member, PATIENCE, get, put_of};
+use crate::kit::server::{Kind, Member, TIMEOUT, get, put_of};
 
 const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 
@@ -92,7 +92,7 @@ impl Collector {
 
     /// All spans, once there is one of this name.
     async fn until(&mut self, name: &str) -> Vec<Taken> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let mut taken: Vec<Taken> = Vec::new();
         while !taken.iter().any(|taken| taken.span.name == name) {
             let left = deadline.saturating_duration_since(Instant::now());

@@ -20,7 +20,7 @@ use crate::kit::Process;
 use crate::kit::deck::{Deck, flag};
 use crate::kit::ports::free_port;
 use crate::kit::rig::cluster::Cluster;
-use crate::kit::rig::{PATIENCE, wait_for};
+use crate::kit::rig::{TIMEOUT, wait_for};
 
 /// The bearer token of an administrator.
 const TOKEN: &str = "test-admin";
@@ -86,7 +86,7 @@ impl ApiServer {
         let stream = wait_for("kube-apiserver to listen", || {
             assert_eq!(process.ended(), None, "kube-apiserver has ended");
             async move {
-                let connected = timeout(PATIENCE, connector.connect(port)).await;
+                let connected = timeout(TIMEOUT, connector.connect(port)).await;
                 connected.expect("a TLS handshake").map_err(|error| error.to_string())
             }
         })
@@ -112,13 +112,13 @@ impl ApiServer {
             .header("content-type", "application/json")
             .body(Full::from(body.map(Value::to_string).unwrap_or_default()));
         let response = self.connection.clone().send_request(request.unwrap());
-        timeout(PATIENCE, response).await.expect(path).expect(path)
+        timeout(TIMEOUT, response).await.expect(path).expect(path)
     }
 
     /// The status and the body of the response. A body that is not JSON becomes a string.
     pub async fn request(&self, method: &str, path: &str, body: Option<&Value>) -> (u16, Value) {
         let (head, body) = self.send(method, path, body).await.into_parts();
-        let body = timeout(PATIENCE, body.collect()).await.expect(path).expect(path).to_bytes();
+        let body = timeout(TIMEOUT, body.collect()).await.expect(path).expect(path).to_bytes();
         let text = |_| Value::from(String::from_utf8_lossy(&body));
         (head.status.as_u16(), serde_json::from_slice(&body).unwrap_or_else(text))
     }
@@ -180,7 +180,7 @@ impl Watch {
             if let Some(end) = self.unread.iter().position(|byte| *byte == b'\n') {
                 return Some(serde_json::from_slice(self.unread.drain(..=end).as_slice()).unwrap());
             }
-            let frame = timeout(PATIENCE, self.body.frame()).await.expect("a watch event")?;
+            let frame = timeout(TIMEOUT, self.body.frame()).await.expect("a watch event")?;
             self.unread.extend(frame.unwrap().into_data().unwrap_or_default());
         }
     }

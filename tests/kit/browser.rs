@@ -22,7 +22,7 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 
 use crate::kit::ctl::Running;
 use crate::kit::login::password;
-use crate::kit::process::{BINARY, PATIENCE};
+use crate::kit::process::{BINARY, TIMEOUT};
 use crate::kit::rig::secure::Connector;
 
 pub fn b64(bytes: impl AsRef<[u8]>) -> String {
@@ -170,7 +170,7 @@ impl Browser {
             let body = body.collect().await.unwrap().to_bytes();
             Reply { status: head.status.as_u16(), headers: head.headers, body }
         };
-        timeout(PATIENCE, exchange).await.expect("an answer")
+        timeout(TIMEOUT, exchange).await.expect("an answer")
     }
 
     pub async fn file(&self, name: &str) -> Reply {
@@ -190,7 +190,7 @@ impl Browser {
 
     /// The status and the code of a call that has to fail, such as `403 denied`.
     pub async fn refused(&self, route: &str, body: Value) -> String {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let (status, reply) = loop {
             let answer = self.call(route, body.clone()).await;
             // A member's overview waits only briefly, which a busy machine may exceed.
@@ -213,7 +213,7 @@ impl Browser {
         body: Value,
         is_wanted: impl Fn(&Value) -> bool,
     ) -> Value {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let (status, reply) = self.call(route, body.clone()).await;
             if status == 200 && is_wanted(&reply) {
@@ -268,7 +268,7 @@ impl Socket {
 
     /// The next message. The server's close is `{"closed": CODE}`.
     pub async fn next(&mut self) -> Value {
-        match timeout(PATIENCE, self.stream.next()).await.expect("a message") {
+        match timeout(TIMEOUT, self.stream.next()).await.expect("a message") {
             Some(Ok(Message::Text(text))) => serde_json::from_str(&text).unwrap(),
             Some(Ok(Message::Close(Some(frame)))) => json!({ "closed": u16::from(frame.code) }),
             other => panic!("{other:?}"),

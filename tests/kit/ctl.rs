@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, channel};
 use nix::sys::signal::Signal;
 
 use crate::kit::Process;
-use crate::kit::server::{Kind, Member, PATIENCE};
+use crate::kit::server::{Kind, Member, TIMEOUT};
 
 pub use launcher::run;
 
@@ -103,7 +103,7 @@ impl Running {
 
     /// The next line that it prints.
     pub fn line(&mut self) -> String {
-        match self.lines.recv_timeout(PATIENCE) {
+        match self.lines.recv_timeout(TIMEOUT) {
             Ok(line) => {
                 self.seen.push(line.clone());
                 line
@@ -124,7 +124,7 @@ impl Running {
 
     /// The rest of the output, the errors, and the exit code. A process that a signal has ended has no exit code.
     pub fn end(mut self) -> (Vec<String>, String, Option<i32>) {
-        let status = self.child.ended_within(PATIENCE);
+        let status = self.child.ended_within(TIMEOUT);
         let status = status.unwrap_or_else(|| panic!("it does not end behind {:?}", self.seen));
         let mut errors = String::new();
         self.child.stderr.take().unwrap().read_to_string(&mut errors).unwrap();

@@ -6,7 +6,7 @@ use quorate_proto::etcdserverpb as pb;
 use tonic::Request;
 use tonic::metadata::{Ascii, MetadataValue};
 
-use crate::kit::server::{Api, Kind, Member, Said, said};
+use crate::kit::server::{Api, GrpcError, Kind, Member, said};
 
 /// The cheapest hashes that both programs make: no test measures how dear they are. Each [`Member`] has these flags. A
 /// hash of the default cost takes long on a busy machine, because Quorate lets other work go first.
@@ -71,7 +71,7 @@ impl Session {
     }
 
     /// The value of a key, if it is there.
-    pub async fn get(&self, key: &str) -> Result<Option<String>, Said> {
+    pub async fn get(&self, key: &str) -> Result<Option<String>, GrpcError> {
         let request = self.ask(crate::kit::server::get(key));
         let reply = self.api.kv.clone().range(request).await.map_err(said)?.into_inner();
         Ok(reply.kvs.first().map(|kv| {
@@ -80,7 +80,7 @@ impl Session {
         }))
     }
 
-    pub async fn put(&self, key: &str, value: &str) -> Result<(), Said> {
+    pub async fn put(&self, key: &str, value: &str) -> Result<(), GrpcError> {
         let value = value.to_string().into();
         let request = self.ask(pb::PutRequest { value, ..crate::kit::server::put_of(key) });
         self.api.kv.clone().put(request).await.map(drop).map_err(said)
@@ -92,41 +92,41 @@ impl Session {
         self.api.auth.clone().auth_status(request).await.unwrap().into_inner().auth_revision
     }
 
-    pub async fn add_user(&self, name: &str, password: &str) -> Result<(), Said> {
+    pub async fn add_user(&self, name: &str, password: &str) -> Result<(), GrpcError> {
         let (name, password) = (name.to_string(), password.to_string());
         let message = pb::AuthUserAddRequest { name, password, ..Default::default() };
         self.api.auth.clone().user_add(self.ask(message)).await.map(drop).map_err(said)
     }
 
-    pub async fn delete_user(&self, name: &str) -> Result<(), Said> {
+    pub async fn delete_user(&self, name: &str) -> Result<(), GrpcError> {
         let message = pb::AuthUserDeleteRequest { name: name.to_string() };
         self.api.auth.clone().user_delete(self.ask(message)).await.map(drop).map_err(said)
     }
 
-    pub async fn change_password(&self, name: &str, password: &str) -> Result<(), Said> {
+    pub async fn change_password(&self, name: &str, password: &str) -> Result<(), GrpcError> {
         let (name, password) = (name.to_string(), password.to_string());
         let message = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
         self.api.auth.clone().user_change_password(self.ask(message)).await.map(drop).map_err(said)
     }
 
-    pub async fn add_role(&self, name: &str) -> Result<(), Said> {
+    pub async fn add_role(&self, name: &str) -> Result<(), GrpcError> {
         let message = pb::AuthRoleAddRequest { name: name.to_string() };
         self.api.auth.clone().role_add(self.ask(message)).await.map(drop).map_err(said)
     }
 
-    pub async fn grant_role(&self, user: &str, role: &str) -> Result<(), Said> {
+    pub async fn grant_role(&self, user: &str, role: &str) -> Result<(), GrpcError> {
         let (user, role) = (user.to_string(), role.to_string());
         let message = pb::AuthUserGrantRoleRequest { user, role };
         self.api.auth.clone().user_grant_role(self.ask(message)).await.map(drop).map_err(said)
     }
 
-    pub async fn revoke_role(&self, user: &str, role: &str) -> Result<(), Said> {
+    pub async fn revoke_role(&self, user: &str, role: &str) -> Result<(), GrpcError> {
         let (name, role) = (user.to_string(), role.to_string());
         let message = pb::AuthUserRevokeRoleRequest { name, role };
         self.api.auth.clone().user_revoke_role(self.ask(message)).await.map(drop).map_err(said)
     }
 
-    pub async fn grant(&self, role: &str, (kind, key, end): Grant) -> Result<(), Said> {
+    pub async fn grant(&self, role: &str, (kind, key, end): Grant) -> Result<(), GrpcError> {
         let perm = Permission {
             perm_type: kind as i32,
             key: key.to_string().into(),
@@ -137,7 +137,7 @@ impl Session {
         self.api.auth.clone().role_grant_permission(self.ask(message)).await.map(drop).map_err(said)
     }
 
-    pub async fn revoke(&self, role: &str, key: &str, end: &str) -> Result<(), Said> {
+    pub async fn revoke(&self, role: &str, key: &str, end: &str) -> Result<(), GrpcError> {
         let message = pb::AuthRoleRevokePermissionRequest {
             role: role.to_string(),
             key: key.to_string().into(),
@@ -147,19 +147,19 @@ impl Session {
         self.api.auth.clone().role_revoke_permission(asked).await.map(drop).map_err(said)
     }
 
-    pub async fn enable(&self) -> Result<(), Said> {
+    pub async fn enable(&self) -> Result<(), GrpcError> {
         let request = self.ask(pb::AuthEnableRequest {});
         self.api.auth.clone().auth_enable(request).await.map(drop).map_err(said)
     }
 
-    pub async fn disable(&self) -> Result<(), Said> {
+    pub async fn disable(&self) -> Result<(), GrpcError> {
         let request = self.ask(pb::AuthDisableRequest {});
         self.api.auth.clone().auth_disable(request).await.map(drop).map_err(said)
     }
 }
 
 /// The token that a name and password are given.
-pub async fn login(api: &Api, name: &str, password: &str) -> Result<String, Said> {
+pub async fn login(api: &Api, name: &str, password: &str) -> Result<String, GrpcError> {
     let request =
         pb::AuthenticateRequest { name: name.to_string(), password: password.to_string() };
     let reply = api.auth.clone().authenticate(request).await.map_err(said)?;

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 
-use launcher::{PATIENCE, wait_for};
+use launcher::{TIMEOUT, wait_for};
 use quorate_telemetry::metrics::{CATALOGUE, Description};
 
 use crate::kit::Process;
@@ -101,7 +101,7 @@ pub fn body_length(head: &str) -> Option<usize> {
 /// The whole body of a 200 answer. The server may be killed while it sends the body, which is an error then.
 pub fn fetch(address: SocketAddr, path: &str) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     write!(stream, "GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;

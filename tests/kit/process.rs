@@ -22,7 +22,7 @@ use tonic::transport::{Channel, Endpoint};
 use crate::kit::Process;
 use crate::kit::ports::free_address;
 
-pub use launcher::{PATIENCE, wait_for};
+pub use launcher::{TIMEOUT, wait_for};
 
 pub const BINARY: &str = env!("CARGO_BIN_EXE_quorate");
 
@@ -270,7 +270,7 @@ impl Client {
     /// Connects when it is used first. Must be called inside of a runtime.
     pub fn new(url: &str) -> Self {
         let endpoint = Endpoint::from_shared(url.to_string()).unwrap();
-        let channel = endpoint.connect_timeout(PATIENCE).connect_lazy();
+        let channel = endpoint.connect_timeout(TIMEOUT).connect_lazy();
         let max = usize::MAX;
         Client {
             kv: KvClient::new(channel.clone()).max_decoding_message_size(max),
@@ -423,7 +423,7 @@ pub fn try_http(
     headers: &[(&str, &str)],
 ) -> std::io::Result<Http> {
     let mut stream = TcpStream::connect(to)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     let mut head = format!("{method} {path} HTTP/1.1\r\nConnection: close\r\n");
     if !headers.iter().any(|(name, _)| *name == "Host") {
         head += &format!("Host: {to}\r\n");

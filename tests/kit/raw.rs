@@ -13,7 +13,7 @@ use prost::Message;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 
-pub use launcher::PATIENCE;
+pub use launcher::TIMEOUT;
 
 pub const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 
@@ -102,7 +102,7 @@ impl Server {
 
     pub fn metric(&self, name: &str) -> f64 {
         let mut stream = TcpStream::connect(self.addr).expect("it listens");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a socket");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
         stream
             .write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
             .expect("it reads");
@@ -177,7 +177,7 @@ pub fn call(addr: SocketAddr, path: &str, encoding: Option<&str>, message: &[u8]
             body: body.split_off(body.len().min(5)).into(),
         }
     };
-    let bounded = async { tokio::time::timeout(PATIENCE, work).await.expect("an answer in time") };
+    let bounded = async { tokio::time::timeout(TIMEOUT, work).await.expect("an answer in time") };
     runtime.expect("a runtime starts").block_on(bounded)
 }
 
@@ -257,8 +257,8 @@ impl Raw {
     pub fn connect(addr: SocketAddr) -> Raw {
         let mut stream = TcpStream::connect(addr).expect("it listens");
         stream.set_nodelay(true).expect("a socket");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a socket");
-        stream.set_write_timeout(Some(PATIENCE)).expect("a socket");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
+        stream.set_write_timeout(Some(TIMEOUT)).expect("a socket");
         stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").expect("it reads");
         stream.write_all(&frame(SETTINGS, 0, 0, &[])).expect("it reads");
         Raw { stream }

@@ -24,7 +24,7 @@ use crate::kit::check::{
 use crate::kit::rig::client::{Client, certainly_failed, revision};
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::net::Node;
-use crate::kit::rig::{PATIENCE, wait_for};
+use crate::kit::rig::{TIMEOUT, wait_for};
 
 /// The work of the clients.
 #[derive(Clone, Debug)]
@@ -268,7 +268,7 @@ impl Recorder {
                 watcher.abort();
                 continue;
             }
-            let told = tokio::time::timeout(PATIENCE, watcher).await;
+            let told = tokio::time::timeout(TIMEOUT, watcher).await;
             let told = told.unwrap_or_else(|_| panic!("the watch of member {node} ends early"));
             told.expect("a watcher does not panic");
         }

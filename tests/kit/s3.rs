@@ -14,7 +14,7 @@ use tempfile::{TempDir, TempPath};
 
 use crate::kit::Process;
 use crate::kit::ports::{free_address, free_listener, free_port};
-use crate::kit::process::{PATIENCE, wait_for};
+use crate::kit::process::{TIMEOUT, wait_for};
 
 const KEY_ID: &str = "test-key-id";
 pub const SECRET: &str = "test-secret-0f3c9a71";
@@ -231,7 +231,7 @@ impl Drop for S3Proxy {
 }
 
 fn serve(mut client: TcpStream, server: SocketAddr, state: &Mutex<State>) -> io::Result<()> {
-    client.set_read_timeout(Some(PATIENCE))?;
+    client.set_read_timeout(Some(TIMEOUT))?;
     let (mut from, mut head) = (BufReader::new(&client), String::new());
     while !head.ends_with("\r\n\r\n") {
         if from.read_line(&mut head)? == 0 {
@@ -244,7 +244,7 @@ fn serve(mut client: TcpStream, server: SocketAddr, state: &Mutex<State>) -> io:
         let (mut store, mut reply) = (TcpStream::connect(server)?, Vec::new());
         // SeaweedFS sometimes leaves a request unanswered. The client has to retry it while the
         // test still waits.
-        store.set_read_timeout(Some(PATIENCE / 4))?;
+        store.set_read_timeout(Some(TIMEOUT / 4))?;
         let head = format!("{}\r\nConnection: close\r\n\r\n", head.trim_end());
         store.write_all(&[head.as_bytes(), &body].concat())?;
         store.read_to_end(&mut reply).map(|_| reply)

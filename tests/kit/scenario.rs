@@ -9,7 +9,7 @@ use crate::kit::rig::client::Client;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
-use crate::kit::rig::{self, PATIENCE};
+use crate::kit::rig::{self, TIMEOUT};
 
 /// Calls that are answered before and after what happens.
 const WARM: usize = 60;
@@ -109,7 +109,7 @@ pub async fn fill(client: &Client, count: usize, bytes: usize) {
         let client = client.clone();
         puts.spawn(async move {
             let key = format!("!fill/{:04}", n % 1000);
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + TIMEOUT;
             while let Err(status) = client.put(&key, vec![b'f'; bytes]).await {
                 assert!(Instant::now() < deadline, "{key} is not taken: {status}");
                 tokio::time::sleep(Duration::from_millis(20)).await;

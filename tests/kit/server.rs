@@ -23,7 +23,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status, Streaming};
 
 /// Within this long a member must answer, an event arrive, a process end.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The program that a member runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -162,14 +162,14 @@ impl Member {
         command.args(&self.flags);
         let mut child = Process::spawn(command, &log);
 
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let mut api = self.api();
             let ready =
                 api.kv.range(pb::RangeRequest { key: "ready".into(), ..Default::default() });
             // A member that asks for a user is up.
             let asks = |status: &Status| status.message() == "etcdserver: user name is empty";
-            let (ready, secured) = match tokio::time::timeout(PATIENCE, ready).await {
+            let (ready, secured) = match tokio::time::timeout(TIMEOUT, ready).await {
                 Ok(Ok(_)) => (true, false),
                 Ok(Err(status)) if asks(&status) => (true, true),
                 _ => (false, false),
@@ -180,7 +180,7 @@ impl Member {
             let whole = self.kind == Kind::Etcd34
                 || secured
                 || matches!(
-                    tokio::time::timeout(PATIENCE, status).await,
+                    tokio::time::timeout(TIMEOUT, status).await,
                     Ok(Ok(status)) if decided(status.get_ref())
                 );
             if ready && whole {
@@ -239,7 +239,7 @@ impl Member {
 
     /// A connection of its own.
     pub fn api(&self) -> Api {
-        Api::new(self.dialled(|endpoint| endpoint.timeout(PATIENCE)))
+        Api::new(self.dialled(|endpoint| endpoint.timeout(TIMEOUT)))
     }
 
     /// A connection without a deadline, for streams that are to stay open.
@@ -315,7 +315,10 @@ impl Api {
         self.kv.delete_range(request).await.unwrap().into_inner()
     }
 
-    pub async fn range(&mut self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Said> {
+    pub async fn range(
+        &mut self,
+        request: pb::RangeRequest,
+    ) -> Result<pb::RangeResponse, GrpcError> {
         self.kv.range(request).await.map(Response::into_inner).map_err(said)
     }
 
@@ -324,23 +327,23 @@ impl Api {
         compare: Vec<pb::Compare>,
         success: Vec<pb::RequestOp>,
         failure: Vec<pb::RequestOp>,
-    ) -> Result<pb::TxnResponse, Said> {
+    ) -> Result<pb::TxnResponse, GrpcError> {
         let request = pb::TxnRequest { compare, success, failure };
         self.kv.txn(request).await.map(Response::into_inner).map_err(said)
     }
 
-    pub async fn compact(&mut self, revision: i64) -> Result<i64, Said> {
+    pub async fn compact(&mut self, revision: i64) -> Result<i64, GrpcError> {
         let request = pb::CompactionRequest { revision, physical: true };
         let reply = self.kv.compact(request).await.map_err(said)?.into_inner();
         Ok(self::revision(reply.header))
     }
 
-    pub async fn grant(&mut self, ttl: i64, id: i64) -> Result<pb::LeaseGrantResponse, Said> {
+    pub async fn grant(&mut self, ttl: i64, id: i64) -> Result<pb::LeaseGrantResponse, GrpcError> {
         let request = pb::LeaseGrantRequest { ttl, id };
         self.lease.lease_grant(request).await.map(Response::into_inner).map_err(said)
     }
 
-    pub async fn hash_kv(&mut self, revision: i64) -> Result<pb::HashKvResponse, Said> {
+    pub async fn hash_kv(&mut self, revision: i64) -> Result<pb::HashKvResponse, GrpcError> {
         let request = pb::HashKvRequest { revision };
         self.maintenance.hash_kv(request).await.map(Response::into_inner).map_err(said)
     }
@@ -409,16 +412,16 @@ impl Watching {
     }
 
     pub async fn next(&mut self) -> pb::WatchResponse {
-        match tokio::time::timeout(PATIENCE, self.responses.next()).await {
+        match tokio::time::timeout(TIMEOUT, self.responses.next()).await {
             Ok(response) => response.expect("the stream is well").expect("the stream goes on"),
-            Err(_) => panic!("no watch response in {PATIENCE:?}"),
+            Err(_) => panic!("no watch response in {TIMEOUT:?}"),
         }
     }
 
     /// The end of the stream, after its remaining responses.
-    pub async fn end(&mut self) -> Result<(), Said> {
+    pub async fn end(&mut self) -> Result<(), GrpcError> {
         loop {
-            match tokio::time::timeout(PATIENCE, self.responses.next()).await {
+            match tokio::time::timeout(TIMEOUT, self.responses.next()).await {
                 Ok(Ok(Some(_))) => {}
                 Ok(Ok(None)) => return Ok(()),
                 Ok(Err(status)) => return Err(said(status)),
@@ -437,14 +440,14 @@ impl Watching {
 }
 
 /// An error as clients see it.
-pub type Said = (Code, String);
+pub type GrpcError = (Code, String);
 
-pub fn said(status: Status) -> Said {
+pub fn said(status: Status) -> GrpcError {
     (status.code(), status.message().to_string())
 }
 
 /// An error as a test names it.
-pub fn error(code: Code, text: &str) -> Said {
+pub fn error(code: Code, text: &str) -> GrpcError {
     (code, text.to_string())
 }
 

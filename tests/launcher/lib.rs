@@ -14,13 +14,13 @@ use std::time::{Duration, Instant};
 pub use process::{Process, run};
 
 /// The time after which a test gives up. Every step takes far less, even on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 const POLL: Duration = Duration::from_millis(10);
 
-/// Calls `ask` until it succeeds. Panics with its last error after [`PATIENCE`].
+/// Calls `ask` until it succeeds. Panics with its last error after [`TIMEOUT`].
 pub fn wait_for<T>(what: &str, mut ask: impl FnMut() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match ask() {
             Ok(answer) => return answer,

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::{PATIENCE, POLL, wait_for};
+use crate::{POLL, TIMEOUT, wait_for};
 
 /// A running process. It is killed and reaped when it is dropped.
 pub struct Process {
@@ -144,7 +144,7 @@ impl Process {
 
     /// Blocks until the process has ended and its log is complete.
     pub fn join(&mut self) -> ExitStatus {
-        let status = self.ended_within(PATIENCE);
+        let status = self.ended_within(TIMEOUT);
         let status = status.unwrap_or_else(|| panic!("the process does not end: {}", self.log()));
         for reader in self.readers.drain(..) {
             reader.join().unwrap();
@@ -154,7 +154,7 @@ impl Process {
 
     /// Like [`Self::join`], but lets the test's other tasks run meanwhile.
     pub async fn wait(&mut self) -> ExitStatus {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while self.ended().is_none() {
             assert!(Instant::now() < deadline, "the process does not end: {}", self.log());
             tokio::time::sleep(POLL).await;

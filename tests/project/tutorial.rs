@@ -183,7 +183,7 @@ impl Drop for Shell {
         // The shell is not reaped yet, so the ID of the group is still its own.
         killpg(Pid::from_raw(self.child.id().cast_signed()), Signal::SIGTERM).ok();
         self.child.stdin = None;
-        self.child.ended_within(launcher::PATIENCE);
+        self.child.ended_within(launcher::TIMEOUT);
         // Only a test that has failed leaves the log behind.
         if let Ok(log) = fs::read_to_string(self.home.join("quorate-tutorial/cluster.log")) {
             eprintln!("{log}");

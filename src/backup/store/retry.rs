@@ -14,10 +14,10 @@ use super::{Failure, Listing, SharedStore, Store, StoreError};
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A request is retried for this long, and tried at least [`TRIES_MIN`] times.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const TRIES_MIN: u32 = 3;
 /// A tool keeps retrying for this long, with pauses between its rounds of attempts.
-const TOOL_PATIENCE: Duration = Duration::from_mins(15);
+const TOOL_TIMEOUT: Duration = Duration::from_mins(15);
 const TOOL_PAUSE: Duration = Duration::from_secs(5);
 const NOTICE_EVERY: Duration = Duration::from_mins(1);
 
@@ -36,8 +36,7 @@ where
     let (began, mut pause, mut tries) = (Instant::now(), FIRST_PAUSE, 1);
     loop {
         match request().await {
-            Err(error) if may_pass(&error) && (tries < TRIES_MIN || began.elapsed() < PATIENCE) => {
-            }
+            Err(error) if may_pass(&error) && (tries < TRIES_MIN || began.elapsed() < TIMEOUT) => {}
             result => return result,
         }
         tokio::time::sleep(pause).await;
@@ -115,7 +114,7 @@ impl Patient {
             };
             let exists =
                 error.kind == Failure::Throttled || self.has_answered.load(Ordering::Relaxed);
-            let left = TOOL_PATIENCE.saturating_sub(began.elapsed());
+            let left = TOOL_TIMEOUT.saturating_sub(began.elapsed());
             if !exists || !may_pass(&error) || left.is_zero() {
                 return Err(error);
             }

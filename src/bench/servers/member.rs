@@ -17,7 +17,7 @@ use quorate_client::Endpoint;
 use super::ServerError;
 
 /// The timeout for a server to become healthy, and to exit.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A member that the benchmark started. It is killed on drop.
 pub struct MemberProcess {
@@ -89,7 +89,7 @@ impl MemberProcess {
 
     /// Polls `/health` until the server is healthy.
     fn healthy(&mut self) -> Result<(), String> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let address = SocketAddr::from(([127, 0, 0, 1], self.port));
         loop {
             if says_healthy(address).unwrap_or(false) {
@@ -101,7 +101,7 @@ impl MemberProcess {
                 return Err(format!("it ended, {status}: {last}"));
             }
             if Instant::now() >= deadline {
-                return Err(format!("it is not healthy after {} s", PATIENCE.as_secs()));
+                return Err(format!("it is not healthy after {} s", TIMEOUT.as_secs()));
             }
             std::thread::sleep(Duration::from_millis(2));
         }
@@ -115,10 +115,10 @@ impl MemberProcess {
     pub fn restart(&mut self, program: &Path) -> Result<Duration, String> {
         kill(Pid::from_raw(self.child.id().cast_signed()), Signal::SIGTERM)
             .map_err(|error| format!("cannot end the server: {error}"))?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while self.child.try_wait().map_err(|error| error.to_string())?.is_none() {
             if Instant::now() >= deadline {
-                return Err(format!("the server has not ended after {} s", PATIENCE.as_secs()));
+                return Err(format!("the server has not ended after {} s", TIMEOUT.as_secs()));
             }
             std::thread::sleep(Duration::from_millis(2));
         }

@@ -242,7 +242,7 @@ impl RetryState<'_> {
                     return Ok(channel);
                 }
                 Err(error) => {
-                    if let Some(last) = self.go_on(error) {
+                    if let Some(last) = self.fail_over(error) {
                         return Err(last);
                     }
                 }
@@ -276,12 +276,12 @@ impl RetryState<'_> {
             self.server.leave(&used);
             return None;
         }
-        self.go_on(error).map(Err)
+        self.fail_over(error).map(Err)
     }
 
     /// Fails over to the next server. Returns the error instead if no server is left, or if a retry
     /// could execute the call twice.
-    fn go_on(&mut self, error: CallError) -> Option<ClientError> {
+    fn fail_over(&mut self, error: CallError) -> Option<ClientError> {
         let RetryState { client, turn, server, .. } = *self;
         server.note(Some(&error));
         if error.is_of_endpoint() || error.code() == DEADLINE_EXCEEDED {

@@ -8,7 +8,7 @@
 //! stall doubles the threshold, until the disk has been healthy for a while.
 
 /// The highest stall threshold for a slow disk, in election timeouts.
-const PATIENCE_MAX: usize = 8;
+const TIMEOUT_MAX: usize = 8;
 /// The stall threshold is reset after this many election timeouts without a stall.
 const BEHAVED_AFTER: usize = 60;
 
@@ -77,7 +77,7 @@ impl DiskStallDetector {
     pub(super) fn answered(&mut self) {
         // The disk was slow, not dead, so raise the threshold.
         if self.is_stalled() && self.silent <= 2 * self.patience {
-            self.patience = (2 * self.patience).min(PATIENCE_MAX * self.election_ticks);
+            self.patience = (2 * self.patience).min(TIMEOUT_MAX * self.election_ticks);
         }
         self.silent = 0;
         self.asked_at = None;

@@ -262,7 +262,7 @@ impl Store {
     /// Like [`Store::recover`], for data that need not be in memory.
     pub fn recover_from(source: &(impl ReadAt + ?Sized)) -> Result<Self, RecoverError> {
         let mut text = Text { source, read: 0, window: Vec::new(), next: 0..0 };
-        text.go_on()?;
+        text.refill()?;
         let mut reader = text.reader();
         let (mut tree, mut index) = (None, None);
         let (mut history, mut stats) = (History::default(), None);
@@ -331,7 +331,7 @@ impl<S: ReadAt + ?Sized> Text<'_, S> {
     }
 
     /// Reads more of the source into the window, after the unconsumed bytes.
-    fn go_on(&mut self) -> io::Result<()> {
+    fn refill(&mut self) -> io::Result<()> {
         self.window.drain(..self.next.start);
         loop {
             let held = self.window.len();
@@ -404,7 +404,7 @@ fn read_tree(text: &mut Text<'_, impl ReadAt + ?Sized>) -> Result<Tree, RecoverE
         if reader.has_ended() {
             let done = reader.done();
             text.pass(done);
-            text.go_on()?;
+            text.refill()?;
             reader = text.reader();
         }
         let fault = || RecoverError::Node { path: Path::from_parts(&path).text() };

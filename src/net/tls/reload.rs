@@ -24,7 +24,7 @@ use super::own::OwnCertificate;
 /// The interval between two checks of the files.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a connection waits for a check.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A set of files, and the state that is built from them.
 pub(super) trait Files: Send + 'static {
@@ -133,7 +133,7 @@ impl<S: Send + Sync + 'static> Reloader<S> {
             tokio::task::spawn_blocking(move || inner.look());
         }
         let fresh = looked.wait_for(|looked| *looked >= now);
-        if tokio::time::timeout(PATIENCE, fresh).await.is_err() {
+        if tokio::time::timeout(TIMEOUT, fresh).await.is_err() {
             tracing::warn!("looking at the TLS files takes long; going on with what was read");
         }
         inner.state.load_full().ok_or_else(|| io::Error::other("TLS could not be set up"))

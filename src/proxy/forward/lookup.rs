@@ -15,7 +15,7 @@ use crate::web::collect;
 use crate::web::http1_client::Http1Client;
 
 /// The timeout for a member's response.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// The size limit for the member list, which no real cluster reaches.
 const LIST_MAX: usize = 4 << 20;
 
@@ -84,7 +84,7 @@ pub(super) fn write_file(path: &Path, peer_urls: &[String]) -> io::Result<()> {
 /// Fetches the member list from the first of `peer_urls` that responds.
 pub(super) async fn ask(peers: &Http1Client, peer_urls: &[String]) -> Option<ClusterUrls> {
     for url in peer_urls {
-        match timeout(PATIENCE, ask_member(peers, url)).await {
+        match timeout(TIMEOUT, ask_member(peers, url)).await {
             Ok(Ok(found)) => return Some(found),
             Ok(Err(error)) => tracing::debug!(url, error, "a member does not tell its cluster"),
             Err(_) => tracing::debug!(url, "a member takes too long to tell its cluster"),

@@ -21,7 +21,7 @@ use crate::web::RequestBody;
 use crate::web::body::{Body, BoxError};
 use crate::web::server::{Origin, Service};
 use crate::web::status::{GRPC, Status, code};
-use crate::web::test_support::{PATIENCE, client, start};
+use crate::web::test_support::{TIMEOUT, client, start};
 use crate::web::{is_grpc, reply, text};
 
 /// The behaviour of the member that is tried first. The other member echoes the request.
@@ -158,8 +158,8 @@ impl Front {
             peer_urls: Vec::new(),
             peer_tls: tls.clone(),
             security: Security::default(),
-            failure_wait: PATIENCE,
-            refresh_interval: PATIENCE,
+            failure_wait: TIMEOUT,
+            refresh_interval: TIMEOUT,
             dial_timeout: Duration::ZERO,
             write_timeout: Duration::ZERO,
             read_timeout: Duration::ZERO,
@@ -173,7 +173,7 @@ impl Front {
             proxy,
             url: format!("http://{address}"),
             grpc: client(&address),
-            plain: Http1Client::new(tls, PATIENCE, Limits::default()),
+            plain: Http1Client::new(tls, TIMEOUT, Limits::default()),
         }
     }
 
@@ -187,7 +187,7 @@ impl Front {
         *self.members.0.first.lock() = first;
         self.members.0.asked.store(0, Ordering::Relaxed);
         self.proxy.0.endpoints.lock().replace(self.urls.clone());
-        let outcome = timeout(PATIENCE, request).await.unwrap();
+        let outcome = timeout(TIMEOUT, request).await.unwrap();
         assert_eq!(self.members.0.asked.load(Ordering::Relaxed), asked);
         outcome
     }

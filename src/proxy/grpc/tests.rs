@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::*;
-use crate::web::test_support::{PATIENCE, client, start};
+use crate::web::test_support::{TIMEOUT, client, start};
 use crate::web::{collect, text};
 
 /// A mock member, which responds to a call only when the test allows it.
@@ -91,10 +91,10 @@ async fn a_renewal_is_shared_by_those_who_wait_for_it() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    timeout(PATIENCE, all_wait).await.unwrap();
+    timeout(TIMEOUT, all_wait).await.unwrap();
     members[0].0.may_answer.add_permits(1);
     for stream in &mut streams {
-        let reply = timeout(PATIENCE, stream.message()).await.unwrap().unwrap().unwrap();
+        let reply = timeout(TIMEOUT, stream.message()).await.unwrap().unwrap().unwrap();
         assert_eq!((reply.id, reply.ttl), (5, 9));
     }
     assert_eq!(members[0].0.calls.load(Ordering::Relaxed), 1);
@@ -132,7 +132,7 @@ async fn a_lease_outlives_a_member_that_hangs() {
     members[1].0.may_answer.add_permits(1);
     let mut stream = client.stream(methods::LEASE_KEEP_ALIVE).await.unwrap();
     stream.send_message(&pb::LeaseKeepAliveRequest { id: 5 }).unwrap();
-    let reply = timeout(PATIENCE, stream.message()).await.unwrap().unwrap().unwrap();
+    let reply = timeout(TIMEOUT, stream.message()).await.unwrap().unwrap().unwrap();
     assert_eq!((reply.id, reply.ttl), (5, 9));
     assert_eq!(members[0].0.calls.load(Ordering::Relaxed), 1, "it was asked first");
 }
@@ -167,7 +167,7 @@ async fn a_stream_that_a_member_refuses_at_once_goes_to_another() {
     let mut stream = client.stream(methods::SNAPSHOT).await.unwrap();
     stream.send_message(&pb::SnapshotRequest {}).unwrap();
     stream.finish();
-    let reply = timeout(PATIENCE, stream.message()).await.unwrap().unwrap();
+    let reply = timeout(TIMEOUT, stream.message()).await.unwrap().unwrap();
     assert_eq!(reply.unwrap().blob, "b");
 }
 
@@ -189,7 +189,7 @@ async fn metrics_are_those_of_the_members_of_now() {
     let upstreams = &proxy.0.upstreams[0];
     upstreams.replace(&dialer, &[address.parse().unwrap()]);
     let request = Request::builder().uri("/metrics").body(()).unwrap();
-    let page = timeout(PATIENCE, proxy.0.pages.answer(&request, upstreams)).await.unwrap();
+    let page = timeout(TIMEOUT, proxy.0.pages.answer(&request, upstreams)).await.unwrap();
     assert_eq!(collect(page.into_body(), 100).await.unwrap(), "new");
 }
 
@@ -216,7 +216,7 @@ async fn a_compressed_call_has_a_compressed_reply() {
     let passing = client.pass(methods::PUT.into(), &HeaderMap::new()).await.unwrap();
     let mut send = passing.send;
     send.send_data(compressed(), true).unwrap();
-    let response = timeout(PATIENCE, passing.response).await.unwrap().unwrap();
+    let response = timeout(TIMEOUT, passing.response).await.unwrap().unwrap();
     assert_eq!(response.headers()["grpc-encoding"], "gzip");
     assert_eq!(response.into_body().data().await.unwrap().unwrap(), compressed());
 }
@@ -237,7 +237,7 @@ async fn a_member_that_hangs_gets_no_calls_until_it_answers_a_probe() {
     };
     tokio::select! {
         () = put(proxy.0.upstreams[0].client()) => panic!("the first member does not answer"),
-        arrived = timeout(PATIENCE, arrived) => arrived.unwrap(),
+        arrived = timeout(TIMEOUT, arrived) => arrived.unwrap(),
     }
     for upstreams in &proxy.0.upstreams {
         for client in [
@@ -246,7 +246,7 @@ async fn a_member_that_hangs_gets_no_calls_until_it_answers_a_probe() {
             upstreams.bulk_client(),
             upstreams.bulk_client(),
         ] {
-            timeout(PATIENCE, put(client)).await.unwrap();
+            timeout(TIMEOUT, put(client)).await.unwrap();
         }
     }
     assert_eq!(calls(), 1);
@@ -256,7 +256,7 @@ async fn a_member_that_hangs_gets_no_calls_until_it_answers_a_probe() {
             put(proxy.0.upstreams[0].client()).await;
         }
     };
-    timeout(PATIENCE, is_used_again).await.unwrap();
+    timeout(TIMEOUT, is_used_again).await.unwrap();
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use crate::connection_limit::ConnectionLimit;
 use crate::threads::Threads;
 
 /// The time after which a test gives up.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts a server on a free port, and returns its address.
 pub(crate) async fn start(threads: &Threads, service: impl Service) -> String {

@@ -499,7 +499,7 @@ mod tests {
     use quorate_proto::etcdserverpb::{AlarmRequest, DeleteRangeRequest};
 
     use super::*;
-    use crate::actors::test_support::{PATIENCE, Rig, compact, put};
+    use crate::actors::test_support::{Rig, TIMEOUT, compact, put};
 
     async fn checkpoint(rig: &mut Rig) {
         rig.applied().await;
@@ -519,7 +519,7 @@ mod tests {
             let (action, alarm) = (AlarmAction::Activate as i32, AlarmType::Nospace as i32);
             let alarm = Command::Alarm(AlarmRequest { action, alarm, member_id: 1 });
             rig.requests(vec![put("a", "1"), put("a", "2"), compact(3), alarm]);
-            tokio::time::timeout(PATIENCE, pin.hurried()).await.expect("the wait gets a deadline");
+            tokio::time::timeout(TIMEOUT, pin.hurried()).await.expect("the wait gets a deadline");
             rig.stop().await;
         });
     }
@@ -535,7 +535,7 @@ mod tests {
             let pin = rig.shared.pins.pin();
             pin.narrow(35);
             for (hashed_bytes_max, left) in [(u64::MAX, vec![10, 20, 30, 40]), (0, vec![30, 40])] {
-                let (sleep, request_timeout) = (Duration::ZERO, PATIENCE);
+                let (sleep, request_timeout) = (Duration::ZERO, TIMEOUT);
                 let mut compactor = Compactor::new(
                     rig.shared.clone(),
                     rig.applier.clone(),
@@ -580,7 +580,7 @@ mod tests {
                 let (engine, started) =
                     (rig.shared.published.load().engine.clone(), Instant::now());
                 while engine.view().unwrap().get(Table::Meta, FINISHED).unwrap().is_none() {
-                    assert!(started.elapsed() < PATIENCE, "the compaction does not end");
+                    assert!(started.elapsed() < TIMEOUT, "the compaction does not end");
                     checkpoint(&mut rig).await;
                 }
                 // The compact revision distinguishes a stored compaction hash from one computed on

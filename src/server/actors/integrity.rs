@@ -435,7 +435,7 @@ mod tests {
     use crate::actors::request::AppliedReply;
     use crate::state::shared::tests::Bench;
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
     const INTERVAL: Duration = Duration::from_millis(5);
 
     type Answers = HashMap<u64, Result<MemberHash, NoHash>>;
@@ -529,7 +529,7 @@ mod tests {
             let options = Options {
                 periodic: periodic.then_some(INTERVAL),
                 compactions: (!periodic).then_some(INTERVAL),
-                request_timeout: PATIENCE,
+                request_timeout: TIMEOUT,
             };
             CorruptionChecker::new(deps, options).start();
             Run { fake: fake.clone(), alarms, reads }
@@ -540,7 +540,7 @@ mod tests {
         }
 
         async fn until(&self, what: &str, reached: impl Fn(&Run) -> bool) {
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + TIMEOUT;
             while !reached(self) {
                 assert!(Instant::now() < deadline, "{what}: asked {:?}", self.asked());
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -618,14 +618,14 @@ mod tests {
             let (bench, fake) = leader();
             let own = own(&bench.shared);
             fake.answers.lock().unwrap().insert(2, Ok(own));
-            assert_eq!(check_at_start(&bench.shared, &*fake, PATIENCE).await, Ok(()));
+            assert_eq!(check_at_start(&bench.shared, &*fake, TIMEOUT).await, Ok(()));
             fake.answers.lock().unwrap().insert(3, Ok(other(own)));
-            assert_eq!(check_at_start(&bench.shared, &*fake, PATIENCE).await, Ok(()));
+            assert_eq!(check_at_start(&bench.shared, &*fake, TIMEOUT).await, Ok(()));
             for (answer, why) in
                 [(Ok(other(own)), "the majority has"), (Err(NoHash::Future), "no hash has")]
             {
                 fake.answers.lock().unwrap().insert(2, answer);
-                let error = check_at_start(&bench.shared, &*fake, PATIENCE).await.unwrap_err();
+                let error = check_at_start(&bench.shared, &*fake, TIMEOUT).await.unwrap_err();
                 let expected = format!("1 found data inconsistency with peers: {why}");
                 assert!(error.starts_with(&expected), "{error}");
             }

@@ -23,7 +23,7 @@ use quorate_proto::{etcdserverpb as pb, membershippb, raftpb, walpb};
 use quorate_storage::disk::{OsDisk, SharedDisk};
 use quorate_storage::snap_dir::SnapDir;
 use quorate_storage::test_support::{installer, version};
-use quorate_storage::wal::WalLog;
+use quorate_storage::wal::Wal;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::actors::applier::{self, Applier, Checkpoint};
@@ -47,7 +47,7 @@ pub const CLUSTER: u64 = 7;
 /// etcd's `MsgTimeoutNow`, which makes a member campaign immediately.
 const MSG_TIMEOUT_NOW: u32 = 14;
 /// The timeout for events that must happen.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running member.
 pub struct Rig {
@@ -140,7 +140,7 @@ impl Rig {
         let snapshots = SnapDir::open(disk.clone(), &dir.join("snap")).expect("a directory");
         let engine: Arc<dyn Engine> = installer.open().expect("an engine opens");
         let metadata = walpb::Metadata { node_id: Some(LOCAL), cluster_id: Some(CLUSTER) };
-        let log = WalLog::create(disk.clone(), &dir.join("wal"), &metadata).expect("a new log");
+        let log = Wal::create(disk.clone(), &dir.join("wal"), &metadata).expect("a new log");
 
         let blank = Membership::new(ClusterId(CLUSTER), MemberId(LOCAL), 1);
         let view = engine.view().expect("a view");
@@ -176,7 +176,7 @@ impl Rig {
             hashed_bytes_max: 1 << 20,
             batch_limit: 1000,
             sleep: Duration::from_millis(1),
-            request_timeout: PATIENCE,
+            request_timeout: TIMEOUT,
         };
         let auto = AutoCompaction::new(Retention::Off);
         let compactor =
@@ -228,7 +228,7 @@ impl Rig {
             snapshot_count: 10_000,
             snapshot_bytes: usize::MAX,
             snapshot_index: Index(0),
-            warning_apply: PATIENCE,
+            warning_apply: TIMEOUT,
             index_changes,
             saved_index: None,
         };
@@ -244,7 +244,7 @@ impl Rig {
         };
         // Ticks are so rare that no election timeout fires.
         let options =
-            raft::Options { tick: 10 * PATIENCE, catch_up_entries: 5000, count_appends: false };
+            raft::Options { tick: 10 * TIMEOUT, catch_up_entries: 5000, count_appends: false };
         raft_mailbox.start_in(&here, move || RaftActor::new(node, deps, options));
         let next = 1;
         Rig { shared, raft, wal, applier, committer, watch, leases, snapshots, sent, exits, next }
@@ -258,7 +258,7 @@ impl Rig {
             // A heartbeat response does not wait for the disk.
             self.step(raftpb::Message { r#type: MSG_HEARTBEAT, ..Default::default() });
             loop {
-                let message = tokio::time::timeout(PATIENCE, self.sent.recv()).await;
+                let message = tokio::time::timeout(TIMEOUT, self.sent.recv()).await;
                 let message = message.expect("an answer in time").expect("a network");
                 if message.r#type == MSG_HEARTBEAT_RESP {
                     break;
@@ -368,7 +368,7 @@ impl Rig {
             if let Ok(reason) = self.exits.try_recv() {
                 panic!("the member has stopped: {reason:?}");
             }
-            assert!(started.elapsed() < PATIENCE, "entry {last} is not applied");
+            assert!(started.elapsed() < TIMEOUT, "entry {last} is not applied");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         assert_eq!(self.shared.published.load().applied, last);

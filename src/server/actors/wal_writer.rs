@@ -12,7 +12,7 @@ use failpoint::failpoint;
 use quorate_core::types::Index;
 use quorate_proto::{raftpb, walpb};
 use quorate_storage::snap_dir::{SnapDir, SnapError};
-use quorate_storage::wal::{Extent, WalError, WalLog};
+use quorate_storage::wal::{Extent, Wal, WalError};
 use quorate_telemetry::metrics::Metrics;
 
 use crate::actors::snapshotter;
@@ -94,7 +94,7 @@ enum WriteError {
 
 /// Owns the WAL.
 pub struct WalWriter {
-    log: WalLog,
+    log: Wal,
     snapshots: SnapDir,
     raft: Recipient<Persisted>,
     exit: Exit,
@@ -111,7 +111,7 @@ pub struct WalWriter {
 impl WalWriter {
     /// A writer at the end of `log`. `sync` is false only for `--unsafe-no-fsync`.
     pub fn new(
-        log: WalLog,
+        log: Wal,
         snapshots: SnapDir,
         raft: Recipient<Persisted>,
         exit: Exit,
@@ -380,7 +380,7 @@ mod tests {
             };
             let shared = Arc::new(disk.clone());
             let metadata = walpb::Metadata { node_id: Some(1), cluster_id: Some(7) };
-            let log = WalLog::create_with(shared.clone(), Path::new(WAL), &metadata, options);
+            let log = Wal::create_with(shared.clone(), Path::new(WAL), &metadata, options);
             let snapshots = SnapDir::open(shared, Path::new(SNAP)).unwrap();
             let (sender, persisted) = mpsc::unbounded_channel();
             let raft = Probe(sender).start();

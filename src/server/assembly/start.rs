@@ -20,7 +20,7 @@ use quorate_proto::raftpb;
 use quorate_storage::disk::SharedDisk;
 use quorate_storage::install::Installer;
 use quorate_storage::snap_dir::SnapDir;
-use quorate_storage::wal::WalLog;
+use quorate_storage::wal::Wal;
 use quorate_telemetry::metrics::Metrics;
 
 use super::{MemberStorage, RecoveredMember};
@@ -309,7 +309,7 @@ impl ActorFactory<'_> {
         move || RaftActor::new(node, deps, options)
     }
 
-    fn wal(&self, log: WalLog, received: SnapDir) -> impl FnOnce() -> WalWriter + Send + use<> {
+    fn wal(&self, log: Wal, received: SnapDir) -> impl FnOnce() -> WalWriter + Send + use<> {
         let (raft, exit) = (self.to.raft.clone().recipient(), self.exit.clone());
         let sync = !self.config.storage.unsafe_no_fsync;
         move || WalWriter::new(log, received, raft, exit, sync)

@@ -8,7 +8,7 @@ use quorate_core::repair::bump::PendingBump;
 use quorate_core::types::{Index, MemberId};
 use quorate_proto::raftpb;
 use quorate_storage::lineage_file::LineageFile;
-use quorate_storage::wal::{RecoveredWal, WalLog};
+use quorate_storage::wal::{RecoveredWal, Wal};
 
 use super::BootstrapError;
 
@@ -134,7 +134,7 @@ pub fn rewrite(
 /// flag sees the same log. The revision bump by `amount` is recorded first, so that a crash cannot
 /// leave a rewritten WAL without it.
 pub fn force(
-    log: &mut WalLog,
+    log: &mut Wal,
     recovered: &mut RecoveredWal,
     machine: &StateMachine,
     file: &LineageFile,

@@ -40,12 +40,12 @@ impl Member {
     }
 
     /// Whether an etcd is a member, or may become one again.
-    pub fn must_suit_etcd(&self) -> bool {
-        self.shared.must_suit_etcd()
+    pub fn needs_etcd_compat(&self) -> bool {
+        self.shared.needs_etcd_compat()
     }
 
     /// Whether etcd 3.4 may apply the raft log.
-    pub fn must_suit_etcd_3_4(&self) -> bool {
+    pub fn needs_etcd_3_4_compat(&self) -> bool {
         cluster_version::needs_v2(self.published().members.cluster_version, &[])
     }
 

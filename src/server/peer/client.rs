@@ -291,7 +291,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(5);
+    const TIMEOUT: Duration = Duration::from_secs(5);
 
     fn get(path: &str) -> Request<Full<Bytes>> {
         Request::get(path).body(Full::default()).unwrap()
@@ -302,7 +302,7 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let url = Url::parse(&format!("http://127.0.0.1:{port}")).unwrap();
-        let from = |own: &str| Dialer { from: own.parse().ok(), ..Dialer::clear(PATIENCE) };
+        let from = |own: &str| Dialer { from: own.parse().ok(), ..Dialer::clear(TIMEOUT) };
         let _connected = from("127.0.0.7").connect(&url).await.unwrap();
         assert_eq!(listener.accept().await.unwrap().1.ip(), IpAddr::from([127, 0, 0, 7]));
         let refused = from("::1").connect(&url).await.err().expect("refused");
@@ -324,17 +324,16 @@ mod tests {
             let second = listener.accept().await.unwrap();
             (String::from_utf8_lossy(&asked[..n]).into_owned(), second)
         });
-        let answer = call(&Dialer::clear(PATIENCE), &url, get("/version"), Duration::from_secs(5))
+        let answer = call(&Dialer::clear(TIMEOUT), &url, get("/version"), Duration::from_secs(5))
             .await
             .unwrap();
         assert_eq!((answer.status().as_u16(), &answer.body()[..]), (418, &b"hello"[..]));
-        let silent =
-            call(&Dialer::clear(PATIENCE), &url, get("/"), Duration::from_millis(20)).await;
+        let silent = call(&Dialer::clear(TIMEOUT), &url, get("/"), Duration::from_millis(20)).await;
         assert!(matches!(silent, Err(CallError::TimedOut { .. })));
         let (asked, _second) = serving.await.unwrap();
         assert!(asked.starts_with("GET /version HTTP/1.1\r\n"), "{asked}");
         assert!(asked.contains(&format!("host: 127.0.0.1:{port}\r\n")), "{asked}");
-        let closed = call(&Dialer::clear(PATIENCE), &url, get("/"), Duration::from_secs(5)).await;
+        let closed = call(&Dialer::clear(TIMEOUT), &url, get("/"), Duration::from_secs(5)).await;
         assert!(matches!(closed, Err(CallError::Connect { .. })));
     }
 }

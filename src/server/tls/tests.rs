@@ -26,7 +26,7 @@ use x509_parser::prelude::FromDer;
 use super::*;
 
 /// How long a test waits for changed files to be reloaded.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const UNKNOWN: &str = "x509: certificate signed by unknown authority: the issuer is ";
 
 fn metrics() -> &'static Metrics {
@@ -185,7 +185,7 @@ async fn outcome(server: &Server, client: ClientConfig) -> Result<(), String> {
 
 /// Polls `done` until it returns a value, which shows that the files have been reloaded.
 async fn until<T, F: Future<Output = Option<T>>>(mut done: impl FnMut() -> F) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(done) = done().await {
             return done;

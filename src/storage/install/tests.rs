@@ -20,7 +20,7 @@ use crate::test_support::{installer, open_redb, version};
 struct Halting(AtomicUsize);
 
 impl Halting {
-    fn go_on(&self) -> io::Result<()> {
+    fn spend_step(&self) -> io::Result<()> {
         let left = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1));
         left.map(|_| ()).map_err(|_| io::Error::other("the power has failed"))
     }
@@ -40,18 +40,18 @@ impl Disk for Halting {
         OsDisk.exists(path)
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.go_on()?;
+        self.spend_step()?;
         OsDisk.rename(from, to)
     }
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         OsDisk.remove_file(path)
     }
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.go_on()?;
+        self.spend_step()?;
         OsDisk.remove_dir_all(path)
     }
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.go_on()?;
+        self.spend_step()?;
         OsDisk.sync_dir(dir)
     }
 }

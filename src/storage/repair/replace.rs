@@ -16,7 +16,7 @@ use super::{DamagedDir, Marks, exists, history, history_path, remove, sync_paren
 use crate::index_file::IndexFile;
 use crate::snap_dir::SnapError;
 use crate::times_file::TimesFile;
-use crate::wal::{self, InspectedWal, WalError, WalLog, WalOptions};
+use crate::wal::{self, InspectedWal, Wal, WalError, WalOptions};
 use crate::{FileError, above, create_dir_durably};
 
 /// The directory in `member` that keeps the last damaged engine, under its original relative path.
@@ -110,14 +110,8 @@ impl DamagedDir {
         };
         // The member may have voted in this term. A vote for itself keeps it from voting again.
         let state = raftpb::HardState { term: copy.term.0, vote: copy.member_id.0, commit: 0 };
-        let mut log = WalLog::create_holding(
-            self.disk.clone(),
-            &self.wal_dir,
-            &metadata,
-            &[],
-            &state,
-            options,
-        )?;
+        let mut log =
+            Wal::create_holding(self.disk.clone(), &self.wal_dir, &metadata, &[], &state, options)?;
         log.replace(record)?;
         log.close()
     }

@@ -5,7 +5,7 @@ use quorate_proto::{raftpb, walpb};
 
 use super::*;
 use crate::disk::{Fault, MemDisk};
-use crate::wal::{WalLog, WalOptions};
+use crate::wal::{Wal, WalOptions};
 
 const OPTIONS: WalOptions = WalOptions {
     segment_bytes: 4096,
@@ -37,14 +37,8 @@ fn member() -> (MemDisk, DamagedDir) {
     let entries: Vec<_> =
         (1..=10).map(|index| raftpb::Entry { index, term: 2, ..Default::default() }).collect();
     let state = raftpb::HardState { term: 2, vote: 3, commit: 4 };
-    let log = WalLog::create_holding(
-        dir.disk.clone(),
-        &dir.wal_dir,
-        &metadata,
-        &entries,
-        &state,
-        OPTIONS,
-    );
+    let log =
+        Wal::create_holding(dir.disk.clone(), &dir.wal_dir, &metadata, &entries, &state, OPTIONS);
     log.unwrap().close().unwrap();
     (disk, dir)
 }

@@ -680,7 +680,7 @@ mod tests {
 
     #[test]
     fn a_database_that_is_received_twice_has_its_checksum_after_any_crash() {
-        let go_on = &mut |_| std::ops::ControlFlow::Continue(());
+        let should_continue = &mut |_| std::ops::ControlFlow::Continue(());
         for step in 0..10 {
             let (mem, snaps) = open();
             let receive = |bytes: &[u8]| {
@@ -693,9 +693,9 @@ mod tests {
             assert!(receive(b"second").is_ok() || step < 9);
             for seed in 0..8 {
                 let after = SnapDir::at(Arc::new(mem.crash(seed)), snaps.dir());
-                assert_eq!(after.scrub_db(7, go_on).unwrap(), None);
+                assert_eq!(after.scrub_db(7, should_continue).unwrap(), None);
                 after.disk.open(&path, OpenMode::Write).unwrap().write_at(b"?", 2).unwrap();
-                assert!(after.scrub_db(7, go_on).unwrap().is_some());
+                assert!(after.scrub_db(7, should_continue).unwrap().is_some());
             }
         }
     }

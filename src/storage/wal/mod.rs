@@ -1,6 +1,6 @@
 //! The on-disk write-ahead log, in etcd's file format (docs/etcd/formats.md, "Log records").
 //!
-//! A single `WalLog` owns the tail segment. [`WalLog::append`] buffers records. [`WalLog::sync`]
+//! A single `Wal` owns the tail segment. [`Wal::append`] buffers records. [`Wal::sync`]
 //! writes all buffered records and fsyncs them together. Records covered by a completed sync
 //! survive any crash. Of the later records, a prefix may survive, never with a gap.
 //!
@@ -113,7 +113,7 @@ pub struct WalOptions {
     /// Whether writes go through the page cache. That is more expensive, but then only a sync
     /// blocks on the disk.
     pub cached: bool,
-    /// See [`WalLog::save_space`].
+    /// See [`Wal::save_space`].
     pub saves_space: bool,
 }
 
@@ -157,7 +157,7 @@ impl Default for WalOptions {
 
 /// An open log, locked against other processes.
 #[derive(Debug)]
-pub struct WalLog {
+pub struct Wal {
     disk: SharedDisk,
     dir: PathBuf,
     options: WalOptions,
@@ -177,7 +177,7 @@ pub struct WalLog {
     waited: Duration,
     /// The number of bytes in the tail that were written by an earlier process or in large syncs.
     /// They do not count towards zero-filling the next segment.
-    unmatched: u64,
+    bytes_without_prefill: u64,
     /// Whether an append since the last sync has to be durable before it is acknowledged.
     sync_needed: bool,
     /// The last hard state that was not empty.
@@ -196,9 +196,9 @@ struct Segment {
     file: Box<dyn DiskFile>,
 }
 
-impl WalLog {
+impl Wal {
     /// Appends `entries`, and then `hard_state` unless it is all zero. Nothing may be acknowledged
-    /// until [`WalLog::sync`] has returned. If the segment is full afterwards, it is synced and
+    /// until [`Wal::sync`] has returned. If the segment is full afterwards, it is synced and
     /// closed, and the next segment is started.
     ///
     /// `entries[0].index` must be at most the last index + 1. A lower index overwrites the entries
@@ -272,7 +272,7 @@ impl WalLog {
     /// Replaces all entries with a snapshot from the leader, whose file must already be on disk,
     /// and raises the commit index to the snapshot's index. Recovery ignores a snapshot record
     /// above the commit index, so a crash leaves either the snapshot or the old log. As after
-    /// [`WalLog::append`], the caller must sync.
+    /// [`Wal::append`], the caller must sync.
     ///
     /// # Panics
     /// If the record has no configuration, because etcd refuses to read such a record.
@@ -426,10 +426,10 @@ impl WalLog {
         self.written_bytes += data_bytes;
         self.unsynced = unsynced;
         if is_long {
-            self.unmatched += data_bytes;
+            self.bytes_without_prefill += data_bytes;
         }
         if let Some(preallocator) = &mut self.preallocator {
-            preallocator.advance(end - self.unmatched);
+            preallocator.advance(end - self.bytes_without_prefill);
         }
         Ok(())
     }
@@ -474,7 +474,7 @@ impl WalLog {
         let seq = tail.name.seq.checked_add(1).expect("2^64 segments are never written");
         self.unsynced = 0;
         self.waited = Duration::ZERO;
-        self.unmatched = 0;
+        self.bytes_without_prefill = 0;
         self.sync_needed = false;
 
         let name = SegmentName { seq, index: self.last_index + 1 };

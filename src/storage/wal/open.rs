@@ -11,12 +11,12 @@ use quorate_proto::{raftpb, walpb};
 use super::preallocate::{PreallocatedSegment, Preallocator, SPARES, prepare};
 use super::read::{ReadResult, allocate_tail, open_segments, read_segments, repair};
 use super::sync_mark::{self, MarkFile};
-use super::{RecoveredWal, Segment, WalError, WalLog, WalOptions, has_log};
+use super::{RecoveredWal, Segment, Wal, WalError, WalOptions, has_log};
 use crate::disk::{DiskFile, LockKind, OpenMode, SharedDisk};
 use crate::{FileError, create_dir_durably};
 use quorate_core::wal::{Encoder, SegmentName};
 
-impl WalLog {
+impl Wal {
     /// Creates a new WAL in `dir`, creating the directory if needed. Other files in `dir` are left
     /// alone, and `dir` itself is never replaced, because it may be a mount point or a symlink.
     ///
@@ -30,7 +30,7 @@ impl WalLog {
         Self::create_with(disk, dir, metadata, WalOptions::default())
     }
 
-    /// Like [`WalLog::create`], with custom options.
+    /// Like [`Wal::create`], with custom options.
     pub fn create_with(
         disk: SharedDisk,
         dir: &Path,
@@ -40,7 +40,7 @@ impl WalLog {
         Self::create_holding(disk, dir, metadata, &[], &raftpb::HardState::default(), options)
     }
 
-    /// Like [`WalLog::create_with`], but the WAL initially holds `entries`, starting at index 1,
+    /// Like [`Wal::create_with`], but the WAL initially holds `entries`, starting at index 1,
     /// and `hard_state`. Everything is durable on return. After a crash, the WAL is either complete
     /// or absent.
     pub fn create_holding(
@@ -84,7 +84,7 @@ impl WalLog {
         disk.sync_dir(dir).map_err(FileError::at("sync", dir))?;
 
         let tail_at = buffer.len() as u64;
-        Ok(WalLog {
+        Ok(Wal {
             preallocator: Preallocator::start(&disk, dir, &options)?,
             segments: VecDeque::from([segment]),
             mark,
@@ -98,7 +98,7 @@ impl WalLog {
             buffer: Vec::new(),
             unsynced: 0,
             waited: Duration::ZERO,
-            unmatched: 0,
+            bytes_without_prefill: 0,
             sync_needed: false,
             hard_state: *hard_state,
             last_index: entries.last().map_or(0, |entry| entry.index),
@@ -151,7 +151,7 @@ impl InspectedWal {
 
     /// Truncates a torn tail, and opens the WAL for appending. The torn record is copied to
     /// `<name>.broken` first.
-    pub fn open(self, options: WalOptions) -> Result<(WalLog, RecoveredWal), WalError> {
+    pub fn open(self, options: WalOptions) -> Result<(Wal, RecoveredWal), WalError> {
         let InspectedWal { disk, ref dir, segments, mut reading } = self;
         let tail = segments.last().expect("a log has a segment");
         if let Some(torn) = &mut reading.recovered.torn {
@@ -164,7 +164,7 @@ impl InspectedWal {
         disk.sync_dir(dir).map_err(FileError::at("sync", dir))?;
 
         let RecoveredWal { hard_state, last_index, .. } = reading.recovered;
-        let mut log = WalLog {
+        let mut log = Wal {
             preallocator: Preallocator::start(&disk, dir, &options)?,
             segments: segments.into(),
             mark,
@@ -180,7 +180,7 @@ impl InspectedWal {
             waited: Duration::ZERO,
             // Recovered bytes do not count towards zero-filling the next segment, or the first
             // append would cause a burst.
-            unmatched: reading.tail_at,
+            bytes_without_prefill: reading.tail_at,
             sync_needed: false,
             hard_state,
             last_index,

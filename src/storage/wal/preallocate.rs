@@ -74,7 +74,7 @@ struct PreallocatorShared {
     /// The number of segments that the WAL has requested with `take`. If it includes the segment
     /// being prepared, that segment is needed immediately.
     wanted: AtomicU64,
-    /// The used bytes of the WAL's current segment, excluding `WalLog::unmatched`. This paces the
+    /// The used bytes of the WAL's current segment, excluding `Wal::bytes_without_prefill`. This paces the
     /// zero-filling, so that zeros are written no earlier and no further than needed.
     used: AtomicU64,
     /// The final value of `used` for the previous segment, or `u64::MAX` if this process has not
@@ -153,7 +153,7 @@ impl Preallocator {
     }
 
     /// Called after each WAL write with the used bytes of the current segment, excluding
-    /// `WalLog::unmatched`.
+    /// `Wal::bytes_without_prefill`.
     pub(super) fn advance(&mut self, used: u64) {
         let before = self.shared.used.swap(used, Ordering::Relaxed);
         self.writes += u64::from(used != before);

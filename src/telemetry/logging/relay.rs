@@ -14,7 +14,7 @@ use quorate_config::LogLevel;
 use super::sink::Line;
 
 /// Well below a heartbeat interval. Once it has passed, no thread waits until the relay has caught up.
-const PATIENCE: Duration = Duration::from_millis(50);
+const TIMEOUT: Duration = Duration::from_millis(50);
 /// Further lines are dropped.
 const PENDING_BYTES_MAX: usize = 4 << 20;
 
@@ -83,7 +83,7 @@ impl Relay {
         let (_written, written) = mpsc::sync_channel(0);
         let (text, file) = (line.text.to_owned(), line.file.to_owned());
         self.queue.send(Queued { text, level: line.level, file, _written }).ok();
-        if waits && written.recv_timeout(PATIENCE) == Err(RecvTimeoutError::Timeout) {
+        if waits && written.recv_timeout(TIMEOUT) == Err(RecvTimeoutError::Timeout) {
             backlog.is_overdue.store(true, Ordering::Release);
         }
     }

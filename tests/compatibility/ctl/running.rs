@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::{Side, error, sides, told};
 use crate::kit::ctl::Running;
-use crate::kit::server::PATIENCE;
+use crate::kit::server::TIMEOUT;
 
 fn put(side: &Side, key: &str, value: &str) {
     let output = side.run(&["put", key, value], "");
@@ -13,7 +13,7 @@ fn put(side: &Side, key: &str, value: &str) {
 
 /// Waits until the keys that begin with `prefix` are as `is_right` wants them, line by line.
 async fn until(side: &Side, prefix: &str, is_right: impl Fn(&[&str]) -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let (text, _) = told(side, &side.run(&["get", "--prefix", prefix], ""));
         if is_right(&text.lines().collect::<Vec<_>>()) {

@@ -10,12 +10,12 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use crate::kit::server::{Api, Said, said};
+use crate::kit::server::{Api, GrpcError, said};
 
 pub type Token = MetadataValue<Ascii>;
 
 /// A reply, or the text and code of a refusal.
-pub type Answer = Result<Reply, Said>;
+pub type Answer = Result<Reply, GrpcError>;
 
 macro_rules! calls {
     ($($name:ident: $client:ident.$method:ident($request:ty) -> $reply:ty;)*) => {

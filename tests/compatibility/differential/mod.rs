@@ -106,7 +106,7 @@ fn the_same_requests_have_the_same_answers() {
         let ours = if seed.is_multiple_of(2) { Kind::Redb } else { Kind::Memory };
         let setting = Setting {
             kinds: [ours, judge],
-            patience: Patience(server::PATIENCE),
+            patience: Patience(server::TIMEOUT),
             change: |_, _| {},
             aside: all.then_some(list),
         };
@@ -152,7 +152,7 @@ fn a_changed_answer_is_found_and_minimised() {
     }
     let setting = Setting {
         kinds: [Kind::Memory, Kind::Memory],
-        patience: Patience(server::PATIENCE),
+        patience: Patience(server::TIMEOUT),
         change,
         aside: None,
     };

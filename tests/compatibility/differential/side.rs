@@ -17,7 +17,7 @@ use tonic::{Code, Request};
 use crate::compatibility::differential::call::{Answer, Call, Clients, Reply, Token};
 use crate::compatibility::differential::step::Who;
 use crate::compatibility::differential::world::{LEARNER, SELF};
-use crate::kit::server::{Api, Kind, Member, Said, said};
+use crate::kit::server::{Api, GrpcError, Kind, Member, said};
 
 pub const STREAMS: usize = 3;
 
@@ -295,7 +295,7 @@ pub fn event_revision(event: &quorate_proto::mvccpb::Event) -> i64 {
 /// A watch stream, read as fast as it comes.
 pub struct Stream {
     requests: mpsc::UnboundedSender<pb::WatchRequest>,
-    responses: mpsc::UnboundedReceiver<Result<pb::WatchResponse, Said>>,
+    responses: mpsc::UnboundedReceiver<Result<pb::WatchResponse, GrpcError>>,
     reader: JoinHandle<()>,
     /// Events by watcher, not yet asked for.
     pub told: BTreeMap<i64, Vec<pb::WatchResponse>>,
@@ -340,7 +340,7 @@ impl Stream {
 
     async fn create(&mut self, request: pb::WatchCreateRequest) {
         self.ask(RequestUnion::CreateRequest(request));
-        let long = Patience(crate::kit::server::PATIENCE);
+        let long = Patience(crate::kit::server::TIMEOUT);
         let created = |stream: &Stream| stream.replies.iter().any(|reply| reply.created);
         self.until(long, created).await.expect("a watcher of everything");
         self.replies.clear();
@@ -370,7 +370,7 @@ impl Stream {
         Ok(())
     }
 
-    fn take(&mut self, response: Result<pb::WatchResponse, Said>) -> Result<(), String> {
+    fn take(&mut self, response: Result<pb::WatchResponse, GrpcError>) -> Result<(), String> {
         let mut response =
             response.map_err(|(code, text)| format!("the stream ended: {code:?} {text}"))?;
         common_header(&mut response.header);

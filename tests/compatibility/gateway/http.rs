@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
-use crate::kit::server::{Member, PATIENCE};
+use crate::kit::server::{Member, TIMEOUT};
 
 /// The whole answer of a server.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ impl Open {
             // The test notices an early end by the missing part of the answer.
             connection.await.ok();
         }));
-        let response = tokio::time::timeout(PATIENCE, sender.send_request(request)).await;
+        let response = tokio::time::timeout(TIMEOUT, sender.send_request(request)).await;
         let response: Response<Incoming> = response.expect("an answer in time").expect("HTTP");
         let (head, body) = response.into_parts();
         let (status, headers) = (head.status.as_u16(), head.headers);
@@ -80,7 +80,7 @@ impl Open {
                 let line = self.buffer.split_to(end + 1);
                 return Some(String::from_utf8(line[..end].to_vec()).expect("text"));
             }
-            let frame = tokio::time::timeout(PATIENCE, self.body.frame()).await;
+            let frame = tokio::time::timeout(TIMEOUT, self.body.frame()).await;
             match frame.expect("a line in time") {
                 Some(frame) => {
                     let data = frame.expect("HTTP").into_data().unwrap_or_default();
@@ -100,7 +100,7 @@ impl Open {
 
     async fn whole(mut self) -> Answer {
         while let Some(frame) =
-            tokio::time::timeout(PATIENCE, self.body.frame()).await.expect("an end in time")
+            tokio::time::timeout(TIMEOUT, self.body.frame()).await.expect("an end in time")
         {
             let data = frame.expect("HTTP").into_data().unwrap_or_default();
             self.buffer.extend_from_slice(&data);

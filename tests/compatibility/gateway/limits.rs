@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tonic::Code;
 
 use crate::compatibility::gateway::http::{post, refusal, request, send};
-use crate::kit::server::{Kind, Member, PATIENCE, and_etcd, op, said};
+use crate::kit::server::{Kind, Member, TIMEOUT, and_etcd, op, said};
 
 fn put_of(bytes: usize) -> String {
     use base64::Engine;
@@ -62,7 +62,7 @@ async fn who_sends_far_too_much_is_told_so() {
     stream.write_all(head.as_bytes()).await.unwrap();
     stream.write_all(body.as_bytes()).await.expect("the member reads on");
     let mut answer = String::new();
-    let read = tokio::time::timeout(PATIENCE, stream.read_to_string(&mut answer)).await;
+    let read = tokio::time::timeout(TIMEOUT, stream.read_to_string(&mut answer)).await;
     read.expect("an answer in time").unwrap();
     assert!(answer.starts_with("HTTP/1.1 429 "), "{answer}");
 }

@@ -11,7 +11,7 @@ use tokio_tungstenite::tungstenite::handshake::client::Response;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use crate::compatibility::gateway::http::{post, request, send};
-use crate::kit::server::{Kind, Member, PATIENCE, and_etcd};
+use crate::kit::server::{Kind, Member, TIMEOUT, and_etcd};
 
 type Socket = WebSocketStream<TcpStream>;
 
@@ -30,7 +30,7 @@ async fn connect(
 }
 
 async fn next(socket: &mut Socket) -> Message {
-    let message = tokio::time::timeout(PATIENCE, socket.next()).await.expect("a message in time");
+    let message = tokio::time::timeout(TIMEOUT, socket.next()).await.expect("a message in time");
     message.expect("the connection goes on").expect("it is well")
 }
 
@@ -139,7 +139,7 @@ async fn a_message_that_is_too_long_and_a_member_that_stops_end_the_connection()
     let long = " ".repeat(5 << 20);
     // The server may be gone before it is sent.
     socket.send(long.into()).await.ok();
-    let ended = tokio::time::timeout(PATIENCE, socket.next()).await.expect("an end in time");
+    let ended = tokio::time::timeout(TIMEOUT, socket.next()).await.expect("an end in time");
     assert!(!matches!(ended, Some(Ok(Message::Text(_)))), "{ended:?}");
 
     let (mut silent, _) = connect(&member, "/v3/kv/put", &[]).await.unwrap();
@@ -149,6 +149,6 @@ async fn a_message_that_is_too_long_and_a_member_that_stops_end_the_connection()
     member.restart().await;
     let last = text(&mut watch).await;
     assert_eq!(last["error"]["message"], "etcdserver: server stopped");
-    let ended = tokio::time::timeout(PATIENCE, silent.next()).await.expect("an end in time");
+    let ended = tokio::time::timeout(TIMEOUT, silent.next()).await.expect("an end in time");
     assert!(!matches!(ended, Some(Ok(Message::Text(_)))), "{ended:?}");
 }

@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 
 use crate::compatibility::gateway::http::{Open, post, refusal, request, send};
-use crate::kit::server::{Kind, Member, PATIENCE, and_etcd};
+use crate::kit::server::{Kind, Member, TIMEOUT, and_etcd};
 
 /// A body of parts that the test sends when it wants to.
 struct Parts(mpsc::UnboundedReceiver<Bytes>);
@@ -108,7 +108,7 @@ async fn a_member_forgets_a_watch_whose_client_has_left() {
     let broken = open_whole(&member, "/v3/watch", &format!("{CREATE_A}x{CREATE_A}")).await;
     // The page may be a moment old.
     let counted = async |expected: f64| {
-        let deadline = std::time::Instant::now() + PATIENCE;
+        let deadline = std::time::Instant::now() + TIMEOUT;
         loop {
             let found = watchers().await;
             if found == expected {
@@ -131,7 +131,7 @@ async fn one_who_leaves_a_queue_for_a_lock_is_no_longer_in_it() {
     post(&member, "/v3/lock/lock", r#"{"name":"bQ==","lease":9}"#).await;
     let queue = r#"{"key":"bS8=","range_end":"bTA=","count_only":true}"#;
     let waiting = async |expected: &str| {
-        let deadline = std::time::Instant::now() + PATIENCE;
+        let deadline = std::time::Instant::now() + TIMEOUT;
         loop {
             let found = post(&member, "/v3/kv/range", queue).await.json();
             if found["count"] == expected {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 use crate::kit::ports::free_port;
-use crate::kit::rig::PATIENCE;
+use crate::kit::rig::TIMEOUT;
 use crate::kit::rig::program::Program;
 use crate::kit::{Process, member_flags};
 
@@ -55,7 +55,7 @@ impl Cluster {
 
     /// Waits until every member answers a linearizable read.
     fn wait_ready(&mut self) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let mut asking = Command::new("etcdctl");
             asking.env("ETCDCTL_API", "3").env_remove("ETCDCTL_ENDPOINTS");

@@ -19,7 +19,7 @@ use super::program::Program;
 use crate::kit::Process;
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::net::Node;
-use crate::kit::rig::{PATIENCE, wait_for};
+use crate::kit::rig::{TIMEOUT, wait_for};
 use crate::kit::scenario::others;
 
 pub struct Application {
@@ -108,7 +108,7 @@ impl Application {
             entries.calls.values().filter(|call| call.has_succeeded()).count() >= 5
                 && (!entries.held.contains_key("watch") || !entries.markers.is_empty())
         };
-        let entries = self.read_until(PATIENCE, works).await;
+        let entries = self.read_until(TIMEOUT, works).await;
         let journal = self.journal.path().display();
         assert!(works(&entries) && entries.lost.is_empty(), "it does not work: see {journal}");
         for key in entries.held.values().filter(|key| !key.is_empty()) {
@@ -120,7 +120,7 @@ impl Application {
     /// Lets the application make its large puts, and waits for their end.
     pub async fn burst(&self, observer: &Observer) {
         wait_for("a marker", || observer.put_marker(0, self.cell.name())).await;
-        let entries = self.read_until(3 * PATIENCE, |entries| entries.has_ended_burst).await;
+        let entries = self.read_until(3 * TIMEOUT, |entries| entries.has_ended_burst).await;
         assert!(entries.has_ended_burst, "no end of the puts: {}", self.journal.path().display());
     }
 

@@ -27,7 +27,7 @@ use crate::features::limits::Ctl;
 use crate::kit::login::{CHEAP, Session, login, password};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program as Members;
-use crate::kit::rig::{PATIENCE, wait_for};
+use crate::kit::rig::{TIMEOUT, wait_for};
 use crate::kit::scenario::with_own_cluster;
 use crate::kit::server::Api;
 
@@ -138,7 +138,7 @@ fn programs_carry_on_after_a_block_and_after_a_lost_right() {
             all_show(&applications, after, |_, entries| has_succeeded_since(entries, since)).await;
             let libraries = applications.iter().filter(|it| it.patroni().is_none());
             let verdicts =
-                join_all(libraries.clone().map(|it| it.verdicts(&observer, &markers, PATIENCE)));
+                join_all(libraries.clone().map(|it| it.verdicts(&observer, &markers, TIMEOUT)));
             for (application, verdicts) in libraries.zip(verdicts.await) {
                 let name = application.cell.name();
                 assert!(verdicts.values().all(Result::is_ok), "{name} after {after}: {verdicts:?}");

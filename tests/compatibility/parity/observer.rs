@@ -11,7 +11,7 @@ use super::markers::Markers;
 use crate::kit::login::{Session, secure};
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::net::Node;
-use crate::kit::rig::{PATIENCE, wait_for};
+use crate::kit::rig::{TIMEOUT, wait_for};
 use crate::kit::server::{Api, get, kv, put_of};
 
 /// It has a session with each member.
@@ -129,7 +129,7 @@ impl Observer {
     /// Waits until the lease of `key` is renewed or gone. That the key is still there proves
     /// nothing, because a lease outlives its last renewal.
     pub async fn sees_renewal(&self, key: &str) -> Result<(), String> {
-        let deadline = Instant::now() + 2 * PATIENCE;
+        let deadline = Instant::now() + 2 * TIMEOUT;
         let mut previous = None;
         while let Some((term, left)) = self.time_to_live(key).await {
             // A new leader prolongs every lease by itself.

@@ -6,7 +6,7 @@ use super::patroni::Mode;
 use super::program::Program;
 use super::run::{Setting, run};
 use super::server::Server;
-use crate::kit::rig::PATIENCE;
+use crate::kit::rig::TIMEOUT;
 
 /// With this election timeout, a busy machine causes no election and no request timeout.
 const CALM_ELECTION_MS: u64 = 8000;
@@ -22,7 +22,7 @@ fn assert_kept(fault: Fault, expected: &[(Program, &[&str])]) {
     let Some(first) = cells.first() else { return };
     let usual = Setting::usual(&Server::named("Quorate"), first).expect("Quorate is built");
     let logs = super::folder().join("regressions").join(first.run_name());
-    let mut setting = Setting { patience: PATIENCE, logs, ..usual };
+    let mut setting = Setting { patience: TIMEOUT, logs, ..usual };
     // The other faults have to last longer than the election timeout.
     if matches!(fault, Fault::LinksReset | Fault::LargePuts) {
         setting.options.election_ms = CALM_ELECTION_MS;

@@ -10,7 +10,7 @@ use quorate::metrics::CATALOGUE;
 
 use super::fields::Fields;
 use crate::kit::ports::free_address;
-use crate::kit::process::{BINARY, Daemon, PATIENCE, Setup, http, wait_for};
+use crate::kit::process::{BINARY, Daemon, Setup, TIMEOUT, http, wait_for};
 
 fn rows(list: &str) -> impl Iterator<Item = &str> {
     list.lines().filter(|line| !line.starts_with('#'))
@@ -85,7 +85,7 @@ fn variables_of_etcdctl_stay() {
 /// The status of a request without a body. The body of the response need not be text, or end.
 fn status_of(address: SocketAddr, method: &str, path: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     write!(stream, "{method} {path} HTTP/1.1\r\nHost: {address}\r\nContent-Length: 0\r\n\r\n")?;
     let mut line = String::new();
     BufReader::new(stream).read_line(&mut line)?;

@@ -4,14 +4,14 @@ use std::io::{BufReader, Read, Write};
 use std::net::TcpStream;
 
 use super::member::{Member, Program, Reply, whole};
-use crate::kit::process::PATIENCE;
+use crate::kit::process::TIMEOUT;
 
 const CONNECTIONS: usize = 80;
 const ROUNDS: usize = 20;
 
 fn connect(member: &Member) -> BufReader<TcpStream> {
     let stream = TcpStream::connect(member.client).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     BufReader::new(stream)
 }
 

@@ -9,7 +9,7 @@ use std::process::Command;
 use serde_json::Value as Json;
 
 use crate::kit::ports::free_address;
-use crate::kit::process::{BINARY, PATIENCE, wait_for};
+use crate::kit::process::{BINARY, TIMEOUT, wait_for};
 use crate::kit::{Process, member_flags};
 
 /// A request.
@@ -59,7 +59,7 @@ impl Call {
 
     fn send_in(&self, version: &str, to: SocketAddr) -> std::io::Result<BufReader<TcpStream>> {
         let mut stream = TcpStream::connect(to)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         let mut head = format!("{} {} HTTP/{version}\r\nHost: {to}\r\n", self.method, self.target);
         for (name, value) in &self.headers {
             head += &format!("{name}: {value}\r\n");

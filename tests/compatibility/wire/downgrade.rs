@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::kit::ctl::{self, Printed, printed};
 use crate::kit::peers;
-use crate::kit::server::{Kind, Member, PATIENCE};
+use crate::kit::server::{Kind, Member, TIMEOUT};
 
 /// The lines of a downgrade, which tools wait for.
 const LINES: [&str; 6] = [
@@ -30,7 +30,7 @@ fn etcdctl(program: &Path, member: &Member, args: &[&str]) -> Printed {
 
 /// Waits until the member has this storage version, and this target of a downgrade if there is one.
 async fn reaches(member: &Member, storage: &str, target: &str) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let status = member.api().maintenance.status(pb::StatusRequest {}).await;
         let status = status.expect("a status").into_inner();
@@ -46,7 +46,7 @@ async fn reaches(member: &Member, storage: &str, target: &str) {
 
 /// Waits until the member has logged this line of a downgrade.
 async fn logs(member: &Member, message: &str) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !lines(member).iter().any(|line| line.contains(message)) {
         assert!(Instant::now() < deadline, "{:?} has not logged: {message}", member.kind);
         tokio::time::sleep(Duration::from_millis(100)).await;

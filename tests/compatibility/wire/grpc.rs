@@ -22,7 +22,7 @@ use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
 use crate::kit::server::{
-    Kind, Member, PATIENCE, and_etcd, error, get, keys, kv, op, put_of, revision, said, span,
+    Kind, Member, TIMEOUT, and_etcd, error, get, keys, kv, op, put_of, revision, said, span,
     subjects,
 };
 
@@ -90,7 +90,7 @@ async fn send(member: &Member, request: http::request::Builder, body: Bytes, end
         driver.abort();
         Raw { status: parts.status, headers: parts.headers, trailers, body: body.freeze() }
     };
-    tokio::time::timeout(PATIENCE, exchange).await.expect("an answer")
+    tokio::time::timeout(TIMEOUT, exchange).await.expect("an answer")
 }
 
 fn call(member: &Member, path: &str) -> http::request::Builder {
@@ -625,7 +625,7 @@ async fn writes_are_seen_at_once() {
 /// An HTTP/1.1 request on the client port: status line, headers, body.
 fn http_1(member: &Member, request: &str) -> (u16, String, String) {
     let mut stream = TcpStream::connect(member.endpoint()).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     write!(
         stream,
         "{request} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
@@ -643,7 +643,7 @@ async fn http_1_on_the_same_port() {
     for kind in subjects() {
         let member = Member::start(kind).await;
         let version = r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let (status, body) = loop {
             let (status, _, body) = http_1(&member, "GET /version");
             // The cluster's version is decided through the raft log, shortly after the start.

@@ -5,7 +5,7 @@ use std::time::Instant;
 use quorate_proto::etcdserverpb as pb;
 use tonic::Code;
 
-use crate::kit::server::{Api, Kind, Member, PATIENCE, and_etcd, error, op, subjects};
+use crate::kit::server::{Api, Kind, Member, TIMEOUT, and_etcd, error, op, subjects};
 
 /// A history with all kinds of changes, the same for every server. Returns the last revision.
 async fn fill(api: &mut Api) -> i64 {
@@ -104,7 +104,7 @@ async fn equal_to_etcds_at_every_revision() {
             // so its compactions run again, and their hashes are remembered again in time.
             let refilled = member.kind == Kind::Memory;
             let expected = if refilled { remembered[3] } else { compacted };
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + TIMEOUT;
             let mut again = hashes(&mut api, last..=last).await;
             while refilled && again == [compacted] && Instant::now() < deadline {
                 again = hashes(&mut api, last..=last).await;

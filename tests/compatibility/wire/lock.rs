@@ -18,7 +18,7 @@ use tonic::{Code, Request, Response, Streaming};
 
 use crate::kit::ctl::{Running, etcdctl};
 use crate::kit::server::{
-    Api, Kind, Member, PATIENCE, Said, error, get, keys, kv, revision, said, span, subjects,
+    Api, GrpcError, Kind, Member, TIMEOUT, error, get, keys, kv, revision, said, span, subjects,
 };
 
 const EXPIRED: &str = "mutex: session is expired";
@@ -46,13 +46,17 @@ impl Clients {
         }
     }
 
-    async fn lock(&mut self, name: &str, lease: i64) -> Result<LockResponse, Said> {
+    async fn lock(&mut self, name: &str, lease: i64) -> Result<LockResponse, GrpcError> {
         let request = LockRequest { name: name.to_string().into(), lease };
         self.lock.lock(request).await.map(Response::into_inner).map_err(said)
     }
 
     /// A call that will wait; returns when its key is in the queue.
-    async fn waiting(&mut self, name: &str, lease: i64) -> JoinHandle<Result<LockResponse, Said>> {
+    async fn waiting(
+        &mut self,
+        name: &str,
+        lease: i64,
+    ) -> JoinHandle<Result<LockResponse, GrpcError>> {
         let mut this = self.clone();
         let called = name.to_string();
         let call = tokio::spawn(async move { this.lock(&called, lease).await });
@@ -70,7 +74,7 @@ impl Clients {
         until(key, async || api.range(get(key)).await.unwrap().count == 0).await;
     }
 
-    async fn unlock(&mut self, key: impl Into<Bytes>) -> Result<i64, Said> {
+    async fn unlock(&mut self, key: impl Into<Bytes>) -> Result<i64, GrpcError> {
         let reply = self.lock.unlock(UnlockRequest { key: key.into() }).await.map_err(said)?;
         Ok(revision(reply.into_inner().header))
     }
@@ -80,7 +84,7 @@ impl Clients {
         name: &str,
         lease: i64,
         value: &str,
-    ) -> Result<(i64, election::LeaderKey), Said> {
+    ) -> Result<(i64, election::LeaderKey), GrpcError> {
         let (name, value) = (name.to_string().into(), value.to_string().into());
         let request = election::CampaignRequest { name, lease, value };
         let reply = self.election.campaign(request).await.map_err(said)?.into_inner();
@@ -91,20 +95,20 @@ impl Clients {
         &mut self,
         leader: Option<election::LeaderKey>,
         value: &str,
-    ) -> Result<i64, Said> {
+    ) -> Result<i64, GrpcError> {
         let request = election::ProclaimRequest { leader, value: value.to_string().into() };
         let reply = self.election.proclaim(request).await.map_err(said)?;
         Ok(revision(reply.into_inner().header))
     }
 
-    async fn resign(&mut self, leader: Option<election::LeaderKey>) -> Result<i64, Said> {
+    async fn resign(&mut self, leader: Option<election::LeaderKey>) -> Result<i64, GrpcError> {
         let request = election::ResignRequest { leader };
         let reply = self.election.resign(request).await.map_err(said)?;
         Ok(revision(reply.into_inner().header))
     }
 
     /// The leader's key, its value and the revision of the reply.
-    async fn leader(&mut self, name: &str) -> Result<(String, String, i64), Said> {
+    async fn leader(&mut self, name: &str) -> Result<(String, String, i64), GrpcError> {
         let request = election::LeaderRequest { name: name.to_string().into() };
         let reply = self.election.leader(request).await.map_err(said)?.into_inner();
         Ok(told(reply))
@@ -130,12 +134,12 @@ fn told(reply: election::LeaderResponse) -> (String, String, i64) {
 }
 
 enum Observing {
-    Opening(JoinHandle<Result<Streaming<election::LeaderResponse>, Said>>),
+    Opening(JoinHandle<Result<Streaming<election::LeaderResponse>, GrpcError>>),
     Open(Box<Streaming<election::LeaderResponse>>),
 }
 
 impl Observing {
-    async fn try_next(&mut self) -> Result<Option<election::LeaderResponse>, Said> {
+    async fn try_next(&mut self) -> Result<Option<election::LeaderResponse>, GrpcError> {
         if let Observing::Opening(opening) = self {
             let open = opening.await.expect("opening does not panic")?;
             *self = Observing::Open(Box::new(open));
@@ -145,14 +149,14 @@ impl Observing {
     }
 
     async fn next(&mut self) -> (String, String, i64) {
-        let next = tokio::time::timeout(PATIENCE, self.try_next()).await;
+        let next = tokio::time::timeout(TIMEOUT, self.try_next()).await;
         told(next.expect("a leader in time").unwrap().expect("it goes on"))
     }
 }
 
 /// Asks until it is so.
 async fn until(what: &str, mut so: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !so().await {
         assert!(Instant::now() < deadline, "waited for {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -161,10 +165,10 @@ async fn until(what: &str, mut so: impl AsyncFnMut() -> bool) {
 
 /// The answer of a call that must not wait for long.
 async fn soon<T>(call: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, call).await.expect("an answer in time")
+    tokio::time::timeout(TIMEOUT, call).await.expect("an answer in time")
 }
 
-fn unknown<T>(text: &str) -> Result<T, Said> {
+fn unknown<T>(text: &str) -> Result<T, GrpcError> {
     Err(error(Code::Unknown, text))
 }
 
@@ -729,7 +733,7 @@ async fn a_lock_counts_as_one_call() {
 fn page(member: &Member) -> String {
     use std::io::Write;
     let mut stream = std::net::TcpStream::connect(member.endpoint()).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream
         .write_all(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\nConnection: close\r\n\r\n")
         .unwrap();

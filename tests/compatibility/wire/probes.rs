@@ -16,7 +16,7 @@ use sha2::{Digest, Sha256};
 use tonic::Code;
 
 use crate::kit::server::{
-    Api, Kind, Member, PATIENCE, and_etcd, error, get, keys, kv, op, put_of, revision, said, span,
+    Api, Kind, Member, TIMEOUT, and_etcd, error, get, keys, kv, op, put_of, revision, said, span,
     subjects,
 };
 
@@ -917,7 +917,7 @@ async fn downgrades_are_validated() {
         Code::FailedPrecondition,
         "etcdserver: cluster version not found during downgrade",
     ));
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while ask(0, "3.6.0").await == undecided && Instant::now() < deadline {}
     for version in ["3.6.0", "3.6", "3.6.14"] {
         assert_eq!(ask(0, version).await, Ok("3.7".into()), "{version}");

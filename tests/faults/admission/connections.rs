@@ -61,7 +61,7 @@ async fn begin(
 }
 
 async fn assert_answered(response: ResponseFuture) {
-    let response = tokio::time::timeout(PATIENCE, response).await.expect("an answer in time");
+    let response = tokio::time::timeout(TIMEOUT, response).await.expect("an answer in time");
     let (head, mut body) = response.unwrap().into_parts();
     assert_eq!(head.headers.get("grpc-message"), None);
     body.data().await.expect("a message").unwrap();
@@ -73,7 +73,7 @@ async fn wait_until_used(server: &Server, bytes: usize) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, used).await.expect("the requests are charged in time");
+    tokio::time::timeout(TIMEOUT, used).await.expect("the requests are charged in time");
 }
 
 fn encoded(message: &impl Message) -> Bytes {
@@ -172,7 +172,7 @@ fn long_json_and_v2_requests_beyond_the_share_are_all_served() {
     std::thread::scope(|scope| {
         for (line, body) in requests.iter().cycle().take(24) {
             let mut socket = TcpStream::connect(server.addr).unwrap();
-            socket.set_read_timeout(Some(PATIENCE)).unwrap();
+            socket.set_read_timeout(Some(TIMEOUT)).unwrap();
             scope.spawn(move || {
                 let request = format!(
                     "{line} HTTP/1.0\r\nContent-Type: application/x-www-form-urlencoded\r\nContent-Length: {}\r\n\r\n{body}",
@@ -226,7 +226,7 @@ fn stalled_readers_make_room_and_a_slow_reader_stays() {
     slow.wait("the first bytes", |frame| frame.kind == DATA);
     // More than the share and the overdraft hold.
     let stalled = [GETS; 40].map(reader);
-    let mut steps = 0..PATIENCE.as_secs() * 2;
+    let mut steps = 0..TIMEOUT.as_secs() * 2;
     while server.metric(CLOSED) == 0.0 {
         steps.next().expect("a stalled connection is closed in time");
         server.assert_serves();

@@ -10,7 +10,7 @@ use prost::Message;
 use quorate_proto::etcdserverpb as pb;
 use tokio::runtime::Runtime;
 
-use crate::kit::raw::{PATIENCE, PUT, QUORATE, RANGE, Server, TXN, framed, put};
+use crate::kit::raw::{PUT, QUORATE, RANGE, Server, TIMEOUT, TXN, framed, put};
 
 const BUDGET: usize = 64 << 20;
 const KEYS: usize = 200;
@@ -75,7 +75,7 @@ impl Call {
     /// Passes the rest of a successful response to `take`.
     fn read(mut self, mut take: impl FnMut(Bytes)) -> Result<(), h2::Error> {
         self.runtime.block_on(async {
-            while let Some(data) = tokio::time::timeout(PATIENCE, self.body.data()).await.unwrap() {
+            while let Some(data) = tokio::time::timeout(TIMEOUT, self.body.data()).await.unwrap() {
                 let data = data?;
                 self.body.flow_control().release_capacity(data.len())?;
                 take(data);
@@ -179,7 +179,7 @@ fn grpc_length(server: &Server, path: &str, message: &impl Message) -> usize {
 
 fn json_length(server: &Server) -> usize {
     let mut stream = TcpStream::connect(server.addr).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let body = r#"{"key":"aw==","range_end":"bA=="}"#;
     let head = "POST /v3/kv/range HTTP/1.1\r\nHost: localhost\r\nConnection: close";
     write!(stream, "{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();

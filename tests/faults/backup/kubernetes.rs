@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::{Store, destroy, moment, start};
 use crate::kit::apiserver::{ApiServer, Watch, version};
 use crate::kit::deck::Deck;
-use crate::kit::rig::PATIENCE;
+use crate::kit::rig::TIMEOUT;
 use crate::kit::rig::cluster::Options;
 use crate::kit::scenario::with_own_cluster;
 
@@ -36,7 +36,7 @@ impl Informer {
 
     /// Follows the changes until the map `name` is there.
     async fn follow_until(&mut self, api: &ApiServer, name: &str) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !self.cache.contains_key(name) {
             assert!(Instant::now() < deadline, "no {name} in {:?}", self.cache);
             let Some(watch) = &mut self.watch else {

@@ -10,7 +10,7 @@ use crate::kit::manual::command;
 use crate::kit::record::{Load, Recorder};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::rig::{PATIENCE, wait_for};
+use crate::kit::rig::{TIMEOUT, wait_for};
 use crate::kit::scenario::{fill, metric, with_own_cluster};
 use crate::kit::tmpfs::Tmpfs;
 
@@ -26,7 +26,7 @@ fn a_full_disk_takes_one_member_out_and_nothing_with_it() {
         cluster.wait_ready().await;
         let recorder = Recorder::start(&cluster, &[0, 1, 2], Load::default());
         recorder.progress(60).await;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !cluster.has_ended(0) {
             assert!(Instant::now() < deadline, "40 MB do not get full");
             // Writes through a member that has space.
@@ -84,7 +84,7 @@ fn disks_that_all_fill_stop_writes_until_a_compaction() {
                 }
             }
         };
-        let report = tokio::time::timeout(4 * PATIENCE, filling).await;
+        let report = tokio::time::timeout(4 * TIMEOUT, filling).await;
         let report = report.expect("NOSPACE, and not before the store has 100 MB");
         for text in ["Its disk of 260 MiB", "smaller than its quotas"] {
             assert!(report.contains(text), "{text}: {report}");

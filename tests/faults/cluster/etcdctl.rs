@@ -16,18 +16,18 @@ use serde_json::Value;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
-use crate::kit::rig::{PATIENCE, run, wait_for};
+use crate::kit::rig::{TIMEOUT, run, wait_for};
 
 /// The output and the exit code of a command.
 #[derive(Clone, PartialEq, Eq)]
-struct Said {
+struct Printed {
     command: String,
     out: String,
     errors: String,
     code: Option<i32>,
 }
 
-impl fmt::Display for Said {
+impl fmt::Display for Printed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "exit code {:?}", self.code)?;
         for line in self.out.lines() {
@@ -47,7 +47,7 @@ struct Stage {
     names: Vec<(String, Vec<String>)>,
     /// The members by part.
     cast: Vec<Node>,
-    said: Vec<Said>,
+    said: Vec<Printed>,
 }
 
 const PARTS: [char; 4] = ['A', 'B', 'C', 'D'];
@@ -118,7 +118,7 @@ impl Stage {
     }
 
     /// The output of `etcdctl command` with the members `at` as endpoints.
-    async fn ask(&self, at: &str, command: &str) -> (Said, Vec<u8>) {
+    async fn ask(&self, at: &str, command: &str) -> (Printed, Vec<u8>) {
         if CHANGES.iter().any(|change| command.starts_with(change)) {
             self.finish_last_change().await;
         }
@@ -148,7 +148,7 @@ impl Stage {
         let told = errors.lines().filter(|line| !line.starts_with("{\"level\""));
         let errors = self.simple(&told.map(|line| format!("{line}\n")).collect::<String>());
         let command = format!("{at}: {command}");
-        (Said { command, out, errors, code: output.status.code() }, output.stdout)
+        (Printed { command, out, errors, code: output.status.code() }, output.stdout)
     }
 
     /// etcd 3.4 answers a change of the members before its raft counts it as applied, and drops the next change until
@@ -178,7 +178,7 @@ impl Stage {
 
     /// Plays one command, again as long as `refused` is among its errors.
     async fn play_until_not(&mut self, refused: &str, at: &str, command: &str) -> Vec<u8> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let (said, out) = self.ask(at, command).await;
             if !said.errors.contains(refused) {
@@ -202,7 +202,7 @@ impl Stage {
         );
         // The output was recorded before the new ID had a name.
         let said = self.said.pop().unwrap();
-        self.said.push(Said { out: self.simple(&said.out), ..said });
+        self.said.push(Printed { out: self.simple(&said.out), ..said });
     }
 
     /// Waits until all running members know the same members, the same leader and the same revision.
@@ -448,7 +448,7 @@ async fn in_all_formats(stage: &mut Stage, at: &str, command: &str) {
     stage.play_together(at, &commands.each_ref().map(String::as_str)).await;
 }
 
-async fn script(program: Program) -> Vec<Said> {
+async fn script(program: Program) -> Vec<Printed> {
     let mut stage = Stage::open(program).await;
     members_are_listed(&mut stage).await;
     a_member_that_never_runs(&mut stage).await;
@@ -681,7 +681,7 @@ async fn members_are_down(stage: &mut Stage) {
 }
 
 /// The reason for this difference, if it is a known one.
-fn known(ours: &Said, theirs: &Said) -> Option<usize> {
+fn known(ours: &Printed, theirs: &Printed) -> Option<usize> {
     OTHERWISE.iter().position(|known| {
         let (_, command) = ours.command.split_once(": ").expect("a command is told with endpoints");
         command == known.command

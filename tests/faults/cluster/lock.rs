@@ -24,7 +24,7 @@ use crate::kit::rig::client::{Client, revision};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
-use crate::kit::rig::{PATIENCE, wait_for};
+use crate::kit::rig::{TIMEOUT, wait_for};
 use crate::kit::scenario::with_own_cluster;
 
 /// A connection for calls without a deadline.
@@ -72,7 +72,7 @@ async fn queued(client: &Client, key: &str) {
 }
 
 async fn soon<T>(call: JoinHandle<T>) -> T {
-    let answer = tokio::time::timeout(PATIENCE, call).await.expect("an answer in time");
+    let answer = tokio::time::timeout(TIMEOUT, call).await.expect("an answer in time");
     answer.expect("no panic")
 }
 
@@ -268,7 +268,7 @@ async fn verify(client: &Client, acquired: &[Acquired]) {
     let mut last = 0;
     let mut done = 0;
     while last < end {
-        let next = tokio::time::timeout(PATIENCE, watching.responses.message()).await;
+        let next = tokio::time::timeout(TIMEOUT, watching.responses.message()).await;
         let response = next.expect("history in time").unwrap().expect("the watch goes on");
         for event in response.events {
             let deleted = event.r#type() == EventType::Delete;
@@ -388,7 +388,7 @@ fn no_two_hold_a_lock_when_callers_leave_and_leases_end() {
             let leader = cluster.leader().await;
             cluster.pause(leader);
             progress(record, 20).await;
-            cluster.go_on(leader);
+            cluster.resume(leader);
         })
         .await;
     });
@@ -430,12 +430,12 @@ fn who_waits_outlives_the_leader() {
         };
         unlocked.await.unwrap();
         assert_eq!(soon(waiting).await.unwrap().key, "l/2");
-        assert!(killed.elapsed() < PATIENCE);
+        assert!(killed.elapsed() < TIMEOUT);
         let mut election = elections(&cluster, followers[1]);
         election.resign(ResignRequest { leader: Some(leads) }).await.unwrap();
         let request = CampaignRequest { name: "e".into(), lease: 2, value: "w".into() };
         election.campaign(request).await.unwrap();
-        let next = tokio::time::timeout(PATIENCE, observing.message()).await;
+        let next = tokio::time::timeout(TIMEOUT, observing.message()).await;
         let second = next.expect("in time").unwrap().unwrap().kv.unwrap().parse().unwrap();
         assert_eq!((&second.key[..], &second.value[..]), (&b"e/2"[..], &b"w"[..]));
     });

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::links::useless_until_healed;
 use crate::kit::rig::cluster::Options;
 use crate::kit::rig::net::Rule;
-use crate::kit::rig::{PATIENCE, Pauses};
+use crate::kit::rig::{Pauses, TIMEOUT};
 use crate::kit::scenario::{measured, others, outage_max};
 
 #[test]
@@ -62,7 +62,7 @@ fn the_leader_stands_still_and_wakes_up() {
         assert_ne!(successor, leader);
         // The old leader hears its clients first, and still thinks that it leads. The judges check that no client gets
         // an old answer.
-        cluster.go_on(leader);
+        cluster.resume(leader);
         recorder.progress(60).await;
         cluster.wait_serving(leader).await;
     });
@@ -103,7 +103,7 @@ fn slow_links() {
     measured(Options::stock(), async |cluster, recorder| {
         let delay = Duration::from_millis(200);
         cluster.net.set_all(3, Rule { delay, ..Rule::default() });
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let leader = loop {
             let pauses = Pauses::watch();
             let leader = cluster.leader().await;

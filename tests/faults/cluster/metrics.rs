@@ -16,7 +16,7 @@ use crate::kit::page::{described, fetch, parse};
 use crate::kit::rig::client::Client;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::rig::{PATIENCE, failpoints, wait_for};
+use crate::kit::rig::{TIMEOUT, failpoints, wait_for};
 use crate::kit::scenario::{fill, others, with_own_cluster};
 
 /// What takes more than this cluster, and who sees it move.
@@ -122,7 +122,7 @@ impl Watcher {
             if missing.is_empty() {
                 return;
             }
-            assert!(began.elapsed() < PATIENCE, "{missing:?} stay at zero");
+            assert!(began.elapsed() < TIMEOUT, "{missing:?} stay at zero");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -368,7 +368,7 @@ fn all_metrics_move() {
             .await;
 
         // The member gives up calls without a quorum after 9 s. Its clients must not give up earlier.
-        let client = cluster.client_within(leader, PATIENCE);
+        let client = cluster.client_within(leader, TIMEOUT);
         let cluster_id = client.status().await.unwrap().header.unwrap().cluster_id;
         let port = address(cluster.members[leader].peer_port);
         garbage(port, "/raft", cluster_id);

@@ -7,7 +7,7 @@ use crate::kit::record::{Load, Recorder};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
-use crate::kit::rig::{PATIENCE, run, wait_for};
+use crate::kit::rig::{TIMEOUT, run, wait_for};
 use crate::kit::scenario::{fill, metric, others, under_load, under_load_of, with_own_cluster};
 
 /// A snapshot each hundred entries, and as few entries kept behind it as can be.
@@ -76,7 +76,7 @@ fn only_to_who_lacks_more_than_is_kept() {
         let mut cluster = Cluster::start(Program::Quorate, 3, options).await;
         assert_eq!(snapshots_after(&mut cluster, 5).await, 0.0);
         // A leader whose log was too short for a follower keeps more of it for a while.
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while snapshots_after(&mut cluster, 30).await == 0.0 {
             assert!(Instant::now() < deadline, "30 entries are sent instead of a snapshot");
         }

@@ -11,7 +11,7 @@ use crate::kit::record::{Load, Recorder};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
-use crate::kit::rig::{self, PATIENCE, wait_for};
+use crate::kit::rig::{self, TIMEOUT, wait_for};
 use crate::kit::scenario::{fill, others, under_load};
 
 /// The action that brings a member to a point.
@@ -126,7 +126,7 @@ async fn die(cluster: &mut Cluster, recorder: &Recorder, node: Node, (point, by)
         }
         _ => cluster.fail(node, point, "panic").await,
     }
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !cluster.has_ended(node) {
         assert!(Instant::now() < deadline, "member {node} does not come to {point}");
         match by {

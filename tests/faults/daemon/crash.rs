@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use seeded::{Random, env_number};
 
-use crate::kit::process::{Client, PATIENCE, Setup, copy_dir, files, runtime};
+use crate::kit::process::{Client, Setup, TIMEOUT, copy_dir, files, runtime};
 
 /// Clients that write at the same time, each to keys of its own.
 const CLIENTS: usize = 4;
@@ -231,7 +231,7 @@ async fn history(
     let mut seen = BTreeMap::<i64, BTreeMap<String, Option<String>>>::new();
     let (_sender, mut responses) = client.watch_all(from).await.unwrap();
     while seen.last_key_value().map_or(0, |(revision, _)| *revision) < to {
-        let next = tokio::time::timeout(PATIENCE, responses.message()).await;
+        let next = tokio::time::timeout(TIMEOUT, responses.message()).await;
         let response = next.expect("the history comes to its end").unwrap().unwrap();
         assert!(!response.canceled, "{response:?}");
         for event in response.events {
@@ -287,7 +287,7 @@ fn crash_again_and_again(crashes: &Crashes) {
             tokio::time::sleep(alive).await;
             let killer = tokio::task::spawn_blocking(move || daemon.kill());
             for task in tasks {
-                let ended = tokio::time::timeout(PATIENCE, task).await;
+                let ended = tokio::time::timeout(TIMEOUT, task).await;
                 writers.push(ended.expect("a client sees the death of its server").unwrap());
             }
             killer.await.unwrap();

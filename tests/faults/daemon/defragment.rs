@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 
-use crate::kit::process::{Client, Daemon, PATIENCE, Setup, runtime};
+use crate::kit::process::{Client, Daemon, Setup, TIMEOUT, runtime};
 
 /// The engine copies so slowly that a defragmentation lasts for [`LASTS`]: longer than a busy machine takes for the calls
 /// that come meanwhile.
@@ -29,7 +29,7 @@ async fn begin(daemon: &Daemon, client: &Client) -> tokio::task::JoinHandle<Resu
         tokio::spawn(
             async move { maintenance.defragment(pb::DefragmentRequest {}).await.map(|_| ()) },
         );
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !under_way(daemon) {
         assert!(Instant::now() < deadline && !call.is_finished(), "no defragmentation");
         tokio::time::sleep(Duration::from_millis(20)).await;

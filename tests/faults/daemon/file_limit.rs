@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 
 use crate::kit::ports::free_address;
 use crate::kit::raw::{Raw, Server};
-use crate::kit::rig::PATIENCE;
+use crate::kit::rig::TIMEOUT;
 
 /// Leaves room for 44 connections of peers, and 38 of clients.
 const FILES: u32 = 200;
@@ -21,7 +21,7 @@ fn start() -> (Server, SocketAddr, SocketAddr) {
 
 fn send(to: SocketAddr, text: &str) -> TcpStream {
     let mut stream = TcpStream::connect(to).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(text.as_bytes()).unwrap();
     stream
 }

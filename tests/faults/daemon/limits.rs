@@ -7,7 +7,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::event::EventType;
 use tonic::Code;
 
-use crate::kit::process::{Client, PATIENCE, Setup, runtime};
+use crate::kit::process::{Client, Setup, TIMEOUT, runtime};
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
@@ -226,7 +226,7 @@ fn a_lease_expires_in_time_and_keepalives_prevent_it() {
             });
             names.collect::<Vec<_>>()
         };
-        let next = tokio::time::timeout(PATIENCE, responses.message()).await;
+        let next = tokio::time::timeout(TIMEOUT, responses.message()).await;
         let response = next.expect("the lease expires").unwrap().unwrap();
         // Both keys are deleted in the same revision, and not before the lease has run out.
         assert_eq!(deleted(response), ["left-a", "left-b"]);
@@ -237,7 +237,7 @@ fn a_lease_expires_in_time_and_keepalives_prevent_it() {
         beating.await.unwrap();
         assert_eq!(client.get("kept").await.unwrap().unwrap().lease, kept);
         assert!(client.time_to_live(kept).await.unwrap().ttl > 0);
-        let next = tokio::time::timeout(PATIENCE, responses.message()).await;
+        let next = tokio::time::timeout(TIMEOUT, responses.message()).await;
         assert_eq!(deleted(next.expect("the lease expires").unwrap().unwrap()), ["kept"]);
     });
     daemon.stop();
@@ -281,7 +281,7 @@ fn history_is_compacted_by_itself() {
         for n in 0..10 {
             last = client.put("k", format!("{n}")).await.unwrap();
         }
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while client.hash_kv(0).await.unwrap().compact_revision < last {
             assert!(Instant::now() < deadline, "nothing is compacted");
             tokio::time::sleep(Duration::from_millis(50)).await;

@@ -10,7 +10,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::kit::process::{
-    BINARY, Client, Daemon, PATIENCE, Setup, heed_signals, runtime, wait_for,
+    BINARY, Client, Daemon, Setup, TIMEOUT, heed_signals, runtime, wait_for,
 };
 
 /// What a stopping member logs when it has waited for its clients as long as it may.
@@ -30,7 +30,7 @@ fn a_signal_drains_and_the_next_start_replays_nothing() {
             let (_sender, mut responses) = client.watch_all(0).await.unwrap();
             daemon.signal(signal);
             // The watch has no end of its own.
-            let ended = tokio::time::timeout(PATIENCE, responses.message()).await;
+            let ended = tokio::time::timeout(TIMEOUT, responses.message()).await;
             let ended = ended.expect("the watch ends");
             assert!(!matches!(ended, Ok(Some(_))), "{ended:?}");
         });
@@ -198,7 +198,7 @@ fn a_hang_up_ends_it_at_once_and_loses_nothing() {
 
 /// Starts a member with this socket as `NOTIFY_SOCKET`, and checks its messages.
 fn is_notified(name: &str, socket: &UnixDatagram) {
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut setup = Setup::new(&["--name=other"]);
     setup.env.insert("NOTIFY_SOCKET".to_string(), name.into());
     // A start that fails is never ready.
@@ -260,7 +260,7 @@ fn clients_can_be_listened_for_on_a_unix_socket() {
         assert_eq!(client.get("a").await.unwrap().unwrap().value, "1");
     });
     let mut stream = UnixStream::connect(&path).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(b"GET /health HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
     let mut answer = String::new();
     stream.read_to_string(&mut answer).unwrap();
@@ -289,7 +289,7 @@ fn an_idle_connection_does_not_hold_up_the_end() {
     let setup = Setup::new(&[]);
     let mut daemon = setup.start();
     let mut idle = std::net::TcpStream::connect(setup.client).unwrap();
-    idle.set_read_timeout(Some(PATIENCE)).unwrap();
+    idle.set_read_timeout(Some(TIMEOUT)).unwrap();
     idle.write_all(b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
     let mut byte = [0];
     idle.read_exact(&mut byte).unwrap();

@@ -6,7 +6,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::AlarmType::{self, Corrupt, Nospace};
 use tonic::{Code, Status};
 
-use crate::kit::process::{Client, Daemon, PATIENCE, Setup, runtime, wait_for};
+use crate::kit::process::{Client, Daemon, Setup, TIMEOUT, runtime, wait_for};
 
 const QUOTA: u64 = 16 << 20;
 
@@ -51,7 +51,7 @@ async fn kinds(client: &Client) -> Vec<AlarmType> {
 }
 
 async fn until(what: &str, client: &Client, expected: &[AlarmType]) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while kinds(client).await != expected {
         assert!(Instant::now() < deadline, "{what}: {:?}", client.status().await);
         tokio::time::sleep(Duration::from_millis(50)).await;

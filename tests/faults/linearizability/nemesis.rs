@@ -132,7 +132,7 @@ impl Nemesis {
             put.map(|_| ()).map_err(|error| error.to_string())
         })
         .await;
-        cluster.go_on(node);
+        cluster.resume(node);
     }
 
     /// Makes a sync of the WAL take several election timeouts.

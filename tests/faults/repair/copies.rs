@@ -191,7 +191,7 @@ fn a_repair_survives_kills() {
                     );
                     break;
                 }
-                assert!(began.elapsed() < crate::kit::rig::PATIENCE, "waited for {step}");
+                assert!(began.elapsed() < crate::kit::rig::TIMEOUT, "waited for {step}");
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
             cluster.kill(B);

@@ -35,7 +35,7 @@ use crate::kit::rig::client::Client;
 use crate::kit::rig::cluster::{Cluster, Member, Options};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
-use crate::kit::rig::{PATIENCE, wait_for};
+use crate::kit::rig::{TIMEOUT, wait_for};
 
 const A: Node = 0;
 const B: Node = 1;
@@ -149,7 +149,7 @@ async fn is_repaired(cluster: &mut Cluster, node: Node, count: usize) {
     let (client, began) = (cluster.client_within(node, Duration::from_secs(1)), Instant::now());
     while repairs(&cluster.members[node]) < count {
         assert!(!cluster.has_ended(node), "member {node} has ended");
-        assert!(began.elapsed() < PATIENCE, "member {node} is not repaired");
+        assert!(began.elapsed() < TIMEOUT, "member {node} is not repaired");
         read_keys(&client).await.ok();
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

@@ -136,7 +136,7 @@ fn the_call_that_meets_damage_is_unavailable_and_a_member_without_repair_ends() 
             let revision = client.revision().await.unwrap();
             hash(&client).await.unwrap();
             faults::flip_value(&cluster.members[A]);
-            let answer = tokio::time::timeout(PATIENCE, read_by(call, &client, revision)).await;
+            let answer = tokio::time::timeout(TIMEOUT, read_by(call, &client, revision)).await;
             let status = answer.expect(call).expect_err(call);
             assert_eq!(status.code(), Code::Unavailable, "{call}: {status}");
             assert!(status.message().starts_with("etcdserver: "), "{call}: {status}");
@@ -157,7 +157,7 @@ fn a_member_that_waits_for_help_answers_its_ports_and_systemd() {
         fs::write(member.data.join("member/damaged.engine"), "").unwrap();
         let socket = member.dir.join("notify");
         let systemd = UnixDatagram::bind(&socket).unwrap();
-        systemd.set_read_timeout(Some(PATIENCE)).unwrap();
+        systemd.set_read_timeout(Some(TIMEOUT)).unwrap();
         member.env.push(("NOTIFY_SOCKET", socket));
         let address = address(member);
         cluster.run_until(B, WAITING).await;

@@ -101,7 +101,7 @@ fn the_copy_of_a_running_member_elects_no_leader() {
         let mut cluster = three("redb").await;
         cluster.pause(B);
         let copy = copy(&cluster.members[B]);
-        cluster.go_on(B);
+        cluster.resume(B);
         c_witnesses(&cluster, B).await;
         cluster.kill(C);
         b_waits_for_a(&mut cluster, &copy).await;

@@ -14,7 +14,7 @@ use tonic::Code;
 use super::faults::{self, LEASE, TTL};
 use super::{B, DAMAGED, KEYS, REPAIRED, all_agree, ctl, read_keys};
 use crate::kit::rig::cluster::{Cluster, Initial, Member};
-use crate::kit::rig::{self, PATIENCE, wait_for};
+use crate::kit::rig::{self, TIMEOUT, wait_for};
 use crate::kit::scenario::with_own_cluster;
 use crate::kit::server::{op, span};
 
@@ -106,7 +106,7 @@ impl Subject {
             if self.cluster.has_ended(B) {
                 return false;
             }
-            assert!(began.elapsed() < PATIENCE, "the member does not come back");
+            assert!(began.elapsed() < TIMEOUT, "the member does not come back");
             match read_keys(&client).await {
                 Ok(count) => assert_eq!(count, KEYS),
                 Err(status) => {

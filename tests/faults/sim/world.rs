@@ -51,7 +51,7 @@ impl Failure {
 }
 
 /// The longest that a client waits.
-const PATIENCE: Duration = Duration::from_secs(12);
+const TIMEOUT: Duration = Duration::from_secs(12);
 
 /// All machines, the network between them, and the known history.
 pub struct World {
@@ -204,7 +204,7 @@ impl World {
             });
             answer
         };
-        match tokio::time::timeout(PATIENCE, answer).await {
+        match tokio::time::timeout(TIMEOUT, answer).await {
             Ok(Ok(answer)) => answer.map_err(Failure::Status),
             Ok(Err(_)) | Err(_) => Err(Failure::Lost),
         }

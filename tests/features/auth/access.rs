@@ -14,7 +14,7 @@ use tonic::Code;
 
 use crate::features::auth::call::Call;
 use crate::kit::login::{REVOKE_FIRST, Session, User, secured};
-use crate::kit::server::{Kind, Said, error, get, op, put_of, span, subjects};
+use crate::kit::server::{GrpcError, Kind, error, get, op, put_of, span, subjects};
 
 /// The permission that a row requires of its caller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -48,7 +48,7 @@ pub struct Row {
     need: Need,
     call: Call,
     /// The answer for permitted callers.
-    through: Result<(), Said>,
+    through: Result<(), GrpcError>,
     /// The code of a refusal, if it differs from the usual code of its text.
     refusal: Option<Code>,
     /// Root's, before each call and after the last.
@@ -78,7 +78,7 @@ impl Row {
     }
 
     /// The expected answer for each caller.
-    fn answers(&self) -> [Result<(), Said>; 4] {
+    fn answers(&self) -> [Result<(), GrpcError>; 4] {
         std::array::from_fn(|caller| {
             if self.need.met_by(caller) {
                 self.through.clone()
@@ -90,11 +90,11 @@ impl Row {
     }
 }
 
-pub fn user_empty() -> Said {
+pub fn user_empty() -> GrpcError {
     error(Code::InvalidArgument, "etcdserver: user name is empty")
 }
 
-pub fn denied() -> Said {
+pub fn denied() -> GrpcError {
     error(Code::PermissionDenied, "etcdserver: permission denied")
 }
 

@@ -6,7 +6,7 @@ use quorate_proto::{v3electionpb as election, v3lockpb as lock};
 use tonic::Streaming;
 
 use crate::kit::login::Session;
-use crate::kit::server::{PATIENCE, Said, said};
+use crate::kit::server::{GrpcError, TIMEOUT, said};
 
 #[derive(Clone, Debug)]
 pub enum Call {
@@ -70,14 +70,14 @@ async fn drain<T>(mut stream: Streaming<T>) -> Result<(), tonic::Status> {
 
 impl Session {
     /// Makes the call, and returns its outcome.
-    pub async fn call(&self, call: &Call) -> Result<(), Said> {
-        match tokio::time::timeout(PATIENCE, self.called(call.clone())).await {
+    pub async fn call(&self, call: &Call) -> Result<(), GrpcError> {
+        match tokio::time::timeout(TIMEOUT, self.called(call.clone())).await {
             Ok(outcome) => outcome,
-            Err(_) => panic!("no answer in {PATIENCE:?} to {call:?}"),
+            Err(_) => panic!("no answer in {TIMEOUT:?} to {call:?}"),
         }
     }
 
-    async fn called(&self, call: Call) -> Result<(), Said> {
+    async fn called(&self, call: Call) -> Result<(), GrpcError> {
         let Api { mut kv, mut lease, mut cluster, mut maintenance, mut auth, mut health, .. } =
             self.api.clone();
         let channel = &self.api.channel;
@@ -157,7 +157,7 @@ impl Session {
     }
 
     /// Creates a watcher; the reason of a refusal comes as the error that it is the text of.
-    async fn watched(&self, create: pb::WatchCreateRequest) -> Result<(), Said> {
+    async fn watched(&self, create: pb::WatchCreateRequest) -> Result<(), GrpcError> {
         let metadata = self.ask(()).metadata().clone();
         let mut watching = self.api.watching_with(metadata);
         let reply = watching.created(create).await;

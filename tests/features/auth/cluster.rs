@@ -16,7 +16,7 @@ use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
 use crate::kit::rig::{run, wait_for};
-use crate::kit::server::{Api, Said, get, revision, said, subjects};
+use crate::kit::server::{Api, GrpcError, get, revision, said, subjects};
 
 const ALL: [Node; 3] = [0, 1, 2];
 
@@ -143,7 +143,7 @@ fn a_token_of_one_member_is_good_on_the_others() {
 }
 
 /// The answer of each member.
-type Answers<T> = Vec<Result<T, Said>>;
+type Answers<T> = Vec<Result<T, GrpcError>>;
 
 /// Logs a user in on all members at once.
 async fn logins(apis: &[Api], name: &str, secret: &str) -> Answers<String> {
@@ -156,7 +156,7 @@ struct Everywhere(Vec<Session>);
 impl Everywhere {
     async fn log_in(apis: &[Api], name: &str, secret: &str) -> Everywhere {
         let tokens = logins(apis, name, secret).await;
-        let session = |(api, token): (&Api, Result<String, Said>)| {
+        let session = |(api, token): (&Api, Result<String, GrpcError>)| {
             Session::with_token(api.clone(), &token.unwrap())
         };
         Everywhere(apis.iter().zip(tokens).map(session).collect())

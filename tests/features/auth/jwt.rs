@@ -19,7 +19,7 @@ use crate::features::auth::call::Call;
 use crate::features::auth::tokens::{USER, failed, invalid};
 use crate::kit::Process;
 use crate::kit::login::{Session, login, password, secure};
-use crate::kit::server::{Kind, Member, PATIENCE, Said, error, subjects};
+use crate::kit::server::{GrpcError, Kind, Member, TIMEOUT, error, subjects};
 
 /// Key files of one kind.
 struct Keys {
@@ -123,7 +123,7 @@ async fn member(kind: Kind, option: &str) -> Member {
     member
 }
 
-fn old_revision() -> Said {
+fn old_revision() -> GrpcError {
     error(Code::InvalidArgument, "etcdserver: revision of auth store is old")
 }
 
@@ -371,7 +371,7 @@ async fn a_signed_token_expires() {
         let member = member(kind, option).await;
         let user = Session::of(member.api(), "user").await;
         // Using the token does not extend its life.
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let mut good = 0;
         loop {
             match user.get("k").await {

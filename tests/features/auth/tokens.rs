@@ -12,15 +12,15 @@ use tonic::metadata::MetadataValue;
 use crate::features::auth::access::denied;
 use crate::features::auth::call::Call;
 use crate::kit::login::{Session, User, login, password, secured, secured_with};
-use crate::kit::server::{Kind, Said, and_etcd, error, get, said, subjects};
+use crate::kit::server::{GrpcError, Kind, and_etcd, error, get, said, subjects};
 
 pub const USER: User = ("user", &[(Type::Readwrite, "k", "")]);
 
-pub fn invalid() -> Said {
+pub fn invalid() -> GrpcError {
     error(Code::Unauthenticated, "etcdserver: invalid auth token")
 }
 
-pub fn failed() -> Said {
+pub fn failed() -> GrpcError {
     error(Code::InvalidArgument, "etcdserver: authentication failed, invalid user ID or password")
 }
 
@@ -327,7 +327,7 @@ async fn the_auth_revision() {
         let mut last = root.auth_revision().await;
         // Root was added, its role was added, and the role was granted. Switching authentication on does not count.
         assert_eq!(last, 4, "{kind:?}");
-        let changes: Vec<(&str, u64, Result<(), Said>)> = vec![
+        let changes: Vec<(&str, u64, Result<(), GrpcError>)> = vec![
             ("user add", 1, root.add_user("u", "pw").await),
             ("role add", 1, root.add_role("r").await),
             ("grant role", 1, root.grant_role("u", "r").await),

@@ -13,7 +13,7 @@ use crate::kit::Process;
 use crate::kit::etcd::Etcd;
 
 /// The longest time for any step, on a slow machine.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 fn bench(args: &str, dir: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
@@ -266,7 +266,7 @@ impl Running {
 
     /// The first child process that has begun to write files.
     fn child_at_work(&mut self, dir: &Path) -> i32 {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             assert!(self.0.ended().is_none(), "it has ended");
             assert!(Instant::now() < deadline, "nothing begins");
@@ -280,7 +280,7 @@ impl Running {
     }
 
     fn end(mut self) -> Output {
-        self.0.ended_within(PATIENCE).expect("it ends");
+        self.0.ended_within(TIMEOUT).expect("it ends");
         self.0.output()
     }
 }

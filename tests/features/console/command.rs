@@ -9,7 +9,7 @@ use super::Browser;
 use crate::kit::browser::{b64, command};
 use crate::kit::ctl::Running;
 use crate::kit::ports::{free_address, free_listener};
-use crate::kit::process::PATIENCE;
+use crate::kit::process::TIMEOUT;
 
 #[test]
 fn wrong_flags_are_refused_with_their_reason() {
@@ -82,5 +82,5 @@ async fn a_request_that_the_browser_aborts_cancels_its_call() {
         reply = page.call("get", json!({ "key": b64("k") })) => panic!("{reply:?}"),
         begun = told.recv() => assert_eq!(begun, Some(None)),
     }
-    assert_eq!(timeout(PATIENCE, told.recv()).await.unwrap(), Some(Some(h2::Reason::CANCEL)));
+    assert_eq!(timeout(TIMEOUT, told.recv()).await.unwrap(), Some(Some(h2::Reason::CANCEL)));
 }

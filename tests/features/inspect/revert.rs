@@ -218,7 +218,7 @@ fn a_revert_that_ends_early_tells_exactly_what_is_written() {
             (outcome.applied, outcome.uncertain, outcome.remaining),
             (0, keys(128, 256), keys(256, 500))
         );
-        cluster.go_on(0);
+        cluster.resume(0);
         let outcome = inspector.apply(&plan, |_| true).await;
         assert!(outcome.conflicts.is_empty() || outcome.conflicts == keys(128, 256), "{outcome:?}");
         assert_eq!(user.pairs().await, pairs);

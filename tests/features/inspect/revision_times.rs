@@ -127,7 +127,7 @@ fn a_member_has_no_times_for_what_it_has_caught_up_on() {
             if is_killed {
                 cluster.run(follower)
             } else {
-                cluster.go_on(follower)
+                cluster.resume(follower)
             }
             cluster.wait_ready().await;
             assert_eq!(time_of(&user(follower), missed).await, Err(Unknown::Missed));

@@ -152,7 +152,7 @@ async fn a_blocked_client_that_waits_for_a_lock_gets_it_in_its_turn() {
         LockClient::new(member.channel()).unlock(UnlockRequest { key }).await.unwrap();
     };
     let both = async { tokio::join!(lock(leases[1]), hand_over) };
-    tokio::time::timeout(crate::kit::server::PATIENCE, both).await.expect("the waiter is told");
+    tokio::time::timeout(crate::kit::server::TIMEOUT, both).await.expect("the waiter is told");
 }
 
 #[test]

@@ -20,7 +20,7 @@ use tonic::Code;
 use crate::kit::page::{fetch, parse};
 use crate::kit::process::BINARY;
 use crate::kit::rig::wait_for;
-use crate::kit::server::{Kind, Member, Said};
+use crate::kit::server::{GrpcError, Kind, Member};
 
 /// A limits file.
 pub struct Rules(TempDir);
@@ -103,7 +103,7 @@ impl Ctl {
 }
 
 #[track_caller]
-fn assert_refused<T: std::fmt::Debug>(result: Result<T, Said>, rule: &str) {
+fn assert_refused<T: std::fmt::Debug>(result: Result<T, GrpcError>, rule: &str) {
     let (code, text) = result.unwrap_err();
     let names_rule = text.starts_with(&format!("refused by limit {rule}: "));
     assert!(code == Code::ResourceExhausted && names_rule, "{code:?} {text}");

@@ -8,7 +8,7 @@ use super::{BRIEF, Ctl, light_load, with_peer_tls};
 use crate::features::migration::{enable_auth, etcd, must, start};
 use crate::kit::deck::Deck;
 use crate::kit::record::Recorder;
-use crate::kit::rig::PATIENCE;
+use crate::kit::rig::TIMEOUT;
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::net::Node;
 use crate::kit::scenario::with_own_cluster;
@@ -31,7 +31,7 @@ async fn roll(
             turns.push(node);
             since = Instant::now();
         }
-        assert!(since.elapsed() < PATIENCE, "{lines:#?}");
+        assert!(since.elapsed() < TIMEOUT, "{lines:#?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     (ctl, turns)

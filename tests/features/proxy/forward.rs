@@ -13,7 +13,7 @@ use super::Front;
 use crate::kit::ports::free_address;
 use crate::kit::process::{Http, Setup, http};
 use crate::kit::rig::wait_for;
-use crate::kit::server::{Kind, Member, PATIENCE, error, get, op, put_of, revision};
+use crate::kit::server::{Kind, Member, TIMEOUT, error, get, op, put_of, revision};
 
 /// A proxy for the members with these peer URLs.
 pub async fn proxy(data_dir: &Path, initial_cluster: &str, flags: &[&str]) -> Front {
@@ -32,7 +32,7 @@ pub async fn before(member: &Member, flags: &[&str]) -> Front {
 fn post(to: SocketAddr, path: &str, body: &str) -> Http {
     use std::io::{Read, Write};
     let mut stream = std::net::TcpStream::connect(to).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let length = body.len();
     let head = format!(
         "POST {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: {length}\r\n"
@@ -103,7 +103,7 @@ async fn each_event_of_a_stream_arrives_at_once() {
     stream.write_all(request.as_bytes()).await.unwrap();
     let (mut read, mut buffer) = (String::new(), vec![0; 4096]);
     for value in ["one", "two", "three"] {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !read.contains(&format!("\"value\":\"{value}\"")) {
             assert!(Instant::now() < deadline, "no event {value}: {read}");
             // The watch may begin only now, so it is told again.

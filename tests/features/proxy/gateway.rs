@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::{Front, behind};
 use crate::kit::ports::free_address;
 use crate::kit::rig::wait_for;
-use crate::kit::server::{Member, PATIENCE, get};
+use crate::kit::server::{Member, TIMEOUT, get};
 
 /// A port that the system chooses.
 const ANY: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
@@ -32,7 +32,7 @@ async fn accept(listener: &TcpListener) -> TcpStream {
             }
         }
     };
-    timeout(PATIENCE, accepted).await.expect("a connection")
+    timeout(TIMEOUT, accepted).await.expect("a connection")
 }
 
 /// Returns what it reads when the client has ended its side, with its own name before.
@@ -63,7 +63,7 @@ async fn ask(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
         }
         answer
     };
-    timeout(PATIENCE, asked).await.expect("an answer")
+    timeout(TIMEOUT, asked).await.expect("an answer")
 }
 
 #[tokio::test]
@@ -123,7 +123,7 @@ async fn a_broken_connection_is_no_end() {
     // With unread bytes, closing resets the connection.
     drop(accept(&listener).await);
     let mut rest = Vec::new();
-    let read = timeout(PATIENCE, client.read_to_end(&mut rest)).await.unwrap();
+    let read = timeout(TIMEOUT, client.read_to_end(&mut rest)).await.unwrap();
     assert_eq!(read.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
 }
 

@@ -6,12 +6,12 @@ use std::net::TcpStream;
 use super::{forward, grpc};
 use crate::kit::peers;
 use crate::kit::ports::free_address;
-use crate::kit::server::{Kind, Member, PATIENCE};
+use crate::kit::server::{Kind, Member, TIMEOUT};
 
 /// Checks that the reply to a GET has the headers `names`, and none in lower case.
 fn has(address: &str, path: &str, headers: &str, names: &[&str]) {
     let mut stream = TcpStream::connect(address.trim_start_matches("http://")).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\n{headers}\r\n");
     stream.write_all(request.as_bytes()).unwrap();
     let lines = BufReader::new(stream).lines().map(Result::unwrap);

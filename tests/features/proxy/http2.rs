@@ -53,7 +53,7 @@ async fn outcome(front: &Front, request: Builder, body: Bytes, end: bool) -> (St
         }
         (head.status, trailers["grpc-status"].to_str().unwrap().parse().unwrap())
     };
-    timeout(PATIENCE, call).await.expect("the call ends")
+    timeout(TIMEOUT, call).await.expect("the call ends")
 }
 
 /// Waits for a frame of this kind on each stream.

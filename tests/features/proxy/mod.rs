@@ -20,7 +20,7 @@ use tonic::transport::Endpoint;
 use crate::kit::Process;
 use crate::kit::ports::free_address;
 use crate::kit::rig::wait_for;
-use crate::kit::server::{Api, Kind, PATIENCE, and_etcd};
+use crate::kit::server::{Api, Kind, TIMEOUT, and_etcd};
 
 /// A proxy that serves. It ends with this value.
 pub struct Front {
@@ -70,7 +70,7 @@ impl Front {
     /// A client with a connection of its own.
     pub fn api(&self) -> Api {
         let endpoint = Endpoint::from_shared(format!("http://{}", self.address)).unwrap();
-        Api::new(endpoint.timeout(PATIENCE).connect_lazy())
+        Api::new(endpoint.timeout(TIMEOUT).connect_lazy())
     }
 }
 

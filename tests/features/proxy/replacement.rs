@@ -63,7 +63,7 @@ async fn work(proxy: &str, number: usize, client: Client, seen: Rc<Seen>) {
 
 impl Work {
     async fn start(proxy: &'static str, front: &Front) -> Work {
-        let client = || Client::new(front.address.port(), rig::PATIENCE, None);
+        let client = || Client::new(front.address.port(), rig::TIMEOUT, None);
         wait_for("a proxy that has found the members", || async {
             client().revision().await.map_err(|status| status.to_string())
         })

@@ -10,7 +10,7 @@ use crate::kit::login::{CHEAP, password};
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::program::Program;
 use crate::kit::rig::secure::Secure;
-use crate::kit::rig::{self, PATIENCE, run};
+use crate::kit::rig::{self, TIMEOUT, run};
 use crate::kit::server::{get, put_of};
 
 /// Seconds after which the member forgets a token that is not used.
@@ -47,7 +47,7 @@ fn a_member_with_tls_and_users_serves_the_client() {
         let port = cluster.members[0].client_port;
         let open = |user: Option<&str>| {
             let credentials = user.map(|user| Credentials::new(user, password(user)));
-            let call_timeout = Some(PATIENCE);
+            let call_timeout = Some(TIMEOUT);
             let security = security.clone();
             let options = Options { security, credentials, call_timeout, ..Options::default() };
             let endpoint = format!("https://127.0.0.1:{port}").parse().unwrap();

@@ -21,7 +21,7 @@ use crate::kit::deck::Deck;
 use crate::kit::rig::run;
 
 /// Far longer than a handshake takes.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn dialer_of(config: &Config, patience: Duration) -> Dialer {
     let metrics: &'static Metrics = Box::leak(Box::new(Metrics::new()));
@@ -114,7 +114,7 @@ fn a_member_shows_its_certificate_and_never_offers_http2() {
         let server = deck.signer.issue(&Leaf::named("other"));
         let (url, seen) = serve(&deck, &server).await;
         let mut config = settings(&deck);
-        let stream = dialer_of(&config, PATIENCE).connect(&url).await.unwrap();
+        let stream = dialer_of(&config, TIMEOUT).connect(&url).await.unwrap();
         assert_eq!(echo(stream).await.unwrap(), 42);
         let own = CertificateDer::from_pem_file(&deck.member.cert).unwrap();
         let mut expected =
@@ -125,7 +125,7 @@ fn a_member_shows_its_certificate_and_never_offers_http2() {
         let Files { cert, key } = deck.write(&diallers, "dialler");
         (config.peer_tls.client_cert_file, config.peer_tls.client_key_file) = (cert, key);
         let by_name = Url::new(url.scheme(), "localhost", url.port());
-        let stream = dialer_of(&config, PATIENCE).connect(&by_name).await.unwrap();
+        let stream = dialer_of(&config, TIMEOUT).connect(&by_name).await.unwrap();
         assert_eq!(echo(stream).await.unwrap(), 42);
         expected.push(Seen {
             server_name: Some("localhost".to_string()),
@@ -141,7 +141,7 @@ fn a_member_believes_only_whom_it_was_told_to() {
     run(async {
         let deck = Deck::new();
         let mut config = settings(&deck);
-        let dialer = dialer_of(&config, PATIENCE);
+        let dialer = dialer_of(&config, TIMEOUT);
         let stranger = Authority::new("another").issue(&Leaf::named("other"));
         let (url, _) = serve(&deck, &stranger).await;
         let said = refusal(&dialer, &url).await;
@@ -161,7 +161,7 @@ fn a_member_believes_only_whom_it_was_told_to() {
 
         // The allowed names also apply to the servers that a member dials.
         config.peer_tls.allowed_cn = vec!["member".to_string()];
-        let dialer = dialer_of(&config, PATIENCE);
+        let dialer = dialer_of(&config, TIMEOUT);
         let (url, _) = serve(&deck, &deck.signer.issue(&Leaf::named("other"))).await;
         let said = refusal(&dialer, &url).await;
         assert_eq!(said, "TLS handshake failed: client certificate authentication failed");
@@ -174,7 +174,7 @@ fn a_member_believes_only_whom_it_was_told_to() {
 fn what_a_dialler_shows_and_trusts_is_read_again() {
     run(async {
         let deck = Deck::new();
-        let dialer = dialer_of(&settings(&deck), PATIENCE);
+        let dialer = dialer_of(&settings(&deck), TIMEOUT);
         let server = Authority::new("another").issue(&Leaf::named("other"));
         let other_root = Authority::new("another");
         let (url, seen) = serve(&deck, &other_root.issue(&Leaf::named("other"))).await;
@@ -208,7 +208,7 @@ fn a_handshake_that_does_not_end_counts_into_the_time_to_connect() {
         // The system completes the connection, but no program ever answers on it.
         let error = dialer.connect(&url).await.err().unwrap();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-        let error = Dialer::clear(PATIENCE).connect(&url).await.err().unwrap();
+        let error = Dialer::clear(TIMEOUT).connect(&url).await.err().unwrap();
         assert_eq!(error.kind(), io::ErrorKind::Unsupported);
         drop(listener);
     });

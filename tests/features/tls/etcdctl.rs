@@ -14,7 +14,7 @@ use crate::kit::rig::secure::{Connector, Secure};
 
 /// The result of a call of etcdctl.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Said {
+pub struct Printed {
     pub code: i32,
     pub out: String,
     /// The last line, which has the error. The lines before it are log lines.
@@ -31,13 +31,13 @@ pub fn command(endpoint: &str, credentials: &[String], words: &[&str]) -> Comman
     command
 }
 
-pub fn etcdctl(endpoint: &str, credentials: &[String], words: &[&str]) -> Said {
+pub fn etcdctl(endpoint: &str, credentials: &[String], words: &[&str]) -> Printed {
     let output = command(endpoint, credentials, words).output().unwrap();
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
     let (out, err) = (text(&output.stdout), text(&output.stderr));
     let code = output.status.code().unwrap();
     let error = err.lines().last().unwrap_or_default().to_string();
-    Said { code, out, error }
+    Printed { code, out, error }
 }
 
 fn words(words: &[&str]) -> Vec<String> {

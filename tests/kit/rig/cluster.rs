@@ -14,7 +14,7 @@ use super::client::Client;
 use super::net::{Net, Node};
 use super::program::Program;
 use super::secure::Secure;
-use super::{PATIENCE, Pauses, wait_for};
+use super::{Pauses, TIMEOUT, wait_for};
 use crate::kit::Process;
 use crate::kit::ports::free_port;
 
@@ -344,7 +344,7 @@ impl Cluster {
         self.members[node].paused = true;
     }
 
-    pub fn go_on(&mut self, node: Node) {
+    pub fn resume(&mut self, node: Node) {
         self.members[node].process.as_ref().expect("it runs").signal(Signal::SIGCONT);
         self.members[node].paused = false;
     }
@@ -354,7 +354,7 @@ impl Cluster {
         self.net.heal();
         for node in 0..self.members.len() {
             if self.members[node].paused {
-                self.go_on(node);
+                self.resume(node);
             }
             if self.members[node].process.is_none() {
                 self.run(node);
@@ -401,7 +401,7 @@ impl Cluster {
     /// # Panics
     /// If it ends meanwhile.
     pub async fn wait_serving(&mut self, node: Node) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let client = self.client_within(node, Duration::from_secs(3));
         loop {
             match client.revision().await {
@@ -503,7 +503,7 @@ impl Cluster {
         let clients: Vec<Client> = nodes.iter().map(|node| self.client(*node)).collect();
         let mut every = tokio::time::interval(Duration::from_millis(25));
         loop {
-            assert!(since.elapsed() < PATIENCE, "no write is acknowledged");
+            assert!(since.elapsed() < TIMEOUT, "no write is acknowledged");
             tokio::select! {
                 _ = every.tick() => {
                     for client in &clients {

@@ -21,7 +21,7 @@ use std::future::Future;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-pub use launcher::PATIENCE;
+pub use launcher::TIMEOUT;
 
 /// Between two looks at something that is waited for.
 const POLL: Duration = Duration::from_millis(20);
@@ -34,7 +34,7 @@ pub async fn wait_for<T, F>(what: &str, mut ask: impl FnMut() -> F) -> T
 where
     F: Future<Output = Result<T, String>>,
 {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match ask().await {
             Ok(answer) => return answer,

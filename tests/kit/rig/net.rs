@@ -467,7 +467,7 @@ mod tests {
             early
         };
         let _early = net.starts(0, start, |_| std::process::id());
-        let accepted = tokio::time::timeout(super::super::PATIENCE, listener.accept()).await;
+        let accepted = tokio::time::timeout(super::super::TIMEOUT, listener.accept()).await;
         assert!(accepted.is_ok(), "the connection has not reached the member");
     }
 }

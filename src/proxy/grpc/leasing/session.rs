@@ -348,7 +348,7 @@ mod tests {
     use crate::web::request_frame;
     use crate::web::server::{Origin, Service};
     use crate::web::status::Status;
-    use crate::web::test_support::{PATIENCE, start};
+    use crate::web::test_support::{TIMEOUT, start};
 
     /// A mock member that has authentication enabled.
     #[derive(Clone)]
@@ -368,9 +368,9 @@ mod tests {
         let upstreams = Upstreams::new(&dialer, &[address.parse().unwrap()]);
         let (leasing, _session_task) =
             Leasing::new(Names::new("", "lease/", ""), Namespace::default(), Arc::default());
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         leasing.table.lock().begin_session(Session { lease: 7, until });
-        let ended = timeout(PATIENCE, leasing.until_restricted(&upstreams)).await.unwrap();
+        let ended = timeout(TIMEOUT, leasing.until_restricted(&upstreams)).await.unwrap();
         assert!(matches!(ended, Err(SessionError::Restricted)), "{ended:?}");
     }
 }

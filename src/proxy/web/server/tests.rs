@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadBuf};
 use tokio::time::timeout;
 
 use super::*;
-use crate::web::test_support::PATIENCE;
+use crate::web::test_support::TIMEOUT;
 use crate::web::{reply, text};
 
 /// Responds with a page, but never reads or responds to a POST.
@@ -48,7 +48,7 @@ async fn a_page_has_its_length_and_a_date() {
     for method in [Method::GET, Method::HEAD] {
         let request = Request::builder().method(&method).uri("http://proxy/");
         let (response, _) = client.send_request(request.body(()).unwrap(), true).unwrap();
-        let response = timeout(PATIENCE, response).await.unwrap().unwrap();
+        let response = timeout(TIMEOUT, response).await.unwrap().unwrap();
         assert_eq!(response.headers()["content-length"], "4");
         assert!(response.headers().contains_key("date"));
         assert_eq!(response.body().is_end_stream(), method == Method::HEAD);
@@ -127,7 +127,7 @@ async fn a_response_leaves_in_a_single_write() {
     let mut client = client.ready().await.unwrap();
     let request = Request::post("http://proxy/").body(()).unwrap();
     let (response, _) = client.send_request(request, true).unwrap();
-    let mut body = timeout(PATIENCE, response).await.unwrap().unwrap().into_body();
+    let mut body = timeout(TIMEOUT, response).await.unwrap().unwrap().into_body();
     assert_eq!(body.data().await.unwrap().unwrap().len(), 5000);
     assert!(body.trailers().await.unwrap().is_some());
     let writes = writes.lock();
@@ -150,7 +150,7 @@ async fn thousands_of_short_messages_may_wait() {
     let pong = b"\0\0\x08\x06\x01\0\0\0\0the last";
     let mut come = Vec::new();
     while !come.windows(pong.len()).any(|part| part == pong) {
-        let read = timeout(PATIENCE, client.read_buf(&mut come)).await.unwrap().unwrap();
+        let read = timeout(TIMEOUT, client.read_buf(&mut come)).await.unwrap().unwrap();
         assert!(read > 0, "the connection has ended");
     }
 }
@@ -175,7 +175,7 @@ async fn a_client_that_answers_no_ping_is_given_up() {
     let mut client = connect(server_options).await;
     let begin = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     client.write_all(begin).await.unwrap();
-    let ended = timeout(PATIENCE, client.read_to_end(&mut Vec::new())).await;
+    let ended = timeout(TIMEOUT, client.read_to_end(&mut Vec::new())).await;
     assert!(ended.is_ok());
 }
 
@@ -190,11 +190,11 @@ async fn a_client_waits_until_there_is_room() {
     for begin in [&http1[..], http2] {
         let mut first = TcpStream::connect(address).await.unwrap();
         first.write_all(begin).await.unwrap();
-        timeout(PATIENCE, first.read_u8()).await.unwrap().unwrap();
+        timeout(TIMEOUT, first.read_u8()).await.unwrap().unwrap();
         let mut second = TcpStream::connect(address).await.unwrap();
         second.write_all(http1).await.unwrap();
         timeout(Duration::from_millis(50), second.read_u8()).await.unwrap_err();
         drop(first);
-        timeout(PATIENCE, second.read_u8()).await.unwrap().unwrap();
+        timeout(TIMEOUT, second.read_u8()).await.unwrap().unwrap();
     }
 }

@@ -218,7 +218,7 @@ mod tests {
     use quorate_storage::test_support::installer;
 
     use super::*;
-    use crate::actors::test_support::{PATIENCE, Rig, compact, hang, put};
+    use crate::actors::test_support::{Rig, TIMEOUT, compact, hang, put};
 
     /// Returns the revision of the saved index, and checks that the index matches the engine.
     fn saved_revision(rig: &Rig, file: &IndexFile) -> Option<i64> {
@@ -244,7 +244,7 @@ mod tests {
     async fn save(rig: &Rig) {
         let (reply, saved) = oneshot::channel();
         rig.applier.do_send(SaveIndex(reply));
-        let saved = tokio::time::timeout(PATIENCE, saved).await;
+        let saved = tokio::time::timeout(TIMEOUT, saved).await;
         saved.expect("an answer in time").expect("the applier runs");
     }
 
@@ -298,7 +298,7 @@ mod tests {
                 let revision = rig.shared.published.load().store.revision();
                 let started = std::time::Instant::now();
                 while saved_revision(&rig, &file) != Some(revision) {
-                    assert!(started.elapsed() < PATIENCE, "no file has revision {revision}");
+                    assert!(started.elapsed() < TIMEOUT, "no file has revision {revision}");
                     tokio::time::sleep(Duration::from_millis(5)).await;
                 }
             }
@@ -325,7 +325,7 @@ mod tests {
             let (reply, saved) = oneshot::channel();
             rig.applier.do_send(SaveIndex(reply));
             drop(busy);
-            let saved = tokio::time::timeout(PATIENCE, saved).await;
+            let saved = tokio::time::timeout(TIMEOUT, saved).await;
             saved.expect("an answer in time").expect("the applier runs");
             assert!(saved_revision(&rig, &file).is_some(), "answered without a file");
             rig.stop().await;

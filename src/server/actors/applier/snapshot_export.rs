@@ -131,7 +131,7 @@ mod tests {
     use quorate_proto::etcdserverpb as pb;
 
     use super::*;
-    use crate::actors::test_support::{LEADER, LOCAL, PATIENCE, Rig, TERM, compact, grant, put};
+    use crate::actors::test_support::{LEADER, LOCAL, Rig, TERM, TIMEOUT, compact, grant, put};
 
     type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
@@ -171,7 +171,7 @@ mod tests {
         // Wait for the background compaction, so that the engine's content is stable.
         let started = Instant::now();
         while in_engine(&rig, FINISHED).await.is_none() {
-            assert!(started.elapsed() < PATIENCE, "the compaction does not end");
+            assert!(started.elapsed() < TIMEOUT, "the compaction does not end");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         rig

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use super::*;
 use crate::actors::lease::{GetTimeToLive, ListLeases};
 use crate::actors::test_support::{
-    LEADER, LOCAL, PATIENCE, Rig, checkpoint, compact, db_path, grant, hang, put, transfer,
+    LEADER, LOCAL, Rig, TIMEOUT, checkpoint, compact, db_path, grant, hang, put, transfer,
 };
 use crate::actors::watch::{Outbox, StreamRequest};
 use crate::state::shared::PublishedState;
@@ -72,7 +72,7 @@ async fn watch(rig: &Rig, start: i64) -> Outbox {
 }
 
 async fn next(responses: &mut Outbox) -> WatchResponse {
-    let response = tokio::time::timeout(PATIENCE, responses.next()).await;
+    let response = tokio::time::timeout(TIMEOUT, responses.next()).await;
     response.expect("a response in time").expect("the stream is open").0.message()
 }
 
@@ -129,7 +129,7 @@ fn takes_over_a_snapshot(persistent: bool) {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, acknowledged).await.expect("an acknowledgement");
+        tokio::time::timeout(TIMEOUT, acknowledged).await.expect("an acknowledgement");
 
         // The WAL starts at the snapshot.
         let disk = OsDisk;
@@ -278,7 +278,7 @@ fn an_answer_comes_when_its_write_can_be_read() {
         rig.applier.do_send(Apply { snapshot: None, entries, waiters });
         let started = Instant::now();
         while look.1.load(Ordering::Acquire) == 0 {
-            assert!(started.elapsed() < PATIENCE, "no answer");
+            assert!(started.elapsed() < TIMEOUT, "no answer");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         assert_eq!(look.1.load(Ordering::Acquire), index, "published when it was answered");
@@ -338,7 +338,7 @@ fn a_snapshot_does_not_wait_for_space_that_is_given_back() {
         });
         let started = Instant::now();
         while !dirs[1].path().join("engine-redb/data.redb.new").exists() {
-            assert!(started.elapsed() < PATIENCE, "no copy is made");
+            assert!(started.elapsed() < TIMEOUT, "no copy is made");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let received = transfer(&ahead, &behind.snapshots, dirs[0].path()).await;
@@ -413,7 +413,7 @@ fn a_lower_cluster_version_waits_for_its_snapshot() {
         drop(busy);
         let started = Instant::now();
         while rig.shared.storage_version() != version("3.6.0") {
-            assert!(started.elapsed() < PATIENCE, "there is no snapshot");
+            assert!(started.elapsed() < TIMEOUT, "there is no snapshot");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let file = format!("{:016x}-{:016x}.snap", 1, rig.last().0);
@@ -507,7 +507,7 @@ fn a_compaction_does_not_run_ahead_of_the_engine() {
             if slice.done {
                 break;
             }
-            assert!(started.elapsed() < PATIENCE, "{dropped} are dropped");
+            assert!(started.elapsed() < TIMEOUT, "{dropped} are dropped");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         assert_eq!(dropped, 4999);
@@ -540,7 +540,7 @@ fn batches_stay_short_while_the_engine_is_busy() {
             drop(std::mem::replace(&mut busy, next));
             let started = Instant::now();
             while uncommitted() == before {
-                assert!(started.elapsed() < PATIENCE, "no batch is committed");
+                assert!(started.elapsed() < TIMEOUT, "no batch is committed");
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
             let committed = before - uncommitted();
@@ -610,7 +610,7 @@ fn a_missing_database_stops_the_member() {
         std::fs::remove_file(db_path(dirs[1].path(), index)).unwrap();
         let before = behind.shared.published.load().applied;
         behind.send_snapshot(received);
-        let reason = tokio::time::timeout(PATIENCE, behind.exits.recv()).await.unwrap();
+        let reason = tokio::time::timeout(TIMEOUT, behind.exits.recv()).await.unwrap();
         let text = format!("{reason:?}");
         assert!(text.contains("is missing") && text.contains(".snap.db"), "{text}");
         assert_eq!(behind.shared.published.load().applied, before);
@@ -622,7 +622,7 @@ fn a_write_beyond_the_quota_succeeds_once_the_alarm_is_in_force() {
     /// Plays the leader for the next proposal that the member forwards.
     async fn commit_next(rig: &mut Rig) {
         loop {
-            let sent = tokio::time::timeout(PATIENCE, rig.sent.recv()).await.expect("a proposal");
+            let sent = tokio::time::timeout(TIMEOUT, rig.sent.recv()).await.expect("a proposal");
             if let Some(entry) = sent.expect("a network").entries.pop() {
                 rig.append(vec![raftpb::Entry { term: 1, index: rig.last().0 + 1, ..entry }]);
                 return rig.applied().await;

@@ -224,7 +224,7 @@ mod tests {
     use quorate_core::v2::Path;
 
     use super::*;
-    use crate::actors::test_support::{PATIENCE, Rig, put};
+    use crate::actors::test_support::{Rig, TIMEOUT, put};
 
     fn set(path: &str, value: &str) -> Command {
         Command::V2(V2Request {
@@ -243,7 +243,7 @@ mod tests {
     }
 
     async fn next(live: &mut WatchHandle) -> Option<u64> {
-        let next = tokio::time::timeout(PATIENCE, live.next()).await;
+        let next = tokio::time::timeout(TIMEOUT, live.next()).await;
         next.expect("in time").map(|event| event.index())
     }
 

@@ -171,7 +171,7 @@ impl LeaseManager {
 
     fn tick(&mut self, ctx: &mut Context<Self>) {
         let now = self.shared.now();
-        self.revokes.tick(self.shared.must_suit_etcd());
+        self.revokes.tick(self.shared.needs_etcd_compat());
         self.revoke_expired(ctx);
         let due = self.lessor.checkpoints_due(now, CHECKPOINT_BATCH);
         if !due.is_empty() && !self.shared.exit.failed() {
@@ -428,7 +428,7 @@ mod tests {
     use quorate_core::lease::REVOKES_IN_FLIGHT;
 
     use super::*;
-    use crate::actors::test_support::{PATIENCE, Rig, checkpoint, grant};
+    use crate::actors::test_support::{Rig, TIMEOUT, checkpoint, grant};
     use crate::runtime::spawn::Mailbox;
     use crate::state::shared::tests::Bench;
 
@@ -474,7 +474,7 @@ mod tests {
             let renewed = loop {
                 let (reply, renewed) = oneshot::channel();
                 rig.leases.do_send(Renewals(vec![(LeaseId(5), reply)]));
-                let renewed = tokio::time::timeout(PATIENCE, renewed).await;
+                let renewed = tokio::time::timeout(TIMEOUT, renewed).await;
                 match renewed.expect("an answer in time").expect("the manager runs") {
                     // The election is not over.
                     RenewResult::NotPrimary => tokio::time::sleep(Duration::from_millis(1)).await,
@@ -513,7 +513,7 @@ mod tests {
                 if shared.next_id() - first - looks > 1 {
                     break;
                 }
-                assert!(started.elapsed() < PATIENCE, "it was not tried again");
+                assert!(started.elapsed() < TIMEOUT, "it was not tried again");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         });

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use super::tests::proposal;
 use super::*;
 use crate::actors::request::{Proposal, ProposalResult, RequestError};
-use crate::actors::test_support::{self, LOCAL, PATIENCE, Rig, hang};
+use crate::actors::test_support::{self, LOCAL, Rig, TIMEOUT, hang};
 
 fn with_member(test: impl AsyncFnOnce(&mut Rig)) {
     actix::System::new().block_on(async {
@@ -30,7 +30,7 @@ async fn go_on_alone(rig: &mut Rig) {
     rig.stand();
     let began = Instant::now();
     while !rig.shared.is_current() {
-        assert!(began.elapsed() < PATIENCE, "it decides alone, and still asks");
+        assert!(began.elapsed() < TIMEOUT, "it decides alone, and still asks");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
@@ -84,7 +84,7 @@ impl Handler<Tick> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, Tick { is_late }: Tick, ctx: &mut Self::Context) {
-        self.options.tick = if is_late { Duration::ZERO } else { PATIENCE };
+        self.options.tick = if is_late { Duration::ZERO } else { TIMEOUT };
         self.tick(ctx);
     }
 }
@@ -111,7 +111,7 @@ fn a_leader_that_was_paused_counts_as_replaced_until_a_quorum_has_answered() {
         let (waiter, told) = oneshot::channel();
         rig.raft.do_send(Requests { proposals: Vec::new(), reads: vec![waiter] });
         let asked = loop {
-            let sent = tokio::time::timeout(PATIENCE, rig.sent.recv()).await;
+            let sent = tokio::time::timeout(TIMEOUT, rig.sent.recv()).await;
             let sent = sent.expect("a question in time").expect("a network");
             if sent.r#type == MSG_HEARTBEAT && !sent.context.is_empty() {
                 break sent;
@@ -125,7 +125,7 @@ fn a_leader_that_was_paused_counts_as_replaced_until_a_quorum_has_answered() {
             context: asked.context,
             ..Default::default()
         }]));
-        let told = tokio::time::timeout(PATIENCE, told).await.expect("told in time");
+        let told = tokio::time::timeout(TIMEOUT, told).await.expect("told in time");
         told.expect("an answer");
         assert!(is_sure_after(false).await);
     });
@@ -201,7 +201,7 @@ fn submit(rig: &Rig, id: u64) -> oneshot::Receiver<ProposalResult> {
 async fn proposed(raft: &Addr<RaftActor>, index: u64) {
     let began = Instant::now();
     while last_index(raft).await < index {
-        assert!(began.elapsed() < PATIENCE, "never proposed");
+        assert!(began.elapsed() < TIMEOUT, "never proposed");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
@@ -222,7 +222,7 @@ async fn gathers_while_the_log_writes(rig: &Rig) {
 async fn written(rig: &Rig) {
     let (view, began) = (&rig.shared.raft, std::time::Instant::now());
     while view.persisted.load(Ordering::Acquire) < view.appended.load(Ordering::Acquire) {
-        assert!(began.elapsed() < PATIENCE, "the log does not answer");
+        assert!(began.elapsed() < TIMEOUT, "the log does not answer");
         tokio::task::yield_now().await;
     }
 }
@@ -314,7 +314,7 @@ fn requests_that_raft_has_not_taken_end_with_it() {
         rig.acted().await;
         rig.raft.do_send(End);
         let early = submit(&rig, 100);
-        let early = tokio::time::timeout(PATIENCE, early).await;
+        let early = tokio::time::timeout(TIMEOUT, early).await;
         assert!(early.expect("told in time").is_err());
         let late = submit(&rig, 101);
         assert!(late.await.is_err());
@@ -364,7 +364,7 @@ fn a_change_that_has_waited_for_another_is_checked_again() {
             assert_eq!(allowed(), Ok(()));
             let (reply, answer) = oneshot::channel();
             rig.raft.do_send(ChangeConf { change: join(id), allowed: Box::new(allowed), reply });
-            answers.push(tokio::time::timeout(PATIENCE, answer));
+            answers.push(tokio::time::timeout(TIMEOUT, answer));
         }
         let refused = answers.pop().unwrap().await.expect("an answer in time").unwrap();
         let too_few = ReconfigError::NotEnoughStarted;
@@ -505,7 +505,7 @@ fn a_leader_with_a_backlog_delays_proposals_until_it_is_applied() {
         let reach = async |index| {
             let began = Instant::now();
             while last_index(&rig.raft).await < index {
-                assert!(began.elapsed() < PATIENCE, "entry {index} is not proposed");
+                assert!(began.elapsed() < TIMEOUT, "entry {index} is not proposed");
             }
         };
         let _first = propose_empty(200);

@@ -15,7 +15,7 @@ use super::apply_queue::take_part;
 use super::*;
 use crate::actors::applier::{Flush, SetDiverged};
 use crate::actors::request::{Proposal, ProposalResult};
-use crate::actors::test_support::{LEADER, LOCAL, PATIENCE, Rig, hang};
+use crate::actors::test_support::{LEADER, LOCAL, Rig, TIMEOUT, hang};
 use crate::actors::wal_writer::Release;
 use crate::runtime::exit::Reason;
 
@@ -38,7 +38,7 @@ pub(super) fn proposal(id: u64) -> (Proposal, oneshot::Receiver<ProposalResult>)
 /// Returns the entries of the next proposal that the follower forwards.
 async fn handed_on(rig: &mut Rig) -> Vec<raftpb::Entry> {
     loop {
-        let sent = tokio::time::timeout(PATIENCE, rig.sent.recv()).await;
+        let sent = tokio::time::timeout(TIMEOUT, rig.sent.recv()).await;
         let message = sent.expect("a message in time").expect("a network");
         if message.r#type == MSG_PROP {
             return message.entries;
@@ -79,7 +79,7 @@ fn what_is_not_in_the_log_is_applied_but_neither_acknowledged_nor_written() {
         assert_eq!(sent, [], "sent while the log hangs");
         let (waiter, told) = oneshot::channel();
         rig.raft.do_send(AwaitApplied(waiter));
-        let told = tokio::time::timeout(PATIENCE, told).await.expect("told in time");
+        let told = tokio::time::timeout(TIMEOUT, told).await.expect("told in time");
         told.expect("an answer");
         assert_eq!(rig.shared.published.load().applied, Index(index));
         let (reply, mut flushed) = oneshot::channel();
@@ -118,7 +118,7 @@ fn a_read_waits_until_the_index_that_it_was_told_is_applied() {
         rig.acted().await;
         assert!(told.try_recv().is_err(), "answered before entry {index} was there");
         rig.append(vec![raftpb::Entry { term: 1, index, ..Default::default() }]);
-        let told = tokio::time::timeout(PATIENCE, told).await.expect("told in time");
+        let told = tokio::time::timeout(TIMEOUT, told).await.expect("told in time");
         told.expect("an answer");
         assert_eq!(rig.shared.published.load().applied, Index(index));
         rig.stop().await;
@@ -154,7 +154,7 @@ fn whoever_waits_for_the_applier_is_told() {
             let (waiter, told) = oneshot::channel();
             // This follows the append in the mailbox, so raft knows that the entry is committed.
             rig.raft.do_send(AwaitApplied(waiter));
-            let told = tokio::time::timeout(PATIENCE, told).await.expect("told in time");
+            let told = tokio::time::timeout(TIMEOUT, told).await.expect("told in time");
             told.expect("an answer");
             assert!(rig.shared.published.load().applied >= committed);
         }
@@ -271,7 +271,7 @@ fn the_log_says_that_a_change_of_the_members_is_committed() {
         rig.step(append(before, vec![entry], before));
         loop {
             // The acknowledgement means that the entry is on disk.
-            let sent = tokio::time::timeout(PATIENCE, rig.sent.recv()).await;
+            let sent = tokio::time::timeout(TIMEOUT, rig.sent.recv()).await;
             if sent.expect("an answer in time").expect("a network").index == index {
                 break;
             }
@@ -280,7 +280,7 @@ fn the_log_says_that_a_change_of_the_members_is_committed() {
         rig.step(append(index, Vec::new(), index));
         let (waiter, told) = oneshot::channel();
         rig.raft.do_send(AwaitApplied(waiter));
-        let told = tokio::time::timeout(PATIENCE, told).await.expect("told in time");
+        let told = tokio::time::timeout(TIMEOUT, told).await.expect("told in time");
         told.expect("an answer");
         // A barrier: the WAL writer handles its messages in order.
         rig.wal.send(Release(Index(0))).await.unwrap();
@@ -305,7 +305,7 @@ fn a_removed_member_stops_after_a_while_and_answers_those_who_wait() {
         };
         let removed = Instant::now();
         committed(&mut rig, &change);
-        let reason = tokio::time::timeout(PATIENCE, rig.exits.recv()).await;
+        let reason = tokio::time::timeout(TIMEOUT, rig.exits.recv()).await;
         assert_eq!(reason.expect("a reason in time"), Some(Reason::Removed));
         assert!(removed.elapsed() >= Duration::from_secs(1));
         rig.raft.do_send(DropWaiters);

@@ -177,7 +177,7 @@ impl WatchHub {
     }
 
     /// Tells the hub who may get events, what the streams have sent, and how much memory is free.
-    fn before(&mut self, ctx: &mut Context<Self>) {
+    fn update_hub(&mut self, ctx: &mut Context<Self>) {
         self.check_permits_if_changed(ctx);
         self.hub.set_spare(spare(&self.shared.scheduler.watch));
         let deliveries = std::mem::take(&mut *self.shared.watch_deliveries.lock());
@@ -191,7 +191,7 @@ impl WatchHub {
     }
 
     /// Carries out what the hub has decided.
-    fn after(&mut self, ctx: &mut Context<Self>) {
+    fn run_effects(&mut self, ctx: &mut Context<Self>) {
         if self.hub.has_backlog() {
             self.begin_scan(ctx);
         }
@@ -250,7 +250,7 @@ impl WatchHub {
     }
 
     fn continue_scan(&mut self, scan: Scan, needs: usize, flow: Flow, ctx: &mut Context<Self>) {
-        self.before(ctx);
+        self.update_hub(ctx);
         let (interest, mut abandoned) = mpsc::channel(1);
         for id in self.hub.set_aside(&scan) {
             self.streams.entry(id).and_modify(|stream| stream.large_scan = Some(interest.clone()));
@@ -265,17 +265,17 @@ impl WatchHub {
                 Some((scan, memory)) = rest => hub.do_send(Scanned(scan, memory)),
             }
         });
-        self.after(ctx);
+        self.run_effects(ctx);
     }
 
     fn end_scan(&mut self, scan: Scan, memory: Reservation, ctx: &mut Context<Self>) {
-        self.before(ctx);
+        self.update_hub(ctx);
         self.hub.end_scan(scan, &self.retention.history());
         self.send_responses(Some(&Arc::new(memory)));
         // Refresh the hub's estimate of free memory: it deducted payloads that the scan's
         // reservation already covers.
-        self.before(ctx);
-        self.after(ctx);
+        self.update_hub(ctx);
+        self.run_effects(ctx);
     }
 
     /// With very many streams, even minimum windows can overdraw the pool. Stalled connections are
@@ -299,26 +299,26 @@ impl WatchHub {
             let wait = Duration::from_millis(at.since_ms(self.shared.now()));
             ctx.run_later(wait, |this, ctx| {
                 this.tick_due = false;
-                this.before(ctx);
+                this.update_hub(ctx);
                 this.hub.tick(this.shared.now());
-                this.after(ctx);
+                this.run_effects(ctx);
             });
         }
         if !self.retention_due && self.retention.has_pins() {
             self.retention_due = true;
             ctx.run_later(RETENTION_INTERVAL, |this, ctx| {
                 this.retention_due = false;
-                this.before(ctx);
+                this.update_hub(ctx);
                 this.retention.update(&mut this.hub);
-                this.after(ctx);
+                this.run_effects(ctx);
             });
         }
         if !self.collect_due && self.hub.overhead() > 0 {
             self.collect_due = true;
             ctx.run_later(COLLECT_INTERVAL, |this, ctx| {
                 this.collect_due = false;
-                this.before(ctx);
-                this.after(ctx);
+                this.update_hub(ctx);
+                this.run_effects(ctx);
             });
         }
     }
@@ -367,14 +367,14 @@ impl Handler<Events> for WatchHub {
         if self.streams.is_empty() || events.revision < self.hub.revision() {
             return self.show_stats();
         }
-        self.before(ctx);
-        let told = self.hub.revision();
+        self.update_hub(ctx);
+        let notified = self.hub.revision();
         match &events.events {
             // These changes were published before the first stream opened, so the hub's starting
             // revision includes them.
-            Some(_) if events.revision <= told => {}
+            Some(_) if events.revision <= notified => {}
             Some(batch)
-                if batch.events().first().is_none_or(|first| first.revision.main > told) =>
+                if batch.events().first().is_none_or(|first| first.revision.main > notified) =>
             {
                 self.hub.events(events.revision, batch, &self.retention.history());
             }
@@ -386,7 +386,7 @@ impl Handler<Events> for WatchHub {
             self.send_responses(None);
             self.retention.compacted(at, &mut self.hub);
         }
-        self.after(ctx);
+        self.run_effects(ctx);
         if let Some(batch) = events.events
             && batch.events().len() as u64 > Cost::SLICE.keys
         {
@@ -418,7 +418,7 @@ impl Handler<StreamRequest> for WatchHub {
     type Result = ();
 
     fn handle(&mut self, ask: StreamRequest, ctx: &mut Self::Context) {
-        self.before(ctx);
+        self.update_hub(ctx);
         // A cancellation has to take the old permit away before its ID can be used again.
         self.send_responses(None);
         if let Some(open) = self.streams.get_mut(&ask.stream) {
@@ -434,7 +434,7 @@ impl Handler<StreamRequest> for WatchHub {
                 self.check_permit(ask.stream, id, ctx);
             }
         }
-        self.after(ctx);
+        self.run_effects(ctx);
         self.grant_capacity(ask.stream, ctx);
     }
 }
@@ -443,8 +443,8 @@ impl Handler<Delivered> for WatchHub {
     type Result = ();
 
     fn handle(&mut self, _: Delivered, ctx: &mut Self::Context) {
-        self.before(ctx);
-        self.after(ctx);
+        self.update_hub(ctx);
+        self.run_effects(ctx);
     }
 }
 
@@ -462,7 +462,7 @@ impl Handler<Close> for WatchHub {
     fn handle(&mut self, Close(stream): Close, ctx: &mut Self::Context) {
         if self.streams.remove(&stream).is_some() {
             self.hub.close(stream);
-            self.after(ctx);
+            self.run_effects(ctx);
         }
     }
 }

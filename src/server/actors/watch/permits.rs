@@ -140,9 +140,9 @@ impl WatchHub {
         } else if !std::mem::replace(has_timer, true) {
             ctx.run_later(Duration::from_secs(1), |this, ctx| {
                 this.checked.has_timer = false;
-                this.before(ctx);
+                this.update_hub(ctx);
                 this.check_permits(true, ctx);
-                this.after(ctx);
+                this.run_effects(ctx);
             });
         }
     }
@@ -164,7 +164,7 @@ impl Handler<RulesChanged> for WatchHub {
     type Result = ();
 
     fn handle(&mut self, _: RulesChanged, ctx: &mut Self::Context) {
-        self.before(ctx);
-        self.after(ctx);
+        self.update_hub(ctx);
+        self.run_effects(ctx);
     }
 }

@@ -36,7 +36,7 @@ use crate::socket::{ConnectionScoped, OverTls};
 
 const BASE: &str = "/console";
 /// How long the overview page waits for a member.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout of each call that the console makes.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Headers that show that a request came through a reverse proxy.
@@ -176,7 +176,7 @@ impl Host for MemberHost {
                 ),
                 false => Ok(Peers { connections: connections.clone(), needs_tls: is_tls }),
             },
-            patience: PATIENCE,
+            patience: TIMEOUT,
             token,
             user,
             flags: vec![format!("--endpoints={scheme}://{host}")],

@@ -31,7 +31,11 @@ impl Auth {
     /// Takes the password out of a request, so that the raft log has only its hash. But etcd 3.4
     /// ignores the hash, and would set the empty password. For it, the password stays.
     fn take_password(&self, password: &mut String) -> String {
-        if self.0.member.must_suit_etcd_3_4() { password.clone() } else { std::mem::take(password) }
+        if self.0.member.needs_etcd_3_4_compat() {
+            password.clone()
+        } else {
+            std::mem::take(password)
+        }
     }
 }
 
@@ -66,7 +70,7 @@ impl pb::auth_server::Auth for Auth {
     ) -> Result<Response<pb::AuthStatusResponse>, Status> {
         let run = |asked, principal| async move {
             let member = &self.0.member;
-            if !member.must_suit_etcd_3_4() {
+            if !member.needs_etcd_3_4_compat() {
                 return self.propose(&principal, Command::AuthStatus(asked)).await;
             }
             // etcd 3.4 panics when it applies this request.
@@ -136,7 +140,7 @@ impl pb::auth_server::Auth for Auth {
                 let asked = AccessRequest::UserChangePassword;
                 change.hashed_password = self.0.hash_password(clear, &principal, asked).await?;
             }
-            if change.password.is_empty() && self.0.member.must_suit_etcd_3_4() {
+            if change.password.is_empty() && self.0.member.needs_etcd_3_4_compat() {
                 return Err(Status::failed_precondition(
                     "etcdserver: etcd 3.4 would set the empty password: send the password, not its hash",
                 ));

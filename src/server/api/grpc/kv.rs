@@ -141,7 +141,7 @@ impl Kv {
             let Command::Txn(request) = command else { unreachable!("made above") };
             return self.read_only(request, principal, origin).await;
         }
-        if validate::puts_after_open_delete(request) && self.0.member.must_suit_etcd() {
+        if validate::puts_after_open_delete(request) && self.0.member.needs_etcd_compat() {
             return Err(status::duplicate_key());
         }
         self.0.member.check_alarm(&command).await?;

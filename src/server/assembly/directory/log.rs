@@ -10,7 +10,7 @@ use quorate_storage::initial_log::InitialLog;
 use quorate_storage::lineage_file::{LineageFile, SavedLineage};
 use quorate_storage::snap_dir::SavedData;
 use quorate_storage::snap_fallback::{self, Fallback};
-use quorate_storage::wal::{self, InspectedWal, RecoveredWal, WalLog, newest};
+use quorate_storage::wal::{self, InspectedWal, RecoveredWal, Wal, newest};
 
 use super::{DirectoryError, MemberStorage, evidence};
 
@@ -67,7 +67,7 @@ pub(super) fn create(
 
 /// An open WAL, and the snapshot that it starts from.
 pub(super) struct OpenedWal {
-    pub(super) log: WalLog,
+    pub(super) log: Wal,
     pub(super) recovered: RecoveredWal,
     pub(super) snapshot: raftpb::Snapshot,
     /// The snapshot's data in its file, if `snapshot` does not hold the data itself. If both are

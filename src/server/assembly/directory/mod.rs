@@ -41,7 +41,7 @@ use quorate_storage::lineage_file::{LineageFile, SavedLineage};
 use quorate_storage::repair::is_read_error;
 use quorate_storage::snap_dir::{SnapDir, SnapError};
 use quorate_storage::snap_fallback::lost_snapshot_remedy;
-use quorate_storage::wal::{RecoveredWal, WalError, WalLog, WalOptions};
+use quorate_storage::wal::{RecoveredWal, Wal, WalError, WalOptions};
 use quorate_telemetry::logging::with_causes;
 
 use crate::bootstrap::{BootstrapError, lone_founder};
@@ -152,7 +152,7 @@ pub struct RecoveredMember {
     pub cluster_id: ClusterId,
     pub lineage: Lineage,
     pub engine: Arc<dyn Engine>,
-    pub log: WalLog,
+    pub log: Wal,
     pub recovered: RecoveredWal,
     pub machine: StateMachine,
     /// The revision of a compaction that was not finished.
@@ -582,7 +582,7 @@ mod tests {
         snapshots.save(&snapshot).unwrap();
         let raftpb::SnapshotMetadata { conf_state, index, term } = snapshot.metadata.unwrap();
         let metadata = walpb::Metadata { node_id: Some(LOCAL), cluster_id: Some(CLUSTER) };
-        let mut log = WalLog::create(disk, &config.member.wal_dir(), &metadata).unwrap();
+        let mut log = Wal::create(disk, &config.member.wal_dir(), &metadata).unwrap();
         log.replace(&walpb::Snapshot { index: Some(index), term: Some(term), conf_state }).unwrap();
         let entry = raftpb::Entry { term, index: index + 1, ..Default::default() };
         let state = raftpb::HardState { term, vote: 0, commit: index };

@@ -30,7 +30,7 @@ use crate::state::shared::Shared;
 use crate::status;
 
 const LEASE: LeaseId = LeaseId(7);
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn port() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -121,8 +121,8 @@ fn a_follower_asks_the_leader_over_one_connection() {
     actix::System::new().block_on(async {
         let (listener, url) = port();
         let urls = [url.as_str(), "http://127.0.0.1:1"];
-        let leader = lead(member(1, &urls, PATIENCE), listener);
-        let follower = member(2, &urls, PATIENCE).member;
+        let leader = lead(member(1, &urls, TIMEOUT), listener);
+        let follower = member(2, &urls, TIMEOUT).member;
         follower.shared().set_leader(MemberId(1));
         for _ in 0..20 {
             assert_eq!(follower.keep_alive(LEASE).await.unwrap(), 60);
@@ -156,8 +156,8 @@ fn noting(has_path: bool) -> (Serving, Paths, Arc<Member>) {
             }
         }
     });
-    let leader = lead_with(member(1, &urls, PATIENCE), listener, |router| router.layer(note));
-    let follower = member(2, &urls, PATIENCE).member;
+    let leader = lead_with(member(1, &urls, TIMEOUT), listener, |router| router.layer(note));
+    let follower = member(2, &urls, TIMEOUT).member;
     follower.shared().set_leader(MemberId(1));
     (leader, paths, follower)
 }
@@ -199,9 +199,9 @@ fn a_member_without_a_page_about_downgrades_does_not_read_their_entries() {
     actix::System::new().block_on(async {
         // Like Quorate 0.1, this server has no downgrade endpoint.
         let (listener, url) = port();
-        let _old = lead(member(1, &[url.as_str()], PATIENCE), listener);
-        let own = member(2, &[url.as_str()], PATIENCE).member;
-        let others = LeaderClient::new(own.shared().clone(), Dialer::clear(PATIENCE));
+        let _old = lead(member(1, &[url.as_str()], TIMEOUT), listener);
+        let own = member(2, &[url.as_str()], TIMEOUT).member;
+        let others = LeaderClient::new(own.shared().clone(), Dialer::clear(TIMEOUT));
         for (url, reads) in [(url.as_str(), Some(false)), ("http://127.0.0.1:1", None)] {
             let other = MemberRecord { peer_urls: vec![url.to_owned()], ..MemberRecord::default() };
             assert_eq!(others.reads_downgrades(&other).await, reads, "{url}");
@@ -219,20 +219,20 @@ fn a_leader_that_hangs_is_left_for_the_next_one() {
             let hanging = tokio::net::TcpListener::from_std(hanging).unwrap();
             let (listener, url) = port();
             let urls = [hung.as_str(), url.as_str(), "http://127.0.0.1:1"];
-            let _leader = lead(member(2, &urls, PATIENCE), listener);
-            let follower = member(3, &urls, PATIENCE).member;
+            let _leader = lead(member(2, &urls, TIMEOUT), listener);
+            let follower = member(3, &urls, TIMEOUT).member;
             follower.shared().set_leader(MemberId(1));
             let renewing = actix::spawn({
                 let follower = follower.clone();
                 async move { renewed(&follower, ids).await }
             });
-            let asked = tokio::time::timeout(PATIENCE, hanging.accept()).await;
+            let asked = tokio::time::timeout(TIMEOUT, hanging.accept()).await;
             let _open = asked.expect("the first leader is asked").unwrap();
             follower.shared().set_leader(MemberId(0));
             follower.shared().set_leader(MemberId(2));
             let started = Instant::now();
             assert_eq!(renewing.await.unwrap(), vec![60; ids.len()]);
-            assert!(started.elapsed() < PATIENCE / 2);
+            assert!(started.elapsed() < TIMEOUT / 2);
         });
     }
 }
@@ -265,9 +265,9 @@ fn without_an_answer_the_client_is_told_why() {
 async fn said(url: &str, method: Method, path: &str, body: Vec<u8>) -> (u16, String) {
     let request = Request::builder().method(method).uri(path);
     let request = request.body(Full::from(body)).unwrap();
-    let dialer = Dialer::clear(PATIENCE);
+    let dialer = Dialer::clear(TIMEOUT);
     let url = Url::parse(url).unwrap();
-    let answer = client::call(&dialer, &url, request, PATIENCE).await.unwrap();
+    let answer = client::call(&dialer, &url, request, TIMEOUT).await.unwrap();
     let text = String::from_utf8_lossy(answer.body()).into_owned();
     (answer.status().as_u16(), text)
 }
@@ -276,7 +276,7 @@ async fn said(url: &str, method: Method, path: &str, body: Vec<u8>) -> (u16, Str
 fn refusals_are_those_of_the_protocol() {
     actix::System::new().block_on(async {
         let (listener, url) = port();
-        let silent = member(1, &[&url], PATIENCE);
+        let silent = member(1, &[&url], TIMEOUT);
         let shared = silent.member.shared().clone();
         let _leader = lead(silent, listener);
         let renew = |id| pb::LeaseKeepAliveRequest { id }.encode_to_vec();

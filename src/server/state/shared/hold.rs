@@ -26,7 +26,7 @@ impl Shared {
 
     /// Whether a member runs etcd, or may do so again. An older cluster version shows this even
     /// while the etcd member, or the member that holds the version back, is down.
-    pub fn must_suit_etcd(&self) -> bool {
+    pub fn needs_etcd_compat(&self) -> bool {
         let members = &self.published.load().members;
         cluster_version::is_older(members.cluster_version, server_version())
             || members.members().any(|member| self.reachable.runs_etcd(MemberId(member.id)))

@@ -378,7 +378,7 @@ fn snapshot_of(dir: &Path, record: &walpb::Snapshot) -> raftpb::Snapshot {
 #[cfg(test)]
 mod tests {
     use crate::disk::SharedDisk;
-    use crate::wal::{WalLog, WalOptions};
+    use crate::wal::{Wal, WalOptions};
 
     use super::*;
 
@@ -389,7 +389,7 @@ mod tests {
         let disk: SharedDisk = Arc::new(OsDisk);
         let snapshots = SnapDir::open(disk.clone(), &snap).unwrap();
         let small = WalOptions { segment_bytes: 4096, prepare_ahead: false, ..Default::default() };
-        let mut log = WalLog::create_with(disk, &wal, &walpb::Metadata::default(), small).unwrap();
+        let mut log = Wal::create_with(disk, &wal, &walpb::Metadata::default(), small).unwrap();
         for index in 1..=30 {
             let entry = raftpb::Entry { term: 1, index, data: vec![1; 500].into(), r#type: 0 };
             let state = raftpb::HardState { term: 1, vote: 0, commit: index };

@@ -27,7 +27,7 @@ use crate::offline::error::OfflineError;
 use crate::offline::job::Job;
 use crate::offline::owner::AsOwner;
 use crate::snap_dir::SnapDir;
-use crate::wal::{self, WalLog, WalOptions};
+use crate::wal::{self, Wal, WalOptions};
 
 /// A plan whose engine and WAL directory have been validated. Nothing on disk has changed yet.
 pub struct Checked<'a> {
@@ -296,7 +296,7 @@ fn write_log(
     let options = WalOptions { prepare_ahead: false, ..WalOptions::default() };
     let (entries, state) = (&born.entries, &born.hard_state);
     let metadata = born.metadata();
-    let mut log = WalLog::create_holding(disk.clone(), dir, &metadata, entries, state, options)?;
+    let mut log = Wal::create_holding(disk.clone(), dir, &metadata, entries, state, options)?;
     let raftpb::SnapshotMetadata { conf_state, index, term } =
         snapshot.metadata.clone().expect("it was just made");
     log.save_snapshot(&walpb::Snapshot { index: Some(index), term: Some(term), conf_state })?;

@@ -6,7 +6,7 @@ use super::*;
 /// segment, and the end offset of its data.
 fn killed(entries: impl IntoIterator<Item = raftpb::Entry>) -> (MemDisk, PathBuf, u64) {
     let (mem, disk) = mem();
-    let mut log = WalLog::create_with(disk, dir(), &metadata(), SMALL).unwrap();
+    let mut log = Wal::create_with(disk, dir(), &metadata(), SMALL).unwrap();
     for entry in entries {
         log.append(&[entry], None).unwrap();
         log.sync().unwrap();
@@ -86,14 +86,14 @@ fn a_new_log_is_not_judged_by_the_mark_of_an_earlier_one() {
     let (mem, path, _) = killed([entry(1, 1, 900)]);
     reopen(&mem).unwrap().0.close().unwrap();
     mem.remove_file(&path).unwrap();
-    drop(WalLog::create_with(Arc::new(mem.clone()), dir(), &metadata(), SMALL).unwrap());
+    drop(Wal::create_with(Arc::new(mem.clone()), dir(), &metadata(), SMALL).unwrap());
     assert_eq!(reopen(&mem.crash(0)).unwrap().1.last_index, 0);
 }
 
 #[test]
 fn without_a_sync_mark_no_tail_is_cut_off_before_it_is_copied() {
     let (mem, disk) = mem();
-    let mut log = WalLog::create_with(disk, dir(), &metadata(), SMALL).unwrap();
+    let mut log = Wal::create_with(disk, dir(), &metadata(), SMALL).unwrap();
     log.append(&[entry(1, 1, 700)], Some(&state(1, 1))).unwrap();
     log.close().unwrap();
     let segment = mem.open(&dir().join(&segments(&mem)[0]), OpenMode::Write).unwrap();

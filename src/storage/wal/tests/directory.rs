@@ -19,7 +19,7 @@ fn a_log_leaves_its_directory_and_all_other_files_alone() {
     let identity = || fs::metadata(&link).map(|dir| (dir.ino(), dir.mode())).unwrap();
     let (before, names) = (identity(), OsDisk.list(&real).unwrap());
 
-    let mut log = WalLog::create_with(Arc::new(OsDisk), &link, &metadata(), SMALL).unwrap();
+    let mut log = Wal::create_with(Arc::new(OsDisk), &link, &metadata(), SMALL).unwrap();
     for index in 1..=30 {
         log.append(&[entry(1, index, 500)], Some(&state(1, index))).unwrap();
     }
@@ -40,7 +40,7 @@ fn a_log_leaves_its_directory_and_all_other_files_alone() {
 fn missing_directories_above_a_log_survive_a_power_loss() {
     let (mem, disk) = mem();
     let deep = Path::new("/m/a/b/wal");
-    WalLog::create_with(disk, deep, &metadata(), SMALL).unwrap();
+    Wal::create_with(disk, deep, &metadata(), SMALL).unwrap();
     let after = mem.crash(0);
     assert!(after.exists(Path::new("/m/a")).unwrap() && has_log(&after, deep).unwrap());
 }

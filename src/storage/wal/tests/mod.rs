@@ -68,24 +68,24 @@ fn open_log(
     dir: &Path,
     options: WalOptions,
     choose: impl FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot,
-) -> Result<(WalLog, RecoveredWal), WalError> {
+) -> Result<(Wal, RecoveredWal), WalError> {
     InspectedWal::read(disk, dir, 0, choose)?.open(options)
 }
 
-fn reopen(disk: &MemDisk) -> Result<(WalLog, RecoveredWal), WalError> {
+fn reopen(disk: &MemDisk) -> Result<(Wal, RecoveredWal), WalError> {
     open_log(Arc::new(disk.clone()), dir(), SMALL, beginning)
 }
 
 #[test]
 fn the_log_can_move_to_its_own_thread() {
     fn moves<T: Send + 'static>() {}
-    moves::<WalLog>();
+    moves::<Wal>();
 }
 
 #[test]
 fn what_is_appended_is_read_again_over_many_segments() {
     let (mem, disk) = mem();
-    let mut log = WalLog::create_with(disk, dir(), &metadata(), SMALL).unwrap();
+    let mut log = Wal::create_with(disk, dir(), &metadata(), SMALL).unwrap();
     let mut expected = Vec::new();
     for index in 1..=100 {
         let entries = [entry(1, index, (index as usize * 37) % 900)];
@@ -119,8 +119,7 @@ fn what_is_appended_is_read_again_over_many_segments() {
 #[test]
 fn a_log_is_created_with_all_that_it_begins_with_or_not_at_all() {
     let entries = [entry(1, 1, 300), entry(1, 2, 300)];
-    let begin =
-        |disk| WalLog::create_holding(disk, dir(), &metadata(), &entries, &state(1, 2), SMALL);
+    let begin = |disk| Wal::create_holding(disk, dir(), &metadata(), &entries, &state(1, 2), SMALL);
     let mut faults = 0;
     loop {
         let (mem, disk) = mem();
@@ -154,7 +153,7 @@ fn a_log_is_created_with_all_that_it_begins_with_or_not_at_all() {
 #[test]
 fn a_received_snapshot_replaces_the_log_wherever_it_is_cut_short() {
     let (mem, disk) = mem();
-    let mut log = WalLog::create_with(disk, dir(), &metadata(), SMALL).unwrap();
+    let mut log = Wal::create_with(disk, dir(), &metadata(), SMALL).unwrap();
     // The last entries were never committed, and reach beyond the snapshot.
     let old: Vec<_> = (1..=30).map(|index| entry(1, index, 50)).collect();
     log.append(&old, Some(&state(1, 5))).unwrap();
@@ -204,7 +203,7 @@ fn a_received_snapshot_replaces_the_log_wherever_it_is_cut_short() {
 #[test]
 fn a_log_that_went_on_without_a_received_snapshot_opens() {
     let (mem, disk) = mem();
-    let mut log = WalLog::create_with(disk, dir(), &metadata(), SMALL).unwrap();
+    let mut log = Wal::create_with(disk, dir(), &metadata(), SMALL).unwrap();
     log.append(&[entry(1, 1, 8)], Some(&state(1, 1))).unwrap();
     // Simulate a crash before the snapshot's commit index is written.
     log.save_snapshot(&snapshot(20, 1)).unwrap();
@@ -227,7 +226,7 @@ fn a_log_opens_alike_near_any_index() {
     for seed in 0..40 {
         let mut random = fastrand::Rng::with_seed(seed);
         let (_, disk) = mem();
-        let mut log = WalLog::create_with(disk.clone(), dir(), &metadata(), SMALL).unwrap();
+        let mut log = Wal::create_with(disk.clone(), dir(), &metadata(), SMALL).unwrap();
         // `applied` holds the indexes at which the member may still take a snapshot.
         let (mut commit, mut applied) = (0, Vec::new());
         for _ in 0..80 {
@@ -289,7 +288,7 @@ fn a_log_opens_alike_near_any_index() {
 #[test]
 fn damage_counts_only_in_segments_that_are_read() {
     let (mem, disk) = mem();
-    let mut log = WalLog::create_with(disk.clone(), dir(), &metadata(), SMALL).unwrap();
+    let mut log = Wal::create_with(disk.clone(), dir(), &metadata(), SMALL).unwrap();
     for index in 1..=40 {
         log.append(&[entry(1, index, 500)], Some(&state(1, index))).unwrap();
     }
@@ -312,7 +311,7 @@ fn damage_counts_only_in_segments_that_are_read() {
 #[test]
 fn a_commit_index_alone_asks_for_no_sync() {
     let (_, disk) = mem();
-    let mut log = WalLog::create_with(disk, dir(), &metadata(), SMALL).unwrap();
+    let mut log = Wal::create_with(disk, dir(), &metadata(), SMALL).unwrap();
     log.append(&[entry(1, 1, 1)], Some(&state(1, 0))).unwrap();
     log.sync().unwrap();
     log.append(&[], Some(&state(1, 1))).unwrap();
@@ -324,10 +323,10 @@ fn a_commit_index_alone_asks_for_no_sync() {
 #[test]
 fn a_second_opener_is_told_that_the_log_is_locked() {
     let (mem, disk) = mem();
-    let log = WalLog::create_with(Arc::clone(&disk), dir(), &metadata(), SMALL).unwrap();
+    let log = Wal::create_with(Arc::clone(&disk), dir(), &metadata(), SMALL).unwrap();
     assert!(matches!(reopen(&mem), Err(WalError::Locked { .. })));
     assert!(matches!(
-        WalLog::create_with(disk, dir(), &metadata(), SMALL),
+        Wal::create_with(disk, dir(), &metadata(), SMALL),
         Err(WalError::Exists { .. })
     ));
     drop(log);
@@ -339,9 +338,9 @@ fn a_second_opener_is_told_that_the_log_is_locked() {
 }
 
 /// A log of many segments with the entries up to 60, and a snapshot at 50.
-fn log_with_old_segments() -> (MemDisk, WalLog) {
+fn log_with_old_segments() -> (MemDisk, Wal) {
     let (mem, disk) = mem();
-    let mut log = WalLog::create_with(disk, dir(), &metadata(), SMALL).unwrap();
+    let mut log = Wal::create_with(disk, dir(), &metadata(), SMALL).unwrap();
     for index in 1..=60 {
         log.append(&[entry(1, index, 500)], Some(&state(1, index))).unwrap();
     }
@@ -402,7 +401,7 @@ fn released_segments_are_purged_and_the_rest_still_opens() {
 #[test]
 fn a_tail_cut_anywhere_is_repaired_with_a_copy() {
     let (mem, disk) = mem();
-    let mut log = WalLog::create_with(disk, dir(), &metadata(), SMALL).unwrap();
+    let mut log = Wal::create_with(disk, dir(), &metadata(), SMALL).unwrap();
     log.append(&[entry(1, 1, 20), entry(1, 2, 700)], Some(&state(1, 1))).unwrap();
     log.sync().unwrap();
     let sound = log.tail_at;
@@ -439,7 +438,7 @@ fn a_tail_cut_anywhere_is_repaired_with_a_copy() {
 #[test]
 fn a_torn_tail_is_cut_off_on_a_full_disk_too() {
     let (mem, disk) = mem();
-    let mut log = WalLog::create_with(disk, dir(), &metadata(), SMALL).unwrap();
+    let mut log = Wal::create_with(disk, dir(), &metadata(), SMALL).unwrap();
     log.append(&[entry(1, 1, 600)], None).unwrap();
     log.sync().unwrap();
     let torn_at = log.tail_at - 300;
@@ -457,7 +456,7 @@ fn a_torn_tail_is_cut_off_on_a_full_disk_too() {
 #[test]
 fn a_flipped_bit_is_refused_by_file_and_offset_and_nothing_is_changed() {
     let (mem, disk) = mem();
-    let mut log = WalLog::create_with(disk, dir(), &metadata(), SMALL).unwrap();
+    let mut log = Wal::create_with(disk, dir(), &metadata(), SMALL).unwrap();
     for index in 1..=40 {
         log.append(&[entry(1, index, 400)], Some(&state(1, index))).unwrap();
     }
@@ -490,7 +489,7 @@ fn a_flipped_bit_is_refused_by_file_and_offset_and_nothing_is_changed() {
 #[test]
 fn old_bytes_behind_the_end_never_come_back() {
     let (mem, disk) = mem();
-    let mut log = WalLog::create_with(disk, dir(), &metadata(), SMALL).unwrap();
+    let mut log = Wal::create_with(disk, dir(), &metadata(), SMALL).unwrap();
     log.append(&[entry(1, 1, 8)], None).unwrap();
     log.sync().unwrap();
     let end = log.tail_at;
@@ -515,7 +514,7 @@ fn a_small_sync_counts_as_a_few_written_blocks() {
     let scratch = tempfile::tempdir_in(needs::disk()).unwrap();
     let options = WalOptions { prepare_ahead: false, ..WalOptions::default() };
     let dir = scratch.path().join("wal");
-    let mut log = WalLog::create_with(Arc::new(OsDisk), &dir, &metadata(), options).unwrap();
+    let mut log = Wal::create_with(Arc::new(OsDisk), &dir, &metadata(), options).unwrap();
     let mut write = |index| {
         log.append(&[entry(1, index, 256)], Some(&state(1, index))).unwrap();
         log.sync().unwrap();
@@ -536,7 +535,7 @@ fn old_bytes_are_found_behind_space_that_was_never_written() {
     let (scratch, segment_bytes) = (tempfile::tempdir().unwrap(), 16 << 20);
     let dir = scratch.path().join("wal");
     let options = WalOptions { segment_bytes, prepare_ahead: false, ..WalOptions::default() };
-    let log = WalLog::create_with(Arc::new(OsDisk), &dir, &metadata(), options).unwrap();
+    let log = Wal::create_with(Arc::new(OsDisk), &dir, &metadata(), options).unwrap();
     let (tail, end) = (log.tail(), log.tail_at);
     for at in [end, 4096, 5 << 20, segment_bytes - 1] {
         // A killed process may have left its writes only in the page cache.
@@ -568,7 +567,7 @@ fn run(disk: SharedDisk, seed: u64, steps: usize) -> Run {
     let mut random = fastrand::Rng::with_seed(seed);
     let mut next = |bound: u64| random.u64(..bound);
     let mut run = Run { entries: vec![], synced: vec![], state: state(1, 0), error: None };
-    let mut log = match WalLog::create_with(disk, dir(), &metadata(), SMALL) {
+    let mut log = match Wal::create_with(disk, dir(), &metadata(), SMALL) {
         Ok(log) => log,
         Err(error) => return Run { error: Some(error), ..run },
     };
@@ -671,7 +670,7 @@ fn a_crash_at_any_change_of_the_disk_loses_nothing_acknowledged() {
 fn what_an_opened_log_holds_survives_a_loss_of_power() {
     for fault in 0.. {
         let (mem, disk) = mem();
-        let mut log = WalLog::create_with(disk, dir(), &metadata(), SMALL).unwrap();
+        let mut log = Wal::create_with(disk, dir(), &metadata(), SMALL).unwrap();
         mem.fail_from(mem.changes() + fault, Fault::Io);
         let is_whole = (1..=12).all(|index| {
             log.append(&[entry(1, index, 500)], None).and_then(|()| log.flush()).is_ok()
@@ -726,7 +725,7 @@ fn a_segment_without_room_gives_its_space_back() {
 #[test]
 fn an_opened_log_writes_into_no_pages_that_were_read() {
     let (mem, disk) = mem();
-    let mut log = WalLog::create_with(disk, dir(), &metadata(), SMALL).unwrap();
+    let mut log = Wal::create_with(disk, dir(), &metadata(), SMALL).unwrap();
     log.append(&[entry(1, 1, 100)], None).unwrap();
     log.close().unwrap();
     let (log, _) = reopen(&mem).unwrap();
@@ -742,7 +741,7 @@ fn the_time_of_a_sync_includes_its_writes() {
     const SLOW: Duration = Duration::from_millis(5);
     let (mem, disk) = mem();
     let options = WalOptions { segment_bytes: 4 << 20, zero_ahead_bytes: 0, ..SMALL };
-    let mut log = WalLog::create_with(disk, dir(), &metadata(), options).unwrap();
+    let mut log = Wal::create_with(disk, dir(), &metadata(), options).unwrap();
     mem.delay_writes(SLOW);
     // The first entry is large enough to be written before the sync is called.
     log.append(&[entry(1, 1, BUFFER_BYTES), entry(1, 2, 10)], None).unwrap();
@@ -759,7 +758,7 @@ fn long_syncs_get_no_zeros() {
     const AHEAD: u64 = 64 << 10;
     let (mem, disk) = mem();
     let options = WalOptions { segment_bytes: 4 << 20, zero_ahead_bytes: AHEAD, ..SMALL };
-    let mut log = WalLog::create_with(disk, dir(), &metadata(), options).unwrap();
+    let mut log = Wal::create_with(disk, dir(), &metadata(), options).unwrap();
     let mut append = |bytes, syncs: bool| {
         let next = entry(1, log.last_index() + 1, bytes);
         log.append(&[next], None).unwrap();
@@ -789,7 +788,7 @@ fn small_writes_get_their_zeros_in_longer_runs() {
     let options =
         WalOptions { segment_bytes: 1 << 20, zero_ahead_bytes: AHEAD, ..WalOptions::default() };
     let runs = [300, 3000].map(|bytes| {
-        let mut log = WalLog::create_with(mem().1, dir(), &metadata(), options).unwrap();
+        let mut log = Wal::create_with(mem().1, dir(), &metadata(), options).unwrap();
         let mut longest = 0;
         while log.tail_at < 400_000 {
             log.append(&[entry(1, log.last_index() + 1, bytes)], None).unwrap();
@@ -807,11 +806,11 @@ fn small_writes_get_their_zeros_in_longer_runs() {
 fn the_next_segment_gets_no_zeros_for_what_an_opened_log_holds() {
     let (mem, disk) = mem();
     let options = WalOptions { prepare_ahead: true, ..SMALL };
-    let mut log = WalLog::create_with(disk, dir(), &metadata(), options).unwrap();
+    let mut log = Wal::create_with(disk, dir(), &metadata(), options).unwrap();
     log.append(&[entry(1, 1, 2000)], None).unwrap();
     log.close().unwrap();
     let (mut log, _) = open_log(Arc::new(mem), dir(), options, beginning).unwrap();
-    let used = |log: &WalLog| log.preallocator.as_ref().unwrap().used();
+    let used = |log: &Wal| log.preallocator.as_ref().unwrap().used();
     let opened_at = log.tail_at;
     log.append(&[entry(1, 2, 100)], None).unwrap();
     log.sync().unwrap();
@@ -827,7 +826,7 @@ fn the_next_segment_gets_no_zeros_for_what_an_opened_log_holds() {
 #[test]
 fn after_a_segment_of_long_syncs_the_next_gets_no_zeros_in_advance() {
     let options = WalOptions { segment_bytes: 1 << 20, prepare_ahead: true, ..SMALL };
-    let mut log = WalLog::create_with(mem().1, dir(), &metadata(), options).unwrap();
+    let mut log = Wal::create_with(mem().1, dir(), &metadata(), options).unwrap();
     let mut zeros_after_a_segment_of = |bytes| {
         let seq = log.tail().name.seq;
         while log.tail().name.seq == seq {
@@ -852,7 +851,7 @@ fn the_real_disk_with_segments_prepared_ahead() {
         cached: false,
     };
     let disk: SharedDisk = Arc::new(OsDisk);
-    let mut log = WalLog::create_with(Arc::clone(&disk), &dir, &metadata(), options).unwrap();
+    let mut log = Wal::create_with(Arc::clone(&disk), &dir, &metadata(), options).unwrap();
     for index in 1..=200 {
         log.append(&[entry(1, index, 100_000)], Some(&state(1, index))).unwrap();
         log.sync().unwrap();
@@ -875,8 +874,8 @@ fn the_real_disk_with_segments_prepared_ahead() {
 fn a_wal_that_saves_space_has_small_segments_and_no_spare_one() {
     let (disk, dir) = (Arc::new(MemDisk::new()), Path::new("/wal"));
     let options = WalOptions { prepare_ahead: true, ..SMALL };
-    let mut log = WalLog::create_with(disk.clone(), dir, &metadata(), options).unwrap();
-    let tail_bytes = |log: &WalLog| log.tail().file.size().unwrap();
+    let mut log = Wal::create_with(disk.clone(), dir, &metadata(), options).unwrap();
+    let tail_bytes = |log: &Wal| log.tail().file.size().unwrap();
     log.append(&[entry(1, 1, 10)], Some(&state(1, 1))).unwrap();
     assert_eq!(releasing_index(&*disk, dir).unwrap(), None);
 

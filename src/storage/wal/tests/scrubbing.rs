@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use super::*;
 use crate::disk::read_file;
 
-fn add(log: &mut WalLog, entries: u64) -> Result<(), WalError> {
+fn add(log: &mut Wal, entries: u64) -> Result<(), WalError> {
     for _ in 0..entries {
         let index = log.last_index() + 1;
         log.append(&[entry(2, index, 600)], Some(&state(2, index)))?;
@@ -15,9 +15,9 @@ fn add(log: &mut WalLog, entries: u64) -> Result<(), WalError> {
 }
 
 /// A log of three segments.
-fn filled() -> (MemDisk, WalLog) {
+fn filled() -> (MemDisk, Wal) {
     let (mem, disk) = mem();
-    let mut log = WalLog::create_with(disk, dir(), &metadata(), SMALL).unwrap();
+    let mut log = Wal::create_with(disk, dir(), &metadata(), SMALL).unwrap();
     add(&mut log, 16).unwrap();
     assert_eq!(segments(&mem).len(), 3);
     (mem, log)

@@ -12,7 +12,7 @@ const { once } = require('node:events');
 const { Etcd3, EtcdLeaseInvalidError, EtcdLockFailedError, EtcdUserNotFoundError, Range } = require('etcd3');
 
 const hosts = process.argv[2].split(',');
-const PATIENCE_MS = 30_000;
+const TIMEOUT_MS = 30_000;
 
 const cases = {
   async put_and_get(kv) {
@@ -369,7 +369,7 @@ function collect(watcher) {
 async function within(work) {
   let timer;
   const late = new Promise((_, reject) => {
-    timer = setTimeout(() => reject(new Error(`not done in ${PATIENCE_MS} ms`)), PATIENCE_MS);
+    timer = setTimeout(() => reject(new Error(`not done in ${TIMEOUT_MS} ms`)), TIMEOUT_MS);
   });
   try {
     return await Promise.race([work, late]);

@@ -10,7 +10,7 @@ use quorate_core::types::{Index, MemberId, Term};
 use quorate_core::wal::SegmentName;
 use quorate_proto::{raftpb, walpb};
 use quorate_storage::disk::{Disk, MemDisk, OpenMode, SharedDisk};
-use quorate_storage::wal::{self, InspectedWal, RecoveredWal, WalLog, WalOptions};
+use quorate_storage::wal::{self, InspectedWal, RecoveredWal, Wal, WalOptions};
 
 use super::heap::bounded;
 use super::input::Input;
@@ -67,7 +67,7 @@ pub fn wal_crash(data: &[u8]) {
     let disk = MemDisk::new();
     let dir = Path::new(DIR);
     let metadata = walpb::Metadata { node_id: Some(7), cluster_id: Some(9) };
-    let mut log = WalLog::create_with(Arc::new(disk.clone()), dir, &metadata, OPTIONS).unwrap();
+    let mut log = Wal::create_with(Arc::new(disk.clone()), dir, &metadata, OPTIONS).unwrap();
     let crash = u64::from(input.byte());
     let (mut written, mut synced) = (Vec::new(), 0);
     while !input.is_empty() {

@@ -12,7 +12,7 @@ use quorate_core::snap::{V2Member, V2Membership};
 use quorate_proto::{raftpb, walpb};
 use quorate_storage::initial_log::{founders, initial_log, own};
 use quorate_storage::snap_dir::SnapDir;
-use quorate_storage::wal::WalLog;
+use quorate_storage::wal::Wal;
 
 use super::Operator;
 use crate::engine::shared;
@@ -97,8 +97,7 @@ fn write(machine: &Machine, mut rows: Batch) -> Result<(), Box<dyn Error>> {
     let snapshot = raftpb::Snapshot { data: v2.to_v2_store().into(), metadata };
     SnapDir::open(disk.clone(), Path::new(SNAP_DIR))?.save(&snapshot)?;
     let (dir, options) = (Path::new(WAL_DIR), machine.wal_options());
-    let mut wal =
-        WalLog::create_holding(disk, dir, &log.metadata(), &log.entries, &state, options)?;
+    let mut wal = Wal::create_holding(disk, dir, &log.metadata(), &log.entries, &state, options)?;
     wal.save_snapshot(&walpb::Snapshot { index: Some(index), term: Some(term), conf_state })?;
     Ok(wal.close()?)
 }

@@ -18,7 +18,7 @@ use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
 use crate::kit::rig::secure::{Connector, Secure};
 use crate::kit::rig::{run, wait_for};
-use crate::kit::server::{Api, Said, Watching, error, kv, said};
+use crate::kit::server::{Api, GrpcError, Watching, error, kv, said};
 
 const ALL: [Node; 3] = [0, 1, 2];
 
@@ -49,7 +49,7 @@ fn user(cluster: &Cluster, node: Node, deck: &Deck, leaf: &Leaf) -> Session {
 }
 
 /// The TTL that a lease has been given once more.
-async fn keep_alive(session: &Session, id: i64) -> Result<i64, Said> {
+async fn keep_alive(session: &Session, id: i64) -> Result<i64, GrpcError> {
     let (requests, receiver) = mpsc::channel(1);
     requests.send(pb::LeaseKeepAliveRequest { id }).await.unwrap();
     let request = session.ask(ReceiverStream::new(receiver));
@@ -59,7 +59,7 @@ async fn keep_alive(session: &Session, id: i64) -> Result<i64, Said> {
 }
 
 /// The TTL that a lease was granted, and its keys.
-async fn time_to_live(session: &Session, id: i64) -> Result<(i64, Vec<String>), Said> {
+async fn time_to_live(session: &Session, id: i64) -> Result<(i64, Vec<String>), GrpcError> {
     let request = session.ask(pb::LeaseTimeToLiveRequest { id, keys: true });
     let left = session.api.lease.clone().lease_time_to_live(request).await.map_err(said)?;
     let left = left.into_inner();
@@ -67,11 +67,11 @@ async fn time_to_live(session: &Session, id: i64) -> Result<(i64, Vec<String>), 
     Ok((left.granted_ttl, keys.collect()))
 }
 
-fn denied() -> Said {
+fn denied() -> GrpcError {
     error(Code::PermissionDenied, "etcdserver: permission denied")
 }
 
-fn user_empty() -> Said {
+fn user_empty() -> GrpcError {
     error(Code::InvalidArgument, "etcdserver: user name is empty")
 }
 

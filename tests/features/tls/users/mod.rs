@@ -14,14 +14,14 @@ use tokio::io::AsyncWriteExt;
 use tonic::Code;
 use tonic::transport::Endpoint;
 
-use crate::features::tls::etcdctl::{Said, etcdctl, serve};
+use crate::features::tls::etcdctl::{Printed, etcdctl, serve};
 use crate::kit::ctl::Running;
 use crate::kit::deck::{Deck, client_config, flag, shows};
 use crate::kit::login::{CHEAP, Session, User, password, secure};
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::program::Program;
 use crate::kit::rig::secure::Connector;
-use crate::kit::rig::{PATIENCE, run};
+use crate::kit::rig::{TIMEOUT, run};
 use crate::kit::server::{Api, error};
 
 /// Users with passwords; each certificate below that has such a name is that user's.
@@ -38,7 +38,7 @@ fn connector(deck: &Deck, shown: Option<&Issued>) -> Connector {
 /// The clients of all services of a member, which connect by `connector`.
 fn api(port: u16, connector: Connector) -> Api {
     let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{port}")).unwrap();
-    let endpoint = endpoint.connect_timeout(PATIENCE).timeout(PATIENCE);
+    let endpoint = endpoint.connect_timeout(TIMEOUT).timeout(TIMEOUT);
     Api::new(endpoint.connect_with_connector_lazy(connector))
 }
 
@@ -78,7 +78,7 @@ impl Pair {
     }
 
     /// Runs a command on both members, and checks that the results are equal; returns the result.
-    fn same(&self, credentials: &[String], words: &[&str]) -> Said {
+    fn same(&self, credentials: &[String], words: &[&str]) -> Printed {
         let [ours, theirs] = self.ports().map(|port| call(port, credentials, words));
         assert_eq!(ours, theirs, "{credentials:?} {words:?}");
         ours
@@ -90,13 +90,13 @@ fn endpoint(port: u16) -> String {
 }
 
 /// The result of a command, without the values that belong to a single member.
-fn call(port: u16, credentials: &[String], words: &[&str]) -> Said {
+fn call(port: u16, credentials: &[String], words: &[&str]) -> Printed {
     let said = etcdctl(&endpoint(port), credentials, words);
     let normal = |text: &str| {
         let lines = text.lines().map(|line| normal(line, &endpoint(port)));
         lines.collect::<Vec<_>>().join("\n")
     };
-    Said { code: said.code, out: normal(&said.out), error: normal(&said.error) }
+    Printed { code: said.code, out: normal(&said.out), error: normal(&said.error) }
 }
 
 /// A line without addresses, ids and times.

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { Cluster } from "../kit/cluster";
 import { Tab } from "../kit/page";
-import { launchBrowser, PATIENCE_MS, QUORATE, until } from "../kit/programs";
+import { launchBrowser, TIMEOUT_MS, QUORATE, until } from "../kit/programs";
 import { runCopied } from "../kit/shell";
 import type { Check } from "../kit/suite";
 
@@ -61,7 +61,7 @@ export function cluster(check: Check): void {
       await stranger.goto(tab.base);
       // etcd tells its status to a certificate without a name, so its visitor gets the overview.
       const cause = etcd ? "The cluster has no quorum, or no leader" : "A login needs a quorum";
-      await stranger.getByText(cause).first().waitFor({ timeout: PATIENCE_MS });
+      await stranger.getByText(cause).first().waitFor({ timeout: TIMEOUT_MS });
       await stranger.close();
 
       // A console that has ended is an error, not stale data.

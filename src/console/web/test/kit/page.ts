@@ -2,7 +2,7 @@
 import type { Browser, BrowserContextOptions, Locator, Page } from "playwright-core";
 import { href, type LinkParams, type View } from "../../src/url";
 import { PASSWORD } from "./cluster";
-import { PATIENCE_MS, until } from "./programs";
+import { TIMEOUT_MS, until } from "./programs";
 
 export class Tab {
   readonly page: Page;
@@ -13,7 +13,7 @@ export class Tab {
   private constructor(page: Page, base: string) {
     this.page = page;
     this.base = base;
-    page.setDefaultTimeout(PATIENCE_MS);
+    page.setDefaultTimeout(TIMEOUT_MS);
     page.on("pageerror", (error) => this.faults.push(String(error.stack)));
     page.on(
       "console",

@@ -16,7 +16,7 @@ export const QUORATE = named("QUORATE") ?? join(REPOSITORY, "target/debug/quorat
 export const ETCD = named("ETCD") ?? join(process.env.QUORATE_PEERS ?? join(REPOSITORY, "target/peers"), "3.7.5/etcd");
 
 /** Generous: no test is decided by how fast the machine is. */
-export const PATIENCE_MS = 60_000;
+export const TIMEOUT_MS = 60_000;
 
 export function launchBrowser(): Promise<Browser> {
   const inPath = process.env.PATH?.split(delimiter)
@@ -67,7 +67,7 @@ export class Process {
 
 /** Waits until `probe` gives something. */
 export async function until<T>(what: string, probe: () => T | Promise<T>): Promise<NonNullable<T>> {
-  for (const deadline = Date.now() + PATIENCE_MS; Date.now() < deadline; await sleep(50)) {
+  for (const deadline = Date.now() + TIMEOUT_MS; Date.now() < deadline; await sleep(50)) {
     const result = await probe();
     if (result) return result;
   }
