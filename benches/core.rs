@@ -1,5 +1,5 @@
-//! The hot paths of the core, without actors, sockets or disks. `cargo bench` measures them; `cargo test`
-//! runs each once, so that they do not rot.
+//! Benchmarks the hot paths of the core, without actors, sockets or disks. `cargo bench` measures
+//! them, and `cargo test` runs each once to keep it working.
 
 use bytes::Bytes;
 use divan::counter::ItemsCount;

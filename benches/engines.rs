@@ -1,5 +1,6 @@
-//! Measures the calls that the server makes most on a storage engine, for every built-in engine. `cargo bench`
-//! measures; `cargo test` runs each call once. To choose an engine by figures, see `quorate bench engines`.
+//! Benchmarks the server's most frequent storage engine calls, for every built-in engine.
+//! `cargo bench` measures them, and `cargo test` runs each once. To compare engines for a
+//! deployment, see `quorate bench engines`.
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;

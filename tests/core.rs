@@ -1,5 +1,5 @@
-//! Tests that need no cluster: the pure cores against their models, the mutants, the rules of the
-//! source tree, and the public items for other programs.
+//! Tests that need no cluster: the pure state machines against their models, the mutant patches,
+//! the source tree's lints, and the public Rust API.
 
 mod compatibility {
     pub mod released;

@@ -1,5 +1,5 @@
-//! All tests that run members as their users do: processes, connections, clusters. They are a
-//! single program, because each program of this kind links the whole server.
+//! All tests that run members as their users do, with real processes, connections and clusters.
+//! They form a single test binary, because each such binary links the entire server.
 //!
 //! CONTRIBUTING.md, "Writing a test that starts a member", says which helper to use.
 

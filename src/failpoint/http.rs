@@ -1,4 +1,4 @@
-//! gofail's endpoint.
+//! The HTTP endpoint for setting failpoints, compatible with gofail.
 //!
 //! | request | answer |
 //! |---|---|
@@ -8,8 +8,8 @@
 //! | `PUT /failpoints`, `a=terms;b=terms` as the body | 204 |
 //! | `DELETE /NAME` | 204; nothing more happens there |
 //!
-//! The endpoint has a thread of its own and uses no part of the member, so it answers even if the member is stalled.
-//! A connection carries a single request.
+//! The endpoint runs on its own thread and shares nothing with the member, so it responds even if
+//! the member is stalled. Each connection carries a single request.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
@@ -19,16 +19,16 @@ use crate::points::{self, NAMES, PointError};
 
 /// How long a client may take to send its request.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The most bytes of a request's head, and of its body.
+/// The size limit for a request's headers, and for its body.
 const BYTES_MAX: u64 = 64 * 1024;
 
-/// Serves from now on.
+/// Binds `address`, and serves the endpoint on a background thread.
 #[allow(clippy::disallowed_methods, reason = "a test hook, below the crate of the resolver")]
 pub fn serve(address: &str) -> io::Result<()> {
     let listener = bind(address.to_socket_addrs()?.collect())?;
     let serving = move || {
         for client in listener.incoming().flatten() {
-            // A client that breaks off gets no answer.
+            // I/O errors are ignored, because they only affect this client.
             answer(&client).ok();
         }
     };
@@ -134,7 +134,7 @@ mod tests {
         (status[..3].parse().unwrap(), text)
     }
 
-    /// Only names that no other test uses.
+    /// Uses only failpoints that no other test uses.
     #[test]
     fn points_are_set_looked_at_and_cleared() {
         let (status, all) = ask("GET", "/", "");

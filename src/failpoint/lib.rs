@@ -1,16 +1,18 @@
-//! Places in the code at which a test makes a running process stall, fail or die.
+//! Failpoints: places in the code at which a test can make a running process stall, fail or panic.
 //!
 //! ```text
 //! failpoint!("walBeforeSync");
 //! ```
 //!
-//! Names, terms and the HTTP endpoint are gofail's, so test suites for etcd can drive this process too. A name has the
-//! same place as in etcd. `GOFAIL_FAILPOINTS='walBeforeSync=sleep(500);...'` sets points from the start,
-//! `GOFAIL_HTTP=127.0.0.1:PORT` serves them (http.rs). terms.rs has the language.
+//! The names, the term syntax and the HTTP endpoint are gofail's, so etcd's test suites can drive
+//! this process too. Each name marks the same place as in etcd.
+//! `GOFAIL_FAILPOINTS='walBeforeSync=sleep(500);...'` sets failpoints at startup, and
+//! `GOFAIL_HTTP=127.0.0.1:PORT` enables the endpoint (http.rs). terms.rs describes the syntax.
 //!
-//! An action runs on the thread that passes the point. So `sleep` stalls the whole thread, as a disk that hangs would.
-//! A point that is not set costs a load of an atomic. In a build without debug assertions and without the feature
-//! `enabled`, the macro expands to nothing and [`start`] does nothing.
+//! An action runs on the thread that reaches the failpoint, so `sleep` blocks that thread as a hung
+//! disk would. A failpoint that is not set costs one atomic load. In a build without debug
+//! assertions and without the feature `enabled`, the macro expands to nothing and [`start`] does
+//! nothing.
 
 #![forbid(unsafe_code)]
 
@@ -24,8 +26,9 @@ mod terms;
 #[cfg(any(debug_assertions, feature = "enabled"))]
 pub use points::{index_of, is_set, pass};
 
-/// Does here the action that a test has set for this point. With a second argument, the action `return(...)` runs
-/// this argument with the value's text. The argument mostly returns an error.
+/// Runs the action that a test has set for this failpoint. The action `return(...)` calls the
+/// optional second argument with the value as a string. That closure usually returns an error from
+/// the enclosing function.
 #[cfg(any(debug_assertions, feature = "enabled"))]
 #[macro_export]
 macro_rules! failpoint {
@@ -48,7 +51,7 @@ macro_rules! failpoint {
     ($($anything:tt)*) => {{}};
 }
 
-/// Whether a test has set this point, for code that runs only then.
+/// Whether a test has set this failpoint. Guards code that should run only in that case.
 #[cfg(any(debug_assertions, feature = "enabled"))]
 #[macro_export]
 macro_rules! is_set {
@@ -58,7 +61,7 @@ macro_rules! is_set {
     }};
 }
 
-/// No: this build has no failpoints.
+/// Always `false`, because this build has no failpoints.
 #[cfg(not(any(debug_assertions, feature = "enabled")))]
 #[macro_export]
 macro_rules! is_set {
@@ -67,10 +70,10 @@ macro_rules! is_set {
     };
 }
 
-/// Sets the points of `GOFAIL_FAILPOINTS`, and serves the endpoint of `GOFAIL_HTTP`.
+/// Sets the failpoints listed in `GOFAIL_FAILPOINTS`, and serves the endpoint at `GOFAIL_HTTP`.
 ///
 /// # Errors
-/// Names the variable that cannot be followed, and the reason.
+/// If a variable cannot be applied. The message names the variable and the reason.
 #[cfg(any(debug_assertions, feature = "enabled"))]
 pub fn start() -> Result<(), String> {
     if let Ok(all) = std::env::var("GOFAIL_FAILPOINTS") {
@@ -97,7 +100,7 @@ pub fn start() -> Result<(), String> {
 #[cfg(debug_assertions)]
 #[doc(hidden)]
 pub mod fuzzing {
-    /// The terms in the body of an HTTP request. No point is set.
+    /// Parses the terms in the body of an HTTP request, without setting a failpoint.
     pub fn terms(request: &[u8]) -> Option<String> {
         let body = crate::http::read(request).ok()?.body;
         Some(crate::terms::Terms::parse(&body).ok()?.text().to_owned())

@@ -1,11 +1,11 @@
-//! All points, and the terms that they are set to.
+//! The table of all failpoints, and the terms that each is set to.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::terms::{Action, Terms};
 
-/// All names, ascending. A point that etcd has in the same place has etcd's name.
+/// All failpoint names, sorted. A failpoint that etcd has in the same place uses etcd's name.
 pub const NAMES: [&str; 44] = [
     "afterCommit",
     "afterStartDBTxn",
@@ -54,7 +54,8 @@ pub const NAMES: [&str; 44] = [
 ];
 
 struct Point {
-    /// Whether the point is set. This is checked first, because nearly always the point is not set.
+    /// Whether the failpoint is set. Checked before locking `terms`, because it is nearly always
+    /// false.
     set: AtomicBool,
     terms: Mutex<Option<Terms>>,
 }
@@ -62,11 +63,11 @@ struct Point {
 static POINTS: [Point; NAMES.len()] =
     [const { Point { set: AtomicBool::new(false), terms: Mutex::new(None) } }; NAMES.len()];
 
-/// Held while a request is answered, so that the client of a request for a panic gets its answer before the process
-/// dies.
+/// Held while an HTTP request is handled, so that a client that sets `panic` gets its response
+/// before the process dies.
 static ANSWERING: Mutex<()> = Mutex::new(());
 
-/// Keeps panics off as long as it lives.
+/// Returns a guard that delays failpoint panics until it is dropped.
 pub fn answering() -> MutexGuard<'static, ()> {
     ANSWERING.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -74,7 +75,7 @@ pub fn answering() -> MutexGuard<'static, ()> {
 /// The position of `name` in the table. The macro calls this at compile time.
 ///
 /// # Panics
-/// If the table lacks the name.
+/// If `name` is not in the table.
 pub const fn index_of(name: &str) -> usize {
     let mut at = 0;
     while at < NAMES.len() {
@@ -94,7 +95,7 @@ const fn equal(a: &[u8], b: &[u8]) -> bool {
     at == a.len() && at == b.len()
 }
 
-/// Does the action of the point. Returns the value of a `return`.
+/// Runs the failpoint's action. Returns the value if the action is `return`.
 ///
 /// # Panics
 /// If the action is a panic.
@@ -103,7 +104,7 @@ pub fn pass(point: usize) -> Option<String> {
     if POINTS[point].set.load(Ordering::Relaxed) { act(point) } else { None }
 }
 
-/// Whether the point is set. Does no action.
+/// Whether the failpoint is set. Does not run its action.
 pub fn is_set(point: usize) -> bool {
     POINTS[point].set.load(Ordering::Relaxed)
 }
@@ -141,7 +142,7 @@ fn terms(point: usize) -> MutexGuard<'static, Option<Terms>> {
     POINTS[point].terms.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Why a request is refused, in gofail's words.
+/// Why a request is refused. The messages are gofail's.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PointError {
     Unknown,
@@ -171,10 +172,10 @@ pub fn set(name: &str, text: &str) -> Result<(), PointError> {
     Ok(())
 }
 
-/// Sets each `name=terms` of a list with semicolons.
+/// Sets each `name=terms` in a semicolon-separated list.
 ///
 /// # Errors
-/// The error of the first wrong item. The items before it are set.
+/// Fails at the first invalid item. The items before it stay set.
 pub fn set_all(all: &str) -> Result<(), PointError> {
     for one in all.split(';').filter(|one| !one.is_empty()) {
         let bad = || PointError::Terms(format!("bad failpoint {one:?}"));
@@ -184,14 +185,14 @@ pub fn set_all(all: &str) -> Result<(), PointError> {
     Ok(())
 }
 
-/// Ends the actions of a point. A thread that sleeps there sleeps on.
+/// Clears a failpoint. A thread that is sleeping in it is not woken.
 pub fn clear(name: &str) -> Result<(), PointError> {
     let point = find(name)?;
     POINTS[point].set.store(false, Ordering::Relaxed);
     terms(point).take().map(|_| ()).ok_or(PointError::NotSet)
 }
 
-/// The terms of a point, and how often an action was taken.
+/// Returns the terms of a failpoint, and how many times it has fired.
 pub fn status(name: &str) -> Result<(String, usize), PointError> {
     let terms = terms(find(name)?);
     let terms = terms.as_ref().ok_or(PointError::NotSet)?;
@@ -205,7 +206,7 @@ mod tests {
     use super::*;
     use crate::failpoint;
 
-    /// Uses only names that no other test uses, because the points belong to the whole process.
+    /// Uses only names that no other test uses, because failpoints are global to the process.
     #[test]
     fn a_point_does_what_it_is_set_to() {
         let read = || -> Result<u32, String> {
@@ -243,7 +244,7 @@ mod tests {
         }
     }
 
-    /// A test that sets a name without a place in the code would wait in vain.
+    /// A test that sets a failpoint which appears nowhere in the code would wait forever.
     #[test]
     fn each_name_has_a_place_in_the_code() {
         assert!(NAMES.is_sorted());

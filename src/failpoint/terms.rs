@@ -1,4 +1,4 @@
-//! The terms that a point can be set to, in gofail's language.
+//! Parses and evaluates the terms that a failpoint can be set to, in gofail's syntax.
 //!
 //! ```text
 //! terms  = term *("->" term)                 the first term whose conditions hold is done
@@ -13,11 +13,11 @@
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-/// An action at a point.
+/// What a failpoint does when it fires.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
     Off,
-    /// Returns with this value, a text.
+    /// Passes this string to the failpoint's closure.
     Return(String),
     Sleep(Duration),
     Pause,
@@ -27,9 +27,9 @@ pub enum Action {
 
 #[derive(Clone, PartialEq, Debug)]
 enum Condition {
-    /// The term holds this many times more.
+    /// The term fires this many more times.
     Times(u64),
-    /// The term holds in this many cases of a hundred.
+    /// The term fires with this probability, in per cent.
     Percent(f64),
 }
 
@@ -41,7 +41,7 @@ impl Condition {
                 *left -= 1;
                 true
             }
-            // Each `RandomState` has keys of its own, so the hash is random.
+            // Each `RandomState` has different keys, so the hash serves as a random number.
             Condition::Percent(percent) => {
                 (RandomState::new().hash_one(0) % 1_000_000) as f64 / 10_000.0 < *percent
             }
@@ -55,7 +55,7 @@ struct Term {
     action: Action,
 }
 
-/// The terms of a point, and how often an action was taken.
+/// The terms of a failpoint, and how many times it has fired.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Terms {
     text: String,
@@ -64,7 +64,7 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// Reads terms.
+    /// Parses a chain of terms.
     pub fn parse(text: &str) -> Result<Terms, String> {
         let chain = text.split("->").map(term).collect::<Result<_, _>>();
         let chain = chain.map_err(|what| format!("cannot read the terms {text:?}: {what}"))?;
@@ -75,12 +75,12 @@ impl Terms {
         &self.text
     }
 
-    /// How often an action was taken.
+    /// Returns how many times an action was taken.
     pub fn done(&self) -> usize {
         self.done
     }
 
-    /// The action to take this time.
+    /// Returns the action of the first term whose conditions hold, and updates the counts.
     pub fn next(&mut self) -> Option<Action> {
         let mut chain = self.chain.iter_mut();
         let term = chain.find_map(|term| {
@@ -137,7 +137,7 @@ fn unquoted(text: &str) -> &str {
     text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text)
 }
 
-/// A duration as Go writes it: numbers with a unit each.
+/// Parses a duration in Go's syntax, such as `1m30s`.
 fn duration(text: &str) -> Result<Duration, String> {
     let bad = || format!("{text:?} is no duration");
     let mut total = Duration::ZERO;

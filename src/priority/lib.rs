@@ -1,42 +1,44 @@
-//! Decides which threads go first when several threads want the same CPU.
+//! Tunes the scheduling of threads that compete for a CPU.
 //!
-//! Most threads of a member run for microseconds, and a caller waits for each of them in turn. A few threads work for
-//! seconds, and may take a tenth longer without harm. The system cannot know this. Since 6.6, Linux lets a running
-//! thread go on for some milliseconds before a thread that wakes up gets its turn. Since 6.12, a thread that asks for
-//! short turns gets its turn sooner.
+//! Most threads of a member run for microseconds, and a request waits for each of them in turn. A
+//! few threads run for seconds, and can take 10% longer without harm. The kernel cannot tell them
+//! apart. Since 6.6, Linux lets a running thread continue for some milliseconds before it schedules
+//! a newly woken thread. Since 6.12, a thread that requests a short time slice is scheduled sooner.
 
-/// Lets the calling thread, and the threads that it starts, run soon after they get work. Use this for threads with
-/// short turns.
+/// Requests a short time slice, so that the calling thread and the threads it spawns are scheduled
+/// soon after they wake. Use this for threads that run in short bursts.
 pub fn prompt() {
     set_turn_ns(100_000);
 }
 
-/// Lets the threads with short turns interrupt the calling one, which keeps its share of the CPUs. Use this for a
-/// thread that works for milliseconds at a time. With short turns of its own, it would be interrupted only by the next tick.
+/// Restores the default time slice, so that threads with short slices can preempt the calling
+/// thread. Its CPU share is unchanged. Use this for a thread that runs for milliseconds at a time:
+/// with a short slice of its own, it would be preempted only at the next scheduler tick.
 pub fn patient() {
     set_turn_ns(0);
 }
 
-/// Lets other threads go before the calling one, on the CPUs and, where the system can, on the disk.
-/// `nice` is added to its niceness: with 5 it gets a third of what another thread gets of a CPU that
-/// both want. Much more would starve it, and some locks are shared with threads that are not to wait.
+/// Lowers the calling thread's CPU priority and, where supported, its I/O priority. `nice` is added
+/// to its niceness: with 5, it gets a third as much of a contended CPU as a normal thread. A much
+/// higher value would starve the thread, which shares some locks with latency-sensitive threads.
 pub fn lower_priority(nice: i32) {
     const IOPRIO_WHO_PROCESS: i32 = 1;
     const BEST_EFFORT_LOWEST: i32 = (2 << 13) | 7;
     patient();
-    // SAFETY: the calls take numbers alone; 0 stands for the calling thread. If one fails, the thread is
-    // less modest.
+    // SAFETY: the calls take only integers, and 0 means the calling thread. If a call fails, the
+    // thread just keeps that priority.
     unsafe {
         libc::nice(nice);
         libc::syscall(libc::SYS_ioprio_set, IOPRIO_WHO_PROCESS, 0, BEST_EFFORT_LOWEST);
     }
 }
 
-/// Sets the length of the calling thread's turns; 0 is the system's default. Systems without this setting ignore the
-/// call.
+/// Sets the calling thread's time slice. 0 selects the kernel's default. Kernels without this
+/// setting ignore the call.
 fn set_turn_ns(turn: u64) {
     const SIZE: usize = size_of::<libc::sched_attr>();
-    // SAFETY: all zeros are a value of the type; the calls are given its size, and 0 for the calling thread.
+    // SAFETY: all zeros is a valid `sched_attr`. The calls get its size, and 0 for the calling
+    // thread.
     unsafe {
         let mut now: libc::sched_attr = std::mem::zeroed();
         if libc::syscall(libc::SYS_sched_getattr, 0, &raw mut now, SIZE, 0) == 0 {
@@ -60,7 +62,7 @@ mod tests {
         }
     }
 
-    /// Priorities cannot be raised again, so this is a thread of its own.
+    /// Runs on its own thread, because a lowered priority cannot be raised again.
     #[test]
     fn a_thread_keeps_its_policy_and_only_gives_way_when_told() {
         let checked = std::thread::spawn(|| {

@@ -1,4 +1,5 @@
-//! Writes the JSON mapping of the client API's messages: an `impl Json` for each message, over `src/proto/json`.
+//! Generates the JSON mapping of the client API: an `impl Json` for each message, built on
+//! `src/proto/json`.
 
 use std::collections::HashMap;
 use std::fmt::Write;
@@ -12,10 +13,10 @@ use prost_types::{
 
 /// The files whose messages the JSON gateway carries.
 const FILES: [&str; 5] = ["mvcc.proto", "auth.proto", "rpc.proto", "lock.proto", "election.proto"];
-/// Made by hand, like its type.
+/// The message whose type and JSON mapping are written by hand.
 const BY_HAND: &str = ".mvccpb.KeyValue";
 
-/// The source of all impls.
+/// Returns the source code of all impls.
 pub fn generate(descriptors: &FileDescriptorSet) -> String {
     let mut enums = HashMap::new();
     let mut out = String::new();
@@ -35,7 +36,7 @@ pub fn generate(descriptors: &FileDescriptorSet) -> String {
     out
 }
 
-/// The place of a type's declaration: its full name in the .proto files, and its path in Rust.
+/// The scope in which a type is declared: its full protobuf name, and its Rust path.
 struct Scope {
     proto: String,
     rust: String,
@@ -64,7 +65,7 @@ impl Scope {
         message.nested_type.iter().for_each(|m| inside.enums_of(m, enums, out));
     }
 
-    /// A table of names, in the order of their numbers.
+    /// Generates the table of an enum's names and numbers, and records the table's name in `enums`.
     fn enumeration(
         &self,
         found: &EnumDescriptorProto,
@@ -156,7 +157,7 @@ impl Scope {
 
 /// How a field is written and read.
 enum Kind {
-    /// Written and read by the methods with this name.
+    /// A scalar, with the name of the methods that write and read it.
     Plain(&'static str),
     Enum(String),
     Message,
@@ -186,7 +187,7 @@ impl Kind {
         if repeated { Kind::Repeated(method) } else { Kind::Plain(method) }
     }
 
-    /// Writes a field unless it has its default value.
+    /// Returns code that writes a field unless it has its default value.
     fn write(&self, name: &str, place: &str) -> String {
         match self {
             Kind::Plain("boolean") => {
@@ -212,7 +213,7 @@ impl Kind {
         }
     }
 
-    /// Writes a member of a oneof, `value`, whatever it is.
+    /// Returns code that writes the oneof member `value`, even if it has its default value.
     fn write_set(&self, name: &str) -> String {
         match self {
             Kind::Plain(method @ ("bytes" | "string")) => {
@@ -225,7 +226,7 @@ impl Kind {
         }
     }
 
-    /// Reads a member of a oneof into `value`.
+    /// Returns code that reads a oneof member into `value`.
     fn read_set(&self) -> String {
         match self {
             Kind::Plain(method) => format!("let value = input.{method}(name)?;"),
@@ -260,7 +261,7 @@ impl Kind {
     }
 }
 
-/// The second spelling of a name: no underscores, and an upper-case letter in the place of each.
+/// Converts a field name to `lowerCamelCase`, which JSON input may use instead.
 fn lower_camel(name: &str) -> String {
     let mut upper = false;
     let mut out = String::with_capacity(name.len());
@@ -276,7 +277,7 @@ fn lower_camel(name: &str) -> String {
     out
 }
 
-/// The name that the message compiler gives a field.
+/// Returns the Rust name that prost gives a field.
 fn rust_field(name: &str) -> String {
     match name.to_snake_case().as_str() {
         "type" => "r#type".to_owned(),

@@ -1,7 +1,7 @@
 //! Compiles the .proto files into `quorate-proto`'s `generated/`.
 //!
-//! The generated code is committed, so that building the server compiles no generator. After a change of a .proto
-//! file: `REWRITE_GENERATED=1 cargo test -p quorate-proto-generator`.
+//! The generated code is committed, so that building the server does not compile the generator.
+//! After changing a .proto file, run `REWRITE_GENERATED=1 cargo test -p quorate-proto-generator`.
 
 #![forbid(unsafe_code)]
 
@@ -34,7 +34,7 @@ const FILES: [&str; 13] = [
 /// mapping, the table of methods, and the descriptors.
 ///
 /// # Errors
-/// If a .proto file is wrong, or a file cannot be written.
+/// If a .proto file is invalid, or a file cannot be written.
 pub fn generate(proto: &Path, out: &Path) -> Result<(), Box<dyn Error>> {
     let mut descriptors = protox::compile(FILES, [proto])?;
     fs::write(out.join("methods.rs"), methods::generate(&mut descriptors)?)?;
@@ -42,9 +42,9 @@ pub fn generate(proto: &Path, out: &Path) -> Result<(), Box<dyn Error>> {
     fs::write(out.join("json.rs"), json::generate(&descriptors))?;
     tonic_prost_build::configure()
         .bytes(".")
-        // `connect.rs` has it, as a feature.
+        // `connect.rs` provides the clients' `connect` instead, behind a feature.
         .build_transport(false)
-        // A range reply is the stored bytes, passed through unparsed: see `KeyValueBytes`.
+        // Range responses carry the stored bytes without parsing them. See `KeyValueBytes`.
         .extern_path(".mvccpb.KeyValue", "crate::KeyValueBytes")
         .out_dir(out)
         .compile_fds(descriptors)?;

@@ -1,8 +1,8 @@
-//! Writes the table of all gRPC methods, which `src/proto/methods.rs` includes.
+//! Generates the table of all gRPC methods, which `src/proto/methods.rs` includes.
 //!
-//! What a method's signature does not say comes from tags in its comment, such as `@read_only`.
-//! CONTRIBUTING.md lists them. They are not protobuf options, because reflection would show those
-//! to clients as part of etcd's API.
+//! Properties that a method's signature cannot express come from tags in its comment, such as
+//! `@read_only`. CONTRIBUTING.md lists the tags. They are not protobuf options, because reflection
+//! would show options to clients as part of etcd's API.
 
 use heck::{ToShoutySnakeCase, ToSnakeCase, ToUpperCamelCase};
 use prost_types::{FileDescriptorSet, MethodDescriptorProto, SourceCodeInfo};
@@ -45,7 +45,7 @@ impl Tags {
         Ok(tags)
     }
 
-    /// Takes the tags of a method, given the indexes of its service and of itself.
+    /// Parses and removes the tags of the method at the given service and method indexes.
     fn of(source: &mut SourceCodeInfo, service: usize, method: usize) -> Result<Tags, String> {
         let path = [SERVICE_FIELD, service as i32, METHOD_FIELD, method as i32];
         let location = source.location.iter_mut().find(|location| location.path == path);

@@ -1,4 +1,4 @@
-//! `connect` of the generated clients, over the connections of `tonic`.
+//! Adds `connect` to the generated clients, using the transport of `tonic`.
 
 use tonic::codegen::StdError;
 use tonic::transport::{Channel, Endpoint, Error};

@@ -47,7 +47,7 @@ impl From<&KeyValue> for KeyValueBytes {
     }
 }
 
-/// prost's own error for a message that ends too early.
+/// Returns prost's own error for a truncated message.
 fn underflow() -> DecodeError {
     decode_varint(&mut &[][..]).expect_err("an empty buffer holds no varint")
 }
@@ -57,7 +57,8 @@ impl Message for KeyValueBytes {
         buf.put_slice(&self.0);
     }
 
-    /// Gathers the field as it came, so that a client can hold a reply without parsing it.
+    /// Appends the field in its encoded form, so that a client can hold a response without parsing
+    /// it.
     fn merge_field(
         &mut self,
         tag: u32,
@@ -160,7 +161,7 @@ impl Json for KeyValueBytes {
     fn field(&mut self, name: &str, seen: &mut u64, input: &mut Input<'_>) -> Result<bool, Error> {
         let mut kv = KeyValue::default();
         let known = kv.field(name, seen, input)?;
-        // Fields of protobuf may follow each other in any order and number.
+        // Appending is enough, because protobuf fields may come in any order and may repeat.
         self.0 = [&self.0[..], &kv.encode_to_vec()].concat().into();
         Ok(known)
     }

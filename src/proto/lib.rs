@@ -1,8 +1,9 @@
 //! etcd's messages and services as Rust types, generated from the files in `proto/` by `generator`.
 //!
-//! A single type is made by hand: [`KeyValueBytes`] stands for `mvccpb.KeyValue` in every generated message. It carries
-//! the encoded message unparsed, because the bytes stored under a revision key *are* that encoding. So a range reply or
-//! a watch event copies them and never decodes a value.
+//! One type is written by hand: [`KeyValueBytes`] replaces `mvccpb.KeyValue` in every generated
+//! message. It holds the encoded message unparsed, because the bytes stored under a revision key
+//! *are* that encoding. A range response or a watch event therefore copies those bytes and never
+//! decodes a value.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::all, clippy::pedantic, rustdoc::all)]
@@ -11,7 +12,8 @@
 mod connect;
 pub mod json;
 mod key_value;
-// For Quorate's own crates. Its enums will gain variants, so they are not stable.
+// Only for Quorate's own crates. The module's enums will gain variants, so they are not a stable
+// API.
 #[doc(hidden)]
 pub mod methods;
 
@@ -82,7 +84,7 @@ pub mod health {
 /// The encoded `FileDescriptorSet` of all files, for server reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");
 
-/// The names of gRPC's codes, by number.
+/// The names of the gRPC status codes, indexed by number.
 pub const CODES: [&str; 17] = [
     "OK",
     "Canceled",

@@ -10,7 +10,7 @@
 //! Put Unary kv kv_server::Kv::put, PUT(PutRequest, PutResponse);
 //! ```
 
-/// The type of a method's calls: which side sends a stream.
+/// Which side of a method, if any, sends a stream.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CallType {
     Unary,
@@ -20,7 +20,7 @@ pub enum CallType {
 }
 
 impl CallType {
-    /// The label `grpc_type`.
+    /// Returns the value of the metric label `grpc_type`.
     pub const fn label(self) -> &'static str {
         match self {
             CallType::Unary => "unary",
@@ -122,7 +122,7 @@ impl Method {
         !matches!(self.info().call_type, CallType::Unary)
     }
 
-    /// Whether no call of this method changes anything, whatever its request says.
+    /// Whether the method never changes state, whatever the request contains.
     pub const fn is_read_only(self) -> bool {
         self.info().read_only
     }
@@ -137,7 +137,8 @@ impl Method {
         self.info().sensitive
     }
 
-    /// Whether a unary call may wait for other clients, so that a long call is not a slow one.
+    /// Whether a unary call may block on other clients, in which case a long call does not count as
+    /// slow.
     pub const fn waits(self) -> bool {
         self.info().waits
     }

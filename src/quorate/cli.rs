@@ -1,4 +1,4 @@
-//! The programs of the binary, and their exit codes.
+//! Dispatches the command line to one of the binary's programs, and determines the exit code.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -12,7 +12,7 @@ use quorate_telemetry::logging::{self, LogError, Logging};
 
 pub use quorate_core::cluster::membership::{ETCD_VERSION, server_version};
 
-/// The program that the command line names.
+/// The program that the command line selects.
 #[derive(PartialEq, Eq, Debug)]
 pub enum Program<'a> {
     /// A member, with these flags.
@@ -23,20 +23,21 @@ pub enum Program<'a> {
     LocalCluster(&'a [String]),
     /// The list of engines, with these arguments.
     Engines(&'a [String]),
-    /// The client of the API, with these arguments.
+    /// The API client (`ctl`), with these arguments.
     Ctl(&'a [String]),
-    /// A program between clients and members, with its name and arguments.
+    /// A proxy (`gateway` or `grpc-proxy`), with its name and arguments.
     Proxy(&'a [String]),
     /// The tools for data directories and backups, with these arguments.
     Utl(&'a [String]),
-    /// A tool of etcd that the binary is linked as, by its name, with these arguments.
+    /// An etcd tool that the binary was invoked as through a link, with the tool's name and
+    /// arguments.
     Linked(&'a str, &'a [String]),
-    /// A word that looks like a program and is a flag: `proxy`.
+    /// A word that looks like a subcommand, but exists only as a flag: `proxy`.
     Other(&'a str),
 }
 
-/// The program that `args` name. `args` are the arguments behind the binary's own name. Without the name of a program in
-/// front, they are the arguments of a member.
+/// Returns the program that `args` select. `args` exclude the binary's own name. If they do not
+/// start with a program name, they are the flags of a member.
 pub fn program(args: &[String]) -> Program<'_> {
     match args.first().map(String::as_str) {
         Some("serve") => Program::Serve(&args[1..]),
@@ -52,8 +53,9 @@ pub fn program(args: &[String]) -> Program<'_> {
     }
 }
 
-/// Runs the client of the API if `args` name it: by `ctl` or `console`, or by a link `etcdctl` to the binary. Its keys and
-/// values are bytes, and need not be text. `args` begin with the binary's own name.
+/// Runs the API client if `args` select it: with `ctl` or `console`, or through a link named
+/// `etcdctl`. Takes `OsString`s because keys and values need not be UTF-8. `args` start with the
+/// binary's own name.
 pub fn run_ctl(args: &[OsString]) -> Option<ExitCode> {
     let (own, rest) = args.split_first()?;
     let name = Path::new(own).file_name()?;
@@ -72,22 +74,23 @@ pub fn run_ctl(args: &[OsString]) -> Option<ExitCode> {
     Some(quorate_ctl::run(program, rest.to_vec(), quorate_utl::run))
 }
 
-/// The program that the whole command line names: by the binary's own name, if a link calls it as a tool of etcd, else as
-/// [`program`] says.
+/// Returns the program that the full command line selects: an etcd tool if the binary was invoked
+/// through a link with that name, and otherwise the result of [`program`].
 pub fn called(args: &[String]) -> Program<'_> {
     let (own, rest) = args.split_first().map_or(("", args), |(own, rest)| (&**own, rest));
     let name = own.rsplit('/').next().unwrap_or(own);
     if quorate_utl::is_link(name) { Program::Linked(name, rest) } else { program(rest) }
 }
 
-/// Runs the program that `args` name. `args` begin with the binary's own name. `serve` runs a member until it ends.
+/// Runs the program that `args` select. `args` start with the binary's own name. `serve` runs a
+/// member until it exits.
 ///
-/// Exit codes are etcd's: 2 for a command line that cannot be read, 1 for a configuration that cannot be served, else the
-/// exit code of `serve`.
+/// Exit codes are etcd's: 2 for a command line that cannot be parsed, 1 for an invalid
+/// configuration, and otherwise the exit code of `serve`.
 pub fn run(args: &[String], serve: fn(Config, Logging) -> ExitCode) -> ExitCode {
     end_by_signals();
     match called(args) {
-        // `Program` is released, and cannot get a variant for it.
+        // `Program` is a stable public enum, so it cannot gain a variant for this command.
         Program::Serve([first, rest @ ..]) if first == "console" => {
             quorate_ctl::run_console(&Vec::from_iter(rest.iter().map(OsString::from)))
         }
@@ -115,7 +118,8 @@ pub fn run(args: &[String], serve: fn(Config, Logging) -> ExitCode) -> ExitCode 
     }
 }
 
-/// Answers `help`, `version`, and a command that lacks its `ctl` or `utl`.
+/// Handles `help` and `version`, and prints a hint for a command that lacks its `ctl` or `utl`
+/// prefix.
 fn answer_first_word(args: &[String], serve: fn(Config, Logging) -> ExitCode) -> Option<ExitCode> {
     let [own, word, rest @ ..] = args else { return None };
     if is_called_etcd(args) || word.starts_with('-') {
@@ -124,7 +128,8 @@ fn answer_first_word(args: &[String], serve: fn(Config, Logging) -> ExitCode) ->
     match word.as_str() {
         "serve" => None,
         "help" => {
-            // A flag could take `--help` as its value, and the program would run.
+            // Flags are not passed on: one could consume `--help` as its value, and the program
+            // would run.
             let topic = rest.first().filter(|topic| !topic.starts_with('-'));
             let words = [own].into_iter().chain(topic).cloned().chain(["--help".to_owned()]);
             Some(run(&Vec::from_iter(words), serve))
@@ -150,7 +155,7 @@ fn answer_first_word(args: &[String], serve: fn(Config, Logging) -> ExitCode) ->
     }
 }
 
-/// Lets signals end this process at any moment of its life.
+/// Makes signals terminate this process from the start, even if it is PID 1.
 fn end_by_signals() {
     // Even if this fails, the process can still be killed.
     crate::signals::end_first_process().ok();
@@ -187,7 +192,8 @@ fn start(args: &[String], flags: &[String], serve: fn(Config, Logging) -> ExitCo
     serve(*config, logging)
 }
 
-/// Runs a proxy. It logs to stderr as a member does, whatever the environment says.
+/// Runs a proxy. It logs to stderr in a member's format, and ignores log settings in the
+/// environment.
 fn proxy(args: &[String]) -> ExitCode {
     let program = match quorate_proxy::Program::parse(args) {
         Ok(program) => program,
@@ -222,7 +228,8 @@ fn proxy(args: &[String]) -> ExitCode {
     program.run(crate::daemon::notify_ready)
 }
 
-/// Opens the log. At a terminal it is for people, unless the configuration names a format.
+/// Installs the logger. Output to a terminal is human-readable, unless the configuration sets a
+/// format.
 fn install_log(args: &[String], config: &Config) -> Result<Logging, LogError> {
     if is_called_etcd(args) || !config.given.log_format.is_empty() {
         return Logging::install(&config.log);
@@ -241,7 +248,8 @@ fn install_log(args: &[String], config: &Config) -> Result<Logging, LogError> {
     Logging::install_for_people(&config.log, &greeting)
 }
 
-/// The address of the console for a browser on this machine. `None` if it is off, or only on unix sockets.
+/// Returns the console's URL for a browser on this machine, or `None` if the console is disabled or
+/// listens only on Unix sockets.
 fn console_url(config: &Config) -> Option<String> {
     let listen = &config.listen;
     let urls =
@@ -254,13 +262,14 @@ fn console_url(config: &Config) -> Option<String> {
     })
 }
 
-/// Whether this program stands in for etcd by its name, and so has to look like etcd.
+/// Whether the binary was invoked as `etcd`, in which case its output has to look like etcd's.
 fn is_called_etcd(args: &[String]) -> bool {
     args.first().is_some_and(|path| Path::new(path).file_name() == Some("etcd".as_ref()))
 }
 
 fn log_args(args: &[String]) {
-    // A password on the command line is no secret to this machine, but the log may leave it.
+    // Passwords are hidden. The command line is visible on this machine anyway, but the log may be
+    // sent elsewhere.
     let mut hidden = false;
     let is_secret =
         |name: &str| quorate_config::flags::find(name).is_some_and(|flag| flag.is_secret());
@@ -280,7 +289,7 @@ fn log_args(args: &[String]) {
     tracing::info!(args = logging::list(shown).value(), "Running: ");
 }
 
-/// Prints the reason for which a configuration is refused.
+/// Reports why a configuration is rejected, and returns the exit code.
 fn refuse(args: &[String], error: &ConfigError, notices: &[Notice]) -> ExitCode {
     match error.telling() {
         Telling::Usage => say(std::io::stderr(), &format!("{error}\n{}", help::USAGE)),
@@ -317,7 +326,8 @@ fn refuse(args: &[String], error: &ConfigError, notices: &[Notice]) -> ExitCode 
     ExitCode::from(error.exit_code())
 }
 
-/// The output of `--version`. The first line is etcd's: scripts read the release from there.
+/// Returns the output of `--version`. The first line matches etcd's, because scripts parse the
+/// version from it.
 pub fn versions() -> String {
     format!(
         "etcd Version: {ETCD_VERSION}\nquorate Version: {}\netcd API Version: {ETCD_VERSION}\n\
@@ -329,23 +339,23 @@ pub fn versions() -> String {
     )
 }
 
-/// Writes to a standard stream. A reader that has gone needs no answer.
+/// Writes to a standard stream, ignoring errors such as a closed pipe.
 fn say(mut stream: impl Write, text: &str) {
     let _ = stream.write_all(text.as_bytes());
     let _ = stream.flush();
 }
 
-/// The environment. Variables that are not Unicode are left out: no setting is among them.
+/// Returns the environment, without variables that are not Unicode, since those cannot be settings.
 fn environment() -> BTreeMap<String, String> {
     std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect()
 }
 
-/// The address that this machine sends from by its default route: an IPv4 address if there is any.
+/// Returns this machine's source address on its default route, preferring IPv4.
 fn default_host() -> Result<String, String> {
-    // Connecting a datagram socket sends nothing: it only picks the route and with it the address.
-    // The addresses are of the ranges kept for documentation.
+    // Connecting a UDP socket sends nothing: it only selects the route and thus the source address.
+    // The destinations are in ranges reserved for documentation.
     let from = |own: &str, to: &str| -> std::io::Result<std::net::IpAddr> {
         let socket = UdpSocket::bind(own)?;
         socket.connect(to)?;

@@ -2,15 +2,16 @@
 //!
 //! # For other programs
 //!
-//! A Rust program may use these modules. Their public items keep their names and types:
+//! Other Rust programs may use these modules. The names and types of their public items are stable:
 //!
-//! - [`cli`] and [`daemon`]: the programs of the binary, and a member in a process.
-//! - [`config`]: etcd's flags, variables and files.
-//! - [`logging`]: etcd's log lines, over `tracing`.
+//! - [`cli`] and [`daemon`]: run the binary's programs, or a member in your own process.
+//! - [`config`]: etcd's flags, environment variables and configuration files.
+//! - [`logging`]: etcd's log format, built on `tracing`.
 //! - [`engines`]: the storage engines that are built in.
 //!
-//! The crates `engine-api` and `engine-conformance`, for an engine of your own, and `quorate-proto`, etcd's messages,
-//! keep their public items too. `tests/compatibility/released` uses all of them as another program would.
+//! The public items of `engine-api` and `engine-conformance` (for writing your own engine) and of
+//! `quorate-proto` (etcd's messages) are stable too. `tests/compatibility/released` uses all of
+//! them as an external program would.
 
 pub mod cli;
 pub mod daemon;

@@ -1,4 +1,4 @@
-//! The binary: runs the program that the command line names, and ends with its exit code.
+//! The entry point: runs the program that the command line selects, and exits with its exit code.
 
 use std::ffi::OsString;
 use std::process::ExitCode;

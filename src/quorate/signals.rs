@@ -1,28 +1,30 @@
-//! Lets signals end a process that has no handlers for them.
+//! Makes signals terminate a process that has no handlers for them, even if it is PID 1.
 //!
-//! Normally the system does this. But the first process of a PID namespace, such as a container's, gets no signal
-//! without a handler. So it could only be killed while it waits for its cluster, for events or for a file.
+//! Normally the kernel does this. But PID 1 of a namespace, such as a container's first process,
+//! receives only the signals that it has handlers for. While it waits for its cluster, for events
+//! or for a file, only SIGKILL could stop it.
 
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
 
 /// The exit code of etcd, and of every Go program, after such a signal.
 const ENDED: i32 = 2;
 
-/// Lets the signals that end any other process end this process as well, if it is the first process of its namespace.
-/// Handlers that the program installs later take the place of this handler.
+/// If this process is PID 1, installs handlers that exit on the signals which would terminate any
+/// other process. Handlers that the program installs later take precedence.
 pub fn end_first_process() -> nix::Result<()> {
     if std::process::id() != 1 {
         return Ok(());
     }
     let action = SigAction::new(SigHandler::Handler(end), SaFlags::SA_RESTART, SigSet::empty());
     for signal in [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM] {
-        // SAFETY: the handler makes two system calls, which a handler may make.
+        // SAFETY: the handler makes two system calls, both async-signal-safe.
         unsafe { sigaction(signal, &action)? };
     }
     Ok(())
 }
 
-/// Lets SIGINT and SIGTERM end the process again, in place of the handlers that it has installed.
+/// Removes the program's handlers for SIGINT and SIGTERM, so that these signals terminate the
+/// process again.
 pub(crate) fn stop_handling() -> nix::Result<()> {
     if std::process::id() == 1 {
         return end_first_process();
@@ -35,13 +37,14 @@ pub(crate) fn stop_handling() -> nix::Result<()> {
 }
 
 extern "C" fn end(signal: libc::c_int) {
-    // SAFETY: an action may be all zeros.
+    // SAFETY: all zeros is a valid `sigaction`.
     let mut current: libc::sigaction = unsafe { std::mem::zeroed() };
-    // SAFETY: it reads the action of the signal, and changes nothing.
+    // SAFETY: the call only reads the signal's current action.
     let read = unsafe { libc::sigaction(signal, std::ptr::null(), &mut current) };
-    // Handlers of tokio also call the handler before them. The signal is theirs then.
+    // tokio's handlers chain to the previous handler. In that case tokio handles the signal, so we
+    // must not exit.
     if read == 0 && current.sa_sigaction == end as *const () as usize {
-        // SAFETY: it ends the process at once, without running anything else of it.
+        // SAFETY: `_exit` terminates the process without running any more of its code.
         unsafe { libc::_exit(ENDED) }
     }
 }

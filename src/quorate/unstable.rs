@@ -1,7 +1,7 @@
-//! The paths at which releases up to 0.4.0 exported the parts of the server.
+//! Re-exports the server's internals at the paths that they had in releases up to 0.4.0.
 //!
-//! They keep compiling, but their items may change in any release, so the docs hide them. Code in
-//! this repository imports the inner crates by their own names.
+//! The paths keep compiling, but their items may change in any release, so the docs hide them. Code
+//! in this repository imports the inner crates by their own names.
 
 #[doc(hidden)]
 pub use quorate_backup as backup;

@@ -1,4 +1,4 @@
-//! What a member shows about itself: log lines, Prometheus metrics, OpenTelemetry spans and CPU profiles.
+//! A member's telemetry: logs, Prometheus metrics, OpenTelemetry spans and CPU profiles.
 
 pub mod logging;
 pub mod metrics;

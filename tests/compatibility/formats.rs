@@ -1,4 +1,5 @@
-//! etcd's files, checked against a real etcd: it reads Quorate's files, and Quorate reads its files.
+//! Tests on-disk compatibility with a real etcd: etcd reads Quorate's files, and Quorate reads
+//! etcd's.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -1,4 +1,4 @@
-//! A real kube-apiserver on three members with mutual TLS.
+//! Tests a real kube-apiserver on a three-member cluster with mTLS.
 
 use std::process::Command;
 

@@ -1,5 +1,5 @@
-//! Attacks on a running member. Whatever a client does, its memory cost stays within a bound, and other clients are
-//! served meanwhile.
+//! Tests a running member against abusive clients. Whatever a client does, the memory that it costs
+//! stays bounded, and other clients are still served.
 
 use crate::kit::raw;
 use std::io::Write;

@@ -1,5 +1,6 @@
-//! Clients that break a member's limits: pings without end, floods, silence, messages that are too deep or too large.
-//! The tests use raw sockets where a well-behaved client would not send such bytes, and h2 where its answer matters.
+//! Tests clients that exceed a member's limits: endless pings, floods, idle connections, and
+//! messages that are too deep or too large. The tests use raw sockets for bytes that a well-behaved
+//! client would not send, and h2 where the response matters.
 
 use crate::kit::process::wait_for;
 use crate::kit::raw;

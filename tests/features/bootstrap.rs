@@ -1,5 +1,5 @@
-//! The start of members, as processes: founding a cluster, joining, restarting, `--force-new-cluster`, and
-//! `local-cluster`. A real etcd takes part where it can.
+//! Tests how member processes start: founding a cluster, joining, restarting,
+//! `--force-new-cluster`, and `local-cluster`. A real etcd takes part where possible.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};

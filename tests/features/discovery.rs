@@ -1,5 +1,5 @@
-//! Clusters whose members find each other: through a real etcd, through a member of another cluster, and through a real
-//! DNS server.
+//! Tests cluster discovery through a real etcd, through a member of another cluster, and through a
+//! real DNS server.
 
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};

@@ -1,4 +1,4 @@
-//! Name resolution of the programs, in namespaces with their own network, files in /etc and dnsmasq.
+//! Tests name resolution, in Linux namespaces with their own network, /etc files and dnsmasq.
 
 use std::process::Command;
 

@@ -1,4 +1,5 @@
-//! HTTP/2 on the client port, frame by frame: the order of frames, and the bursts of well-behaved clients.
+//! Tests HTTP/2 on the client port at the frame level: frame order, and bursts from well-behaved
+//! clients.
 
 use std::net::TcpStream;
 

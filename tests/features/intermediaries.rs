@@ -1,4 +1,5 @@
-//! A member behind HTTP/2 reverse proxies, which check the protocol more strictly than gRPC's clients do.
+//! Tests a member behind HTTP/2 reverse proxies, which enforce the protocol more strictly than gRPC
+//! clients do.
 
 use futures_util::future::join_all;
 use quorate_proto::etcdserverpb as pb;

@@ -1,4 +1,4 @@
-//! Membership and leadership as clients of real processes see them.
+//! Tests membership and leadership changes through the client API of real member processes.
 
 use crate::kit::page;
 use crate::kit::rig;

@@ -1,5 +1,5 @@
-//! The peer network: two networks on the loopback device, a network beside a real etcd, and the answers to invalid
-//! requests.
+//! Tests the peer transport: between two instances on loopback, against a real etcd, and with
+//! invalid requests.
 
 use std::io::{Seek, Write};
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Distributed tracing, with a collector that the tests play.
+//! Tests distributed tracing against a mock collector.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Runs the scripts below `tests/fixtures/scripts`. In a script, each line `> command` is followed by its answer. A line `# ---`
-//! begins anew.
+//! Runs the scripts under `tests/fixtures/scripts`. Each line `> command` is followed by its
+//! expected output. A line `# ---` resets the state.
 
 use std::env;
 use std::fs;

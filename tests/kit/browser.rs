@@ -1,4 +1,4 @@
-//! A client that sends what a browser sends, or what a test wants instead.
+//! An HTTP client that sends the same requests as a browser, unless a test overrides them.
 
 use std::process::Command;
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,5 @@
-//! etcdctl against a member: commands that end, and commands that run until the test stops them.
+//! Runs etcdctl against a member, either to completion or in the background until the test stops
+//! it.
 
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;

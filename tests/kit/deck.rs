@@ -1,4 +1,4 @@
-//! The certificate files for members and clients of a cluster, and the options that name them.
+//! The certificate files for a cluster's members and clients, and the options that refer to them.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

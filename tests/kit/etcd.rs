@@ -1,5 +1,5 @@
-//! The installed etcd, as the only member of its cluster. Without one, Quorate takes its place, so a test of etcd's
-//! own files or answers begins with `needs::require!(Etcd34)`.
+//! Runs the installed etcd as a single-member cluster. If etcd is not installed, Quorate runs
+//! instead, so a test of etcd's own files or responses must begin with `needs::require!(Etcd34)`.
 
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! A member with users, roles and authentication, and sessions of those users.
+//! Provides a member with users, roles and authentication enabled, and sessions for those users.
 
 use quorate_proto::authpb::Permission;
 use quorate_proto::authpb::permission::Type;

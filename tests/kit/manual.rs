@@ -1,7 +1,7 @@
-//! The commands that the manual names, so that tests carry out their procedures as an operator does.
+//! Extracts commands from the manual, so that tests run its procedures as an operator would.
 //!
-//! A page marks them with [`MARK`]: directly behind a code span, or on the line before a code block.
-//! So the text around a command may change freely.
+//! A page marks a command with [`MARK`], directly after a code span or on the line before a code
+//! block. The text around a command can therefore change freely.
 
 const MARK: &str = "<!-- tested -->";
 

@@ -1,4 +1,4 @@
-//! The page `/metrics`: its metrics, a parser, and a Prometheus that scrapes it.
+//! Helpers for `/metrics`: the expected metrics, a parser, and a real Prometheus that scrapes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};

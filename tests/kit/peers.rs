@@ -1,4 +1,4 @@
-//! Real releases of etcd, which `scripts/peers` builds if Go is installed.
+//! Locates real etcd releases, which `scripts/peers` builds if Go is installed.
 
 use std::env;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! A member as a process: started, asked, signalled and always reaped. The test controls its flags, environment and
-//! files.
+//! Starts, queries and signals a member process, and always reaps it. The test controls its flags,
+//! environment and files.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

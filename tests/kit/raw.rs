@@ -1,4 +1,5 @@
-//! A member as a process, and clients that may break the rules: raw HTTP/2, and single calls.
+//! Provides a member process, and low-level clients that may violate the protocol: raw HTTP/2, and
+//! single calls.
 
 #![allow(dead_code, reason = "each of the tests that share this uses a part")]
 

@@ -1,4 +1,5 @@
-//! Clients that write and read on every member at once. Every answer is recorded, with times from a single clock.
+//! Clients that write and read on all members concurrently, and record every response with
+//! timestamps from a single clock.
 
 // Two test binaries share this module, and each uses a part of it.
 #![allow(dead_code)]

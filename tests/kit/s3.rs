@@ -1,6 +1,8 @@
-//! Real S3 servers on the loopback device, and a proxy before them that fails as stores and networks do.
+//! Runs real S3 servers on loopback, and a proxy in front of them that injects store and network
+//! faults.
 //!
-//! A test begins with `needs::require!(S3Servers)`. It gives [`CREDENTIALS`] to each program, in a cleared environment.
+//! A test begins with `needs::require!(S3Servers)`, and passes [`CREDENTIALS`] to each program in
+//! an otherwise cleared environment.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -1,4 +1,5 @@
-//! The frame of tests with faults: a cluster with clients on every member, an event, and the judges at the end.
+//! The harness for fault tests: runs a cluster with clients on every member, injects a fault, and
+//! checks the history at the end.
 
 use std::future::Future;
 use std::sync::{PoisonError, RwLock};

@@ -1,4 +1,4 @@
-//! A member of Quorate or etcd, with clients for every service.
+//! Runs a Quorate or etcd member, with clients for every service.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

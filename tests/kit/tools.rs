@@ -1,5 +1,6 @@
-//! etcd's programs for tests whose subject is something else. Where they are not installed, Quorate runs under their
-//! names: the test counts as skipped in part, and still checks Quorate.
+//! Provides etcd's programs to tests that only need them as tools. If they are not installed,
+//! Quorate runs under their names: the test then counts as partly skipped, but still checks
+//! Quorate.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

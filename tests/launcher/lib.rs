@@ -1,4 +1,4 @@
-//! The launcher of the processes that run beside a test: members, etcd, proxies and tools.
+//! Launches the child processes of a test: members, etcd, proxies and tools.
 //!
 //! A [`Process`] is killed and reaped when it is dropped, so a failed test leaves nothing running.
 

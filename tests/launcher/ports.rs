@@ -1,5 +1,5 @@
-//! Ports of the loopback device that belong to a test. A member that is down finds its port free when it comes back,
-//! whatever other tests do meanwhile.
+//! Reserves loopback ports for a test. A stopped member's port stays free for its restart, whatever
+//! other tests do meanwhile.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::ErrorKind;

@@ -1,10 +1,11 @@
-//! What a test needs beyond Rust, and the record of what was skipped for the lack of it.
+//! Declares what a test needs besides Rust, and records the tests that are skipped because it is
+//! missing.
 //!
 //! Rust's test harness counts a test that returns early as passed. So each skip is appended to the file that
 //! `TEST_SKIPS` names, and `scripts/testing/summary` counts them. See docs/testing.md, "Skipped tests".
 //!
-//! Only Quorate may stand in for a missing program. Another release of that program has other answers, and a machine
-//! with all programs, such as CI's, would never show that.
+//! Only Quorate may substitute for a missing program. Another release of that program would behave
+//! differently, and a machine that has all programs, such as CI's, would never reveal that.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,4 +1,4 @@
-//! The Helm chart, rendered by Helm.
+//! Renders the Helm chart with Helm, and checks the result.
 
 use std::fs;
 use std::path::Path;

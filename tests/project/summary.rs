@@ -1,4 +1,5 @@
-//! What a run of tests ends with. These tests start their own program again through the runner.
+//! Tests the summary that is printed after a test run. The tests re-run their own binary through
+//! the test runner.
 
 use std::path::Path;
 use std::process::Command;

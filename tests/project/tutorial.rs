@@ -1,10 +1,10 @@
-//! Follows docs/tutorial.md as a reader does: pastes each `sh` block into one bash, compares its output with the `text`
-//! block below it, and opens the links to the cluster.
+//! Follows docs/tutorial.md as a reader would: pastes each `sh` block into a single bash session,
+//! compares its output with the `text` block below it, and opens the links to the cluster.
 //!
-//! - Free ports replace the page's ports, and the member ID that follows from them replaces the page's.
-//! - `…` matches any text within a line. The width of white space does not count.
-//! - `^C` ends a command once it has printed the lines above.
-//! - A block that only reads is repeated until its output matches. Other blocks run once.
+//! - The page's ports are replaced by free ones, and its member ID by the ID derived from them.
+//! - `…` matches any text within a line. The amount of white space is ignored.
+//! - `^C` interrupts a command once it has printed the lines above.
+//! - A read-only block is retried until its output matches. Other blocks run once.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

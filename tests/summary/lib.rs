@@ -1,4 +1,4 @@
 //! Marks the end of a run of `cargo test`.
 //!
-//! Cargo has no hook there. So `scripts/testing/run-program` prints the summary of the run in place of
-//! this crate's empty test program.
+//! Cargo has no hook for that, so `scripts/testing/run-program` prints the run's summary in place
+//! of this crate's empty test binary.

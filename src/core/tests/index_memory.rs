@@ -1,6 +1,7 @@
-//! The memory that the index takes for a key. All keys are in memory, and there may be ten million.
+//! Tests how much memory the index uses per key. All keys are held in memory, and there may be ten
+//! million.
 //!
-//! This is a program of its own, because its allocator counts the bytes of all threads.
+//! This is a separate test binary, because its allocator counts the allocations of all threads.
 
 use quorate_core::mvcc::index::Index;
 use quorate_core::types::Revision;
@@ -10,7 +11,8 @@ mod heap;
 use heap::held;
 
 const KEYS: u64 = 50_000;
-/// The most bytes of a key that was put once, with its name, its revision and its share of the tree.
+/// The maximum bytes per key that was put once, including its name, its revision and its share of
+/// the tree.
 const BYTES_MAX: u64 = 100;
 
 #[test]
@@ -26,7 +28,7 @@ fn a_key_takes_at_most_100_bytes_in_any_order() {
         let before = held();
         let mut index = Index::default();
         for n in 0..KEYS {
-            // A reader holds the index during each put.
+            // A reader holds a snapshot of the index during each put.
             let _reader = index.clone();
             index.put(shape(n).as_bytes(), Revision::main(n as i64 + 2));
         }

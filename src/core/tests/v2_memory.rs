@@ -1,4 +1,4 @@
-//! The memory that keys of the v2 API take. All of them are in memory, and there may be a million.
+//! Tests how much memory v2 keys use. All of them are held in memory, and there may be a million.
 
 use quorate_core::command::V2Request;
 use quorate_core::v2::{Store, Timestamp};
@@ -9,9 +9,9 @@ use heap::held;
 
 const KEYS: usize = 100_000;
 const VALUE_BYTES: usize = 100;
-/// The most that a key may take beside its path and its value.
+/// The maximum overhead per key in bytes, beyond its path and its value.
 const BESIDE_MAX: usize = 300;
-/// The same after a start, when the nodes lie close together.
+/// The maximum overhead per key after recovery from a snapshot, when the nodes are densely packed.
 const BESIDE_AFTER_START_MAX: usize = 150;
 
 fn check(what: &str, before: usize, payload: usize, max: usize) {
@@ -30,7 +30,7 @@ fn a_key_takes_little_beside_its_path_and_its_value() {
         payload = 0;
         let mut reader = store.shown();
         for n in 0..KEYS {
-            // Keys come in no order, and readers hold the tree meanwhile.
+            // Keys are written out of order, while a reader holds a snapshot of the tree.
             let n = n * 7919 % KEYS;
             let path = format!("/1/services/group{}/instance{n}", n / 1000);
             payload += path.len() + VALUE_BYTES;

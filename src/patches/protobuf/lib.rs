@@ -1,14 +1,16 @@
-//! Stands in for the crate `protobuf`, of which the `raft` crate uses a trait and an error.
+//! Replaces the `protobuf` crate, from which the `raft` crate needs only a trait and an error type.
 //!
-//! The real crate is abandoned in version 2 (RUSTSEC-2024-0437), and Quorate never uses its codec.
-//! Both crates work: a build without the `[patch]` section of the workspace uses the real crate.
+//! Version 2 of the real crate is unmaintained (RUSTSEC-2024-0437), and Quorate never uses its
+//! codec. The replacement is optional: a build without the workspace's `[patch]` section uses the
+//! real crate.
 
 #![forbid(unsafe_code)]
 
 /// Why a message cannot be encoded or decoded.
 pub type ProtobufError = prost::DecodeError;
 
-/// The methods that `raft` calls on its messages: their size, and the bytes of a conf change.
+/// The methods that `raft` calls to get the size of a message, and to encode and decode conf
+/// changes.
 pub trait Message: prost::Message + Default {
     /// The length of the encoded message in bytes.
     fn compute_size(&self) -> u32 {
@@ -18,12 +20,12 @@ pub trait Message: prost::Message + Default {
     /// The encoded message.
     ///
     /// # Errors
-    /// Never fails. The real crate's signature has an error.
+    /// Never fails. The `Result` matches the real crate's signature.
     fn write_to_bytes(&self) -> Result<Vec<u8>, ProtobufError> {
         Ok(self.encode_to_vec())
     }
 
-    /// Reads the fields in `bytes` over those of this message.
+    /// Decodes `bytes` and merges the fields into this message.
     ///
     /// # Errors
     /// If `bytes` do not encode a message of this type.
@@ -31,10 +33,10 @@ pub trait Message: prost::Message + Default {
         self.merge(bytes)
     }
 
-    /// The message that `bytes` encodes.
+    /// Decodes a message from `bytes`.
     ///
     /// # Errors
-    /// If `bytes` is no such message.
+    /// If `bytes` do not encode a message of this type.
     fn parse_from_bytes(bytes: &[u8]) -> Result<Self, ProtobufError> {
         Self::decode(bytes)
     }
@@ -42,8 +44,8 @@ pub trait Message: prost::Message + Default {
 
 impl<M: prost::Message + Default> Message for M {}
 
-/// An enumeration whose values have numbers.
+/// A protobuf enum.
 pub trait ProtobufEnum: Sized {
-    /// The value of number `number`, if there is one.
+    /// Returns the variant with the given number, if there is one.
     fn from_i32(number: i32) -> Option<Self>;
 }

@@ -1,4 +1,4 @@
-//! A common view of conf changes for a single member and for several members.
+//! A common interface to single-member (v1) and multi-member (v2) conf changes.
 
 use std::borrow::Cow;
 
@@ -6,13 +6,13 @@ use crate::eraftpb::{ConfChange, ConfChangeSingle, ConfChangeType, ConfChangeV2}
 
 /// Either kind of conf change.
 pub trait ConfChangeI {
-    /// The change in the form for any number of members.
+    /// Converts the change to the multi-member form.
     fn into_v2(self) -> ConfChangeV2;
 
-    /// [`ConfChangeI::into_v2`] without taking the change.
+    /// Like [`ConfChangeI::into_v2`], but borrows the change.
     fn as_v2(&self) -> Cow<'_, ConfChangeV2>;
 
-    /// The change in the form for a single member, if it was made in this form.
+    /// Returns the single-member form, or `None` if the change is a `ConfChangeV2`.
     fn as_v1(&self) -> Option<&ConfChange>;
 }
 
@@ -48,7 +48,7 @@ impl ConfChangeI for ConfChangeV2 {
     }
 }
 
-/// A change of member `id`.
+/// Returns a change of type `kind` for member `id`.
 pub fn new_conf_change_single(id: u64, kind: ConfChangeType) -> ConfChangeSingle {
     ConfChangeSingle { node_id: id, change_type: kind.into() }
 }

@@ -1,10 +1,11 @@
-//! The messages. Accessors have rust-protobuf's names, as far as `raft` calls them.
+//! The raft message types. They have only the accessors that `raft` calls, under rust-protobuf's
+//! names.
 
 use bytes::Bytes;
 use prost::{Enumeration, Message as Encoded};
 use protobuf::ProtobufEnum;
 
-/// The content of an entry.
+/// The type of a log entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Enumeration)]
 #[repr(i32)]
 pub enum EntryType {
@@ -44,7 +45,7 @@ impl ProtobufEnum for MessageType {
     }
 }
 
-/// How a change of several members ends.
+/// Whether a conf change uses joint consensus, and how the joint configuration is left.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Enumeration)]
 #[repr(i32)]
 pub enum ConfChangeTransition {
@@ -53,7 +54,7 @@ pub enum ConfChangeTransition {
     Explicit = 2,
 }
 
-/// The new state of a member. The numbers are not etcd's.
+/// The type of a membership change. The numbers differ from etcd's.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Enumeration)]
 #[repr(i32)]
 pub enum ConfChangeType {
@@ -120,7 +121,7 @@ pub struct Message {
     pub commit: u64,
     #[prost(uint64, tag = "15")]
     pub commit_term: u64,
-    // In a box, as few messages have one and all are moved about.
+    // Boxed, because few messages carry a snapshot and every message is moved often.
     #[prost(message, optional, boxed, tag = "9")]
     pub snapshot: Option<Box<Snapshot>>,
     #[prost(uint64, tag = "13")]
@@ -137,7 +138,7 @@ pub struct Message {
     pub priority: i64,
 }
 
-/// The state that a member keeps over a restart, beside the raft log.
+/// The state that a member persists across restarts, in addition to the raft log.
 #[derive(Clone, PartialEq, Encoded)]
 pub struct HardState {
     #[prost(uint64, tag = "1")]
@@ -163,7 +164,7 @@ pub struct ConfState {
     pub auto_leave: bool,
 }
 
-/// A change of one member.
+/// A conf change that affects one member.
 #[derive(Clone, PartialEq, Encoded)]
 pub struct ConfChange {
     #[prost(enumeration = "ConfChangeType", tag = "2")]
@@ -185,7 +186,7 @@ pub struct ConfChangeSingle {
     pub node_id: u64,
 }
 
-/// A change of any number of members.
+/// A conf change that affects any number of members.
 #[derive(Clone, PartialEq, Encoded)]
 pub struct ConfChangeV2 {
     #[prost(enumeration = "ConfChangeTransition", tag = "1")]
@@ -196,7 +197,7 @@ pub struct ConfChangeV2 {
     pub context: Bytes,
 }
 
-/// The value of an absent message.
+/// The default that getters return for an absent message field.
 static NO_MEMBERS: ConfState = ConfState {
     voters: Vec::new(),
     learners: Vec::new(),
@@ -248,7 +249,7 @@ impl SnapshotMetadata {
 }
 
 impl Snapshot {
-    /// Does it stand nowhere in the raft log?
+    /// Whether this is the empty snapshot, at index 0.
     pub fn is_empty(&self) -> bool {
         self.get_metadata().index == 0
     }
@@ -375,7 +376,8 @@ impl ConfChangeV2 {
         self.changes = changes;
     }
 
-    /// Does it lead through a joint configuration, and if so, does that end by itself?
+    /// Returns `None` if the change does not enter a joint configuration. Otherwise returns whether
+    /// that configuration is left automatically.
     pub fn enter_joint(&self) -> Option<bool> {
         match self.transition() {
             ConfChangeTransition::Auto if self.changes.len() <= 1 => None,
@@ -383,7 +385,7 @@ impl ConfChangeV2 {
         }
     }
 
-    /// Does it end a joint configuration?
+    /// Whether the change leaves a joint configuration.
     pub fn leave_joint(&self) -> bool {
         self.changes.is_empty() && self.transition() == ConfChangeTransition::Auto
     }

@@ -1,8 +1,9 @@
-//! Stands in for the crate `raft-proto`: the messages that the `raft` crate works on, as plain structs.
+//! Replaces the `raft-proto` crate: defines the messages of the `raft` crate as plain structs.
 //!
-//! The real crate runs a compiled `protoc` while it is built, and needs two code generators. Members exchange etcd's
-//! messages (`quorate-proto`), so these structs only live in memory. `raft` encodes only conf changes. Names, field
-//! numbers and types are those of `eraftpb`, so either crate works.
+//! The real crate runs a prebuilt `protoc` at build time, and needs two code generators. Members
+//! exchange etcd's messages (`quorate-proto`), so these structs only live in memory, and `raft`
+//! encodes only conf changes. Names, field numbers and types match `eraftpb`, so the two crates are
+//! interchangeable.
 
 #![forbid(unsafe_code)]
 
@@ -13,7 +14,7 @@ use eraftpb::ConfState;
 
 pub use change::{ConfChangeI, new_conf_change_single};
 
-/// The messages' names, for a glob import.
+/// Re-exports the message types for a glob import.
 pub mod prelude {
     pub use crate::eraftpb::{
         ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2,
@@ -21,7 +22,7 @@ pub mod prelude {
     };
 }
 
-/// Do both name the same members, in whatever order?
+/// Whether two configurations are equal, ignoring the order of their members.
 #[must_use]
 pub fn conf_state_eq(one: &ConfState, other: &ConfState) -> bool {
     let same = |one: &[u64], other: &[u64]| {

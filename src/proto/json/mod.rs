@@ -1,12 +1,13 @@
-//! The messages of the client API as JSON, in the mapping of Protocol Buffers that etcd's gateway uses: names as in the
-//! .proto files, 64-bit integers as strings, bytes as base64, defaults left out.
+//! Converts client API messages to and from JSON, using the same protobuf mapping as etcd's
+//! gateway: field names as in the .proto files, 64-bit integers as strings, bytes as base64, and
+//! defaults omitted.
 //!
-//! A message is written straight into a buffer and read straight from a buffer, with nothing in between. The impls are
-//! generated (`src/proto-generator/json.rs`) over [`Object`], which writes, and [`Input`], which reads. [`Scanner`] finds the end
-//! of a value in bytes that come in pieces.
+//! Messages are written directly to a buffer and read directly from one, with no intermediate
+//! representation. The generated impls (`src/proto-generator/json.rs`) write through [`Object`] and
+//! read through [`Input`]. [`Scanner`] finds the end of a value in input that arrives in chunks.
 //!
-//! The gateway's rules for unusual values: `null` is an absent field. An unknown field, or an unknown name of an enum,
-//! is skipped. An unknown number of an enum is kept, both ways.
+//! As in etcd's gateway, `null` means that a field is absent, and unknown fields and unknown enum
+//! names are skipped. Unknown enum numbers are preserved in both directions.
 
 mod read;
 mod scan;
@@ -22,19 +23,19 @@ pub trait Json: Default {
     fn fields(&self, out: &mut Object<'_>);
 
     /// Reads the value of the field `name`. Returns false if there is no such field. `seen` has a
-    /// bit for each field that the object had before.
+    /// bit set for each field already read from this object.
     fn field(&mut self, name: &str, seen: &mut u64, input: &mut Input<'_>) -> Result<bool, Error>;
 
-    /// Reads the whole object.
+    /// Reads a JSON object into this message.
     ///
     /// # Errors
-    /// If the object is wrong. The error names the place.
+    /// If the object is invalid. The error includes the position.
     fn read(&mut self, input: &mut Input<'_>) -> Result<(), Error> {
         input.object(self)
     }
 }
 
-/// Why a text is not the JSON form of a message.
+/// Why JSON input cannot be decoded as a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error(String);
 
@@ -46,20 +47,21 @@ impl std::fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// Appends a message's JSON form.
+/// Appends the JSON encoding of `message` to `out`.
 ///
 /// # Errors
-/// If the message carries a key and value that do not decode; `out` is then of no use.
+/// If the message contains a `KeyValue` that cannot be decoded. The contents of `out` are then
+/// unusable.
 pub fn encode<T: Json>(message: &T, out: &mut Vec<u8>) -> Result<(), prost::DecodeError> {
     let mut damage = None;
     Object::write(out, &mut damage, message);
     damage.map_or(Ok(()), Err)
 }
 
-/// Reads a message from a text that holds a single JSON value and, around it, white space.
+/// Decodes a message from a single JSON value, which may be surrounded by white space.
 ///
 /// # Errors
-/// If the text is wrong. The error names the place.
+/// If the input is invalid. The error includes the position.
 pub fn decode<T: Json>(text: &[u8]) -> Result<T, Error> {
     let mut scanner = Scanner::default();
     let end = match scanner.feed(text)? {
@@ -69,10 +71,10 @@ pub fn decode<T: Json>(text: &[u8]) -> Result<T, Error> {
     decode_scanned(&text[..end])
 }
 
-/// As [`decode`], for a text that a [`Scanner`] has found to be a single value.
+/// Like [`decode`], for input that a [`Scanner`] has already validated as a single value.
 ///
 /// # Errors
-/// If the text is wrong. The error names the place.
+/// If the input is invalid. The error includes the position.
 pub fn decode_scanned<T: Json>(text: &[u8]) -> Result<T, Error> {
     let mut message = T::default();
     message.read(&mut Input::new(text)?)?;

@@ -1,7 +1,7 @@
-//! Checks that every message comes back from its JSON form unchanged.
+//! Checks that every message survives a round trip through JSON.
 //!
-//! The messages are made from their descriptors, field by field, so that a new field is tested too. The test knows only
-//! the names of the types.
+//! Random messages are built from their descriptors, so new fields are tested automatically. The
+//! test lists only the names of the types.
 
 use std::collections::HashMap;
 
@@ -13,7 +13,7 @@ use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
 use super::*;
 
-/// Draws that follow from a seed.
+/// A seeded random generator.
 struct Random(Rng);
 
 impl Random {
@@ -81,7 +81,7 @@ impl Schema {
         Schema(all)
     }
 
-    /// The encoding of a message of any content.
+    /// Returns the protobuf encoding of a random message of type `name`.
     fn message(&self, name: &str, random: &mut Random, depth: u32) -> Vec<u8> {
         let mut out = Vec::new();
         let mut oneofs = HashMap::new();
@@ -127,7 +127,7 @@ impl Schema {
             Type::Uint32 => return varint(random.number() & u64::from(u32::MAX), out),
             Type::Bool => return varint(random.below(2), out),
             Type::Enum => {
-                // Most numbers have a name.
+                // Prefer small numbers, which usually have a name.
                 let value = match random.below(8) {
                     0 => random.draw() as i32,
                     _ => random.below(5) as i32,
@@ -158,8 +158,8 @@ fn comes_back<T: Json + Message + PartialEq + std::fmt::Debug>(schema: &Schema, 
         let mut again = Vec::new();
         encode(&back, &mut again).unwrap();
         assert_eq!(text, again, "{name} {seed}");
-        // A carried `KeyValue` keeps its bytes. The message that is read back has the fields in another order, and no
-        // fields with their default. So only the texts can be compared.
+        // An embedded `KeyValue` keeps its raw bytes, but the round trip reorders its fields and
+        // drops those with default values. For such messages, only the JSON can be compared.
         if !shown.contains("\"kv") && !shown.contains("prev_kv") {
             assert_eq!(back, message, "{name} {seed}: {shown}");
         }

@@ -1,4 +1,4 @@
-//! JSON to messages.
+//! Decodes messages from JSON.
 
 use std::borrow::Cow;
 
@@ -9,19 +9,20 @@ use bytes::Bytes;
 
 use super::{Error, Json};
 
-/// How deep messages may be nested, the outermost counted. The protobuf reader of a receiver takes no deeper message.
-/// The limit also bounds the stack of every walk over a message.
+/// The maximum nesting depth of messages, counting the outermost. A receiver's protobuf decoder
+/// rejects anything deeper. The limit also bounds the stack usage of every recursive traversal of a
+/// message.
 pub const MESSAGES_MAX: usize = 101;
 
-/// A text that is being read.
+/// A cursor over JSON input.
 pub struct Input<'a> {
     text: &'a str,
     at: usize,
-    /// Messages that are open.
+    /// The current nesting depth of messages.
     depth: usize,
 }
 
-/// The kinds of values, by their first byte.
+/// The type of a JSON value, as determined by its first byte.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Token {
     Object,
@@ -31,7 +32,7 @@ enum Token {
     True,
     False,
     Null,
-    /// No value.
+    /// Not the start of a value.
     Other,
 }
 
@@ -41,7 +42,8 @@ impl<'a> Input<'a> {
             Ok(text) => Ok(Input { text, at: 0, depth: 0 }),
             Err(error) => {
                 let known = std::str::from_utf8(&text[..error.valid_up_to()]).unwrap_or_default();
-                // The text has been found to be JSON, so this is in a string: the place is its beginning.
+                // The input is known to be valid JSON, so the bad byte is inside a string. The
+                // error points to the start of that string.
                 let escaped = |at: usize| {
                     known[..at].bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1
                 };
@@ -53,12 +55,12 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// A value that does not suit its field, at a place.
+    /// Returns an error for a value at offset `at` that is invalid for its field.
     fn wrong(&self, at: usize, what: &str) -> Error {
         Error(format!("proto: {}: {what}", self.place(at)))
     }
 
-    /// Something at a place that cannot stand there at all.
+    /// Returns a syntax error at offset `at`.
     fn syntax(&self, at: usize, what: &str) -> Error {
         Error(format!("proto: syntax error {}: {what}", self.place(at)))
     }
@@ -75,7 +77,8 @@ impl<'a> Input<'a> {
         self.syntax(self.at, &format!("unexpected token {token}"))
     }
 
-    /// The token that is next, for an error: a number or a word to its end, else its first letter.
+    /// Returns the next token for an error message: a complete scalar, or otherwise its first
+    /// character.
     fn token_text(&self) -> &'a str {
         let rest = &self.text[self.at..];
         match self.token() {
@@ -102,7 +105,7 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// The token at this place, which white space does not come before.
+    /// Returns the type of the token at the cursor. The caller must have skipped white space.
     fn token(&self) -> Token {
         match self.byte() {
             Some(b'{') => Token::Object,
@@ -116,7 +119,7 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// Takes a byte of punctuation.
+    /// Consumes the punctuation `byte`, or fails if something else is next.
     fn take(&mut self, byte: u8) -> Result<(), Error> {
         self.space();
         if self.byte() != Some(byte) {
@@ -126,7 +129,7 @@ impl<'a> Input<'a> {
         Ok(())
     }
 
-    /// Whether `byte` is next. If so, the byte is taken.
+    /// Consumes `byte` if it is next, and returns whether it was.
     fn takes(&mut self, byte: u8) -> bool {
         self.space();
         let found = self.byte() == Some(byte);
@@ -134,13 +137,13 @@ impl<'a> Input<'a> {
         found
     }
 
-    /// Passes over a value, however deep.
+    /// Skips a value of any depth.
     fn skip(&mut self) {
         let mut scanner = super::Scanner::default();
         let rest = &self.text.as_bytes()[self.at..];
         self.at += match scanner.feed(rest) {
             Ok(Some(end)) => end,
-            // The whole text has been found to be JSON: this is a number that ends it.
+            // The input is known to be valid JSON, so this must be a number at its very end.
             Ok(None) | Err(_) => rest.len(),
         };
     }
@@ -148,12 +151,13 @@ impl<'a> Input<'a> {
     /// Reads an object into a message.
     ///
     /// # Errors
-    /// If the object is wrong. The error names the place.
+    /// If the object is invalid. The error includes the position.
     pub fn object<T: Json>(&mut self, message: &mut T) -> Result<(), Error> {
         self.fields(&mut |name, seen, input| message.field(name, seen, input))
     }
 
-    /// Reads an object, of which `field` reads each field as [`Json::field`] does. It is compiled once for all messages.
+    /// Reads an object, calling `field` for each field as for [`Json::field`]. Not generic, so that
+    /// it is compiled only once for all messages.
     fn fields(
         &mut self,
         field: &mut dyn FnMut(&str, &mut u64, &mut Input<'_>) -> Result<bool, Error>,
@@ -178,7 +182,8 @@ impl<'a> Input<'a> {
                 let name = self.text()?;
                 self.take(b':')?;
                 self.space();
-                // A null and its name are as good as absent, but not a second time.
+                // A field that is `null` counts as absent, but repeating its name is still an
+                // error.
                 if !field(&name, &mut seen, self).map_err(|error| self.named(error, start))? {
                     self.skip();
                 }
@@ -192,7 +197,7 @@ impl<'a> Input<'a> {
         Ok(())
     }
 
-    /// Gives an error that knows no place the place `at`.
+    /// Adds the position `at` to an error that has none.
     fn named(&self, error: Error, at: usize) -> Error {
         match error.0.strip_prefix(PLACELESS) {
             Some(what) => self.wrong(at, what),
@@ -200,10 +205,11 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// Notes that field `index` is here; returns whether it has a value, which is then next.
+    /// Marks field `index` as seen. Returns true if its value is next, or skips a `null` and
+    /// returns false.
     ///
     /// # Errors
-    /// If the object had it before.
+    /// If the field is a duplicate.
     pub fn first(&mut self, seen: &mut u64, index: u32, name: &str) -> Result<bool, Error> {
         let bit = 1 << index;
         if *seen & bit != 0 {
@@ -229,18 +235,18 @@ impl<'a> Input<'a> {
         Ok(())
     }
 
-    /// Reads a message inside of another message.
+    /// Reads a nested message.
     ///
     /// # Errors
-    /// If the message is wrong. The error names the place.
+    /// If the message is invalid. The error includes the position.
     pub fn message<T: Json>(&mut self, message: &mut T) -> Result<(), Error> {
         message.read(self)
     }
 
-    /// Reads an array, of which `item` reads each element.
+    /// Reads an array, calling `item` for each element.
     ///
     /// # Errors
-    /// If the array is wrong. The error names the place.
+    /// If the array is invalid. The error includes the position.
     pub fn list(
         &mut self,
         mut item: impl FnMut(&mut Self) -> Result<(), Error>,
@@ -311,7 +317,7 @@ impl<'a> Input<'a> {
     }
 
     /// # Errors
-    /// If the value is no string, or not of base64.
+    /// If the value is not a base64 string.
     pub fn bytes(&mut self, name: &str) -> Result<Bytes, Error> {
         let at = self.at;
         if self.token() != Token::Text {
@@ -325,7 +331,7 @@ impl<'a> Input<'a> {
     }
 
     /// # Errors
-    /// If the value is no string.
+    /// If the value is not a string.
     pub fn string(&mut self, name: &str) -> Result<String, Error> {
         match self.token() {
             Token::Text => self.text().map(Cow::into_owned),
@@ -333,7 +339,7 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// Reads a value of an enum. `None` for an unknown name, which a newer client may know.
+    /// Reads an enum value. Returns `None` for an unknown name, which a newer client may send.
     ///
     /// # Errors
     /// If the value is neither a name nor a number.
@@ -349,7 +355,7 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// Reads a string, which is next.
+    /// Reads the string at the cursor.
     fn text(&mut self) -> Result<Cow<'a, str>, Error> {
         let start = self.at + 1;
         let bytes = self.text.as_bytes();
@@ -391,10 +397,10 @@ impl<'a> Input<'a> {
     }
 }
 
-/// Begins an error whose place is that of the field's name.
+/// The prefix of an error that has no position yet. It later gets the position of the field's name.
 const PLACELESS: &str = "\0";
 
-/// The name of a field in JSON, by which errors call it in whatever spelling it came.
+/// Returns the `lowerCamelCase` name of a field, which errors use however the input spelled it.
 fn lower_camel(name: &str) -> String {
     let mut parts = name.split('_');
     let mut out = parts.next().unwrap_or_default().to_owned();
@@ -410,7 +416,8 @@ fn ends_scalar(letter: char) -> bool {
     matches!(letter, ' ' | '\t' | '\r' | '\n' | ',' | ']' | '}' | ':')
 }
 
-/// The character of an escape that begins the bytes, and the escape's length.
+/// Decodes the `\u` escape at the start of `bytes`. Returns the character and the length of the
+/// escape.
 fn unicode(bytes: &[u8]) -> Option<(char, usize)> {
     let unit = |at: usize| {
         let digits = bytes.get(at..at + 6)?.strip_prefix(b"\\u")?;
@@ -427,7 +434,7 @@ fn unicode(bytes: &[u8]) -> Option<(char, usize)> {
     char::from_u32(0x10000 + ((first - 0xd800) << 10) + (second - 0xdc00)).map(|c| (c, 12))
 }
 
-/// The integer that a JSON number stands for, which may have a fraction of zeros and an exponent.
+/// Parses a JSON number with an integer value. It may have a zero fraction and an exponent.
 fn integer(text: &str) -> Option<i128> {
     let (negative, text) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
@@ -454,7 +461,7 @@ fn integer(text: &str) -> Option<i128> {
     if whole.is_empty() || leading_zero || !plain(whole) || !plain(fraction) {
         return None;
     }
-    // The point goes where the exponent says: this many digits are before it.
+    // `point` is the number of digits before the decimal point once the exponent is applied.
     let point = i64::try_from(whole.len()).ok()? + i64::from(exponent);
     let digits = || whole.bytes().chain(fraction.bytes());
     let point = usize::try_from(point.max(0)).ok()?;
@@ -473,7 +480,7 @@ fn integer(text: &str) -> Option<i128> {
     Some(if negative { -value } else { value })
 }
 
-/// Reads base64 of either alphabet, padded or not.
+/// Decodes standard or URL-safe base64, with or without padding.
 fn from_base64(text: &[u8]) -> Option<Vec<u8>> {
     const fn engine(alphabet: &alphabet::Alphabet, padded: bool) -> GeneralPurpose {
         let padding = match padded {
@@ -498,7 +505,7 @@ fn from_base64(text: &[u8]) -> Option<Vec<u8>> {
         Err(_) => None,
     };
     decode(text).or_else(|| {
-        // Lines may be broken, as MIME does it.
+        // The input may contain line breaks, as in MIME.
         let broken = |b: &u8| matches!(b, b'\r' | b'\n');
         if !text.iter().any(broken) {
             return None;

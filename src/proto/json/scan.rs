@@ -1,11 +1,11 @@
-//! Finds the end of a JSON value in bytes that come in pieces, and checks that the value is valid.
+//! Validates a JSON value that arrives in chunks, and finds its end.
 
 use super::Error;
 
-/// How deep arrays and objects may be nested. etcd's own reader has the same limit.
+/// The maximum nesting depth of arrays and objects. etcd's parser has the same limit.
 const NESTING_MAX: usize = 10_000;
 
-/// Follows the bytes of a value.
+/// An incremental scanner for one JSON value.
 pub struct Scanner {
     state: State,
     /// The arrays and objects that are open.
@@ -22,10 +22,10 @@ enum Container {
 #[derive(Clone, Copy)]
 enum State {
     Value,
-    /// A value, or the end of an array.
+    /// Expects a value, or the end of an array.
     ValueOrEnd,
     Name,
-    /// A name, or the end of an object.
+    /// Expects a field name, or the end of an object.
     NameOrEnd,
     /// A value has ended inside an array or object.
     After,
@@ -52,10 +52,11 @@ impl Default for Scanner {
 }
 
 impl Scanner {
-    /// Takes more bytes; returns how many of them belong to the value once it has ended.
+    /// Scans the next chunk. Returns how many of its bytes belong to the value, or `None` if the
+    /// value has not ended yet.
     ///
     /// # Errors
-    /// At the first byte that no value has there.
+    /// At the first byte that is not valid JSON.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<Option<usize>, Error> {
         let mut at = 0;
         while let Some(byte) = bytes.get(at) {
@@ -70,7 +71,7 @@ impl Scanner {
                 }
             }
             if !self.step(*byte)? {
-                // A number ended with the byte before.
+                // The previous byte was the last digit of a top-level number.
                 return Ok(Some(at));
             }
             at += 1;
@@ -81,10 +82,10 @@ impl Scanner {
         Ok(None)
     }
 
-    /// Takes the end of the bytes.
+    /// Signals the end of the input.
     ///
     /// # Errors
-    /// If the value has not ended.
+    /// If the value is incomplete.
     pub fn finish(&self) -> Result<(), Error> {
         match self.state {
             State::Done => Ok(()),
@@ -103,7 +104,7 @@ impl Scanner {
         matches!(self.state, Zero | Integer | Fraction | ExponentDigits)
     }
 
-    /// Takes a byte; returns false if it comes after the value's end.
+    /// Scans one byte. Returns false if the byte is past the end of the value.
     fn step(&mut self, byte: u8) -> Result<bool, Error> {
         let space = matches!(byte, b' ' | b'\t' | b'\r' | b'\n');
         self.state = match (self.state, byte) {
@@ -202,7 +203,7 @@ impl Scanner {
         Ok(true)
     }
 
-    /// Takes a byte between two values, or between a name and its value.
+    /// Scans a byte between two values, or between a name and its value.
     fn after(&mut self, byte: u8) -> Result<bool, Error> {
         let Some(container) = self.open.last_mut() else { return Ok(false) };
         self.state = match (*container, byte) {
@@ -226,12 +227,12 @@ impl Scanner {
     }
 }
 
-/// The words of etcd's own reader.
+/// Returns a syntax error with the same wording as etcd's parser.
 fn invalid(byte: u8, place: &str) -> Error {
     let shown = match byte {
         b'\'' => "\\'".to_owned(),
         b'"' => "\"".to_owned(),
-        // Go shows a byte as the character of that number.
+        // Go prints a byte as the character with that code point.
         0x80.. => char::from(byte).to_string(),
         _ => byte.escape_ascii().to_string(),
     };

@@ -71,7 +71,7 @@ fn an_unknown_value_of_an_enum_is_kept_as_a_number() {
     let watch = pb::WatchCreateRequest { filters: vec![1, -5], ..Default::default() };
     assert_eq!(text(&watch), r#"{"filters":["NODELETE",-5]}"#);
     assert_eq!(decode::<pb::WatchCreateRequest>(text(&watch).as_bytes()).unwrap(), watch);
-    // An unknown name is dropped, because only its number has a meaning.
+    // An unknown enum name is dropped, because it cannot be mapped to a number.
     let read = decode::<pb::WatchCreateRequest>(br#"{"filters":["NOPUT","NOMORE"]}"#).unwrap();
     assert_eq!(read.filters, [0]);
     let read = decode::<authpb::Permission>(br#"{"permType":"ADMIN"}"#).unwrap();
@@ -208,7 +208,7 @@ fn nesting_has_an_end_before_the_stack_has() {
         let open = r#"{"success":[{"request_txn":"#.repeat(depth);
         format!("{open}{{}}{}", "}]}".repeat(depth))
     };
-    // A transaction in a transaction is two messages.
+    // Each nested transaction adds two levels of messages.
     let deepest = decode::<pb::TxnRequest>(txns((MESSAGES_MAX - 1) / 2).as_bytes()).unwrap();
     let bytes = prost::Message::encode_to_vec(&deepest);
     let back: pb::TxnRequest = prost::Message::decode(&bytes[..]).expect("all members can read it");

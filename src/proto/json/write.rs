@@ -1,4 +1,4 @@
-//! Messages to JSON.
+//! Encodes messages as JSON.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -7,10 +7,10 @@ use prost::DecodeError;
 
 use super::Json;
 
-/// An object that is being written: its fields, in the order of the calls.
+/// A writer for one JSON object. Fields appear in the order of the calls.
 pub struct Object<'a> {
     out: &'a mut Vec<u8>,
-    /// The error of a carried message that does not decode.
+    /// The first error from decoding an embedded message.
     damage: &'a mut Option<DecodeError>,
     empty: bool,
 }
@@ -27,7 +27,7 @@ impl<'a> Object<'a> {
         object.out.push(b'}');
     }
 
-    /// Notes that a message carried in this one does not decode.
+    /// Records that an embedded message cannot be decoded.
     pub fn damaged(&mut self, error: DecodeError) {
         self.damage.get_or_insert(error);
     }
@@ -145,7 +145,7 @@ fn enumeration(out: &mut Vec<u8>, names: &[(&str, i32)], value: i32) {
     match names.iter().find(|(_, number)| *number == value) {
         Some((name, _)) => string(out, name),
         None => {
-            // A newer release's value.
+            // The value is unknown, perhaps from a newer release, so it is written as a number.
             if value < 0 {
                 out.push(b'-');
             }
@@ -154,7 +154,7 @@ fn enumeration(out: &mut Vec<u8>, names: &[(&str, i32)], value: i32) {
     }
 }
 
-/// Writes a string with only the escapes that JSON asks for.
+/// Writes a string, escaping only what JSON requires.
 pub(super) fn string(out: &mut Vec<u8>, value: &str) {
     out.push(b'"');
     let mut rest = value.as_bytes();

@@ -1,14 +1,15 @@
-//! Finds out how much memory this process can use, by the machine's memory and the limits of its cgroups.
+//! Determines how much memory this process can use, from the machine's memory and its cgroup
+//! limits.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The memory controller of a version of cgroups.
+/// The file layout of the memory controller in one cgroup version.
 struct Controller {
     /// Its name in `/proc/self/cgroup`.
     name: &'static str,
     mount: &'static str,
-    /// The files with a limit above which the kernel reclaims pages.
+    /// The files that hold a limit above which the kernel reclaims pages.
     limits: &'static [&'static str],
     /// The field of `memory.stat` with the lowest limit of all ancestors, even those that a container cannot see.
     inherited_limit: Option<&'static str>,
@@ -32,14 +33,15 @@ const V2: Controller = Controller {
     anonymous: "anon",
 };
 
-/// The available bytes. The page cache counts as available.
+/// Returns the available memory in bytes. The page cache counts as available.
 pub(super) fn bytes() -> u64 {
     // systemd's `ProcSubset=pid` hides `/proc/meminfo`.
     let free = nix::sys::sysinfo::sysinfo().map_or(u64::MAX, |info| info.ram_unused());
     bytes_below(Path::new("/"), free)
 }
 
-/// The available bytes by the files below `root`. `free` stands in for a missing `/proc/meminfo`.
+/// Computes the available memory from the files under `root`. `free` is the fallback if
+/// `/proc/meminfo` is missing.
 fn bytes_below(root: &Path, free: u64) -> u64 {
     let machine = field(&root.join("proc/meminfo"), "MemAvailable:").map_or(free, |kib| kib << 10);
     let left = |controller: &Controller| {
@@ -50,7 +52,7 @@ fn bytes_below(root: &Path, free: u64) -> u64 {
     [V1, V2].iter().filter_map(left).fold(machine, u64::min)
 }
 
-/// The most that this process may ever use.
+/// Returns the total memory limit of this process in bytes.
 pub(super) fn limit() -> u64 {
     let machine = nix::sys::sysinfo::sysinfo().map_or(u64::MAX, |info| info.ram_total());
     limit_below(Path::new("/"), machine)
@@ -62,7 +64,8 @@ fn limit_below(root: &Path, machine: u64) -> u64 {
 }
 
 impl Controller {
-    /// The cgroup of this process and its ancestors, as far as they have a limit.
+    /// Returns the directory and limit of this process's cgroup and of each ancestor, skipping
+    /// those without a limit.
     fn limits(&self, root: &Path) -> Vec<(PathBuf, u64)> {
         let cgroups = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
         let own = cgroups.lines().find_map(|line| {
@@ -77,12 +80,13 @@ impl Controller {
             let limit: u64 = self.limits.iter().filter_map(number).chain(inherited).min()?;
             Some((cgroup, limit))
         };
-        // A container may see the host's path while its own cgroup is the mount's root. That is the last ancestor.
+        // A container may see the host's cgroup path although its own cgroup is mounted at the
+        // root. The last ancestor covers that case.
         own.into_iter().flat_map(Path::ancestors).filter_map(with_limit).collect()
     }
 }
 
-/// The number behind the word `name` in a file.
+/// Returns the number that follows the word `name` in a file.
 fn field(file: &Path, name: &str) -> Option<u64> {
     let text = fs::read_to_string(file).ok()?;
     text.split_ascii_whitespace().skip_while(|word| *word != name).nth(1)?.parse().ok()

@@ -1,8 +1,10 @@
-//! Turns a crash inside the engine into a finding: a panic, a bad memory access or an abort, as after a failed allocation.
-//! Any other crash ends the process.
+//! Reports a crash inside the storage engine as damage, so that the member repairs itself. This
+//! covers panics, invalid memory accesses and aborts, such as after a failed allocation. A crash
+//! anywhere else terminates the process.
 //!
-//! The thread that has crashed only writes a byte to a pipe, and never runs again. A thread that waits for this byte does
-//! the rest. It may allocate and log, and its exec passes on the main thread's priority and signal mask.
+//! The crashed thread only writes a byte to a pipe, and never resumes. A watcher thread reads that
+//! byte and does the rest. The watcher can safely allocate and log, and its exec passes on the main
+//! thread's priority and signal mask.
 
 use std::io::{self, PipeWriter, Read};
 use std::os::fd::AsRawFd;
@@ -16,27 +18,28 @@ use quorate_core::repair::{DamageKind, Finding};
 
 use super::restart::Restart;
 
-/// Time for the main thread to hand leadership over and restart. It may wait for a lock of the crashed thread instead.
+/// How long the main thread gets to transfer leadership and restart. It may never do so, if it
+/// blocks on a lock that the crashed thread holds.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
-/// After this time without an exec, the crash takes its normal course.
+/// If no exec has happened after this time, the crash terminates the process as usual.
 const EXEC_TIMEOUT: Duration = Duration::from_secs(20);
 
 const SIGNALS: [Signal; 3] = [Signal::SIGBUS, Signal::SIGSEGV, Signal::SIGABRT];
-/// The byte for a panic. Any other is the number of a signal.
+/// The byte that reports a panic. Any other value is a signal number.
 const PANIC: u8 = 0;
 
 static PIPE: OnceLock<PipeWriter> = OnceLock::new();
 static PANIC_MESSAGE: OnceLock<String> = OnceLock::new();
-/// The earlier actions of [`SIGNALS`]. Rust's own handler reports stack overflows.
+/// The handlers that [`SIGNALS`] had before ours. Rust's own handler reports stack overflows.
 static PREVIOUS: [OnceLock<SigAction>; 3] = [const { OnceLock::new() }; 3];
 
-/// A member that has lost an actor must not go on answering. Release builds abort on a panic anyway;
-/// this does the same, after the log line, in builds that unwind.
+/// Aborts the process after a panic has been logged, because a member that has lost an actor must
+/// not keep serving. Release builds abort anyway, so this matters for builds that unwind.
 pub(super) fn end_on_panic() {
     let log = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         log(info);
-        // A failpoint stands for a kill, also inside an engine.
+        // A failpoint panic simulates a kill, even inside an engine.
         let message = info.payload_as_str().unwrap_or_default();
         if Scope::current() == Scope::Engine && !message.starts_with("failpoint panic") {
             PANIC_MESSAGE.get_or_init(|| format!("panic: {message}"));
@@ -46,7 +49,7 @@ pub(super) fn end_on_panic() {
     }));
 }
 
-/// From now on, a crash inside the engine at `files` restarts the member for a repair.
+/// Installs handlers so that a crash inside the engine at `files` restarts the member for a repair.
 pub(super) fn watch_engine(files: PathBuf, restart: Arc<Restart>) -> io::Result<()> {
     let (mut crashes, pipe) = io::pipe()?;
     std::thread::Builder::new().name("engine-crash".into()).spawn(move || {
@@ -56,7 +59,7 @@ pub(super) fn watch_engine(files: PathBuf, restart: Arc<Restart>) -> io::Result<
         }
     })?;
     PIPE.set(pipe).map_err(|_| io::Error::other("this process has run a member before"))?;
-    // It would replace the handler below when an engine opens.
+    // Otherwise, opening an engine would replace the SIGBUS handler that is installed below.
     engine_shared::sigbus::leave_to_caller();
     let action =
         SigAction::new(SigHandler::SigAction(on_signal), SaFlags::SA_ONSTACK, SigSet::empty());
@@ -68,7 +71,7 @@ pub(super) fn watch_engine(files: PathBuf, restart: Arc<Restart>) -> io::Result<
 }
 
 fn handle(crash: u8, files: &Path, restart: &Restart) -> ! {
-    // Raft may go on only if nothing can have overwritten its memory.
+    // Raft may keep running only if the crash cannot have corrupted its memory.
     let (how, memory_is_intact) = match Signal::try_from(i32::from(crash)) {
         Ok(Signal::SIGBUS) => ("a page of a mapped file cannot be read (SIGBUS)", true),
         Ok(signal) => (signal.as_str(), false),
@@ -87,13 +90,13 @@ fn handle(crash: u8, files: &Path, restart: &Restart) -> ! {
     }
     restart.record(&finding);
     restart.exec(&finding);
-    // SAFETY: it ends the process without running anything else of it.
+    // SAFETY: `_exit` terminates the process without running any more of its code.
     unsafe { libc::_exit(1) }
 }
 
-/// Wakes the waiting thread, if there is one, and waits for its exec. Async-signal-safe.
+/// Wakes the watcher thread, if there is one, and waits for it to exec. Async-signal-safe.
 fn report(crash: u8) {
-    // SAFETY: the pipe stays open, and the buffer has a byte.
+    // SAFETY: the pipe stays open, and the buffer is one byte long.
     let write =
         |pipe: &PipeWriter| unsafe { libc::write(pipe.as_raw_fd(), (&raw const crash).cast(), 1) };
     if PIPE.get().map(write) == Some(1) {
@@ -102,7 +105,7 @@ fn report(crash: u8) {
 }
 
 extern "C" fn on_signal(number: libc::c_int, info: *mut libc::siginfo_t, _: *mut libc::c_void) {
-    // SAFETY: the kernel passes a valid record, which has a PID with SI_TKILL.
+    // SAFETY: the kernel passes a valid `siginfo_t`, whose PID is set if the code is `SI_TKILL`.
     let (is_fault, is_raised) = unsafe {
         let info = &*info;
         (info.si_code > 0, info.si_code == libc::SI_TKILL && info.si_pid() == libc::getpid())
@@ -112,7 +115,7 @@ extern "C" fn on_signal(number: libc::c_int, info: *mut libc::siginfo_t, _: *mut
         Scope::Visitor => number == libc::SIGBUS,
         Scope::Outside => false,
     };
-    // A signal from another process says nothing about the thread that it hits.
+    // A signal sent by another process does not mean that the receiving thread has crashed.
     if is_engines && (is_fault || is_raised) {
         report(number as u8);
     }
@@ -120,12 +123,12 @@ extern "C" fn on_signal(number: libc::c_int, info: *mut libc::siginfo_t, _: *mut
         return;
     };
     let default = SigAction::new(SigHandler::SigDfl, SaFlags::empty(), SigSet::empty());
-    // SAFETY: a handler may make these calls. A fault repeats when it returns.
+    // SAFETY: these calls are async-signal-safe. A fault recurs when the handler returns.
     unsafe {
         sigaction(SIGNALS[at], PREVIOUS[at].get().filter(|_| is_fault).unwrap_or(&default)).ok();
         if is_fault {
-            // Rust aborts on a stack overflow. With large CPU registers, its signal stack has no
-            // space for a second handler.
+            // Rust's handler aborts on a stack overflow. On CPUs with large registers, the signal
+            // stack has no room for a nested SIGABRT handler.
             sigaction(Signal::SIGABRT, &default).ok();
         } else {
             libc::raise(number);
@@ -145,7 +148,7 @@ mod tests {
 
     use super::*;
 
-    /// Names the crash of a child process.
+    /// The environment variable that selects how the child process crashes.
     const CASE: &str = "CRASH_TEST_CASE";
 
     fn recurse(depth: u64) -> u64 {
@@ -178,7 +181,7 @@ mod tests {
         }
     }
 
-    /// A test is another program, so it ends instead of an exec.
+    /// The test binary has not enabled re-exec, so the child exits instead.
     #[test]
     fn only_a_crash_inside_the_engine_is_a_finding() {
         if let Ok(case) = std::env::var(CASE) {

@@ -1,4 +1,5 @@
-//! The data directory of a starting member: checks that it may be written to, and finds the engine whose data is in it.
+//! Checks at startup that the data directory may be written to, and detects which engine's data it
+//! holds.
 
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
@@ -19,14 +20,14 @@ use tokio::time::{Instant, sleep};
 
 use super::error::StartError;
 
-/// How long a start waits for the process that uses the directory. A member that is started anew at once needs it, because
-/// the process before may still be writing its last bytes.
+/// How long startup waits for another process to release the directory lock. After an immediate
+/// restart, the previous process may still be finishing its writes.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Locks the member's directory.
 ///
 /// # Errors
-/// If another process keeps it.
+/// If another process still holds the lock after the timeout.
 pub(super) async fn lock(disk: &dyn Disk, config: &Config) -> Result<DataDirLock, LockError> {
     let (data_dir, wal_dir) = (&config.member.data_dir, config.member.wal_dir());
     let give_up = Instant::now() + LOCK_TIMEOUT;
@@ -40,11 +41,11 @@ pub(super) async fn lock(disk: &dyn Disk, config: &Config) -> Result<DataDirLock
     }
 }
 
-/// The engine of the member: the engine that the configuration names, or else the engine whose data is in the
-/// directory, such as a directory of etcd or a restored backup.
+/// Returns the configured engine, or else the engine whose data is in the directory, which may come
+/// from etcd or from a restored backup.
 ///
 /// # Errors
-/// The directory belongs to something else, or to another engine than the configuration names.
+/// If the directory cannot be used, or holds the data of an engine other than the configured one.
 pub(super) fn engine(config: &Config) -> Result<&'static BuiltIn, StartError> {
     let data_dir = &config.member.data_dir;
     check_owner(data_dir)?;
@@ -54,7 +55,8 @@ pub(super) fn engine(config: &Config) -> Result<&'static BuiltIn, StartError> {
         return Err(several_engines(config, &present));
     }
     let configured = config.storage.engine;
-    // Under the hold, etcd has to be able to read the directory of a new or wiped member too.
+    // With `--hold-cluster-version`, etcd must be able to read the directory of a new or wiped
+    // member too.
     let for_etcd = engine_built_in::etcds().filter(|_| {
         config.extra().hold_cluster_version && config.storage.engine_options.is_empty()
     });
@@ -70,7 +72,7 @@ pub(super) fn engine(config: &Config) -> Result<&'static BuiltIn, StartError> {
     }
 }
 
-/// The engine that an interrupted repair has moved aside.
+/// Returns the engine whose files an interrupted repair has moved aside.
 fn under_repair(data_dir: &Path) -> Option<&'static BuiltIn> {
     let kept = data_dir.join("member").join(DAMAGED);
     engine_built_in::ALL
@@ -79,7 +81,7 @@ fn under_repair(data_dir: &Path) -> Option<&'static BuiltIn> {
         .find(|engine| engine.home_in(&kept).is_some_and(|home| home.path().exists()))
 }
 
-/// Refuses a directory that is no directory, or whose content is not a member's.
+/// Fails if the path is not a directory, or holds an unfinished conversion or restore.
 fn check_owner(data_dir: &Path) -> Result<(), StartError> {
     if std::fs::metadata(data_dir).is_ok_and(|found| !found.is_dir()) {
         let source = std::io::ErrorKind::NotADirectory.into();
@@ -102,8 +104,8 @@ fn check_owner(data_dir: &Path) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Names the files of each engine, and those that fit the WAL. A restored `member` that is copied
-/// over an old one leaves two engines.
+/// Returns an error that lists each engine's files and whether they match the WAL. Copying a
+/// restored `member` directory over an old one leaves two engines.
 fn several_engines(config: &Config, present: &[&BuiltIn]) -> StartError {
     let data_dir = &config.member.data_dir;
     let logged = wal::indexes(&OsDisk, &config.member.wal_dir()).ok();
@@ -142,7 +144,7 @@ fn other_engine(data_dir: &Path, found: &BuiltIn, configured: &BuiltIn) -> Start
         true => format!("engine {}, or was written by etcd", found.name()),
         false => format!("engine {}", found.name()),
     };
-    // An engine without files cannot be converted to.
+    // An engine that has no files cannot be the target of a conversion.
     let convert = match configured.home(data_dir) {
         None => String::new(),
         Some(_) => format!(
@@ -161,7 +163,7 @@ fn other_engine(data_dir: &Path, found: &BuiltIn, configured: &BuiltIn) -> Start
     ))
 }
 
-/// Makes the directory, readable by its owner alone.
+/// Creates the directory, accessible only to its owner.
 pub(super) fn create(data_dir: &Path) -> Result<(), StartError> {
     std::fs::DirBuilder::new()
         .recursive(true)
@@ -170,8 +172,9 @@ pub(super) fn create(data_dir: &Path) -> Result<(), StartError> {
         .map_err(|source| StartError::Dir { path: data_dir.to_owned(), source })
 }
 
-/// Removes the files of a first start that has found no cluster, so that the next start is a first start again. These
-/// are the files of [`create`] and the lock. A directory with other files stays.
+/// Cleans up after a first start that found no cluster, so that the next start counts as a first
+/// start again. Removes what [`create`] and the lock have left, unless the directory holds other
+/// files.
 pub(super) fn give_back(data_dir: &Path) {
     let member = data_dir.join("member");
     let is_empty = std::fs::read_dir(&member).is_ok_and(|mut entries| {

@@ -1,4 +1,4 @@
-//! The checks of a start that need neither the member's directory nor its ports.
+//! Runs the startup checks that need neither the member's data directory nor its ports.
 
 use std::path::Path;
 
@@ -19,7 +19,8 @@ pub(crate) const DRY_RUN: Daemon = Daemon {
     available_memory: available_memory::bytes,
 };
 
-/// `--auto-tls` writes its certificates into the data directory.
+/// Returns `config` with `scratch` as its data directory, because `--auto-tls` writes certificates
+/// there.
 fn within(config: &Config, scratch: &Path) -> Config {
     let mut config = config.clone();
     config.member.data_dir = scratch.to_owned();

@@ -1,4 +1,4 @@
-//! Brings the first election of a starting member forward.
+//! Speeds up a member's first election after startup by advancing its election ticks.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,11 +9,12 @@ use quorate_config::duration::GoDuration;
 use quorate_server::actors::raft::{AdvanceTicks, RaftActor};
 use quorate_server::member::Member;
 
-/// How often a starting member looks how many others it can reach.
+/// How often a starting member checks how many peers it can reach.
 const REACHABLE_POLL: Duration = Duration::from_millis(50);
 
-/// Skips most of the first election timeout once more than one other member can be reached. The rest is long enough
-/// to hear of a leader. A member that is alone campaigns by itself, and a member with a leader needs no election.
+/// Skips most of the first election timeout once more than one peer is reachable. The remainder is
+/// long enough to hear from an existing leader. Does nothing for a sole member, which campaigns by
+/// itself, or for a member that has a leader.
 pub(super) async fn advance_ticks(member: Arc<Member>, actor: Addr<RaftActor>, raft: Raft) {
     let election_ticks = raft.election_ticks();
     if !raft.initial_election_tick_advance {

@@ -1,4 +1,4 @@
-//! The reasons for which a member does not start.
+//! The errors that prevent a member from starting.
 
 use std::path::PathBuf;
 
@@ -24,8 +24,8 @@ pub(super) enum StartError {
     Refused(String),
     #[error("the member has been permanently removed from the cluster")]
     Removed,
-    /// Discovery has led to a cluster that needs no further member: the machine is to be a proxy for the members with
-    /// these peer URLs.
+    /// Discovery found a cluster that is already full, so this process should become a proxy for
+    /// the members with these peer URLs.
     #[error("the discovered cluster is full")]
     BecomeProxy(Vec<String>),
     #[error(transparent)]
@@ -63,7 +63,7 @@ pub(super) enum StartError {
 }
 
 impl StartError {
-    /// The damage behind this error, if a repair can help.
+    /// Returns the damage that caused this error, if a repair can fix it.
     pub(super) fn finding(&self) -> Option<Finding> {
         match self {
             Self::Damaged(finding) => Some(finding.clone()),
@@ -77,7 +77,7 @@ impl StartError {
         }
     }
 
-    /// The error with its causes, and the way out if files may be damaged.
+    /// Formats the error with its causes, and adds recovery advice if files may be damaged.
     pub(super) fn with_remedy(&self) -> String {
         let text = with_causes(self);
         let remedy = || format!("{text}. If this member's data is damaged: {REPLACE_MEMBER}");

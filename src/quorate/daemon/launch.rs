@@ -40,10 +40,11 @@ use super::ports::{self, PortServices};
 use super::serve::Daemon;
 use super::start::Process;
 
-/// The most transport threads that a member chooses by itself: more do not help while one thread applies.
+/// The limit on the default number of transport threads. More do not help, because a single thread
+/// applies entries.
 const CHOSEN_THREADS_MAX: usize = 8;
 
-/// Starts the actors. Their ports do not accept yet.
+/// Starts the actors. The ports do not accept connections yet.
 pub(super) fn launch(
     process: Process,
     opened: OpenedMember,
@@ -119,7 +120,8 @@ pub(super) fn launch(
         |workers| Listeners::new(Arbiter::current(), workers, process.listener_failures.clone());
     let workers = Workers::new(transport_threads(config, &mut arbiters), ports::connections_max()?);
     let client_ports = listeners(workers.within(access.member.scheduler()));
-    // The peer port is served where raft and the peers are, so that a message between members changes no thread.
+    // The peer port runs on the same thread as raft and the peer actors, so that peer messages
+    // never cross threads.
     let peer_ports = listeners(Workers::new(vec![raft_thread], ports::peer_connections_max()?));
     let member = access.member.clone();
     Ok(Daemon {
@@ -145,7 +147,7 @@ async fn stop_if_moved(disk: Arc<PinnedDisk>, exit: Exit) {
     exit.fail("data directory", &assembly::watch_paths(disk).await);
 }
 
-/// The parts that the network of members is connected to.
+/// Collects the dependencies of the peer network.
 fn peer_deps(
     config: &Config,
     shared: &Arc<Shared>,
@@ -181,7 +183,7 @@ fn peer_deps(
     }
 }
 
-/// Starts the members' network on its mailbox. The answer serves the other members' requests.
+/// Starts the peer network actor on its mailbox. Returns the handler for incoming peer requests.
 fn connect_peers(
     config: &Config,
     deps: context::Dependencies,
@@ -209,7 +211,8 @@ fn services(config: &Config, access: &Arc<Access>, receive_max: usize) -> Arc<Se
 fn transport_threads(config: &Config, arbiters: &mut Arbiters) -> Vec<ArbiterHandle> {
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     let threads = match config.listen.transport_threads {
-        // A CPU is left to the actors. They would interrupt a further thread, and wake it for each group.
+        // One CPU is left for the actors. They would otherwise preempt a transport thread, and wake
+        // it for every batch of writes.
         0 => (cpus - 1).clamp(1, CHOSEN_THREADS_MAX),
         set => set as usize,
     };

@@ -1,4 +1,5 @@
-//! Listeners that start and end together. Their sockets stay bound, so other listeners can take over.
+//! A group of listeners that start and stop together. Their sockets stay bound, so that another
+//! group can take over.
 
 use std::io;
 use std::time::Duration;
@@ -10,22 +11,24 @@ use tokio::sync::{mpsc, watch};
 
 use super::ports::{METRICS_HEADROOM, Port, Socket};
 
-/// Time for the first request of a connection that was just accepted. An earlier close would fail a probe.
+/// How long a newly accepted connection gets to send its first request. Closing it sooner would
+/// fail a health probe.
 const FIRST_REQUEST: Duration = Duration::from_millis(50);
-/// Time for the last responses. It is short, because new connections may be waiting in the backlog.
+/// How long open connections get to finish their responses. It is short, because new connections
+/// may be waiting in the backlog.
 const LAST_RESPONSES: Duration = Duration::from_millis(400);
 
 /// Receives the errors that end a listener.
 pub(super) type Failures = mpsc::UnboundedSender<io::Error>;
 
 pub(super) struct Listeners {
-    /// The thread that accepts.
+    /// The thread that accepts connections.
     thread: ArbiterHandle,
     pub(super) workers: Workers,
     failures: Failures,
-    /// Ends the accepting alone.
+    /// Stops accepting, but leaves the connections open.
     retired: watch::Sender<bool>,
-    /// Ends the accepting and the connections.
+    /// Stops accepting, and closes the connections.
     stopped: watch::Sender<bool>,
 }
 
@@ -62,12 +65,12 @@ impl Listeners {
         });
     }
 
-    /// Stops accepting, and asks the connections to end.
+    /// Stops accepting, and signals the connections to close.
     pub(super) fn stop(&self) {
         self.stopped.send_replace(true);
     }
 
-    /// Leaves new connections to the next listeners, and ends the open ones gracefully.
+    /// Leaves new connections to the next group of listeners, and closes the open ones gracefully.
     pub(super) async fn retire(&self) {
         self.retired.send_replace(true);
         tokio::time::sleep(FIRST_REQUEST).await;

@@ -1,19 +1,20 @@
-//! Tells the system how to treat the memory of this process.
+//! Configures how the kernel manages this process's memory.
 
 use nix::errno::Errno;
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
 
 use super::error::StartError;
 
-/// Turns huge pages off. Each thread's allocator would begin with huge pages of which it uses little: resident
-/// memory is a quarter less without them after 100,000 puts, at the same CPU time.
+/// Disables transparent huge pages. Each thread's allocator would start with huge pages and use
+/// little of them. Without them, resident memory is 25% lower after 100,000 puts, for the same CPU
+/// time.
 pub(super) fn use_small_pages() {
-    // A kernel that refuses only costs memory.
+    // A failure is ignored, because it only costs memory.
     nix::sys::prctl::set_thp_disable(true).ok();
 }
 
-/// Keeps the memory of this process from being swapped out: the map of the engine's file, or its cache. Pages
-/// are locked as they are used, so that a map may be larger than the memory.
+/// Prevents this process's memory from being swapped out, including the engine's memory map or
+/// cache. Pages are locked on first access, so a map may be larger than RAM.
 pub(super) fn lock() -> Result<(), StartError> {
     match lock_all() {
         Ok(()) => {
@@ -30,10 +31,11 @@ pub(super) fn lock() -> Result<(), StartError> {
 fn lock_all() -> nix::Result<()> {
     const ALL: libc::c_int = libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT;
     let (_, most) = getrlimit(Resource::RLIMIT_MEMLOCK)?;
-    // A limit counts mapped memory, used or not, and would end the process as soon as it maps more. A limit of 0
-    // makes the system refuse now, unless it does not limit this process at all.
+    // A finite limit counts all mapped memory, used or not, and would kill the process once it maps
+    // more. Setting the limit to 0 makes `mlockall` fail right away, unless this process is exempt
+    // from the limit.
     let limit = if most == RLIM_INFINITY { most } else { 0 };
     setrlimit(Resource::RLIMIT_MEMLOCK, limit, most)?;
-    // SAFETY: it changes how the system treats the memory, not its content.
+    // SAFETY: `mlockall` changes how the kernel pages the memory, not its contents.
     Errno::result(unsafe { libc::mlockall(ALL) }).map(drop)
 }

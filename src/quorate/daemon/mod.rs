@@ -1,8 +1,9 @@
-//! The member as a process.
+//! Runs a member as a process.
 //!
-//! [`run`] starts the member (`start`: the directory, the actors, the ports), lets it serve until a signal or a failure
-//! ends it (`serve`), and returns the exit code. Damage leads from `serve` or `crash` through `restart` to a new start,
-//! which repairs the member while `standby` answers its clients.
+//! [`run`] starts the member (`start`: data directory, actors, ports), serves until a signal or a
+//! failure (`serve`), and returns the exit code. If `serve` or `crash` detects damage, `restart`
+//! executes the program again. The new start repairs the member, while `standby` responds to its
+//! clients.
 
 mod available_memory;
 mod crash;
@@ -39,8 +40,9 @@ pub(crate) use dry_run::DRY_RUN;
 pub use reexec::enable_reexec;
 pub use systemd::notify_ready;
 
-/// The last line of a member that does not start. etcd begins it with these words whatever the cause, and scripts look
-/// for them. The part in brackets is for people, who may never have heard of discovery.
+/// The last log message of a member that fails to start. etcd's message begins with these words
+/// whatever the cause, and scripts match on them. The part in brackets is for readers who have
+/// never heard of discovery.
 pub const NOT_STARTED: &str =
     "discovery failed (in etcd's words; that is: the member cannot start)";
 
@@ -52,10 +54,11 @@ enum ExitReason {
     Signal(Signal),
 }
 
-/// Runs a member until it is told to stop or cannot go on.
+/// Runs a member until it receives a stop signal or fails.
 ///
-/// Ends by the signal that stopped it, as etcd does; exit code 1 if it could not start or go on. That includes
-/// damage in a running member, unless the program has called [`enable_reexec`].
+/// Like etcd, the process terminates by the signal that stopped it. The exit code is 1 if the
+/// member fails at startup or later. That includes damage in a running member, unless the program
+/// has called [`enable_reexec`].
 pub fn run(mut config: Config, _logging: Logging) -> ExitCode {
     crash::end_on_panic();
     if let Err(error) = signals::end_first_process() {
@@ -106,10 +109,10 @@ pub fn run(mut config: Config, _logging: Logging) -> ExitCode {
     }
 }
 
-/// Runs `work` in a new system.
+/// Runs `work` in a new actix system.
 ///
-/// The system is never dropped. That would wait for all blocking work, such as the hash of all data or the lookup of a
-/// name that no server answers, and the process is about to end.
+/// The system is never dropped, because the process is about to exit. Dropping it would wait for
+/// all blocking tasks, such as a hash of all data or a DNS lookup that gets no response.
 fn run_to_end<T>(work: impl Future<Output = T>) -> T {
     ManuallyDrop::new(actix::System::new()).block_on(work)
 }
@@ -127,14 +130,14 @@ fn not_started(error: &StartError) -> ExitReason {
     ExitReason::Failed
 }
 
-/// Ends the process by `signal`, so that its parent sees the cause. The first process of a container returns
-/// instead: the system would ignore the signal. So does a member that counts for `scripts/optimise`: LLVM writes the
-/// counts only at a normal exit.
+/// Terminates the process by `signal`, so that its parent sees the cause. Returns instead in PID 1,
+/// where the kernel would ignore the signal, and in a profiling run for `scripts/optimise`, because
+/// LLVM writes the profile only on a normal exit.
 fn end_by(signal: Signal) {
     if std::process::id() == 1 || std::env::var_os("LLVM_PROFILE_FILE").is_some() {
         return;
     }
-    // SAFETY: the default action is restored, no handler of ours is installed.
+    // SAFETY: this restores the default action, and installs no handler of ours.
     unsafe {
         if nix::sys::signal::signal(signal, SigHandler::SigDfl).is_ok() {
             nix::sys::signal::raise(signal).ok();

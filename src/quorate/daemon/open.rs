@@ -1,4 +1,5 @@
-//! Reads and checks the data directory, or creates it. No actor runs yet, so a failure leaves no file open for a repair.
+//! Reads and validates the data directory, or creates it. No actor runs yet, so after a failure no
+//! file is still open when a repair begins.
 
 use std::sync::Arc;
 
@@ -39,11 +40,12 @@ pub(super) struct OpenedMember {
     pub(super) shared: Arc<Shared>,
     pub(super) exits: mpsc::UnboundedReceiver<Reason>,
     pub(super) peers: Arc<dyn Peers>,
-    /// A founder that still has to hear from a quorum.
+    /// Set for a founding member that has yet to confirm with a quorum that it has not run before.
     pub(super) initial_member: Option<InitialMember>,
 }
 
-/// Deals with a WAL that an operator has mixed up or copied, before a repair can take it for damage.
+/// Handles a WAL that an operator has mixed up or copied, before it can be mistaken for damage and
+/// repaired.
 pub(super) fn check_wal(process: &mut Process) -> Result<(), StartError> {
     let (config, disk): (_, SharedDisk) = (&process.config, process.disk.clone());
     let applied = || {
@@ -56,7 +58,7 @@ pub(super) fn check_wal(process: &mut Process) -> Result<(), StartError> {
     Ok(assembly::accept_live_copy(config, &disk)?)
 }
 
-/// Opens the member of a locked directory.
+/// Opens the member in the data directory, which must be locked.
 ///
 /// # Errors
 /// [`StartError::finding`] tells whether a repair can help.
@@ -70,7 +72,7 @@ pub(super) async fn open(process: &mut Process) -> Result<OpenedMember, StartErr
     };
     let initial_log = match bootstrap::initial_log(config, plan, dialer, server_version()).await {
         Ok(initial_log) => initial_log,
-        // The repair needs the lock.
+        // The directory is not cleaned up, because the repair needs its lock.
         Err(error) if error.finding().is_some() => return Err(error.into()),
         Err(error) => {
             directory::give_back(&config.member.data_dir);
@@ -98,10 +100,11 @@ pub(super) async fn open(process: &mut Process) -> Result<OpenedMember, StartErr
     let mut node = assembly::restore_node(config, &mut found, shared::random())?;
     node.set_quarantined(initial_member.is_some());
     let (exit, exits) = Exit::new();
-    // An earlier attempt may have taken the first tracer.
+    // An earlier attempt to open the member may have consumed the first tracer.
     let tracer = process.tracer.take().map_or_else(|| tracer(config), |it| Ok(Some(it)))?;
     let shared = share(config, &found, exit, tracer, founding_revision, initial_log.is_some());
-    // Before raft runs: the leases of a leader would run out while their clients cannot reach it.
+    // Read ahead before raft starts. Otherwise a leader's leases would expire while their clients
+    // cannot reach it.
     if found.saved_index.is_some() {
         let (files, keys) = (found.engine.row_files(), found.machine.store.now().live_keys());
         let is_sole_voter = node.conf_state().voters == [shared.member_id.0];
@@ -119,8 +122,8 @@ pub(super) async fn open(process: &mut Process) -> Result<OpenedMember, StartErr
     Ok(OpenedMember { member_storage, found, node, shared, exits, peers, initial_member })
 }
 
-/// Refuses a member that has lost acknowledged writes, before any of its files is opened for
-/// writing. Returns a founder that still has to hear from a quorum.
+/// Rejects a member that has lost acknowledged writes, before any of its files is opened for
+/// writing. Returns `Some` for a founding member that has yet to check with a quorum.
 async fn check_restart(
     config: &Config,
     disk: &SharedDisk,
@@ -139,7 +142,8 @@ async fn check_restart(
     Ok(initial_member)
 }
 
-/// The next step of a member that discovery has not brought into a cluster.
+/// Handles a failed discovery: falls back to proxy mode if the cluster is full and the
+/// configuration allows it, and otherwise fails.
 fn without_cluster(config: &Config, error: DiscoveryError) -> StartError {
     if let DiscoveryError::Full { cluster } = &error
         && config.discovery.becomes_proxy
@@ -171,7 +175,7 @@ fn member_storage(
 ) -> Result<MemberStorage, StartError> {
     let snapshots = SnapDir::open(disk.clone(), &config.member.snap_dir())?;
     if engine_built_in::etcds() == Some(config.storage.engine) {
-        // It locks its file itself, and would find it locked.
+        // This engine locks its file itself, and would fail while we hold the lock.
         lock.release_db();
     }
     let installer = assembly::installer(config, &disk, &snapshots)?;
@@ -184,7 +188,8 @@ fn member_storage(
     })
 }
 
-/// Gives space back before the member serves, if the configuration asks for it and there is enough to give.
+/// Defragments before the member serves, if that is configured and the reclaimable space reaches
+/// the threshold.
 fn defragment(config: &Config, engine: &dyn Engine) -> Result<(), StartError> {
     let threshold = config.storage.bootstrap_defrag_threshold_mib << 20;
     if threshold == 0 {
@@ -213,7 +218,8 @@ fn defragment(config: &Config, engine: &dyn Engine) -> Result<(), StartError> {
             after = reclaimed.after,
             "defragmented before serving"
         ),
-        // On a full disk, for example. The engine goes on with its old file, and so does the member.
+        // This happens on a full disk, for example. The engine keeps its old file, so the member
+        // can still start.
         Err(error @ (EngineError::Io { .. } | EngineError::Unusable(_)))
             if !error.is_damage() && engine.view().is_ok() =>
         {
@@ -224,7 +230,7 @@ fn defragment(config: &Config, engine: &dyn Engine) -> Result<(), StartError> {
     Ok(())
 }
 
-/// The tracer of calls, if the configuration asks for tracing.
+/// Starts the request tracer, if tracing is enabled.
 pub(super) fn tracer(config: &Config) -> Result<Option<Tracer>, StartError> {
     let tracing = &config.tracing;
     if !tracing.enabled {
@@ -234,7 +240,7 @@ pub(super) fn tracer(config: &Config) -> Result<Option<Tracer>, StartError> {
         address: tracing.address.clone(),
         service_name: tracing.service_name.clone(),
         instance_id: tracing.instance_id.clone(),
-        // Checked with the rest of the configuration.
+        // The rate has already been validated with the rest of the configuration.
         per_million: tracing.sampling_rate.unsigned_abs(),
     };
     let tracer = Tracer::start(&options).map_err(|error| StartError::Refused(error.to_string()))?;
@@ -248,7 +254,7 @@ pub(super) fn tracer(config: &Config) -> Result<Option<Tracer>, StartError> {
     Ok(Some(tracer))
 }
 
-/// Publishes the state that was found, for the actors and for metrics.
+/// Publishes the recovered state to the actors and the metrics.
 fn share(
     config: &Config,
     found: &RecoveredMember,
@@ -299,7 +305,7 @@ mod tests {
         }
         let mut config = Config::default();
         config.storage.bootstrap_defrag_threshold_mib = 1;
-        // A directory stands where the copy would be.
+        // A directory blocks the path of the defragmented copy.
         let taken = dir.path().join("db.tmp.reclaim");
         std::fs::create_dir(&taken).expect("made");
         defragment(&config, &*engine).expect("the member starts");

@@ -1,4 +1,4 @@
-//! The sockets of a member, and the services on each socket.
+//! Binds a member's sockets, and decides which services each socket offers.
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -25,30 +25,31 @@ use super::error::StartError;
 
 /// File descriptors for files and outgoing connections, and for the two allowances below.
 const RESERVED_FILES: u64 = 150;
-/// Connections to the peer port that even the lowest file limit allows.
+/// The number of peer connections that are allowed even under the lowest file limit.
 const PEER_CONNECTIONS_MIN: usize = 32;
-/// Connections to the metrics port beyond the limit of clients, so that busy clients cannot fail a liveness probe.
+/// Extra connections that the metrics port may accept beyond the client limit, so that busy clients
+/// cannot make a liveness probe fail.
 pub(super) const METRICS_HEADROOM: usize = 8;
-/// The most connections to the peer port. A member needs only a few.
+/// The maximum number of connections to the peer port. Each peer needs only a few.
 const PEER_CONNECTIONS_MAX: usize = 4096;
-/// A gRPC message may be larger than a request by this much.
+/// How far a gRPC message may exceed the request size limit.
 const GRPC_OVERHEAD: usize = 512 * 1024;
 
-/// The callers at an address.
+/// The kind of traffic that an address serves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Port {
     /// The other members.
     Peer,
-    /// Clients: gRPC, and HTTP as long as that has no address of its own.
+    /// Client gRPC, and also client HTTP unless that has its own address.
     Client,
-    /// Clients that speak HTTP.
+    /// Client HTTP only.
     ClientHttp,
-    /// Programs that collect metrics or check the member's health.
+    /// Metrics scrapes and health checks.
     Metrics,
 }
 
 impl Port {
-    /// In the order in which they are bound.
+    /// All kinds of port, in the order in which they are bound.
     const ALL: [Port; 4] = [Port::Peer, Port::Client, Port::ClientHttp, Port::Metrics];
 
     fn urls(self, listen: &Listen) -> &[Url] {
@@ -60,7 +61,7 @@ impl Port {
         }
     }
 
-    /// Its name in log lines about connections.
+    /// Returns the port's name in log lines about connections.
     fn endpoint(self) -> &'static str {
         match self {
             Port::Peer => "peer",
@@ -69,7 +70,7 @@ impl Port {
         }
     }
 
-    /// The log line when it begins to accept.
+    /// Returns the message that is logged when the port starts accepting.
     pub(super) fn serving(self) -> &'static str {
         match self {
             Port::Peer => "serving peer traffic",
@@ -78,13 +79,14 @@ impl Port {
         }
     }
 
-    /// As in etcd, a port for members or metrics has rules of its own: its socket file is in clear whatever the URL
-    /// says, and a certificate must name the address that it is shown from.
+    /// Whether this is a peer or metrics port. As in etcd, these have special rules: a Unix socket
+    /// is plaintext whatever its URL's scheme, and a client certificate must name the address that
+    /// the connection comes from.
     fn is_for_machines(self) -> bool {
         matches!(self, Port::Peer | Port::Metrics)
     }
 
-    /// The error if its URL asks for TLS and there is no certificate, in etcd's words.
+    /// Returns etcd's error message for a TLS URL without a certificate.
     fn no_certificate(self, url: &Url) -> StartError {
         StartError::Refused(match self {
             Port::Peer => format!(
@@ -102,7 +104,7 @@ impl Port {
     }
 }
 
-/// A URL's address without its scheme, as a listener shows it.
+/// Returns a URL's address without its scheme: the host and port, or the socket path.
 pub(super) fn socket_of(url: &Url) -> String {
     match url.socket_path() {
         Some(path) => path.display().to_string(),
@@ -110,7 +112,7 @@ pub(super) fn socket_of(url: &Url) -> String {
     }
 }
 
-/// A socket that is bound. It accepts nothing yet.
+/// A socket that is bound, but not yet accepting.
 pub(super) struct Socket {
     pub(super) port: Port,
     /// The URLs with this address, at most one for each scheme.
@@ -120,7 +122,7 @@ pub(super) struct Socket {
     pub(super) options: listener::Options,
 }
 
-/// The limits of all listeners.
+/// Returns the options that all listeners share.
 pub(super) fn options(config: &Config) -> listener::Options {
     let listen = &config.listen;
     listener::Options {
@@ -139,12 +141,13 @@ pub(super) fn options(config: &Config) -> listener::Options {
     }
 }
 
-/// The most connections to the ports for clients and metrics.
+/// Returns the connection limit of the client and metrics ports.
 pub(super) fn connections_max() -> Result<usize, StartError> {
     spare_files().map(|files| files - peer_share(files))
 }
 
-/// The most connections to the peer port. Peers have a limit of their own, so that clients cannot lock them out.
+/// Returns the connection limit of the peer port. It is separate, so that clients cannot lock peers
+/// out.
 pub(super) fn peer_connections_max() -> Result<usize, StartError> {
     spare_files().map(|files| PEER_CONNECTIONS_MIN + peer_share(files))
 }
@@ -153,8 +156,9 @@ fn peer_share(spare_files: usize) -> usize {
     (spare_files / 4).min(PEER_CONNECTIONS_MAX - PEER_CONNECTIONS_MIN)
 }
 
-/// Connections that the file limit leaves room for. The soft limit is raised to the hard one first: it
-/// is low for the sake of programs that use select(2), and etcd's runtime raises it likewise.
+/// Returns how many connections the open file limit leaves room for. First raises the soft limit to
+/// the hard limit, as Go's runtime does for etcd: the soft limit is low only for the sake of
+/// programs that use select(2).
 fn spare_files() -> Result<usize, StartError> {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
     let (mut soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)
@@ -177,14 +181,15 @@ fn spare_files() -> Result<usize, StartError> {
 /// Binds every address that is not `inherited`. URLs of one port that differ only in their scheme share a socket.
 ///
 /// # Errors
-/// An address is taken, or TLS cannot be set up.
+/// If an address is in use, or TLS cannot be set up.
 pub(super) fn bind(
     config: &Config,
     mut inherited: Vec<(String, OwnedFd)>,
 ) -> Result<Vec<Socket>, StartError> {
     let mut certificates = Certificates { config, clients: None, peers: None };
     let mut sockets = Vec::new();
-    // The configuration file may have changed, and an old socket could be in the way of a new one.
+    // The configuration file may have changed, and an inherited socket that is no longer configured
+    // could block a new address.
     let urls = || Port::ALL.into_iter().flat_map(|port| port.urls(&config.listen));
     inherited.retain(|(address, _)| urls().any(|url| socket_of(url) == *address));
     for port in Port::ALL {
@@ -193,9 +198,11 @@ pub(super) fn bind(
             options.first_bytes_timeout = Some(config.raft.read_timeout);
         }
         if port == Port::Peer {
-            // As in etcd. On the metrics port, a scraper keeps its connection from one scrape to the next.
+            // This matches etcd. The metrics port has no such timeout, because a scraper keeps its
+            // connection open between scrapes.
             options.head_timeout = Some(config.raft.read_timeout);
-            // A stream takes more for as long as its buffers do: this finds a peer that has gone.
+            // Writes to a dead peer succeed for as long as the socket buffers have room. This
+            // timeout on unacknowledged data detects such a peer.
             options.write_timeout = Some(config.raft.write_timeout);
             options.connection_age = None;
         }
@@ -229,7 +236,7 @@ pub(super) fn check_certificates(config: &Config) -> Result<(), StartError> {
     Ok(())
 }
 
-/// The certificates of both sides, each loaded when the first socket needs it.
+/// The client and peer TLS configurations, each loaded when a socket first needs it.
 struct Certificates<'a> {
     config: &'a Config,
     clients: Option<tls::Server>,
@@ -237,7 +244,7 @@ struct Certificates<'a> {
 }
 
 impl Certificates<'_> {
-    /// How a socket is protected that `urls` share.
+    /// Returns the TLS mode of the socket that `urls` share.
     fn security(&mut self, port: Port, urls: &[Url]) -> Result<Security, StartError> {
         let (side, settings) = match port {
             Port::Peer => (tls::TlsRole::Peer, &self.config.peer_tls),
@@ -294,14 +301,15 @@ pub(super) struct PortServices<'a> {
     pub(super) access: &'a Arc<Access>,
     pub(super) services: Arc<Services>,
     pub(super) peer_handler: Arc<PeerHandler>,
-    /// Helps damaged peers.
+    /// Serves copies of the data to damaged peers.
     pub(super) donor: Router,
-    /// The agreement of all members about the v2 API, if this port serves it.
+    /// Tracks whether all members support the v2 API. `None` if this member does not serve that
+    /// API.
     pub(super) agreement: Option<Arc<Agreement>>,
 }
 
 impl PortServices<'_> {
-    /// The services that belong on `port`.
+    /// Returns the services to offer on `port`.
     pub(super) fn on(&self, port: Port) -> ListenerServices {
         let http = |router: Router| ListenerServices { grpc: None, http: Some(router) };
         match port {
@@ -325,7 +333,8 @@ impl PortServices<'_> {
         Arc::new(HttpMember(self.access.member.clone()))
     }
 
-    /// The pages and the API as JSON, behind the rules for browsers, and the console with its own.
+    /// Builds the client HTTP router: the HTTP endpoints and the JSON gateway behind the CORS and
+    /// host checks, and the console, which has its own checks.
     fn client_http(&self) -> Router {
         let listen = &self.config.listen;
         let mut router = client_router(self.subject(), self.access.member.metrics());
@@ -355,7 +364,7 @@ impl PortServices<'_> {
     }
 }
 
-/// The rules for browsers.
+/// Returns the CORS and host whitelist rules.
 pub(super) fn client_rules(listen: &Listen, pages: Arc<dyn PageSource>) -> ClientRules {
     let origins = match &listen.cors {
         Origins::Any => Vec::new(),

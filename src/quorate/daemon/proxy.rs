@@ -1,4 +1,4 @@
-//! The process as a proxy: it forwards the requests of clients to the members of a cluster, and is no member itself.
+//! Runs the process in proxy mode: it forwards client requests to a cluster without being a member.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ use super::{directory, ports};
 const LOCK: &str = "lock";
 const LOST_FOUND: &str = "lost+found";
 
-/// Whether the process is a proxy. If the directory has data, the data decides, and otherwise `--proxy`.
+/// Whether to run as a proxy. Existing data in the directory takes precedence over `--proxy`.
 pub(super) fn is_wanted(config: &Config) -> Result<bool, StartError> {
     let data_dir = &config.member.data_dir;
     let is_asked_for = config.proxy.mode != ProxyMode::Off;
@@ -43,8 +43,9 @@ pub(super) fn is_wanted(config: &Config) -> Result<bool, StartError> {
     }
 }
 
-/// The members' peer URLs by the configuration, which may lead to DNS or to a registry. The list is empty for a proxy
-/// that has run before, because it continues with the members that it knows.
+/// Returns the members' peer URLs from the configuration, which may involve DNS or a discovery
+/// service. Returns an empty list for a proxy that has run before, because it uses its saved member
+/// list.
 pub(super) async fn peer_urls(config: &Config) -> Result<Vec<String>, StartError> {
     if cluster_file(config).exists() {
         return Ok(Vec::new());
@@ -56,8 +57,9 @@ fn cluster_file(config: &Config) -> PathBuf {
     config.member.data_dir.join("proxy").join("cluster")
 }
 
-/// Serves as a proxy for the cluster with these peer URLs, until the process ends. The data directory belongs to a proxy
-/// from then on. A member that has found its cluster complete can call this, once its lock is released.
+/// Serves as a proxy for the cluster with these peer URLs until the process exits, and turns the
+/// data directory into a proxy's. A member that finds its cluster full can call this after
+/// releasing its lock.
 pub(super) async fn serve(
     config: &Config,
     peer_urls: Vec<String>,
@@ -86,7 +88,8 @@ pub(super) async fn serve(
     served.map_err(|error| StartError::Refused(error.to_string()))
 }
 
-/// Whether a member has begun in its directory. A start that has failed leaves a lock and empty directories.
+/// Whether a member has written data under `dir`. A failed start leaves only a lock file and empty
+/// directories, which do not count.
 fn has_data(dir: &Path) -> bool {
     std::fs::read_dir(dir).into_iter().flatten().flatten().any(|entry| match entry.path() {
         path if path.ends_with(LOST_FOUND) => false,
@@ -95,15 +98,15 @@ fn has_data(dir: &Path) -> bool {
     })
 }
 
-/// Removes the files of an earlier start as a member. An etcd that is started here later would take it for a member's
-/// data.
+/// Removes what a failed start as a member has left. An etcd started here later would mistake it
+/// for a member's data.
 fn remove_unused(config: &Config) -> Result<(), StartError> {
     let (data_dir, wal_dir) = (&config.member.data_dir, config.member.wal_dir());
     let member = data_dir.join("member");
     if !member.exists() {
         return Ok(());
     }
-    // Another process may be about to begin there.
+    // Take the lock, because another process may be starting a member in this directory.
     let lock = DataDirLock::take(&OsDisk, data_dir, &wal_dir)?;
     let removed = match has_data(&member) {
         true => Ok(()),
@@ -159,7 +162,8 @@ fn bind(config: &Config) -> Result<Vec<Listener>, StartError> {
     Ok(listeners)
 }
 
-/// TLS to the members, by the settings for clients, or else by the settings between members.
+/// Returns the TLS settings for connections to members: the client settings if there are any, and
+/// otherwise the peer settings.
 fn security(config: &Config) -> Security {
     let is_set = |tls: &Tls| {
         let files = [&tls.cert_file, &tls.key_file, &tls.trusted_ca_file];
@@ -173,7 +177,7 @@ fn security(config: &Config) -> Security {
         cacert: tls.trusted_ca_file.clone(),
         cert: tls.cert_file.clone(),
         key: tls.key_file.clone(),
-        // Members that have made their certificates themselves know no CA.
+        // Members with auto-generated certificates have no CA to verify against.
         insecure_skip_tls_verify: tls.auto && tls.cert_file.as_os_str().is_empty(),
         ..Security::default()
     }

@@ -1,5 +1,5 @@
-//! Executes this program again in the same process. That ends every thread and closes every damaged file, whatever state
-//! they are in, and a supervisor sees no exit.
+//! Re-executes this program in the same process. That stops every thread and closes every damaged
+//! file, whatever their state, and a supervisor sees no exit.
 //!
 //! The main thread performs the restart, so it must not read the engine of a serving member.
 
@@ -22,16 +22,17 @@ use serde::{Deserialize, Serialize};
 use super::ports::{Socket, socket_of};
 use crate::signals;
 
-/// Holds a [`Handoff`] as JSON.
+/// The environment variable that holds a [`Handoff`] as JSON.
 const VARIABLE: &str = "_QUORATE_HANDOFF";
-/// Characters of a cause that are handed off. The system limits the length of a variable.
+/// The maximum number of characters of the damage cause to hand off, because the kernel limits the
+/// size of an environment variable.
 const CAUSE_MAX: usize = 4096;
 
 /// Set if this process may execute itself.
 static MAIN_THREAD: OnceLock<MainThread> = OnceLock::new();
 static INHERITED: Mutex<Option<Inherited>> = Mutex::new(None);
 
-/// What an exec from another thread would lose.
+/// Attributes of the main thread that an exec from another thread would lose.
 struct MainThread {
     name: CString,
     parent_death: Option<Signal>,
@@ -48,10 +49,10 @@ struct Handoff {
     sockets: Vec<(String, RawFd)>,
 }
 
-/// What the program before the exec has left.
+/// The state that was handed over across the exec.
 #[derive(Default)]
 pub(super) struct Inherited {
-    /// The execs since the member was last ready.
+    /// The number of execs since the member was last ready.
     pub(super) execs: u32,
     pub(super) engine: Option<&'static BuiltIn>,
     pub(super) finding: Option<Finding>,
@@ -59,19 +60,19 @@ pub(super) struct Inherited {
     pub(super) sockets: Vec<(String, OwnedFd)>,
 }
 
-/// Lets a damaged member execute this program again, with the same arguments, to repair itself. Otherwise it ends with
-/// exit code 1, and its next start repairs it.
+/// Lets a damaged member re-execute this program with the same arguments to repair itself. Without
+/// this call, the member exits with code 1, and is repaired at its next start.
 ///
 /// # Safety
-/// To be called first in `main`, before any thread starts or any file is opened: it changes the environment and takes
-/// over file descriptors.
+/// Call this first in `main`, before any thread starts or any file is opened: it changes the
+/// environment and takes ownership of file descriptors.
 pub unsafe fn enable_reexec() {
     let handoff =
         std::env::var(VARIABLE).ok().and_then(|json| serde_json::from_str::<Handoff>(&json).ok());
     if let Some(handoff) = handoff.filter(|handoff| handoff.pid == std::process::id()) {
         // SAFETY: there is no other thread.
         unsafe { std::env::remove_var(VARIABLE) };
-        // The member works without any of these.
+        // Errors are ignored, because the member works even if these calls fail.
         prctl::set_name(&handoff.name).ok();
         signals::end_first_process().ok();
         stop_signals().thread_unblock().ok();
@@ -96,12 +97,13 @@ pub unsafe fn enable_reexec() {
     });
 }
 
-/// Empty unless this program was executed by a damaged member.
+/// Returns the inherited state, which is empty unless a damaged member re-executed this program.
 pub(super) fn take_inherited() -> Inherited {
     INHERITED.lock().expect("a panic aborts").take().unwrap_or_default()
 }
 
-/// Returns only if the exec fails. The new program gets the calling thread's priority and signal mask.
+/// Re-executes this program, and returns only on failure. The new program inherits the calling
+/// thread's priority and signal mask.
 pub(super) fn exec(
     finding: &Finding,
     engine: &BuiltIn,
@@ -111,7 +113,7 @@ pub(super) fn exec(
     let Some(main) = MAIN_THREAD.get() else {
         return io::Error::other("the member is part of another program");
     };
-    // A socket that cannot be kept is bound again.
+    // A socket that cannot be inherited is bound again after the exec.
     let kept = sockets
         .iter()
         .filter(|socket| fcntl(&socket.bound, FcntlArg::F_SETFD(FdFlag::empty())).is_ok());
@@ -127,7 +129,8 @@ pub(super) fn exec(
             .collect(),
     };
     prctl::set_pdeathsig(main.parent_death).ok();
-    // PID 1 would lose a signal that comes before the new program has its handlers.
+    // Block the stop signals, or PID 1 would lose one that arrives before the new program has
+    // installed its handlers.
     stop_signals().thread_block().ok();
     let mut args = std::env::args_os();
     Command::new(own_binary())
@@ -141,14 +144,16 @@ fn stop_signals() -> SigSet {
     Signal::SIGINT | Signal::SIGTERM
 }
 
-/// The running binary, even if its file was replaced: a repair is no upgrade. Without /proc, the path of the last exec.
+/// Returns a path to the running binary, even if its file was replaced, so that a repair never
+/// upgrades the member. Without /proc, falls back to the path of the last exec.
 fn own_binary() -> &'static Path {
     let running = Path::new("/proc/self/exe");
-    // SAFETY: the call takes a number alone.
+    // SAFETY: the call takes only an integer.
     let path = unsafe { libc::getauxval(libc::AT_EXECFN) } as *const libc::c_char;
     if running.exists() || path.is_null() {
         return running;
     }
-    // SAFETY: the kernel has put this string on the first stack, where it stays.
+    // SAFETY: the kernel put this string on the initial stack, where it stays for the life of the
+    // process.
     Path::new(OsStr::from_bytes(unsafe { CStr::from_ptr(path) }.to_bytes()))
 }

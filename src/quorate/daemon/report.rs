@@ -17,7 +17,7 @@ fn urls(urls: &[Url]) -> List {
     list(urls.iter().map(Url::as_str))
 }
 
-/// The first line of a start, with the settings that etcd shows there.
+/// Logs the first line of startup, with the same settings as etcd logs.
 pub(super) fn settings(config: &Config) {
     tracing::info!(
         "etcd-version" = ETCD_VERSION,
@@ -47,13 +47,14 @@ pub(super) fn settings(config: &Config) {
         "feature-gates" = %config.gates,
         "auto-compaction-retention" = %config.compaction.auto,
         "max-learners" = config.cluster.max_learners,
-        // As etcd, which ignores other values. A warning tells of the effect that one of them has here.
+        // Like etcd, always log the default. A separate warning covers the one other value that has
+        // an effect in Quorate.
         "v2-deprecation" = "write-only",
         "starting an etcd server"
     );
 }
 
-/// The advice for a registry that has not led to a cluster.
+/// Logs advice after discovery has failed.
 pub(super) fn discovery_failed(config: &Config, error: &DiscoveryError) {
     let Discovery { url, token, endpoints, .. } = &config.discovery;
     let token = if url.is_empty() { token } else { url };
@@ -97,7 +98,7 @@ pub(super) fn discovery_failed(config: &Config, error: &DiscoveryError) {
     }
 }
 
-/// The metrics that describe this member, at their first values.
+/// Sets the initial values of the metrics that describe this member.
 pub(super) fn identity(shared: &Shared, config: &Config) {
     let metrics = Metrics::global();
     metrics.server_version.with(&[ETCD_VERSION]).set(1.0);
@@ -149,7 +150,7 @@ pub(super) fn identity(shared: &Shared, config: &Config) {
     }
 }
 
-/// The line with all addresses; the sockets are bound.
+/// Logs all addresses, once the sockets are bound.
 pub(super) fn addresses(shared: &Shared, config: &Config) {
     let Config { cluster, listen, .. } = config;
     tracing::info!(
@@ -163,7 +164,7 @@ pub(super) fn addresses(shared: &Shared, config: &Config) {
     );
 }
 
-/// Warns if the cluster knows this member under other peer URLs than its configuration names.
+/// Warns if the configured peer URLs differ from those that the cluster has stored for this member.
 pub(super) async fn peer_urls(member: Arc<Member>, configured: Vec<Url>) {
     member.wait_replayed().await;
     let id = member.id();
@@ -186,7 +187,7 @@ pub(super) async fn peer_urls(member: Arc<Member>, configured: Vec<Url>) {
     );
 }
 
-/// A line for each address of clients, which warns if it is in clear.
+/// Logs each client address, with a warning if it is plaintext.
 pub(super) fn client_traffic(config: &Config) {
     for url in &config.listen.client_urls {
         let how = if url.scheme().is_tls() {
@@ -198,7 +199,7 @@ pub(super) fn client_traffic(config: &Config) {
     }
 }
 
-/// etcd's lines about a member that has been removed, and why it stops.
+/// Logs the same lines as etcd does for a member that has been removed from the cluster.
 pub(super) fn removed(config: &Config) {
     tracing::warn!(
         error = "the member has been permanently removed from the cluster",

@@ -1,4 +1,4 @@
-//! The way from a finding in a running member to the start that repairs it.
+//! Records damage found in a running member, and restarts the process so that startup repairs it.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, Weak, mpsc};
@@ -13,9 +13,10 @@ use quorate_storage::repair::Marks;
 use super::ports::Socket;
 use super::reexec;
 
-/// The most execs in a row without a ready member in between. The limits of a repair do not count a crash before it.
+/// The maximum number of consecutive execs without the member becoming ready. The repair's own
+/// limits do not count crashes that happen before the repair starts.
 const EXECS_MAX: u32 = 5;
-/// A bad disk may never answer.
+/// The timeout for writing the damage mark, because a failing disk may hang forever.
 const MARK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Shared by the main thread and the thread that handles a crash of the engine.
@@ -23,10 +24,10 @@ pub(super) struct Restart {
     disk: Arc<PinnedDisk>,
     marks: Arc<Marks>,
     engine: &'static BuiltIn,
-    /// Weak, because a member that stops closes its ports.
+    /// Weak, so that a stopping member can close its ports.
     sockets: Weak<[Socket]>,
     execs: AtomicU32,
-    /// Set once the main thread listens to it.
+    /// The running member's exit handle, set once the main thread is listening to it.
     exit: Mutex<Option<Exit>>,
 }
 
@@ -49,7 +50,8 @@ impl Restart {
         })
     }
 
-    /// From now on, the main thread acts on what `exit` is told.
+    /// Registers the member's exit handle. From this call on, the main thread acts on reports to
+    /// `exit`.
     pub(super) fn member_runs(&self, exit: Exit) {
         *self.exit.lock().expect("a panic aborts") = Some(exit);
     }
@@ -62,11 +64,11 @@ impl Restart {
         self.execs.store(0, Ordering::Relaxed);
     }
 
-    /// Writes the mark, if the disk takes it in time.
+    /// Writes the damage mark to disk. A failure or a timeout is only logged.
     pub(super) fn record(&self, finding: &Finding) {
         let (marks, finding, (done, recorded)) =
             (self.marks.clone(), finding.clone(), mpsc::channel());
-        // If the thread does not start, the channel is closed.
+        // If the thread cannot be spawned, the channel closes and the receive below fails.
         drop(std::thread::Builder::new().spawn(move || drop(done.send(marks.record(&finding)))));
         let error = match recorded.recv_timeout(MARK_TIMEOUT) {
             Ok(Ok(())) => return,
@@ -76,9 +78,10 @@ impl Restart {
         tracing::warn!(error, "cannot record the damage on disk");
     }
 
-    /// Executes this program again. If it returns, the process has to end with exit code 1.
+    /// Re-executes this program. If this function returns, the process must exit with code 1.
     pub(super) fn exec(&self, finding: &Finding) {
-        // The finding is not about the files that the next process would open.
+        // If the data directory has moved, the finding does not apply to the files that the new
+        // process would open.
         if let Some(error) = self.disk.moved() {
             quorate_telemetry::fatal!(%error, "member stopped");
             return;

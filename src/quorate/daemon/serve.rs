@@ -1,4 +1,5 @@
-//! The life of a started member: it accepts connections, publishes itself, and stops in the reverse order.
+//! Runs a started member: accepts connections, publishes the member to the cluster, and shuts down
+//! in reverse order.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -30,17 +31,17 @@ use super::systemd::notify_ready;
 use super::{ExitReason, report};
 use crate::signals;
 
-/// How long a member that its own raft refuses waits for the reason.
+/// How long a member waits for the exit reason after its own raft has refused to publish it.
 const STOP_REASON: Duration = Duration::from_secs(2);
 
-/// How long a member that has failed waits for a finding. Damage can stop an engine, and a second caller may report that
-/// before the first reports the damage.
+/// How long a failed member waits for a damage report. Damage can stop an engine, and a second
+/// caller may report the stopped engine before the first caller reports the damage.
 const LATE_FINDING: Duration = Duration::from_millis(100);
 
-/// How long a member that stops waits for the collector of its spans.
+/// How long shutdown waits to export the remaining spans to the collector.
 const LAST_SPANS: Duration = Duration::from_secs(2);
 
-/// How long a member that stops waits for the store of its backup.
+/// How long shutdown waits to upload the last writes to the backup store.
 const LAST_SEGMENT: Duration = Duration::from_secs(2);
 
 /// A started member.
@@ -57,13 +58,13 @@ pub(super) struct Daemon {
     pub(super) witness: Arc<Witness>,
     pub(super) wal: Addr<WalWriter>,
     pub(super) backup: Option<Addr<BackupShipper>>,
-    /// Receives the reasons for which parts of the member cannot go on.
+    /// Receives the exit reasons that the member's components report.
     pub(super) exits: mpsc::UnboundedReceiver<Reason>,
-    /// The services of each socket, until it accepts.
+    /// The services of each socket. Each is taken when its socket starts accepting.
     pub(super) services: Vec<Option<ListenerServices>>,
     /// The ports for clients and metrics.
     pub(super) client_ports: Listeners,
-    /// They stay open until the WAL is closed.
+    /// The peer ports, which stay open until the WAL is closed.
     pub(super) peer_ports: Listeners,
     pub(super) arbiters: Arbiters,
 }
@@ -74,7 +75,8 @@ impl Daemon {
         let started = Instant::now();
         tracing::info!("starting etcd server");
         report::addresses(&self.shared, &self.process.config);
-        // A member publishes itself through a leader, and a leader needs the other members.
+        // The peer port opens first, because publishing needs a leader, and an election needs peer
+        // connections.
         self.accept(|port| port == Port::Peer);
         if self.process.standby.is_none() {
             self.accept(|port| port == Port::Metrics);
@@ -94,7 +96,7 @@ impl Daemon {
                 ended => ended,
             };
         }
-        // Until here a signal simply ends the process.
+        // Before this point, a signal terminates the process without a graceful shutdown.
         let mut signals = match StopSignals::install() {
             Ok(signals) => signals,
             Err(error) => {
@@ -115,7 +117,8 @@ impl Daemon {
         tracing::info!(took = ?started.elapsed(), "ready to serve client requests");
         notify_ready();
         report::client_traffic(&self.process.config);
-        // They call the engine, and this thread has to outlast its crash.
+        // The checks get their own thread, because they call the engine and the main thread must
+        // survive an engine crash.
         let (config, checks) = (self.process.config.clone(), self.checks.clone());
         let monitor = self.monitor.take().expect("a daemon serves once");
         self.arbiters
@@ -128,7 +131,7 @@ impl Daemon {
         };
         match ended {
             ExitReason::Failed => return self.restart_if_damaged(Some(signals)).await,
-            // Requests that wait for raft would get no answer.
+            // Requests that are waiting for raft would never get a response.
             ExitReason::Removed => self.actors.raft.do_send(DropWaiters),
             ExitReason::Signal(signal) => {
                 let name = quorate_signals::name(signal);
@@ -143,7 +146,7 @@ impl Daemon {
         ended
     }
 
-    /// Starts accepting on the ports that `wanted` picks.
+    /// Starts accepting on the ports for which `wanted` returns true.
     fn accept(&mut self, wanted: fn(Port) -> bool) {
         for (socket, served) in self.process.sockets.iter().zip(&mut self.services) {
             let Some(served) = served.take_if(|_| wanted(socket.port)) else { continue };
@@ -157,7 +160,8 @@ impl Daemon {
         }
     }
 
-    /// Publishes this member in the cluster, or returns how it ended before.
+    /// Publishes this member's attributes to the cluster. Fails with the exit reason if the member
+    /// stops first.
     async fn publish(&mut self) -> Result<(), ExitReason> {
         let published = tokio::select! {
             published = assembly::publish(&self.member, &*self.peers, &self.process.config) => published,
@@ -167,12 +171,14 @@ impl Daemon {
         if published {
             return Ok(());
         }
-        // The reason comes a moment later: a member that was removed goes on for a second.
+        // The exit reason arrives a little later, because a removed member keeps running for a
+        // second.
         let reason = tokio::time::timeout(STOP_REASON, self.exits.recv()).await;
         Err(self.ended(reason.ok().flatten()))
     }
 
-    /// The member has stopped itself. Acknowledged writes are in the WAL; nothing more is written.
+    /// Logs why the member has stopped itself. Acknowledged writes are in the WAL, and nothing more
+    /// is written.
     fn ended(&self, reason: Option<Reason>) -> ExitReason {
         match reason {
             Some(Reason::Removed) => {
@@ -188,14 +194,15 @@ impl Daemon {
         }
     }
 
-    /// Executes this program again if the member has failed because of damage. Returns if the process is to end instead.
+    /// Re-executes this program if the member has failed because of damage. Returns only if the
+    /// process should exit instead.
     async fn restart_if_damaged(&mut self, signals: Option<StopSignals>) -> ExitReason {
         if !self.shared.exit.is_damaged() {
             tokio::time::sleep(LATE_FINDING).await;
         }
         let Some(first) = self.shared.exit.finding() else { return ExitReason::Failed };
         tokio::join!(self.record(first.clone()), self.member.withdraw());
-        // From here on, a signal ends the process by itself.
+        // From here on, a stop signal terminates the process directly.
         if let Err(error) = signals::stop_handling() {
             tracing::warn!(%error, "a signal during the restart may be lost");
         }
@@ -224,16 +231,16 @@ impl Daemon {
         blocking(move || restart.record(&finding)).await.ok();
     }
 
-    /// Stops the member's parts in order: clients first, the disk last.
+    /// Shuts the member down in order: clients first, the disk last.
     async fn stop(mut self) {
         let request_timeout = self.process.config.raft.request_timeout();
         let deadline = Instant::now() + request_timeout;
-        // So each port closes with its listener.
+        // Drop our handles to the sockets, so that each port closes when its listener stops.
         drop(self.process.sockets);
         self.client_ports.stop();
         self.member.stop();
         while self.client_ports.workers.connections() > 0 && Instant::now() < deadline {
-            // Cancelled each time, because another defragmentation may just have begun.
+            // Cancel on every iteration, because another defragmentation may have just started.
             self.member.cancel_defragmentation();
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -249,7 +256,8 @@ impl Daemon {
         }
         self.witness.finish(&self.checks.dialer).await;
         if let Some(tracer) = self.member.tracer() {
-            // While the WAL is open: raft would take a closed log for a disk that does not answer.
+            // Flush the spans while the WAL is still open, because raft would mistake a closed WAL
+            // for a stalled disk.
             tracer.shutdown(request_timeout.min(LAST_SPANS)).await;
         }
         match tokio::time::timeout(request_timeout, self.member.checkpoint()).await {
@@ -265,7 +273,7 @@ impl Daemon {
         if tokio::time::timeout(request_timeout, saved).await.is_err() {
             tracing::warn!("index was not saved in time; the next start takes longer");
         }
-        // A start does not need it, but tools read the commit index in the WAL.
+        // Startup does not need the latest commit index in the WAL, but offline tools read it.
         tokio::time::timeout(request_timeout, self.actors.raft.send(SaveCommit)).await.ok();
         if self.wal.send(Close).await.is_err() {
             tracing::warn!("WAL was closed already");
@@ -282,7 +290,7 @@ impl Daemon {
     }
 }
 
-/// A member that has lost a listener must not look as if it served.
+/// Fails the member, which must not appear to be serving after it has lost a listener.
 fn listener_ended(error: &std::io::Error) -> ExitReason {
     quorate_telemetry::fatal!(error = %with_causes(error), "listener failed");
     ExitReason::Failed

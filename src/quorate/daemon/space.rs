@@ -1,4 +1,5 @@
-//! Makes room for a start on a full disk, and warns of a disk that is too small for the quotas.
+//! Frees space so that a member can start on a full disk, and warns if the disk is too small for
+//! the quotas.
 
 use quorate_config::Config;
 use quorate_core::disk_space::Reserve;
@@ -10,13 +11,15 @@ fn reserve(config: &Config) -> Reserve {
     Reserve(config.extra().disk_reserve_bytes)
 }
 
-/// Whether the WAL has to save space from its first moment, before the disk monitor runs.
+/// Whether the WAL's disk is so full that the WAL must save space from the start, before the disk
+/// monitor runs.
 pub(super) fn is_wal_low(config: &Config) -> bool {
     let space = space_for(&OsDisk, &config.member.wal_dir());
     space.is_some_and(|space| reserve(config).is_low(space, false))
 }
 
-/// Frees the files that only hold space, if the start needs it. The caller has locked the directory.
+/// Deletes spare WAL files and reserve files if startup needs their space. The caller must hold the
+/// directory lock.
 pub(super) fn make_room(config: &Config, disk: &SharedDisk) {
     let (data_dir, wal_dir) = (&config.member.data_dir, config.member.wal_dir());
     let mut freed = Ok(());

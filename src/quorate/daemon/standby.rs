@@ -1,4 +1,5 @@
-//! Keeps clients, probes and systemd informed from the start of a repair until the member is ready again.
+//! Responds to clients and health probes, and extends systemd's start timeout, from the start of a
+//! repair until the member is ready again.
 
 use std::time::Duration;
 
@@ -14,15 +15,16 @@ use super::ports::{self, Port, Socket};
 use super::systemd;
 
 pub(super) struct Standby {
-    /// A thread of its own, because a start blocks the main thread while it installs the copy.
+    /// A dedicated thread, because startup blocks the main thread while it installs the peer's
+    /// copy.
     thread: Arbiter,
     listeners: Listeners,
-    /// Dropping it releases the calls that are held.
+    /// Dropping this sender releases the requests that are being held.
     repairing: watch::Sender<()>,
 }
 
 impl Standby {
-    /// Serves all ports but the peers'.
+    /// Starts serving on all ports except the peer port.
     pub(super) fn start(
         config: &Config,
         sockets: &[Socket],
@@ -49,7 +51,7 @@ impl Standby {
         Ok(Standby { thread, listeners, repairing })
     }
 
-    /// Ends its connections, so that their clients connect to the member.
+    /// Closes the standby connections, so that their clients reconnect to the member.
     pub(super) async fn end(self) {
         drop(self.repairing);
         self.listeners.retire().await;

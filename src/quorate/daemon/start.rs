@@ -1,4 +1,5 @@
-//! The steps of a start: lock the directory, bind the ports, and open the member, with a repair whenever it is damaged.
+//! The startup sequence: locks the data directory, binds the ports, and opens the member, repairing
+//! it whenever it is found damaged.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -34,10 +35,10 @@ use super::serve::Daemon;
 use super::standby::Standby;
 use super::{crash, directory, launch, memory, open, reexec, report, space};
 
-/// Dialling a peer fails after this and an election timeout together.
+/// The timeout for dialling a peer is this plus one election timeout.
 const PEER_DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What a process holds from before a repair until its end.
+/// The resources that the process acquires before any repair, and holds until it exits.
 pub(super) struct Process {
     pub(super) config: Config,
     pub(super) disk: Arc<PinnedDisk>,
@@ -47,23 +48,25 @@ pub(super) struct Process {
     pub(super) tracer: Option<Tracer>,
     pub(super) audit: Option<Arc<AuditLog>>,
     pub(super) restart: Arc<Restart>,
-    /// From the first repair until the member is ready.
+    /// Set from the first repair until the member is ready.
     pub(super) standby: Option<Standby>,
     pub(super) listener_failures: Failures,
     pub(super) failed_listeners: mpsc::UnboundedReceiver<std::io::Error>,
 }
 
-/// Starts a member: its actors run, its sockets are bound, and it serves no client yet.
+/// Starts a member. On return, its actors are running and its sockets are bound, but it does not
+/// serve clients yet.
 ///
 /// # Errors
-/// [`StartError`]. Up to [`bootstrap::initial_log`] the data directory gets only a lock file, and the certificates that
-/// `--auto-tls` and `--peer-auto-tls` make.
+/// Any [`StartError`]. Before [`bootstrap::initial_log`], the only files written to the data
+/// directory are a lock file and the certificates that `--auto-tls` and `--peer-auto-tls` generate.
 pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
     let mut inherited = reexec::take_inherited();
     let mut config = config.clone();
-    // The files that would tell the engine may be gone.
+    // After a re-exec, the files from which the engine would be detected may be gone.
     config.storage.engine = inherited.engine.unwrap_or(config.storage.engine);
-    // The process before has obeyed the flag, and the cluster may have grown since.
+    // After a re-exec, `--force-new-cluster` has already been applied, and the cluster may have
+    // grown since.
     config.cluster.force_new &= inherited.execs == 0;
     let config = prepare(&config)?;
     let tokens = tokens(&config)?;
@@ -77,7 +80,7 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
     repair::report_history(&*process.disk, &process.config.member.data_dir);
     open::check_wal(&mut process)?;
     loop {
-        // The mark on disk may be of a worse kind.
+        // The mark on disk may record more severe damage than `finding`.
         finding = marks.read()?.into_iter().chain(finding).max_by_key(|finding| finding.kind);
         if let Some(finding) = finding {
             process.repair(finding).await?;
@@ -90,13 +93,14 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
 }
 
 impl Process {
-    /// Locks and binds. Nothing is judged before that: the files of a running member would look damaged.
+    /// Locks the data directory and binds the ports. This comes before any check for damage,
+    /// because the files of a running member would look damaged.
     async fn new(mut config: Config, inherited: reexec::Inherited) -> Result<Self, StartError> {
         let tracer = open::tracer(&config)?;
         let data_dir = config.member.data_dir.clone();
         let disk = PinnedDisk::new(Arc::new(OsDisk), &data_dir, &config.member.wal_dir());
         let marks = Marks::new(disk.clone(), &data_dir);
-        // An error comes again under the lock.
+        // An error is ignored here, because the check is repeated under the lock.
         let plan =
             Plan::of(&config, wal::has_log(&*disk, &config.member.wal_dir()).unwrap_or(true));
         if plan != Plan::Restart && inherited.execs == 0 && !matches!(marks.read(), Ok(Some(_))) {
@@ -138,17 +142,18 @@ impl Process {
         })
     }
 
-    /// Copies the data of a peer. It waits for as long as help may come.
+    /// Repairs the member by copying a peer's data. Waits for as long as a peer might still provide
+    /// a copy.
     async fn repair(&mut self, finding: Finding) -> Result<(), StartError> {
         if self.standby.is_none() {
             self.standby =
                 Some(Standby::start(&self.config, &self.sockets, self.listener_failures.clone())?);
         }
-        // The damaged files may not name the peers any more.
+        // Look the peers up again, because the damaged files may no longer list them.
         if let Err(error) = discover::locate(&mut self.config).await {
             tracing::warn!(%error, "cannot look up the peers for a repair");
         }
-        // The repair opens and moves this file.
+        // Release the lock on the database file, because the repair opens and moves that file.
         self.lock.release_db();
         let repair = Repair::new(self.repair_deps(), finding);
         let workers = Workers::new(vec![Arbiter::current()], ports::peer_connections_max()?);
@@ -187,14 +192,15 @@ impl Process {
     }
 }
 
-/// Settles the engine, which may be that of the data directory, and judges the settings that depend on it.
+/// Determines the engine, possibly from the data directory, and validates the settings that depend
+/// on it.
 fn prepare(config: &Config) -> Result<Config, StartError> {
     let engine = directory::engine(config);
     let mut config = config.clone();
     if let Ok(engine) = &engine {
         config.storage.engine = engine;
     }
-    // The log begins with the settings, also if the next line says why they do not suit.
+    // The settings are always logged first, even if the next log line rejects them.
     report::settings(&config);
     let engine = engine?;
     if engine != engine_built_in::DEFAULT
@@ -244,7 +250,7 @@ pub(super) fn dialer(config: &Config, plan: Plan) -> Result<Dialer, StartError> 
     Ok(dialer)
 }
 
-/// The address that other members are dialled from.
+/// Returns the local address from which to dial peers.
 fn local_address(config: &Config) -> Option<IpAddr> {
     let address = config.cluster.local_address();
     match address {

@@ -1,4 +1,4 @@
-//! Notifies systemd that this process serves, or needs more time.
+//! Notifies systemd that this process is ready, or needs more time to start.
 
 use std::ffi::OsStr;
 use std::io;
@@ -6,7 +6,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
-/// Tells systemd, if it started this process, that it serves. A failure is only logged.
+/// Notifies systemd that this process is ready, if systemd started it. A failure is only logged.
 pub fn notify_ready() {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
     match send(&socket, "READY=1") {
@@ -15,7 +15,7 @@ pub fn notify_ready() {
     }
 }
 
-/// Keeps systemd from timing the start out, for as long as it is polled.
+/// Keeps extending systemd's start timeout for as long as this future is polled.
 pub(super) async fn extend_start_timeout() {
     const EXTENSION: Duration = Duration::from_secs(60);
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
@@ -29,7 +29,7 @@ pub(super) async fn extend_start_timeout() {
 }
 
 fn send(socket: &OsStr, message: &str) -> io::Result<()> {
-    // A name that begins with `@` is no file but an abstract address.
+    // A name that begins with `@` is an abstract socket address, not a path.
     let address = match socket.to_string_lossy().strip_prefix('@') {
         Some(name) => SocketAddr::from_abstract_name(name)?,
         None => SocketAddr::from_pathname(socket)?,

@@ -14,8 +14,8 @@ use quorate_flags::value::{list, or_default};
 
 use super::LocalError;
 
-/// The distance of each member's port from the first member's port. The numbers of a well-known example come first.
-/// Nine members fit above etcd's own ports.
+/// The offset of each member's port from the first member's port. The first offsets match etcd's
+/// example of a local cluster. All nine ports are valid when starting from etcd's default ports.
 const STEPS: [usize; MEMBERS_MAX] =
     [0, 20_000, 30_000, 40_000, 50_000, 60_000, 10_000, 25_000, 35_000];
 
@@ -40,7 +40,7 @@ pub struct Layout {
     pub extra: Vec<String>,
 }
 
-/// The request of the command line.
+/// What the command line requests.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Invocation {
     Help,
@@ -48,10 +48,10 @@ pub enum Invocation {
 }
 
 impl Layout {
-    /// Reads the words behind `local-cluster`.
+    /// Parses the arguments that follow `local-cluster`.
     ///
     /// # Errors
-    /// Any [`LocalError`] that needs no look at the machine.
+    /// Any [`LocalError`] that can be detected from the arguments alone.
     pub fn parse(args: &[String]) -> Result<Invocation, LocalError> {
         let mut members = "3".to_owned();
         let mut base_dir = PathBuf::new();
@@ -126,7 +126,7 @@ impl Layout {
         Ok(Invocation::Run(Layout { base_dir, members, extra }))
     }
 
-    /// The members as `--initial-cluster` has them.
+    /// Returns the value of `--initial-cluster`.
     pub fn initial_cluster(&self) -> String {
         let entries = self.members.iter().map(|m| format!("{}={}", m.name, m.peer_url));
         entries.collect::<Vec<_>>().join(",")
@@ -150,7 +150,7 @@ impl Layout {
         flags
     }
 
-    /// Whether this process rewrites the members' lines for people at its terminal.
+    /// Whether this process reformats the members' log lines for a terminal.
     pub(super) fn is_for_people(&self) -> bool {
         let names_format =
             |word: &String| word.trim_start_matches('-').split('=').next() == Some("log-format");
@@ -160,7 +160,8 @@ impl Layout {
     pub(super) fn command(&self, member: &MemberSpec, program: &Path) -> Command {
         let mut command = Command::new(program);
         command.arg("serve");
-        // A member refuses a variable that repeats a flag, and a configuration file would replace the flags.
+        // A member rejects an environment variable that duplicates a flag, and a configuration file
+        // would override the flags.
         command.env_remove("ETCD_CONFIG_FILE");
         for (name, value) in self.flags(member) {
             command.arg(format!("--{name}={value}"));
@@ -170,17 +171,19 @@ impl Layout {
         }
         command.args(&self.extra);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        // Ctrl-C is for this process, which then stops all members in its own way.
+        // A separate process group keeps Ctrl-C from reaching the member. This process handles it,
+        // and stops all members itself.
         command.process_group(0);
-        // SAFETY: one system call without memory of ours. A member must not outlive this process.
+        // SAFETY: the closure makes one system call and touches none of our memory. The call
+        // ensures that a member does not outlive this process.
         unsafe {
             command.pre_exec(|| Ok(nix::sys::prctl::set_pdeathsig(Signal::SIGTERM)?));
         }
         command
     }
 
-    /// Makes the directory for the data. Refuses the directory of another cluster, because the members there would
-    /// use their own addresses.
+    /// Creates the base directory. Fails if it belongs to a cluster with a different layout,
+    /// because those members would keep using their stored addresses.
     pub(super) fn claim(&self) -> Result<(), LocalError> {
         let file = |what, path: &Path| {
             let path = path.to_path_buf();
@@ -203,7 +206,8 @@ impl Layout {
         fs::rename(&aside, &note).map_err(file("write", &note))
     }
 
-    /// Keeps a second `local-cluster` out of the directory, where it would replace the PID files.
+    /// Locks the base directory against a second `local-cluster`, which would overwrite the PID
+    /// files.
     pub(super) fn lock(&self) -> Result<File, LocalError> {
         let failed = |source: io::Error| LocalError::File {
             what: "lock",
@@ -221,8 +225,8 @@ impl Layout {
     }
 }
 
-/// The ports of all members: a list with a port for each, or counted up from a single port as in etcd's own example
-/// of a local cluster.
+/// Parses the ports of all members: either a list with one port per member, or a single port to
+/// which offsets are added, as in etcd's example of a local cluster.
 fn ports(flag: &'static str, text: &str, members: usize) -> Result<Vec<u16>, LocalError> {
     let words: Vec<&str> = list(text).collect();
     let mut given = Vec::new();

@@ -1,7 +1,8 @@
-//! `quorate local-cluster`: a cluster on this machine, to try clusters out. Each member is a process.
+//! `quorate local-cluster`: runs a cluster on this machine for experiments, with one process per
+//! member.
 //!
-//! The data stays, so that the next call continues with it. A member that ends stays down until SIGUSR1, so you can kill
-//! a member, see what the cluster does without it, and bring it back.
+//! The data is kept, so the next run continues with it. A member that exits stays down until
+//! SIGUSR1, so you can kill a member, see what the cluster does without it, and bring it back.
 
 mod layout;
 
@@ -45,11 +46,11 @@ Flags:
   --engines redb,memory,...   a storage engine for each member instead
 ";
 
-/// How long members may take to end before they are killed. Clients are given a request timeout to go, and the engine
-/// is brought to disk.
+/// How long members get to shut down before they are killed. A member waits up to a request timeout
+/// for its clients, and then syncs its engine.
 const STOP_WITHIN: Duration = Duration::from_secs(20);
 
-/// Why there is no cluster. The operator can correct each of these errors.
+/// Why the cluster cannot be started. The operator can correct each of these errors.
 #[derive(thiserror::Error, Debug)]
 pub enum LocalError {
     #[error("flag provided but not defined: {0}")]
@@ -93,17 +94,18 @@ pub enum LocalError {
     Signals(#[source] io::Error),
 }
 
-/// A member's process; killed if it is forgotten.
+/// A member's process, which is killed on drop.
 struct Process {
     name: String,
     child: Child,
     running: bool,
-    /// Exists only while the ID is the member's, so that nobody kills another process with it.
+    /// The file exists only while the PID belongs to the member, so that nobody kills another
+    /// process by mistake.
     pid_file: PathBuf,
 }
 
 impl Process {
-    /// Starts the member at the index `number`, and sends this index to `ends` when it has ended.
+    /// Starts the member with index `number`, and sends that index to `ends` when the member exits.
     fn start(
         layout: &Layout,
         number: usize,
@@ -132,14 +134,14 @@ impl Process {
             for thread in lines.into_iter().flatten() {
                 thread.join().ok();
             }
-            // The process is not reaped here: as long as it is a zombie, no other process gets its ID.
+            // The process is not reaped here: while it is a zombie, its PID cannot be reused.
             waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT).ok();
             ends.send(number).ok();
         });
         Ok(process)
     }
 
-    /// Reaps the process, which frees its ID.
+    /// Reaps the process, which frees its PID.
     fn wait(&mut self) -> io::Result<ExitStatus> {
         if std::mem::take(&mut self.running) {
             fs::remove_file(&self.pid_file).ok();
@@ -148,7 +150,8 @@ impl Process {
     }
 
     fn signal(&self, signal: Signal) {
-        // The process may just have ended. It is not reaped before `running` is false, so the ID is still its own.
+        // The process may have just exited. It is not reaped while `running` is true, so its PID
+        // cannot have been reused.
         if self.running {
             kill(Pid::from_raw(self.child.id().cast_signed()), signal).ok();
         }
@@ -162,8 +165,9 @@ impl Drop for Process {
     }
 }
 
-/// Runs the command `args`. Exit codes: 2 for a command line that cannot be read. 1 for a cluster that cannot be
-/// started, whose members have all ended by themselves, or that had to be killed.
+/// Runs the command with `args`. The exit code is 2 if the command line cannot be parsed. It is 1
+/// if the cluster cannot be started, if all members exit on their own, or if a member had to be
+/// killed.
 pub fn run(args: &[String]) -> ExitCode {
     let layout = match Layout::parse(args) {
         Ok(Invocation::Help) => {
@@ -185,7 +189,8 @@ pub fn run(args: &[String]) -> ExitCode {
     }
 }
 
-/// Writes whole lines, so that lines of several members do not mix. A reader that has gone is no error.
+/// Writes complete lines to stdout under its lock, so that the members' lines do not interleave.
+/// Ignores errors such as a closed pipe.
 fn tell(text: &str) {
     let mut out = io::stdout().lock();
     let _ = out.write_all(text.as_bytes());
@@ -197,8 +202,8 @@ fn refuse(text: &str, code: u8) -> ExitCode {
     ExitCode::from(code)
 }
 
-/// Starts the members and waits for their end. Returns true if a signal has ended them and no
-/// member was killed.
+/// Starts the members and waits for them to exit. Returns true if a signal stopped the cluster and
+/// no member had to be killed.
 async fn run_cluster(layout: &Layout) -> Result<bool, LocalError> {
     let mut signals = StopSignals::install().map_err(LocalError::Signals)?;
     let mut restarts = signal(SignalKind::user_defined1()).map_err(LocalError::Signals)?;
@@ -234,7 +239,8 @@ async fn run_cluster(layout: &Layout) -> Result<bool, LocalError> {
     Ok(false)
 }
 
-/// Starts the members that have ended. One that cannot be started stays down, and the others go on.
+/// Restarts the members that have exited. A member that fails to start stays down without affecting
+/// the others.
 fn restart(processes: &mut [Process], start: &dyn Fn(usize) -> Result<Process, LocalError>) {
     if processes.iter().all(|process| process.running) {
         tell("local-cluster | nothing to restart: every member is running\n");
@@ -254,8 +260,8 @@ fn restart(processes: &mut [Process], start: &dyn Fn(usize) -> Result<Process, L
     }
 }
 
-/// Stops all running members at once. A second interrupt or the end of [`STOP_WITHIN`] kills them.
-/// Returns false if a member had to be killed.
+/// Stops all running members in parallel. Kills them on a second interrupt or after
+/// [`STOP_WITHIN`]. Returns false if a member had to be killed.
 async fn stop(
     processes: &mut [Process],
     ended: &mut mpsc::UnboundedReceiver<usize>,
@@ -303,7 +309,8 @@ fn outcome(status: ExitStatus) -> String {
     }
 }
 
-/// Prints the lines of a member, each with the member's name. With `coloured`, the lines are rewritten for people.
+/// Prints a member's output, prefixing each line with the member's name. If `coloured` is `Some`,
+/// the lines are reformatted for a terminal.
 fn pass_on(
     name: &str,
     from: impl Read + Send + 'static,

@@ -1,8 +1,9 @@
-//! The text of an error with its causes.
+//! Formats an error with its chain of causes.
 
 use std::error::Error;
 
-/// The text of `error`, followed by the texts of those causes that it does not contain already.
+/// Returns the message of `error`, followed by the message of each cause that it does not already
+/// contain.
 pub fn with_causes(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

@@ -1,4 +1,5 @@
-//! Writes lines as entries of systemd's journal, in its native protocol: a datagram of named fields.
+//! Writes log lines to the systemd journal in its native protocol: one datagram of named fields per
+//! entry.
 
 use std::io;
 use std::os::unix::net::UnixDatagram;
@@ -9,8 +10,7 @@ use quorate_config::LogLevel;
 
 /// The socket on which the journal receives entries.
 pub(super) const SOCKET: &str = "/run/systemd/journal/socket";
-/// The journal refuses a datagram that is too large for the socket. The line is then cut to this
-/// many bytes.
+/// If an entry is too large for the socket, its line is truncated to this many bytes.
 const BYTES_MAX: usize = 48 * 1024;
 
 /// A connection to the journal.
@@ -48,7 +48,7 @@ impl Journal {
         ] {
             entry.extend_from_slice(name.as_bytes());
             if value.contains('\n') {
-                // The length comes before a value that has several lines.
+                // A multi-line value must be prefixed with its length.
                 entry.push(b'\n');
                 entry.extend_from_slice(&(value.len() as u64).to_le_bytes());
             } else {

@@ -1,4 +1,4 @@
-//! Writes an event as a line of text, with its fields as JSON.
+//! Formats an event as a log line, with its fields as JSON.
 
 use std::fmt::{self, Write as _};
 use std::time::SystemTime;
@@ -9,17 +9,17 @@ use super::error_chain::with_causes;
 use super::timestamp::Stamp;
 use quorate_config::{LogFormat, LogLevel};
 
-/// The origin of a line.
+/// The metadata at the start of a log line.
 pub(super) struct Head<'a> {
     pub(super) time: SystemTime,
     pub(super) level: LogLevel,
     /// The name of the logger, if it has one.
     pub(super) logger: Option<&'a str>,
-    /// The source file, with the directory's name before it, and the line in it.
+    /// The source location: the file as `directory/name`, and the line number.
     pub(super) caller: (&'a str, u32),
 }
 
-/// Collects the message and the fields of an event, and makes a line of them.
+/// Collects the message and the fields of an event, and formats them as a line.
 #[derive(Default)]
 pub(super) struct Buffers {
     line: String,
@@ -29,10 +29,10 @@ pub(super) struct Buffers {
 }
 
 impl Buffers {
-    /// Makes room for the next event.
+    /// Clears the buffers for the next event.
     pub(super) fn clear(&mut self) {
-        /// Most bytes that an empty buffer keeps. A larger buffer is cut, so that a long line does
-        /// not hold its memory.
+        /// The maximum capacity that a cleared buffer keeps, so that one long line does not tie up
+        /// memory.
         const KEPT_BYTES_MAX: usize = 64 * 1024;
         for buffer in [&mut self.line, &mut self.message, &mut self.fields] {
             buffer.clear();
@@ -42,7 +42,7 @@ impl Buffers {
         }
     }
 
-    /// Makes the line, which ends with a line feed.
+    /// Formats the line, including its final line feed.
     pub(super) fn compose(&mut self, format: LogFormat, head: &Head<'_>) -> &str {
         let Buffers { line, message, fields } = self;
         let Head { time, level, logger, caller: (file, row) } = *head;
@@ -75,7 +75,7 @@ impl Buffers {
         line
     }
 
-    /// Begins a field.
+    /// Writes a field's name, and returns the buffer to append its value to.
     fn name(&mut self, field: &Field) -> &mut String {
         self.fields.push(',');
         quote(&mut self.fields, field.name());
@@ -107,7 +107,7 @@ impl Visit for Buffers {
 
     fn record_f64(&mut self, field: &Field, value: f64) {
         let fields = self.name(field);
-        // JSON has no words for these; they are written as zap does.
+        // JSON cannot represent NaN or infinity, so they are written as strings, as in zap.
         let _ = match value {
             _ if value.is_nan() => write!(fields, "\"NaN\""),
             f64::INFINITY => write!(fields, "\"+Inf\""),
@@ -142,7 +142,8 @@ impl Visit for Buffers {
     }
 }
 
-/// An array of texts as the value of a field: `info!("urls" = list(&urls).value(), "message")`.
+/// Builds an array of strings to use as a field value:
+/// `info!("urls" = list(&urls).value(), "message")`.
 pub fn list<T: fmt::Display>(items: impl IntoIterator<Item = T>) -> List {
     let mut array = String::from("[");
     for item in items {
@@ -157,12 +158,13 @@ pub fn list<T: fmt::Display>(items: impl IntoIterator<Item = T>) -> List {
 
 /// A JSON array, made by [`list`].
 ///
-/// The array goes through tracing as an error, because tracing can give back the type of no other kind of value.
+/// The array is passed through tracing as an error, because errors are the only values that a
+/// subscriber can downcast.
 #[derive(Debug)]
 pub struct List(String);
 
 impl List {
-    /// The value of a field.
+    /// Returns the list in the form that tracing accepts as a field value.
     pub fn value(&self) -> &(dyn std::error::Error + 'static) {
         self
     }

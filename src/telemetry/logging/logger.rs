@@ -1,11 +1,11 @@
-//! The subscriber of tracing's events.
+//! The `tracing` subscriber that writes the log.
 //!
-//! A level that is off costs a load and a branch at the place that would log. Each such place decides once whether it
-//! is on, and again when [`Logging::set_level`] changes the level. A line is built in a buffer of its thread and
-//! written with a single write.
+//! A disabled level costs a load and a branch at the call site. Each call site caches whether it is
+//! enabled, and [`Logging::set_level`] refreshes that cache. A line is built in a thread-local
+//! buffer and written with a single write.
 //!
-//! Lines of other crates need a higher severity than Quorate's lines: at `info` only their warnings are written, at
-//! `debug` only their infos. Spans are not recorded.
+//! Other crates' lines need a higher severity than Quorate's: at `info` they are written from
+//! `warn` up, and at `debug` from `info` up. Spans are not recorded.
 
 use std::cell::RefCell;
 use std::io::{self, Write as _};
@@ -24,10 +24,10 @@ use super::sample::Sampler;
 use super::{FATAL, Line, Logging, PANIC, Sink};
 use quorate_config::{LogFormat, LogLevel};
 
-/// The target of a named logger begins with this.
+/// The prefix of a named logger's target.
 const NAMED: &str = "logger/";
 
-/// Turns tracing's events into lines. [`Logging::install`] makes the logger of the whole process.
+/// Turns tracing's events into log lines. [`Logging::install`] creates the global logger.
 pub struct Logger {
     level: Arc<AtomicU8>,
     format: LogFormat,
@@ -44,7 +44,8 @@ struct Outputs {
 }
 
 impl Logger {
-    /// A logger that writes to `sinks`; `sampled` says whether lines that repeat are thinned out.
+    /// Creates a logger that writes to `sinks`. If `sampled` is true, most frequently repeated
+    /// lines are dropped.
     pub fn new(
         level: LogLevel,
         format: LogFormat,
@@ -65,7 +66,7 @@ impl Logger {
         Logging { level: Arc::clone(&self.level) }
     }
 
-    /// Whether lines of this kind are written.
+    /// Whether events with this metadata are logged.
     fn writes(&self, metadata: &Metadata<'_>) -> bool {
         if !metadata.is_event() || self.outputs.sinks.is_empty() {
             return false;
@@ -73,7 +74,7 @@ impl Logger {
         let Some(level) = level_of(metadata) else { return false };
         let least = self.level.load(Ordering::Relaxed);
         let target = metadata.target();
-        // The crates of this project that log begin with its name, as `quorate_net` does.
+        // The names of this project's crates that log start with `quorate`, such as `quorate_net`.
         let ours = target.starts_with("quorate") || target.starts_with(NAMED);
         let least = match ours {
             true => least,
@@ -119,7 +120,7 @@ impl Logger {
 }
 
 impl Outputs {
-    /// Gives a line to each sink, and to stderr if a sink refuses it.
+    /// Writes a line to each sink, falling back to stderr if a sink fails.
     fn hand_over(&self, line: &Line<'_>) {
         for sink in &self.sinks {
             match sink.write(line) {
@@ -166,7 +167,8 @@ impl Subscriber for Logger {
             }
             Err(_) => false,
         });
-        // The buffers are taken if printing a field logs, and gone while a thread ends.
+        // The buffers are unavailable if formatting a field logs in turn, or if the thread is
+        // exiting.
         if !kept.unwrap_or(false) {
             self.write(event, &mut Buffers::default());
         }
@@ -186,7 +188,7 @@ impl Subscriber for Logger {
     fn exit(&self, _: &span::Id) {}
 }
 
-/// etcd's level of a line. `None` below debug, where etcd has no level.
+/// Returns etcd's level for an event, or `None` below debug, where etcd has no level.
 fn level_of(metadata: &Metadata<'_>) -> Option<LogLevel> {
     match *metadata.level() {
         Level::ERROR => Some(match metadata.target() {
@@ -201,7 +203,7 @@ fn level_of(metadata: &Metadata<'_>) -> Option<LogLevel> {
     }
 }
 
-/// The file's name with the directory before it.
+/// Shortens a path to its last directory and file name.
 fn short_path(path: &str) -> &str {
     let mut slashes = path.rmatch_indices('/').map(|(at, _)| at + 1);
     slashes.nth(1).map_or(path, |at| &path[at..])
@@ -214,7 +216,7 @@ mod tests {
     use super::*;
     use crate::logging::list;
 
-    /// Keeps the lines it is given.
+    /// A sink that stores its lines in memory.
     #[derive(Clone, Default)]
     struct Kept(Arc<Mutex<Vec<String>>>);
 
@@ -230,7 +232,7 @@ mod tests {
         (Logger::new(level, format, true, vec![Box::new(kept.clone())]), kept)
     }
 
-    /// A line without its time, which is the only part that differs.
+    /// Replaces a line's timestamp, the only part that varies between runs.
     fn timeless(line: &str) -> String {
         let at = line.find("\"ts\":\"").expect("a line has a time") + 6;
         let end = at + line[at..].find('"').expect("the time ends");

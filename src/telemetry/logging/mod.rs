@@ -1,14 +1,17 @@
-//! Log lines as etcd writes them: a JSON object for each line (or a line for people), over `tracing`.
+//! Logging in etcd's format, built on `tracing`: one JSON object per line, or a human-readable
+//! line.
 //!
-//! Any code in the process logs with tracing's macros. Names of fields are etcd's, quoted if they are not valid in
-//! Rust: `info!("remote-addr" = %peer, "took" = %GoDuration::from(took), "message")`. Numbers and booleans keep their
-//! types, all other values become texts; [`list`] makes an array. A line of a level beyond error has the target
-//! [`FATAL`] (see [`fatal!`](crate::fatal)) or [`PANIC`]. A line of a named logger has the target `logger/<name>`.
+//! All code in the process logs with tracing's macros. Field names are etcd's, quoted if they are
+//! not Rust identifiers: `info!("remote-addr" = %peer, "took" = %GoDuration::from(took),
+//! "message")`. Numbers and booleans keep their types, all other values become strings, and
+//! [`list`] builds an array. Levels above error are expressed by the target [`FATAL`] (see
+//! [`fatal!`](crate::fatal)) or [`PANIC`]. A named logger uses the target `logger/<name>`.
 //!
-//! An event of tracing goes to the [`Logger`]. It drops the event by its level, or because the event repeats
-//! (`sample`). Otherwise it writes the event as a line (`line`, `timestamp`) and passes the line to each [`Sink`]: a
-//! standard stream, a file, a file that is rotated (`rotate`), systemd's journal (`journal`). At a terminal, the lines
-//! can be rewritten for people ([`terminal`]).
+//! Each event goes to the [`Logger`], which drops it if its level is disabled or it repeats too
+//! often (`sample`). Otherwise the logger formats the event (`line`, `timestamp`) and passes the
+//! line to each [`Sink`]: a standard stream, a plain file, a rotating file (`rotate`) or the
+//! systemd journal (`journal`). On a terminal, lines can be reformatted to be human-readable
+//! ([`terminal`]).
 
 mod error_chain;
 mod journal;
@@ -47,8 +50,9 @@ pub const FATAL: &str = "quorate::fatal";
 /// The target of lines about a broken invariant.
 pub const PANIC: &str = "quorate::panic";
 
-/// Logs a line of level fatal, with tracing's syntax. The process goes on. The macro sets a target, and with a target
-/// tracing wants fields with quoted names in braces: `fatal!({ "a-b" = 1 }, "message")`.
+/// Logs a line at level fatal, with tracing's syntax, but does not exit. Because the macro sets a
+/// target, tracing requires braces around fields with quoted names:
+/// `fatal!({ "a-b" = 1 }, "message")`.
 #[macro_export]
 macro_rules! fatal {
     ($($line:tt)+) => {
@@ -56,7 +60,7 @@ macro_rules! fatal {
     };
 }
 
-/// Why there is no log.
+/// Why logging cannot be set up.
 #[derive(thiserror::Error, Debug)]
 pub enum LogError {
     #[error("cannot open log file {}: {source}", path.display())]
@@ -67,29 +71,29 @@ pub enum LogError {
     Installed,
 }
 
-/// The process's log, while it runs.
+/// A handle to the installed logger.
 #[derive(Clone, Debug)]
 pub struct Logging {
     level: Arc<AtomicU8>,
 }
 
 impl Logging {
-    /// Sends every later line of the process to the places that `config` names. Called once, by main.
+    /// Installs the global logger, which writes to the outputs in `config`. Called once, by main.
     ///
     /// # Errors
-    /// [`LogError`], with the place that could not be opened.
+    /// [`LogError`], naming the output that could not be opened.
     pub fn install(config: &Log) -> Result<Self, LogError> {
         Self::install_to(config, sink::open(config, sink::Terminals::AsAnyStream)?)
     }
 
-    /// Does the same as [`install`](Self::install), but lines that go to a terminal are written for people. `greeting`
-    /// stands above them.
+    /// Like [`install`](Self::install), but output to a terminal is human-readable and starts with
+    /// `greeting`.
     pub fn install_for_people(config: &Log, greeting: &str) -> Result<Self, LogError> {
         Self::install_to(config, sink::open(config, sink::Terminals::ForPeople { greeting })?)
     }
 
     fn install_to(config: &Log, sinks: Vec<Box<dyn Sink>>) -> Result<Self, LogError> {
-        // The journal has a limit of its own for lines that repeat.
+        // Sampling is off for the journal, which has its own rate limit.
         let sampled = !config.outputs.contains(&LogOutput::Journal);
         let logger = Logger::new(config.level, config.format, sampled, sinks);
         let logging = logger.handle();
@@ -103,14 +107,14 @@ impl Logging {
         LogLevel::ALL[usize::from(self.level.load(Ordering::Relaxed))]
     }
 
-    /// Changes the level from now on.
+    /// Changes the log level.
     pub fn set_level(&self, level: LogLevel) {
         self.level.store(level as u8, Ordering::Relaxed);
         tracing::callsite::rebuild_interest_cache();
     }
 }
 
-/// Writes a line for each panic, then lets the process end as it would have.
+/// Installs a panic hook that logs each panic. The panic then proceeds as usual.
 fn log_panics(seen_on_stderr: bool) {
     let default = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {

@@ -1,23 +1,23 @@
-//! Limits lines that say the same each time and could be written many times a second.
+//! Rate-limits log lines that could otherwise repeat many times a second.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Says when such a line is due again.
+/// A rate limiter for one log line.
 pub struct Seldom {
     pause: Duration,
     last: Mutex<Option<Instant>>,
 }
 
 impl Seldom {
-    /// A line that is written at once and then at most once in `pause`.
+    /// Allows the line immediately, and then at most once per `pause`.
     pub const fn every(pause: Duration) -> Self {
         Seldom { pause, last: Mutex::new(None) }
     }
 
-    /// Whether the line is to be written. If so, the pause begins.
+    /// Whether the line should be logged. If so, starts a new pause.
     pub fn is_due(&self) -> bool {
         let now = Instant::now();
         let mut last = self.last.lock();

@@ -1,7 +1,8 @@
-//! Writes the lines of threads that must not wait for a disk, such as raft's.
+//! Writes log lines on behalf of threads that must not block on a disk, such as the raft thread.
 //!
-//! Such a thread queues its line for the relay's thread, and waits a moment for it to be written. So
-//! lines keep their order, and none is pending, as long as the log's disk or pipe answers.
+//! Such a thread queues its line for the relay thread, and waits briefly for it to be written. As
+//! long as the log's disk or pipe is responsive, lines therefore stay in order and none is left
+//! pending.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -13,16 +14,18 @@ use quorate_config::LogLevel;
 
 use super::sink::Line;
 
-/// Well below a heartbeat interval. Once it has passed, no thread waits until the relay has caught up.
+/// How long a thread waits for its line, well below a heartbeat interval. After a timeout, no
+/// thread waits until the relay has caught up.
 const TIMEOUT: Duration = Duration::from_millis(50);
-/// Further lines are dropped.
+/// The size limit of the queue. Lines beyond it are dropped.
 const PENDING_BYTES_MAX: usize = 4 << 20;
 
 thread_local! {
     static IS_RELAYED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// From now on, a log that hangs does not hold up this thread, except for a fatal line.
+/// Sends the calling thread's lines through the relay, so that a hung log output cannot block it.
+/// Fatal lines are still written directly.
 pub fn never_block_here() {
     IS_RELAYED.set(true);
 }
@@ -35,7 +38,7 @@ struct Queued {
     text: String,
     level: LogLevel,
     file: String,
-    /// Its sender waits until this is dropped.
+    /// The logging thread waits until this is dropped.
     _written: SyncSender<()>,
 }
 
@@ -52,7 +55,7 @@ pub(super) struct Relay {
 }
 
 impl Relay {
-    /// Returns `None` if no thread can be started.
+    /// Starts the relay thread. Returns `None` if it cannot be spawned.
     pub(super) fn start(write: impl Fn(&Line<'_>) + Send + 'static) -> Option<Self> {
         let ((queue, lines), backlog) = (mpsc::channel::<Queued>(), Arc::<Backlog>::default());
         let left = backlog.clone();

@@ -1,4 +1,5 @@
-//! A log file that is renamed when it is full. The renamed files are compressed, and deleted later.
+//! A log file that is rotated when it is full. Rotated files are compressed, and eventually
+//! deleted.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -15,12 +16,13 @@ use super::timestamp::{file_stamp, is_file_stamp};
 use super::{Line, Sink};
 use quorate_config::Rotation;
 
-/// The file that is written to, and the rules for the files before it.
+/// The current log file, and the retention rules for rotated files.
 pub struct RotatingFile {
     path: PathBuf,
     rotation: Rotation,
     state: Mutex<RotatingState>,
-    /// A failed sync of a file that another program has moved, until [`Self::sync`] reports it.
+    /// The error from syncing a file that another program has moved, kept until [`Self::sync`]
+    /// reports it.
     moved_error: Mutex<Option<io::Error>>,
     /// Whether a thread is compressing and deleting old files.
     tidying: Arc<AtomicBool>,
@@ -32,7 +34,8 @@ struct RotatingState {
 }
 
 impl RotatingFile {
-    /// Opens the file, and sees to the old files beside it. Of a symlink, the target is rotated.
+    /// Opens the file, and starts cleaning up old rotated files. If `path` is a symlink, its target
+    /// is rotated.
     pub fn open(path: &Path, rotation: &Rotation) -> io::Result<Self> {
         let path = follow_links(path)?;
         let (file, bytes) = Self::open_file(&path)?;
@@ -47,9 +50,9 @@ impl RotatingFile {
         Ok(rotating)
     }
 
-    /// Catches up with other programs: opens a new file if this one was moved or deleted. Returns
-    /// whether the bytes that were written last are no longer at the end of the file, which a
-    /// truncation causes too.
+    /// Reopens the path if another program has moved or deleted the file. Returns true if the last
+    /// bytes written are no longer at the end of the file, which is also the case after a
+    /// truncation.
     pub fn follow_path(&self) -> io::Result<bool> {
         let mut state = self.state.lock();
         let open = state.file.metadata()?;
@@ -68,7 +71,7 @@ impl RotatingFile {
     /// Syncs and rotates the file, unless it has space for `bytes`.
     ///
     /// # Errors
-    /// The system's. The file can still be written then.
+    /// Any I/O error. The file remains writable afterwards.
     pub fn make_room(&self, bytes: usize) -> io::Result<()> {
         let mut state = self.state.lock();
         if !self.is_full(&state, bytes as u64) {
@@ -78,8 +81,7 @@ impl RotatingFile {
         self.rotate(&mut state, SystemTime::now()).and(synced)
     }
 
-    /// Appends as many of `bytes` as a single system call takes, and returns their number. It never
-    /// rotates.
+    /// Appends `bytes` with a single system call, and returns how many were written. Never rotates.
     pub fn append(&self, bytes: &[u8]) -> io::Result<usize> {
         let mut state = self.state.lock();
         let written = state.file.write(bytes)?;
@@ -124,7 +126,7 @@ impl RotatingFile {
         }
         let old = name(time, "");
         match fs::rename(&self.path, &old) {
-            // Another program has moved it, or the last rotation could not open a new file.
+            // Another program has moved the file, or the last rotation failed to open a new one.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             renamed => renamed?,
         }
@@ -173,21 +175,23 @@ impl Sink for RotatingFile {
     }
 }
 
-/// The name of a file before its extension, and the extension with its dot.
+/// Splits a file name into its stem and its extension, including the dot.
 fn stem_and_extension(path: &Path) -> (String, String) {
     let stem = path.file_stem().unwrap_or_default().to_string_lossy();
     let extension = path.extension().map(|extension| extension.to_string_lossy());
     (stem.into_owned(), extension.map_or_else(String::new, |extension| format!(".{extension}")))
 }
 
-/// Deletes old files that are too many or too old, and compresses the others, as `rotation` says.
+/// Applies `rotation`: deletes rotated files beyond its count or age limit, and compresses the
+/// rest.
 fn tidy_files(path: &Path, rotation: &Rotation, now: SystemTime) -> io::Result<()> {
     let (stem, extension) = stem_and_extension(path);
     let directory = match path.parent() {
         Some(directory) if !directory.as_os_str().is_empty() => directory,
         _ => Path::new("."),
     };
-    // The stamps of old files. A file and its compressed form have the same stamp, which is listed once.
+    // The timestamps of rotated files. A file and its compressed form share a timestamp, which is
+    // listed once.
     let mut stamps: Vec<String> = Vec::new();
     for entry in fs::read_dir(directory)? {
         let name = entry?.file_name();
@@ -208,7 +212,7 @@ fn tidy_files(path: &Path, rotation: &Rotation, now: SystemTime) -> io::Result<(
         let since_epoch = now.duration_since(UNIX_EPOCH).unwrap_or_default();
         file_stamp(UNIX_EPOCH + since_epoch.saturating_sub(age), rotation.localtime)
     });
-    // An error with one file is no reason to keep the others.
+    // An error for one file must not stop the cleanup of the others.
     let mut done = Ok(());
     let mut kept = Vec::new();
     for (n, stamp) in stamps.iter().enumerate() {
@@ -229,14 +233,14 @@ fn tidy_files(path: &Path, rotation: &Rotation, now: SystemTime) -> io::Result<(
             kept.push((old, compressed));
         }
     }
-    // Not earlier: on a full disk, this needs the space of the files that go.
+    // Compression comes last, because on a full disk it needs the space of the deleted files.
     for (old, compressed) in kept {
         done = done.and(compress(&old, &compressed));
     }
     done
 }
 
-/// Replaces `old` by its compressed form once that is whole on disk.
+/// Compresses `old`, and deletes it once the compressed file has been synced.
 fn compress(old: &Path, compressed: &Path) -> io::Result<()> {
     let partial = compressed.with_extension("gz.part");
     let written = || -> io::Result<()> {
@@ -251,7 +255,8 @@ fn compress(old: &Path, compressed: &Path) -> io::Result<()> {
         fs::rename(&partial, compressed)
     };
     if let Err(error) = written() {
-        // A full disk needs its space. If it stays, the next attempt replaces it.
+        // Free the space, since the disk may be full. If the removal fails, the next attempt
+        // overwrites the file.
         let _ = fs::remove_file(&partial);
         return Err(error);
     }
@@ -268,7 +273,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let log =
             RotatingFile::open(&directory.path().join("q.log"), &Rotation::default()).unwrap();
-        // A pipe is not the file at the path, and its sync fails.
+        // Swapping in a pipe simulates a moved file whose sync fails.
         log.state.lock().file = std::os::fd::OwnedFd::from(io::pipe().unwrap().1).into();
         assert!(log.follow_path().unwrap());
         assert_eq!([log.sync().is_ok(), log.sync().is_ok()], [false, true]);
@@ -320,7 +325,7 @@ mod tests {
         for file in &old {
             fs::write(file, "old").expect("a file of the test");
         }
-        // Nothing can be written there, as on a full disk.
+        // A directory at the temporary path makes compression fail, as a full disk would.
         fs::create_dir(old[1].with_extension("log.gz.part")).expect("a directory of the test");
         let path = directory.path().join("q.log");
         tidy_files(&path, &rotation, SystemTime::now()).expect_err("one cannot be compressed");

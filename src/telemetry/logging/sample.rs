@@ -20,7 +20,7 @@ pub(super) struct Sampler {
 
 #[derive(Default)]
 struct Counter {
-    /// The second, since the epoch, that `lines` counts.
+    /// The second of Unix time for which `lines` is counted.
     second: AtomicI64,
     lines: AtomicU64,
 }
@@ -32,7 +32,7 @@ impl Sampler {
         Sampler { counters: LogLevel::ALL.iter().map(level).collect() }
     }
 
-    /// Counts a line, and returns whether it is written.
+    /// Counts a line, and returns whether it should be written.
     pub(super) fn passes(&self, level: LogLevel, message: &str, now: SystemTime) -> bool {
         // FNV-1a.
         let hash = message

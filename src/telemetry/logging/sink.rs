@@ -1,4 +1,4 @@
-//! The destinations of finished lines.
+//! The outputs that formatted log lines are written to.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal, Write as _};
@@ -10,28 +10,28 @@ use super::rotate::RotatingFile;
 use super::terminal::Terminal;
 use quorate_config::{Log, LogLevel, LogOutput};
 
-/// A destination of lines.
+/// An output for log lines.
 pub trait Sink: Send + Sync {
-    /// Takes a line, which ends with a line feed.
+    /// Writes a line, which ends with a line feed.
     ///
     /// # Errors
-    /// The line could not be kept. The logger then writes it to stderr.
+    /// If the line could not be written. The logger then writes it to stderr.
     fn write(&self, line: &Line<'_>) -> io::Result<()>;
 }
 
-/// A finished line, with facts about it that a sink may store apart.
+/// A formatted line, with metadata that a sink may store separately.
 pub struct Line<'a> {
     pub text: &'a str,
     pub level: LogLevel,
-    /// The file it was logged in, with the directory's name before it.
+    /// The source file that logged the line, as `directory/name`.
     pub file: &'a str,
 }
 
-/// How lines look at a terminal.
+/// How lines are formatted on a terminal.
 #[derive(Clone, Copy)]
 pub(super) enum Terminals<'a> {
     AsAnyStream,
-    /// `greeting` is the first text there.
+    /// Human-readable lines, preceded by `greeting`.
     ForPeople {
         greeting: &'a str,
     },
@@ -66,7 +66,8 @@ pub(super) fn open(config: &Log, terminals: Terminals<'_>) -> Result<Vec<Box<dyn
             }
             LogOutput::File(path) => {
                 let fail = |source| LogError::Open { path: path.clone(), source };
-                // A rotation would take a device or a FIFO away from its other users.
+                // Devices and FIFOs are not rotated, because renaming them would break their other
+                // users.
                 let is_special = path.metadata().is_ok_and(|found| !found.is_file());
                 match config.rotation.as_ref().filter(|_| !is_special) {
                     Some(rotation) => Box::new(RotatingFile::open(path, rotation).map_err(fail)?),
@@ -99,7 +100,7 @@ impl Sink for Stdout {
     }
 }
 
-/// A file opened for appending, so that each line is written whole, even if several processes write.
+/// A file opened in append mode, so that lines from several processes do not interleave.
 struct AppendFile(File);
 
 impl Sink for AppendFile {

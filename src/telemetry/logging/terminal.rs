@@ -1,7 +1,7 @@
-//! Log lines at a terminal: etcd's lines, rewritten for people.
+//! Reformats etcd's JSON log lines to be human-readable on a terminal.
 //!
-//! A line shows the time of day, the level, the message and the fields as `name=value`. The date, the place in the
-//! source and empty fields are left out.
+//! A line shows the time of day, the level, the message and the fields as `name=value`. The date,
+//! the source location and empty fields are omitted.
 
 use std::fmt;
 use std::io;
@@ -12,17 +12,18 @@ use serde_json::Value;
 use super::{Line, Sink};
 use quorate_config::LogLevel;
 
-/// The escape codes of a style, and the code that ends every style.
+/// The ANSI escape codes for dim text and for resetting the style.
 const DIM: &str = "\x1b[2m";
 const PLAIN: &str = "\x1b[0m";
 
-/// Whether lines at a terminal are coloured. `NO_COLOR` with any value says no (no-color.org).
+/// Whether to colour terminal output. Any non-empty `NO_COLOR` disables it (no-color.org).
 pub fn wants_colour() -> bool {
     let has = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     !has("NO_COLOR") && std::env::var_os("TERM").is_some_and(|term| term != "dumb")
 }
 
-/// Rewrites a line of etcd's JSON for people, with a line feed at its end. `None` if `json` is no such line.
+/// Reformats a JSON log line to be human-readable, with a final line feed. Returns `None` if `json`
+/// is not a log line.
 pub fn rewrite(json: &str, coloured: bool) -> Option<String> {
     let Entry { time, level, message, fields } = serde_json::from_str(json).ok()?;
     let mut line = String::with_capacity(json.len());
@@ -54,9 +55,10 @@ pub(super) struct Terminal<S> {
 }
 
 impl<S: Sink> Terminal<S> {
-    /// Writes `greeting` above the lines.
+    /// Wraps `stream`, and writes `greeting` to it.
     pub(super) fn greeting(stream: S, greeting: &str) -> Self {
-        // A stream that does not take it will not take the first line either, which the logger reports.
+        // An error is ignored, because the first log line will fail too, and the logger reports
+        // that.
         let _ = stream.write(&Line { text: greeting, level: LogLevel::Info, file: "" });
         Terminal { stream, coloured: wants_colour() }
     }
@@ -71,12 +73,12 @@ impl<S: Sink> Sink for Terminal<S> {
     }
 }
 
-/// The content of a line of etcd's JSON.
+/// A parsed JSON log line.
 struct Entry {
     time: String,
     level: String,
     message: String,
-    /// In the order of the line.
+    /// The remaining fields, in their original order.
     fields: Vec<(String, Value)>,
 }
 
@@ -95,7 +97,8 @@ impl<'de> Deserialize<'de> for Entry {
                 let (mut time, mut level, mut message) = (None, None, None);
                 let mut fields = Vec::new();
                 while let Some((name, value)) = map.next_entry::<String, Value>()? {
-                    // A field may have the name of a part that comes before it.
+                    // A field may reuse the name of a header key such as `level`, so only the first
+                    // occurrence counts as the header.
                     match (&*name, value) {
                         ("ts", Value::String(text)) if time.is_none() => time = Some(text),
                         ("level", Value::String(text)) if level.is_none() => level = Some(text),
@@ -145,7 +148,8 @@ fn shown(value: &Value) -> String {
     }
 }
 
-/// `text` without characters that move the cursor, change colours or end the line.
+/// Escapes the control characters in `text`, which could move the cursor, change colours or end the
+/// line.
 fn visible(text: &str) -> String {
     let mut visible = String::with_capacity(text.len());
     for c in text.chars() {

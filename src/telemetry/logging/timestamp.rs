@@ -1,4 +1,4 @@
-//! Times as texts: in log lines, in the names of old log files, and in UTC.
+//! Formats timestamps for log lines, for the names of rotated log files, and as RFC 3339 in UTC.
 
 use std::fmt;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -6,8 +6,8 @@ use std::time::SystemTime;
 
 use time::{OffsetDateTime, UtcOffset};
 
-/// The time of a log line as etcd writes it: local time to the microsecond, and the offset from UTC. The offset 0 is
-/// `Z`.
+/// A log timestamp in etcd's format: local time in microseconds, and the UTC offset, or `Z` if that
+/// is zero.
 pub(super) struct Stamp(pub(super) SystemTime);
 
 impl fmt::Display for Stamp {
@@ -28,14 +28,15 @@ fn write_stamp(to: &mut impl fmt::Write, moment: OffsetDateTime) -> fmt::Result 
     write!(to, "{sign}{:02}{:02}", hours.unsigned_abs(), minutes.unsigned_abs())
 }
 
-/// A moment in UTC to the nanosecond, as RFC 3339 has it.
+/// Formats a time as RFC 3339 in UTC, with nanoseconds.
 pub fn rfc3339_nanos(time: SystemTime) -> String {
     let moment = OffsetDateTime::from(time);
     let (hour, minute, second, nanos) = moment.to_hms_nano();
     format!("{}T{hour:02}:{minute:02}:{second:02}.{nanos:09}Z", moment.date())
 }
 
-/// The time in an old log file's name, in UTC or local time. The later of two names sorts behind the other.
+/// Formats the timestamp in a rotated file's name, in UTC or local time. The names sort
+/// chronologically.
 pub(super) fn file_stamp(time: SystemTime, is_local: bool) -> String {
     let moment = if is_local { local(time) } else { time.into() };
     let (hour, minute, second, millis) = moment.to_hms_milli();
@@ -52,20 +53,20 @@ pub(super) fn is_file_stamp(text: &str) -> bool {
         })
 }
 
-/// A moment in the time zone of this machine.
+/// Converts a time to this machine's time zone.
 fn local(time: SystemTime) -> OffsetDateTime {
     let moment = OffsetDateTime::from(time);
     moment.to_offset(local_offset(moment.unix_timestamp()))
 }
 
-/// How far local time is ahead of UTC at a moment, in seconds since 1970.
+/// Returns the local UTC offset at the given Unix time.
 ///
-/// The crate `time` does not answer this in a process of several threads, because another thread might change the
-/// environment meanwhile. No thread of a member does so.
+/// The `time` crate refuses to look this up in a multi-threaded process, because another thread
+/// might change the environment concurrently. No thread of a member does so.
 fn local_offset(unix_seconds: i64) -> UtcOffset {
-    /// No zone changes its offset but at the begin of a quarter of an hour.
+    /// Time zones change their offset only on quarter-hour boundaries.
     const QUARTER: i64 = 900;
-    /// The quarter of an hour (since 1970) that was asked for last, and its offset, in a single word.
+    /// Caches the last lookup: its quarter-hour since 1970 and its offset, packed into one word.
     static LAST: AtomicI64 = AtomicI64::new(i64::MIN);
     const OFFSET_BITS: u32 = 24;
 
@@ -86,11 +87,11 @@ fn local_offset(unix_seconds: i64) -> UtcOffset {
         .unwrap_or(UtcOffset::UTC)
 }
 
-/// Asks the C library, which knows the zone from `TZ` or `/etc/localtime`.
+/// Gets the offset from the C library, which reads the zone from `TZ` or `/etc/localtime`.
 fn ask_local_offset(unix_seconds: i64) -> i64 {
-    // SAFETY: `tm` is plain numbers and a pointer, for which all zeros is a value.
+    // SAFETY: `tm` holds only integers and a pointer, so all zeros is a valid value.
     let mut local: nix::libc::tm = unsafe { std::mem::zeroed() };
-    // SAFETY: both point to values of their types that live through the call.
+    // SAFETY: both pointers refer to valid values that outlive the call.
     let answer = unsafe { nix::libc::localtime_r(&raw const unix_seconds, &raw mut local) };
     if answer.is_null() { 0 } else { local.tm_gmtoff }
 }

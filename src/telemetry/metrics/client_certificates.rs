@@ -1,4 +1,4 @@
-//! The certificates of recent clients and peers, from which the earliest expiry is reported.
+//! Tracks the certificates of recent clients and peers, and reports the earliest expiry.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -9,25 +9,27 @@ use parking_lot::Mutex;
 
 use super::Metrics;
 
-/// A client counts for this long after its last connection, so that one that runs hourly is seen.
+/// How long a client is tracked after its last connection, so that a client that runs hourly stays
+/// visible.
 const RECENT: Duration = Duration::from_secs(3600);
-/// Beyond this number, the certificate that lasts longest is forgotten.
+/// The maximum number of clients tracked. Beyond it, the certificate that expires last is evicted.
 const CLIENTS_MAX: usize = 1024;
-/// The log names a certificate or a CA from when its alert fires.
+/// How long before its expiry a certificate or CA is logged. These thresholds match those of the
+/// alerts.
 const LEAF_WARNING_S: i64 = 7 * 86_400;
 const CA_WARNING_S: i64 = 30 * 86_400;
 
-/// A certificate that a handshake has verified. Its times are seconds of Unix time.
+/// A certificate that a handshake has verified. Times are in Unix seconds.
 pub struct ClientCertificate {
     pub side: &'static str,
     pub subject: String,
     pub address: Option<IpAddr>,
     pub not_after_s: i64,
-    /// The subject and the expiry of the first CA of its chain to expire.
+    /// The subject and expiry of the CA in the chain that expires first.
     pub ca: Option<(String, i64)>,
 }
 
-/// A client stays recent for as long as its connection holds this.
+/// A guard that a connection holds to keep its client tracked.
 pub struct CertificateInUse {
     _shared: Arc<()>,
 }
@@ -39,7 +41,8 @@ struct Client {
     is_logged: bool,
 }
 
-/// A client is its subject at its address, so a renewed certificate replaces the old one at once.
+/// The tracked clients, keyed by side, subject and address, so that a renewed certificate replaces
+/// the old one at once.
 #[derive(Default)]
 pub(super) struct Table(Mutex<HashMap<(&'static str, String, Option<IpAddr>), Client>>);
 
@@ -65,7 +68,7 @@ impl Client {
 }
 
 impl Metrics {
-    /// Records the certificate of a new connection, which has to hold the result.
+    /// Records the certificate of a new connection. The connection must hold the returned guard.
     pub fn saw_client_certificate(&self, certificate: ClientCertificate) -> CertificateInUse {
         let key = (certificate.side, certificate.subject.clone(), certificate.address);
         let mut clients = self.client_certificates.0.lock();
@@ -97,7 +100,8 @@ impl Metrics {
             if Arc::strong_count(&client.connections) > 1 {
                 client.seen = now;
             }
-            // A side whose last client goes has to be set to 0.
+            // The entry is created even for an evicted client, so that the gauge drops to 0 when a
+            // side loses its last client.
             let [leaf, ca] = first.entry(side).or_default();
             let is_recent = now.saturating_duration_since(client.seen) < RECENT;
             if is_recent {

@@ -28,7 +28,7 @@ struct MethodMetrics {
     seconds: OnceLock<Histogram>,
 }
 
-/// The handles of all methods.
+/// The metric handles of all gRPC methods.
 pub(super) struct Table {
     /// The handles by method.
     methods: [OnceLock<MethodMetrics>; Method::ALL.len()],
@@ -43,7 +43,8 @@ impl Default for Table {
 }
 
 impl Metrics {
-    /// Times every gRPC call from now on: the setting `metrics=extensive`. Called once at start.
+    /// Enables latency histograms for all gRPC calls, for the setting `metrics=extensive`. Called
+    /// once at startup.
     pub fn time_grpc_calls(&self) {
         for method in Method::ALL.iter().filter(|m| is_shown_at_start(**m)) {
             self.method_seconds(*method);
@@ -51,7 +52,7 @@ impl Metrics {
         self.grpc.timed.get_or_init(|| ());
     }
 
-    /// Makes the series of all methods that are shown from the start.
+    /// Creates the series of the methods that are exported from the start.
     pub(super) fn touch_grpc(&self) {
         for method in Method::ALL.iter().filter(|m| is_shown_at_start(**m)) {
             self.method(*method);
@@ -83,8 +84,9 @@ impl Metrics {
 
 /// A gRPC call that is being served, from its headers to its status.
 ///
-/// The value lives as long as the call: in the future of a unary call, or in the response stream of a streaming call.
-/// If it is dropped before [`GrpcCall::finish`], the client has given up the call, and the call counts as `Canceled`.
+/// The value lives as long as the call: in the future of a unary call, or in the response stream of
+/// a streaming call. If it is dropped before [`GrpcCall::finish`], the client has abandoned the
+/// call, which counts as `Canceled`.
 #[must_use = "the call ends when this is dropped"]
 pub struct GrpcCall<M: Deref<Target = Metrics> = &'static Metrics> {
     metrics: M,
@@ -92,12 +94,12 @@ pub struct GrpcCall<M: Deref<Target = Metrics> = &'static Metrics> {
     /// The start of the call, if calls are timed.
     started: Option<Instant>,
     code: Code,
-    /// False for a step of another call.
+    /// False for an internal call that is part of another call.
     counted: bool,
     done: Option<OnDone>,
 }
 
-/// Takes the status at the end of a call.
+/// A callback that receives the call's final status code.
 type OnDone = Box<dyn FnOnce(Code) + Send + Sync>;
 
 impl<M: Deref<Target = Metrics>> GrpcCall<M> {
@@ -108,8 +110,8 @@ impl<M: Deref<Target = Metrics>> GrpcCall<M> {
         GrpcCall { metrics, method, started, code: Code::Cancelled, counted: true, done: None }
     }
 
-    /// A call that the server makes on itself as a step of another call. No client has called the method, so nothing
-    /// is counted.
+    /// Starts an internal call that the server makes as part of another call. No client has called
+    /// the method, so nothing is counted.
     pub fn step(method: Method, metrics: M) -> Self {
         GrpcCall {
             metrics,
@@ -121,7 +123,7 @@ impl<M: Deref<Target = Metrics>> GrpcCall<M> {
         }
     }
 
-    /// Whether this is a client's call, and not a step of another call.
+    /// Whether this call comes from a client, rather than being part of another call.
     pub fn is_counted(&self) -> bool {
         self.counted
     }
@@ -139,7 +141,8 @@ impl<M: Deref<Target = Metrics>> GrpcCall<M> {
         self.metrics.client_received_bytes.increment(bytes as u64);
     }
 
-    /// Counts messages from the client apart from the call itself, for a task that reads them.
+    /// Returns a separate handle for counting received messages, for use by the task that reads
+    /// them.
     pub fn receiver(&self) -> ReceivedCounter<M>
     where
         M: Clone,
@@ -156,7 +159,7 @@ impl<M: Deref<Target = Metrics>> GrpcCall<M> {
         self.sent_many(1, bytes);
     }
 
-    /// Counts this many messages to the client, which have this many bytes in all.
+    /// Counts `messages` sent to the client, with `bytes` as their total size.
     pub fn sent_many(&self, messages: usize, bytes: usize) {
         if !self.counted {
             return;
@@ -165,7 +168,8 @@ impl<M: Deref<Target = Metrics>> GrpcCall<M> {
         self.metrics.client_sent_bytes.increment(bytes as u64);
     }
 
-    /// Calls `done` when the call ends, also if the client gives up. Functions that were given before come first.
+    /// Registers `done` to run when the call ends, even if the client cancels it. Callbacks run in
+    /// the order of registration.
     pub fn when_done(&mut self, done: OnDone) {
         self.done = Some(match self.done.take() {
             None => done,

@@ -1,15 +1,17 @@
-//! Every metric: name, type, labels, buckets and help in a single table, and the handles that count.
+//! Defines every metric in a single table (name, type, labels, buckets and help), and provides the
+//! handles for updating them.
 //!
 //! Names, types, labels and buckets are etcd's, so that its dashboards and alerts work unchanged. A gauge that etcd
 //! named `_total` stays a gauge. Quorate's own metrics begin with `quorate_`.
 //!
-//! Code that counts holds a `&'static Metrics` (or an `Arc` in a test) and uses a field: an addition to an atomic, a
-//! few ns. [`Metrics::render`] reads the values when they are scraped, and nothing has to run in between. registry.rs
-//! keeps the samples.
+//! Instrumented code holds a `&'static Metrics` (or an `Arc` in a test) and updates a field, which
+//! is an atomic addition of a few nanoseconds. [`Metrics::render`] reads the values at scrape time,
+//! so no background task is needed. registry.rs stores the samples.
 //!
-//! Some metrics of etcd's page are left out, because they would be untrue here: `etcd_server_go_version` and `go_*`.
-//! There are no goroutines, no Go heap and no Go release. Only the two `go_*` metrics about threads and CPUs are
-//! kept. `etcd_debugging_store_{reads,writes}_failed_total` are not on etcd's page either.
+//! etcd's `etcd_server_go_version` and `go_*` are omitted, because Quorate has no goroutines, Go
+//! heap or Go version. Only the two `go_*` metrics about threads and CPUs are kept.
+//! `etcd_debugging_store_{reads,writes}_failed_total` are omitted because etcd does not export them
+//! either.
 
 mod client_certificates;
 mod grpc;
@@ -33,7 +35,8 @@ pub use space::Space;
 
 use registry::{Instrument, Registry, exponential};
 
-/// The metrics that stay at zero, and why. They are on the page because etcd has them, and dashboards may ask for them.
+/// The metrics that stay at zero, each with the reason. They are exported because etcd has them,
+/// and dashboards may query them.
 pub const AT_ZERO: &[(&str, &str)] = &[
     ("etcd_grpc_proxy_watchers_coalescing_total", PROXY),
     ("etcd_grpc_proxy_events_coalescing_total", PROXY),
@@ -48,7 +51,7 @@ const PROXY: &str = "a member is no gRPC proxy, in etcd neither";
 const PHASES: &str =
     "engines have no such steps; etcd_disk_backend_commit_duration_seconds has the whole";
 
-/// A line of the table.
+/// A row of the metrics table.
 pub struct Description {
     pub name: &'static str,
     /// `counter`, `gauge` or `histogram`.
@@ -57,7 +60,7 @@ pub struct Description {
     pub help: &'static str,
 }
 
-/// Takes the table; makes the struct of handles and the function that registers them all.
+/// Generates the struct of handles, and the function that registers them, from the metrics table.
 macro_rules! catalogue {
     ($([$group:literal] $($(#[$doc:meta])*
        $field:ident: $type:ty = $name:literal, [$($label:literal),*], $bounds:expr, $help:literal;)*)*
@@ -72,8 +75,8 @@ macro_rules! catalogue {
             },)*]),
         )*];
 
-        /// The handles, one per line of the table. Units are in the names; labels are given in the
-        /// order of the table.
+        /// The handles, one per row of the table. Units are in the metric names. Label values are
+        /// passed in the table's order.
         pub struct Metrics {
             $($(#[doc = concat!("`", $name, "`: ", $help)] $(#[$doc])* pub $field: $type,)*)*
             registry: Registry,
@@ -107,17 +110,17 @@ macro_rules! catalogue {
 const NONE: [f64; 0] = [];
 const GRPC_SECONDS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
-/// Writes and fsyncs: 1 ms to 8 s.
+/// Buckets for writes and fsyncs: 1 ms to 8 s.
 fn disk() -> Vec<f64> {
     exponential(0.001, 2.0, 14)
 }
 
-/// Applying and reading: 0.1 ms to 52 s.
+/// Buckets for applies and reads: 0.1 ms to 52 s.
 fn apply() -> Vec<f64> {
     exponential(0.0001, 2.0, 20)
 }
 
-/// Moving a whole snapshot: 0.1 s to 51 s.
+/// Buckets for snapshot transfers: 0.1 s to 51 s.
 fn transfer() -> Vec<f64> {
     exponential(0.1, 2.0, 10)
 }
@@ -164,8 +167,8 @@ catalogue! {
         "Read index rounds that failed.";
 
     ["Requests and health checks"]
-    // The histograms with a request's kind are reached by request_seconds, apply_seconds
-    // and range_seconds.
+    // Use `request_seconds`, `apply_seconds` and `range_seconds` to get the series of these
+    // histograms.
     request_duration: HistogramVec = "etcd_server_request_duration_seconds", ["type", "success"],
         exponential(0.001, 2.0, 14),
         "Time from receiving a request to its answer, consensus included.";
@@ -191,7 +194,7 @@ catalogue! {
         "Runs of livez and readyz checks by result.";
 
     ["Network"]
-    // The series of one peer are reached by peer.
+    // Use `peer` to get the series of one peer.
     known_peers: GaugeVec = "etcd_network_known_peers", ["Local", "Remote"], NONE,
         "1 for each member of the cluster, 0 for a removed one.";
     active_peers: GaugeVec = "etcd_network_active_peers", ["Local", "Remote"], NONE,
@@ -336,7 +339,7 @@ catalogue! {
         "Time to send one progress notification.";
 
     ["v2 API"]
-    // Over HTTP: on the page of etcd up to 3.5.
+    // etcd exports these HTTP metrics only up to 3.5.
     http_received: CounterVec = "etcd_http_received_total", ["method"], NONE,
         "Requests for keys of the v2 API that were well formed and permitted, without watches.";
     http_failed: CounterVec = "etcd_http_failed_total", ["method", "code"], NONE,
@@ -344,7 +347,7 @@ catalogue! {
     http_seconds: HistogramVec = "etcd_http_successful_duration_seconds", ["method"],
         exponential(0.0005, 2.0, 13), "Time to answer requests for keys of the v2 API that succeeded.";
 
-    // Its store, and the proxy below: on the page of every etcd.
+    // Every etcd release exports these v2 store metrics, and the proxy metrics below.
     store_reads: CounterVec = "etcd_debugging_store_reads_total", ["action"], NONE,
         "Reads of the v2 store.";
     store_writes: CounterVec = "etcd_debugging_store_writes_total", ["action"], NONE,
@@ -369,7 +372,7 @@ catalogue! {
         "Requests that the gRPC proxy's cache could not answer.";
 
     ["gRPC"]
-    // One call is counted by GrpcCall.
+    // `GrpcCall` updates these metrics for each call.
     grpc_started: CounterVec = "grpc_server_started_total",
         ["grpc_type", "grpc_service", "grpc_method"], NONE, "Calls started.";
     grpc_handled: CounterVec = "grpc_server_handled_total",
@@ -390,7 +393,7 @@ catalogue! {
         "Scrapes being answered now.";
 
     ["Process"]
-    // Read from the system by render.
+    // `render` reads these values from the operating system.
     fd_used: Gauge = "os_fd_used", [], NONE, "Open file descriptors.";
     fd_limit: Gauge = "os_fd_limit", [], NONE, "File descriptors that may be open.";
     process_cpu_seconds: FloatCounter = "process_cpu_seconds_total", [], NONE,
@@ -576,8 +579,8 @@ catalogue! {
 }
 
 impl Metrics {
-    /// A set of its own, apart from [`Metrics::global`]. Everything that etcd shows at start as zero
-    /// is there.
+    /// Creates a set of metrics independent of [`Metrics::global`]. It contains every series that
+    /// etcd exports as zero at startup.
     #[allow(clippy::new_without_default, reason = "a process has one: see global")]
     pub fn new() -> Self {
         let metrics = Metrics::registered();
@@ -588,7 +591,8 @@ impl Metrics {
         metrics
     }
 
-    /// The process's own set, which is also the recorder of the `metrics` facade's macros.
+    /// Returns the process-wide metrics, which are also the recorder for the `metrics` facade's
+    /// macros.
     ///
     /// # Panics
     /// At the first call, if something else has installed a recorder.
@@ -602,8 +606,8 @@ impl Metrics {
         })
     }
 
-    /// The page of `/metrics` in Prometheus' text format 0.0.4, sorted as etcd's is. Reads a few
-    /// files of /proc first; takes well under a millisecond.
+    /// Renders the `/metrics` page in Prometheus' text format 0.0.4, in the same order as etcd.
+    /// Reads a few files in /proc first, and takes well under a millisecond.
     pub fn render(&self) -> String {
         self.refresh_process();
         self.refresh_client_certificates();
@@ -617,8 +621,8 @@ impl Metrics {
         })
     }
 
-    /// `etcd_server_apply_duration_seconds` of one kind of entry. As in etcd, an entry that asks for
-    /// a compacted revision counts as a success.
+    /// `etcd_server_apply_duration_seconds` of one kind of entry. As in etcd, an entry that
+    /// requests a compacted revision counts as a success.
     pub fn apply_seconds(&self, kind: RequestKind, success: bool) -> &Histogram {
         self.applies.get(kind, success, || {
             self.apply_duration.with(&["v3", kind.apply_op(), flag(success)])
@@ -690,7 +694,7 @@ impl Metrics {
         counters[slot].get_or_init(|| self.client_requests.with(&[kind, version])).increment(1);
     }
 
-    /// The series of one peer, all touched. IDs are in hex, as everywhere on the page.
+    /// Creates and returns all series of one peer. The IDs are in hex, as in all metric labels.
     pub fn peer(&self, local: &str, remote: &str) -> PeerMetrics {
         PeerMetrics {
             active: self.active_peers.with(&[local, remote]),
@@ -704,7 +708,7 @@ impl Metrics {
     }
 }
 
-/// The metrics of a peer. [`Metrics::peer`] makes them once and keeps them.
+/// The metric handles of one peer. Get them once from [`Metrics::peer`], and keep them.
 #[derive(Clone)]
 pub struct PeerMetrics {
     pub active: Gauge,
@@ -716,7 +720,8 @@ pub struct PeerMetrics {
     pub round_trip_seconds: Histogram,
 }
 
-/// Counts a request as under way for as long as this lives, because a request can be dropped at any await.
+/// A guard that counts a request as in flight. A guard is needed because a request can be dropped
+/// at any await.
 pub struct InFlight(Gauge);
 
 impl InFlight {
@@ -733,13 +738,15 @@ impl Drop for InFlight {
     }
 }
 
-/// The largest number of values of `client_api_version`. They come from clients.
+/// The maximum number of distinct `client_api_version` values. It is limited because clients choose
+/// the values.
 pub const CLIENT_VERSIONS_MAX: usize = 100;
 
-/// The longest value that is kept. It stays in memory, and on each scraped page, until the process ends.
+/// The maximum length of a `client_api_version` value. Each value stays in memory, and in every
+/// scrape, until the process exits.
 pub const CLIENT_VERSION_LENGTH_MAX: usize = 64;
 
-/// By `stream as usize`.
+/// Indexed by `stream as usize`.
 type ClientCounters = [OnceLock<Counter>; 2];
 
 #[derive(Default)]
@@ -785,7 +792,7 @@ macro_rules! request_kinds {
             /// Every kind, in the order of declaration.
             pub const ALL: &[RequestKind] = &[$(RequestKind::$kind,)*];
 
-            /// The kind of the raft log entry whose request has this name.
+            /// Returns the kind of a raft log entry from the name of its request.
             pub fn of(name: &str) -> Self {
                 match name {
                     $(stringify!($kind) => RequestKind::$kind,)*
@@ -816,8 +823,8 @@ request_kinds! {
 }
 
 impl RequestKind {
-    /// The label `op` of `etcd_server_apply_duration_seconds`: there etcd writes `unknown` small,
-    /// and has no name for AuthStatus.
+    /// The label `op` of `etcd_server_apply_duration_seconds`. In this label, etcd writes `unknown`
+    /// in lower case, and has no name for `AuthStatus`.
     pub const fn apply_op(self) -> &'static str {
         match self {
             RequestKind::AuthStatus | RequestKind::Unknown => "unknown",

@@ -1,4 +1,4 @@
-//! The operating system's figures about this process, read when scraped.
+//! Process metrics, read from the operating system at scrape time.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use nix::sys::time::TimeValLike;
 
 use super::Metrics;
 
-/// Clock ticks per second in /proc: 100 on every Linux that user space sees.
+/// Clock ticks per second in /proc. Linux always reports 100 to user space.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// File descriptors of this process.
@@ -19,29 +19,30 @@ pub struct OpenFiles {
 }
 
 impl OpenFiles {
-    /// Counts now.
+    /// Counts the files that are currently open.
     pub fn count() -> std::io::Result<OpenFiles> {
-        // The listing itself keeps another file open.
+        // Exclude the descriptor that the directory listing itself uses.
         let used = (fs::read_dir("/proc/self/fd")?.count() as u64).saturating_sub(1);
         let (limit, _) = getrlimit(Resource::RLIMIT_NOFILE)?;
         Ok(OpenFiles { used, limit })
     }
 }
 
-/// Memory of this process in RAM, in bytes; 0 if /proc does not tell.
+/// Returns the resident memory of this process in bytes, or 0 if /proc does not report it.
 pub fn resident_bytes() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     status_field(&status, "VmRSS:").map_or(0, |kib| kib as u64 * 1024)
 }
 
-/// Memory of this process in RAM that belongs to no file, in bytes: heap and stacks; 0 if /proc does not tell.
+/// Returns the anonymous resident memory (heap and stacks) in bytes, or 0 if /proc does not report
+/// it.
 pub fn anonymous_bytes() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     status_field(&status, "RssAnon:").map_or(0, |kib| kib as u64 * 1024)
 }
 
 impl Metrics {
-    /// Reads the process's numbers. A number that the system does not show keeps its last value.
+    /// Updates the process metrics. A metric that cannot be read keeps its last value.
     pub(super) fn refresh_process(&self) {
         if let Ok(files) = OpenFiles::count() {
             self.fd_used.set(files.used as f64);
@@ -93,14 +94,14 @@ fn status_field(text: &str, name: &str) -> Option<f64> {
     line.split_whitespace().nth(1)?.parse().ok()
 }
 
-/// Field 22 of /proc/PID/stat. The second field is the program's name in parentheses. The name may itself hold spaces
-/// and parentheses.
+/// Returns the start time, field 22 of /proc/PID/stat. Field 2 is the program's name in
+/// parentheses, and may itself contain spaces and parentheses.
 fn start_ticks(stat: &str) -> Option<f64> {
     let (_, rest) = stat.rsplit_once(')')?;
     rest.split_whitespace().nth(22 - 3)?.parse().ok()
 }
 
-/// A number of the `IpExt` pair of lines, the first of which holds the names.
+/// Returns a value from the two `IpExt` lines: the first has the names, and the second the values.
 fn netstat_field(text: &str, name: &str) -> Option<f64> {
     let mut lines = text.lines().filter_map(|l| l.strip_prefix("IpExt:"));
     let column = lines.next()?.split_whitespace().position(|n| n == name)?;

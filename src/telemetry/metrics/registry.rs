@@ -1,11 +1,13 @@
-//! The samples: families by name, series by labels. Every value is an atomic that is read at scrape time.
+//! Stores the metrics: families by name, and series by labels. Every value is an atomic that is
+//! read at scrape time.
 //!
-//! The handles are those of the `metrics` facade, and [`Registry`] is a [`metrics::Recorder`], so the facade's macros
-//! reach the same families. metrics-exporter-prometheus is not used, for three reasons:
+//! The handles are the `metrics` facade's, and [`Registry`] is a [`metrics::Recorder`], so the
+//! facade's macros update the same families. metrics-exporter-prometheus is not used, for three
+//! reasons:
 //! - Its histograms keep every sample in a queue until the queue is drained (16 bytes each, so memory grows with load).
 //!   Here a sample is two atomic additions into its bucket.
-//! - Its counters cannot be fractions (`process_cpu_seconds_total`), and it does not write numbers as Go does
-//!   (`2.147483648e+09`). So a comparison with etcd's page would never come out equal.
+//! - Its counters cannot be fractional (`process_cpu_seconds_total`), and it does not format
+//!   numbers as Go does (`2.147483648e+09`), so its output could never match etcd's.
 //! - Its families come in random order, and a label value that ends in backslashes loses a backslash.
 
 use std::borrow::Cow;
@@ -22,14 +24,14 @@ use parking_lot::RwLock;
 
 use quorate_config::number::write_number;
 
-/// Most series in a family. Some labels come from outside, such as a peer's address, and a page that grows with them
-/// would be a memory leak. Samples of further series are not counted.
+/// The maximum number of series in a family. Some label values come from outside, such as a peer's
+/// address, so unbounded growth would be a memory leak. Samples for further series are dropped.
 pub const SERIES_MAX: usize = 4096;
 
-/// The bounds that a histogram made through the facade's macros gets: Prometheus' defaults, seconds.
+/// The buckets of histograms created through the facade's macros: Prometheus' defaults, in seconds.
 pub const DEFAULT_BOUNDS: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
-/// The type in the TYPE line.
+/// The type of a metric, as shown on its `# TYPE` line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     Counter,
@@ -38,7 +40,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The word on the TYPE line.
+    /// Returns the name used on the `# TYPE` line.
     pub const fn name(self) -> &'static str {
         match self {
             Kind::Counter => "counter",
@@ -61,7 +63,7 @@ impl CounterFn for CounterCell {
     }
 }
 
-/// The bits of an `f64`; 0 is 0.0.
+/// An `f64` stored as its bits. The default of all zero bits is 0.0.
 #[derive(Default)]
 struct FloatCell(AtomicU64);
 
@@ -116,7 +118,8 @@ impl HistogramFn for HistogramCell {
     }
 
     fn record_many(&self, value: f64, count: usize) {
-        // A bound belongs to its bucket. NaN is below nothing, so it lands past the last bound.
+        // Upper bounds are inclusive. NaN compares false with every bound, so it lands in the last
+        // bucket.
         let bucket = self.bounds.iter().position(|b| value <= *b).unwrap_or(self.bounds.len());
         self.counts[bucket].fetch_add(count as u64, Relaxed);
         self.sum.add(value * count as f64);
@@ -128,7 +131,7 @@ impl HistogramFn for HistogramCell {
 pub struct FloatCounter(Arc<FloatCell>);
 
 impl FloatCounter {
-    /// Shows `value` from now on; the source must not go back.
+    /// Sets the counter to `value`, which must never decrease.
     pub fn set(&self, value: f64) {
         self.0.set(value);
     }
@@ -141,21 +144,22 @@ enum Cell {
     Histogram(Arc<HistogramCell>),
 }
 
-/// All series of a name.
+/// All series of one metric name.
 pub struct Family {
     name: Cow<'static, str>,
     kind: Kind,
-    /// Empty until the family is described, if the facade's macros made it.
+    /// For a family created by the facade's macros, this is empty until the family is described.
     help: RwLock<Cow<'static, str>>,
     /// The labels, in the order in which their values are given.
     labels: &'static [&'static str],
     bounds: Arc<[f64]>,
-    /// The series by the text between the braces, with the labels sorted by name: `code="200",path="/"`.
+    /// The series, keyed by their rendered labels, which are sorted by name: `code="200",path="/"`.
     series: RwLock<BTreeMap<String, Cell>>,
 }
 
 impl Family {
-    /// The series with these label values, which is made if it does not exist. `None` if there are [`SERIES_MAX`].
+    /// Returns the series with these label values, creating it if needed. Returns `None` if that
+    /// would exceed [`SERIES_MAX`].
     ///
     /// # Panics
     /// If there are more or fewer values than labels.
@@ -234,8 +238,8 @@ impl Family {
                 }
                 Cell::Float(cell) => self.sample(out, "", labels, None, cell.get()),
                 Cell::Histogram(cell) => {
-                    // The count is the sum of the buckets that were read here, not a number of its own. So it equals
-                    // the +Inf bucket while samples come in.
+                    // The count is derived from the buckets read here, and not stored separately,
+                    // so it equals the +Inf bucket even during concurrent updates.
                     let mut total = 0;
                     let bounds = cell.bounds.iter().copied().chain([f64::INFINITY]);
                     for (bound, count) in bounds.zip(&cell.counts) {
@@ -281,16 +285,16 @@ impl Family {
 pub struct CounterVec(Arc<Family>);
 
 impl CounterVec {
-    /// The series with these label values, in the order of the catalogue. Keep the handle if the series is used often,
-    /// because each call searches for the texts.
+    /// Returns the series with these label values, given in the catalogue's order. Keep the handle
+    /// if the series is used often, because each call does a lookup by string.
     ///
     /// # Panics
-    /// If the number of values is not that of the labels.
+    /// If there are more or fewer values than labels.
     pub fn with(&self, values: &[&str]) -> Counter {
         self.0.counter(values)
     }
 
-    /// Takes the series with these label values off the page.
+    /// Removes the series with these label values.
     pub fn remove(&self, values: &[&str]) {
         self.0.remove(values);
     }
@@ -309,7 +313,7 @@ impl GaugeVec {
         self.0.gauge(values)
     }
 
-    /// Takes the series with these label values off the page.
+    /// Removes the series with these label values.
     pub fn remove(&self, values: &[&str]) {
         self.0.remove(values);
     }
@@ -329,7 +333,7 @@ impl HistogramVec {
     }
 }
 
-/// The type of a metric in the catalogue. It makes its handle from its family.
+/// A handle type that the catalogue can use. It is constructed from its family.
 pub trait Instrument: Sized {
     const KIND: Kind;
 
@@ -479,13 +483,13 @@ impl Recorder for Registry {
     }
 }
 
-/// `count` bounds: `first`, `first * factor`, `first * factor²`... multiplied step by step, which is
-/// how etcd's come to their last digit.
+/// Returns `count` bucket bounds: `first`, `first * factor`, `first * factor²` and so on. They are
+/// computed by repeated multiplication, so that they match etcd's to the last digit.
 pub fn exponential(first: f64, factor: f64, count: usize) -> Vec<f64> {
     std::iter::successors(Some(first), |b| Some(b * factor)).take(count).collect()
 }
 
-/// A name of the facade with every character replaced that Prometheus does not allow.
+/// Replaces each character that Prometheus does not allow in a name with `_`.
 fn clean_name(name: &str) -> String {
     let clean = |(i, c): (usize, char)| {
         let allowed =

@@ -1,18 +1,19 @@
-//! The gauges of the store's size, with values that let etcd's alerts work here.
+//! Sets the gauges for the store's size, so that etcd's standard alerts work for Quorate.
 //!
-//! etcd has a single limit: it compares its file's length, free pages included, with the quota. Its alerts compare the
-//! three gauges that have etcd's names:
+//! etcd has a single limit: it compares its file size, including free pages, with the quota. Its
+//! alerts use three gauges, which Quorate exports under the same names:
 //!
 //! - total / quota above 95 %: writes are about to be refused;
 //! - total, extrapolated for four hours, above quota: writes will soon be refused;
-//! - in use / total below half: a defragmentation would give much space back.
+//! - in use / total below half: a defragmentation would reclaim a lot of space.
 //!
-//! Quorate refuses writes when live bytes reach the quota, or when the files reach a limit of their own, usually twice
-//! as high ([`Quota`]). Beside the configured quota, a file with free pages would look full while all is well.
+//! Quorate refuses writes when the live bytes reach the quota, or when the files reach a separate
+//! limit, usually twice as high ([`Quota`]). Compared with the configured quota, a healthy file
+//! with many free pages would look full.
 //!
-//! So the gauges show the true sizes, and an adjusted quota: *the size at which the files reach a limit, if they keep
-//! as much free space as now*. While the files are smaller than half the configured quota, no alert is near, and the
-//! gauge shows the configured quota.
+//! So the gauges show the true sizes, but an adjusted quota: *the file size at which a limit is
+//! reached, if the proportion of free space stays the same*. While the files are smaller than half
+//! the configured quota, no alert is close to firing, and the gauge shows the configured quota.
 //!
 //! The gauges `quorate_db_*` and `quorate_quota_*` show the plain sizes and limits.
 
@@ -27,26 +28,28 @@ use quorate_core::quota::{Quota, Sizes};
 pub struct Space {
     pub total: f64,
     pub in_use: f64,
-    /// Infinite if nothing is ever refused.
+    /// Infinite if there is no limit.
     pub quota: f64,
 }
 
 impl Space {
-    /// The gauges for an engine that occupies `sizes` and gives space back as `reclaim` says.
+    /// Computes the gauges for an engine with the given `sizes` and `reclaim` capability.
     pub fn shown(quota: Quota, sizes: Sizes, reclaim: Reclaim) -> Space {
         let (live, physical) = (sizes.live as f64, sizes.physical as f64);
         let bound = |bytes: Option<u64>| bytes.map_or(f64::INFINITY, |bytes| bytes as f64);
         let configured = bound(quota.live);
-        // The length at which live bytes fill the quota, if their share of the files stays the same.
+        // The file size at which the live bytes reach the quota, if their share of the files stays
+        // the same.
         let at_quota = if live > 0.0 { configured * (physical / live) } else { f64::INFINITY };
         let full = at_quota.min(bound(quota.physical));
-        // If the engine never gives space back, a defragmentation would not help, so no alert may ask for it.
+        // If the engine never reclaims space, a defragmentation would not help, so the
+        // fragmentation alert must not fire.
         let kept = if reclaim == Reclaim::Never { physical / 2.0 } else { 0.0 };
         Space {
             total: physical,
             in_use: live.max(kept),
-            // While the files are at most half full, the exact number changes no alert. Then the gauge shows the
-            // configured quota.
+            // While usage is at most half of the limit, the exact value affects no alert, so the
+            // gauge shows the configured quota.
             quota: full.min(configured.max(2.0 * physical)),
         }
     }
@@ -57,7 +60,8 @@ impl Metrics {
     pub fn show_space(&self, quota: Quota, sizes: Sizes, engine: &dyn Engine) {
         let Space { total, in_use, quota: shown } =
             Space::shown(quota, sizes, engine.about().reclaim);
-        // Padding is in use too, although the quota does not count it. The next write reports a failed engine.
+        // Padding counts as in use, although it does not count towards the quota. An engine error
+        // is ignored here, because the next write reports it.
         let padded = engine.size_after_reclaim().unwrap_or(0).min(sizes.physical);
         self.db_size.set(total);
         self.db_size_in_use.set(in_use.max(padded as f64));
@@ -129,7 +133,7 @@ mod tests {
     const STEPS: u32 = 72;
     const MINUTES: u32 = 5;
 
-    /// A member over six hours.
+    /// A scenario of a member's size over six hours.
     struct Case {
         name: &'static str,
         quota: Quota,
@@ -147,7 +151,8 @@ mod tests {
         Case { name, quota: QUOTA, reclaim: Reclaim::Online, sizes, fires }
     }
 
-    /// Silent while all is well; heard before writes are refused, whichever limit is nearer.
+    /// No alert fires for a healthy member, and one fires before writes are refused, whichever
+    /// limit is nearer.
     #[test]
     fn the_public_alerts_of_etcd_are_right_about_a_member() {
         needs::require!(Program("promtool"));

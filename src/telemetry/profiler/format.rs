@@ -1,7 +1,9 @@
-//! Writes a profile for `go tool pprof` and similar tools: the messages of pprof's profile.proto, packed with gzip.
+//! Encodes a profile for `go tool pprof` and similar tools: pprof's profile.proto, compressed with
+//! gzip.
 //!
-//! Everything is a number. Texts are places in a table. A sample is a list of locations. A location is a list of lines
-//! of functions, with inlined functions before the function that contains them.
+//! All references are numeric, and strings are indexes into a string table. A sample is a list of
+//! locations. A location is a list of function lines, with inlined functions before the function
+//! that contains them.
 
 use std::io::Write as _;
 
@@ -46,7 +48,7 @@ pub struct ValueType {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Sample {
-    /// The place where the thread was, then its callers.
+    /// The stack, innermost frame first.
     #[prost(uint64, repeated, tag = "1")]
     pub location_id: Vec<u64>,
     #[prost(int64, repeated, tag = "2")]
@@ -115,7 +117,7 @@ pub struct Function {
     pub filename: i64,
 }
 
-/// Puts a profile together.
+/// Builds a profile.
 pub(super) struct Builder {
     profile: Profile,
     texts: FxHashMap<String, i64>,
@@ -124,7 +126,8 @@ pub(super) struct Builder {
 }
 
 impl Builder {
-    /// A profile whose samples have these values, each a type with its unit. Viewers show the last value first.
+    /// Starts a profile whose samples have these values, each given as a type and a unit. Viewers
+    /// show the last value by default.
     pub fn new(values: &[(&str, &str)]) -> Builder {
         let mut builder = Builder {
             profile: Profile::default(),
@@ -132,7 +135,7 @@ impl Builder {
             functions: FxHashMap::default(),
             locations: FxHashMap::default(),
         };
-        // The format demands it at this place.
+        // The format requires the empty string at index 0.
         builder.text("");
         for (kind, unit) in values {
             let value = ValueType { r#type: builder.text(kind), unit: builder.text(unit) };
@@ -151,7 +154,7 @@ impl Builder {
         at
     }
 
-    /// Sets the time of the samples, and the distance between two samples in the unit of the last value.
+    /// Sets the start time, the duration, and the sampling period in the unit of the last value.
     pub fn taken(&mut self, time_nanos: i64, duration_nanos: i64, period: i64) {
         let profile = &mut self.profile;
         (profile.time_nanos, profile.duration_nanos) = (time_nanos, duration_nanos);
@@ -182,7 +185,7 @@ impl Builder {
         id
     }
 
-    /// The location of a code address.
+    /// Returns the location ID of a code address, adding the location if needed.
     pub fn address(&mut self, stacks: &Stacks, address: u64) -> u64 {
         if let Some(id) = self.locations.get(&address) {
             return *id;
@@ -208,12 +211,12 @@ impl Builder {
         id
     }
 
-    /// A location that is no code, only a name.
+    /// Adds a synthetic location that has only a name, and returns its ID.
     pub fn named(&mut self, name: &str) -> u64 {
         self.location(0, 0, &[Frame { function: name.to_string(), ..Frame::default() }])
     }
 
-    /// Adds a sample: the innermost location first, and the thread that it is of.
+    /// Adds a sample. Its locations are ordered innermost first, and `thread` becomes a label.
     pub fn sample(&mut self, location_id: Vec<u64>, value: Vec<i64>, thread: Option<&str>) {
         let label = thread
             .map(|thread| Label { key: self.text("thread"), str: self.text(thread) })
@@ -222,7 +225,7 @@ impl Builder {
         self.profile.sample.push(Sample { location_id, value, label });
     }
 
-    /// The file.
+    /// Returns the encoded and compressed profile.
     pub fn pack(self) -> Vec<u8> {
         let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         packed.write_all(&self.profile.encode_to_vec()).expect("a vector takes every byte");

@@ -1,6 +1,7 @@
 //! Profiles of this process, in pprof's format or as text.
 //!
-//! Only one profile can sample threads at a time. The functions that sample or name addresses block.
+//! Only one profile can sample threads at a time. The functions that sample threads or symbolise
+//! addresses are blocking.
 
 pub mod format;
 mod sampler;
@@ -24,7 +25,8 @@ pub enum Encoding {
     Text,
 }
 
-/// Samples running threads for `duration`, or until `is_cancelled`. `None` while another profile is being taken.
+/// Takes a CPU profile for `duration`, or until `is_cancelled`. Returns `None` if another profile
+/// is in progress.
 pub fn cpu(duration: Duration, is_cancelled: impl Fn() -> bool) -> Option<Vec<u8>> {
     let sampler = Sampler::start()?;
     let (started, time) = (Instant::now(), unix_nanos());
@@ -47,7 +49,7 @@ pub fn cpu(duration: Duration, is_cancelled: impl Fn() -> bool) -> Option<Vec<u8
     Some(builder.pack())
 }
 
-/// The stack of each thread. `None` while another profile is being taken.
+/// Returns the stack of each thread, or `None` if another profile is in progress.
 pub fn threads(encoding: Encoding) -> Option<Vec<u8>> {
     let sampler = Sampler::start()?;
     let mut stacks = Stacks::new();
@@ -63,7 +65,7 @@ pub fn threads(encoding: Encoding) -> Option<Vec<u8>> {
     })
 }
 
-/// The text for a thread that did not answer a signal.
+/// The placeholder for the stack of a thread that did not respond to the signal.
 const HELD: &str = "[in the kernel, and not to be interrupted]";
 
 type ThreadStack = (i32, Option<Vec<u64>>);
@@ -133,7 +135,7 @@ pub fn heap(bytes: u64, encoding: Encoding) -> Vec<u8> {
     builder.pack()
 }
 
-/// The function at each of the addresses that lie in loaded code.
+/// Returns the function name for each address, skipping addresses outside loaded code.
 pub fn symbols(addresses: impl Iterator<Item = u64>) -> Vec<(u64, String)> {
     let stacks = Stacks::new();
     addresses

@@ -1,12 +1,12 @@
-//! Copies the stacks of running threads, by a signal.
+//! Samples the stacks of running threads, using a signal.
 //!
-//! The thread to sample gets SIGPROF. The handler runs on this thread at any place in the code, maybe in the allocator.
-//! So it does next to nothing: it copies the registers and the inner end of the stack into a slot. Another thread
-//! interprets the copy later (stacks.rs). So this thread reads no stack that is in use, and cannot crash over a stack
-//! that it misreads.
+//! The thread to sample receives SIGPROF. The handler can interrupt it anywhere, even inside the
+//! allocator, so it only copies the registers and the top of the stack into a slot. Another thread
+//! unwinds the copy later (stacks.rs). The unwinder therefore never reads a live stack, and cannot
+//! crash if it misinterprets one.
 //!
-//! For a profile of the CPU, each thread has a timer that counts its running time. The kernel sends the signal to
-//! the timer's thread.
+//! For a CPU profile, each thread gets a timer on its own CPU clock, and the kernel sends the
+//! signal to that thread.
 
 use std::cell::UnsafeCell;
 use std::collections::BTreeMap;
@@ -17,17 +17,18 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 
-/// Time that a thread runs between two samples, as in Go.
+/// The CPU time of a thread between two samples, as in Go.
 pub const PERIOD: Duration = Duration::from_millis(10);
-/// The pause between two looks at the slots and at the list of threads.
+/// How often the collector drains the slots and refreshes the list of threads.
 const COLLECT: Duration = Duration::from_millis(50);
-/// Samples that may wait for such a look: enough for 25 CPUs. A sample without a free slot is not counted.
+/// How many samples can wait for the collector: enough for 25 CPUs. A sample is dropped if no slot
+/// is free.
 const SLOTS: usize = 128;
-/// Most bytes that are copied of a stack.
+/// The maximum number of stack bytes copied per sample.
 const STACK_BYTES: usize = 32 << 10;
 const PAGE: usize = 4096;
-/// How long to wait for a thread's stack. A thread that the kernel holds, such as for a hanging disk, does not
-/// answer.
+/// How long to wait for a thread's stack. A thread in uninterruptible sleep, such as on a hung
+/// disk, does not respond.
 const ANSWER_WITHIN: Duration = Duration::from_millis(50);
 
 /// Registers and stack of a thread.
@@ -36,7 +37,7 @@ pub struct StackSample {
     pub pc: u64,
     pub sp: u64,
     pub fp: u64,
-    /// The return address, where the CPU keeps it in a register.
+    /// The return address, on CPUs that have a link register.
     #[cfg_attr(target_arch = "x86_64", allow(dead_code, reason = "it is on the stack there"))]
     pub lr: u64,
     length: usize,
@@ -65,9 +66,9 @@ struct Slot {
 // Then the collector is the only user, until it frees the slot.
 unsafe impl Sync for Slot {}
 
-/// Made with the first profile and kept: a signal may come late.
+/// The slots. Allocated by the first profile and never freed, because a signal may arrive late.
 static ALL: OnceLock<Vec<Slot>> = OnceLock::new();
-/// Whether signals take samples.
+/// Whether the signal handler should take samples.
 static WANTED: AtomicBool = AtomicBool::new(false);
 /// Held while a profile is taken.
 static TURN: Mutex<()> = Mutex::new(());
@@ -76,15 +77,15 @@ extern "C" fn on_signal(_: c_int, _: *mut libc::siginfo_t, context: *mut c_void)
     if !WANTED.load(Ordering::Acquire) {
         return;
     }
-    // `get` on a filled cell is a load.
+    // `OnceLock::get` is just an atomic load, so it is safe in a signal handler.
     let Some(slots) = ALL.get() else { return };
     let take = |slot: &&Slot| {
         let order = (Ordering::Acquire, Ordering::Relaxed);
         slot.state.compare_exchange(FREE, WRITTEN, order.0, order.1).is_ok()
     };
     let Some(slot) = slots.iter().find(take) else { return };
-    // SAFETY: this thread is the only user of the slot (see `Slot`). The kernel passes a context to this kind of
-    // handler. errno is put back for the interrupted code.
+    // SAFETY: this thread is the only user of the slot (see `Slot`). The kernel passes a valid
+    // context to an `SA_SIGINFO` handler. errno is restored for the interrupted code.
     unsafe {
         let errno = libc::__errno_location();
         let before = *errno;
@@ -110,8 +111,8 @@ fn copy(copied: &mut StackSample, context: &libc::ucontext_t) {
         copied.fp = machine.regs[29];
         copied.lr = machine.regs[30];
     }
-    // The stack may end before this much is copied. The kernel copies up to the first missing part, and each page is
-    // a part.
+    // The stack may end within the range to copy. The kernel stops at the first `iovec` that it
+    // cannot read, so each page gets its own.
     let mut parts =
         [libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 0 }; STACK_BYTES / PAGE + 1];
     let (mut from, end) = (copied.sp as usize, copied.sp as usize + STACK_BYTES);
@@ -121,7 +122,8 @@ fn copy(copied: &mut StackSample, context: &libc::ucontext_t) {
         from = next;
     }
     let own = libc::iovec { iov_base: copied.stack.as_mut_ptr().cast(), iov_len: STACK_BYTES };
-    // SAFETY: system calls. The second call writes only within `stack`, and the kernel does its reads.
+    // SAFETY: `process_vm_readv` writes only within `stack`, and the kernel checks the addresses
+    // that it reads.
     copied.length = unsafe {
         copied.thread = libc::gettid();
         let count = parts.len() as libc::c_ulong;
@@ -131,17 +133,17 @@ fn copy(copied: &mut StackSample, context: &libc::ucontext_t) {
     .unwrap_or(0);
 }
 
-/// A timer that counts the running time of a thread.
+/// A timer on a thread's CPU clock.
 struct Timer(libc::timer_t);
 
 impl Timer {
-    /// `None` if the thread has just ended.
+    /// Starts the timer. Returns `None` if the thread has just exited.
     fn start(thread: i32) -> Option<Timer> {
-        // The same clock as from pthread_getcpuclockid.
+        // This is the clock ID that `pthread_getcpuclockid` would return.
         let clock = (!thread << 3) | 6;
         let every = libc::timespec { tv_sec: 0, tv_nsec: PERIOD.as_nanos() as i64 };
         let times = libc::itimerspec { it_interval: every, it_value: every };
-        // SAFETY: system calls on values that live here.
+        // SAFETY: the system calls get pointers only to local values.
         unsafe {
             let mut event: libc::sigevent = std::mem::zeroed();
             event.sigev_notify = libc::SIGEV_THREAD_ID;
@@ -160,19 +162,19 @@ impl Timer {
 
 impl Drop for Timer {
     fn drop(&mut self) {
-        // SAFETY: it was created and not deleted.
+        // SAFETY: the timer was created, and has not been deleted yet.
         unsafe { libc::timer_delete(self.0) };
     }
 }
 
-/// The right to take samples. Only a single holder has it at a time.
+/// Exclusive access to sampling. At most one exists at a time.
 pub struct Sampler {
     slots: &'static [Slot],
     _turn: MutexGuard<'static, ()>,
 }
 
 impl Sampler {
-    /// `None` while another profile is taken.
+    /// Starts sampling. Returns `None` if another profile is in progress.
     pub fn start() -> Option<Sampler> {
         let turn = TURN.try_lock()?;
         let slots = ALL.get_or_init(|| {
@@ -189,8 +191,9 @@ impl Sampler {
                 }),
             };
             let slots = std::iter::repeat_with(slot).take(SLOTS).collect();
-            // The handler stays for good, because a signal after the last profile would otherwise end the process.
-            // SAFETY: the handler only does what a signal handler may do.
+            // The handler is never removed, because a late signal would otherwise terminate the
+            // process.
+            // SAFETY: the handler is async-signal-safe.
             unsafe {
                 let mut action: libc::sigaction = std::mem::zeroed();
                 action.sa_sigaction = on_signal as *const () as usize;
@@ -214,8 +217,8 @@ impl Sampler {
         }
     }
 
-    /// Hands out a sample of each thread for every [`PERIOD`] that it runs, for `duration` or until `enough` says so.
-    /// This thread is left out.
+    /// Calls `each` with a sample for every [`PERIOD`] of CPU time that a thread uses, for
+    /// `duration` or until `enough` returns true. The calling thread is not sampled.
     pub fn running(
         &self,
         duration: Duration,
@@ -240,17 +243,19 @@ impl Sampler {
         self.collect(each);
     }
 
-    /// Hands out the stack of each thread. `None` for a thread that does not answer. This thread is left out.
+    /// Calls `each` with the stack of every other thread, or with `None` for a thread that does not
+    /// respond.
     pub fn everywhere(&self, mut each: impl FnMut(i32, Option<&StackSample>)) {
         self.collect(|_| {});
         for thread in other_threads().into_keys() {
-            // SAFETY: a system call; a thread that has ended is no other's.
+            // SAFETY: the call takes only integers. If the thread has exited, the signal cannot
+            // reach another process.
             unsafe { libc::syscall(libc::SYS_tgkill, libc::getpid(), thread, libc::SIGPROF) };
             let (asked, mut answered) = (Instant::now(), false);
             while !answered && asked.elapsed() < ANSWER_WITHIN {
                 std::thread::sleep(Duration::from_micros(100));
                 self.collect(|copied| {
-                    // The answer of an earlier thread may come late.
+                    // A late sample from an earlier thread is ignored.
                     if copied.thread == thread {
                         answered = true;
                         each(thread, Some(copied));
@@ -274,7 +279,7 @@ impl Drop for Sampler {
 
 /// The other threads of this process, with their names.
 pub fn other_threads() -> BTreeMap<i32, String> {
-    // SAFETY: a system call.
+    // SAFETY: `gettid` has no preconditions.
     let own = unsafe { libc::gettid() };
     let mut threads = BTreeMap::new();
     for entry in std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten() {

@@ -1,7 +1,7 @@
-//! Interprets copied registers and stacks: the calls that were under way, and their names.
+//! Unwinds and symbolises the registers and stacks that the sampler has copied.
 //!
-//! The tables for reading a stack are the tables that a panic or a C++ exception uses. They are in memory with the
-//! code. Names and lines come from the files that the code was loaded from.
+//! Unwinding uses the same tables as panics and C++ exceptions, which are loaded with the code.
+//! Function names and line numbers are read from the binaries on disk.
 
 use std::cell::OnceCell;
 use std::ffi::{CStr, c_int, c_void};
@@ -16,25 +16,28 @@ use framehop::{
 
 use super::sampler::StackSample;
 
-/// The largest number of calls that are shown of a stack: a recursion may be deeper.
+/// The maximum number of frames shown per stack. Deeper stacks, such as from recursion, are
+/// truncated.
 const DEPTH_MAX: usize = 256;
-/// The encoding in `.eh_frame_hdr` of the place of `.eh_frame`, as all current linkers write it: four bytes, relative
-/// to their own place.
+/// The encoding that all current linkers use in `.eh_frame_hdr` for the pointer to `.eh_frame`: a
+/// four-byte PC-relative offset.
 const RELATIVE_FOUR_BYTES: u8 = 0x1b;
 
-/// A program or library that is loaded.
+/// A loaded executable or shared library.
 pub struct Module {
     pub path: PathBuf,
-    /// The file with its content: the program's own file may have been replaced since.
+    /// The path to read symbols from. For the executable it differs from `path`, which may have
+    /// been replaced since startup.
     file: PathBuf,
     pub range: Range<u64>,
     /// The offset between the file's addresses and the addresses in memory.
     base: u64,
-    /// `None` if the file cannot be read, or there is no file, as for the code that the kernel lends.
+    /// The symbols, loaded on first use. `None` if the file cannot be read or does not exist, as
+    /// for the vDSO.
     names: OnceCell<Option<Loader>>,
 }
 
-/// A function, and where in it.
+/// A function and a source location in it.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Frame {
     pub function: String,
@@ -45,7 +48,7 @@ pub struct Frame {
 
 type Bytes = &'static [u8];
 
-/// All code of this process.
+/// Unwinds and symbolises stacks, using all modules loaded in this process.
 pub struct Stacks {
     modules: Vec<Module>,
     unwinder: UnwinderNative<Bytes, MayAllocateDuringUnwind>,
@@ -53,15 +56,15 @@ pub struct Stacks {
 }
 
 impl Stacks {
-    /// The code as it is loaded now.
+    /// Collects the modules that are currently loaded.
     pub fn new() -> Stacks {
         let mut stacks = Stacks {
             modules: Vec::new(),
             unwinder: UnwinderNative::new(),
             cache: CacheNative::new(),
         };
-        // SAFETY: the callback is called on this thread, with a `data` of the type that it expects, before this
-        // returns.
+        // SAFETY: the callback runs on this thread before the call returns, and `data` has the type
+        // that it expects.
         unsafe { libc::dl_iterate_phdr(Some(note_module), (&raw mut stacks).cast()) };
         stacks
     }
@@ -75,7 +78,8 @@ impl Stacks {
         self.modules.iter().position(|module| module.range.contains(&address))
     }
 
-    /// The addresses of the calls under way, the innermost first. Each address is within its call instruction.
+    /// Returns the code address of each frame, innermost first. A caller's address lies within its
+    /// call instruction.
     pub fn unwind(&mut self, copied: &StackSample) -> Vec<u64> {
         #[cfg(target_arch = "x86_64")]
         let registers = UnwindRegsNative::new(copied.pc, copied.sp, copied.fp);
@@ -85,7 +89,7 @@ impl Stacks {
         let mut frames =
             self.unwinder.iter_frames(copied.pc, registers, &mut self.cache, &mut read);
         let mut addresses = Vec::new();
-        // An error means the end of the copied stack, or code without a table.
+        // An error means that the copied stack has ended, or that the code has no unwind table.
         while let Ok(Some(frame)) = frames.next()
             && addresses.len() < DEPTH_MAX
         {
@@ -94,8 +98,8 @@ impl Stacks {
         addresses
     }
 
-    /// The functions at `address`. The last function is compiled as such. The functions before it were inlined into
-    /// it.
+    /// Returns the functions at `address`. The last is the enclosing function, and those before it
+    /// were inlined into it.
     pub fn frames(&self, address: u64) -> Vec<Frame> {
         let Some(module) = self.module_of(address).map(|at| &self.modules[at]) else {
             return vec![Frame { function: format!("{address:#x}"), ..Frame::default() }];
@@ -126,7 +130,8 @@ fn symbolize(file: &Loader, address: u64) -> Vec<Frame> {
             });
         }
     }
-    // Without full debug information, only the symbol has the path of the last function.
+    // Without full debug information, only the symbol table has the qualified name of the enclosing
+    // function.
     if let Some(symbol) = file.find_symbol(address) {
         let function = addr2line::demangle_auto(symbol.into(), None).into_owned();
         let last = frames.pop().unwrap_or_default();
@@ -141,7 +146,8 @@ unsafe extern "C" fn note_module(
     _size: usize,
     data: *mut c_void,
 ) -> c_int {
-    // SAFETY: `Stacks::new` passes itself, and the loader a description with that many headers and a name.
+    // SAFETY: `Stacks::new` passes its `Stacks` as `data`. The loader passes a valid `info`, with
+    // `dlpi_phnum` headers and a name.
     let (stacks, info) = unsafe { (&mut *data.cast::<Stacks>(), &*info) };
     let headers = unsafe { std::slice::from_raw_parts(info.dlpi_phdr, info.dlpi_phnum.into()) };
     let name = unsafe { CStr::from_ptr(info.dlpi_name) };
@@ -156,7 +162,7 @@ unsafe extern "C" fn note_module(
     else {
         return 0;
     };
-    // The program itself comes without a name.
+    // The main executable has an empty name.
     let file = match name.to_bytes() {
         b"" => PathBuf::from("/proc/self/exe"),
         name => PathBuf::from(String::from_utf8_lossy(name).into_owned()),
@@ -164,7 +170,8 @@ unsafe extern "C" fn note_module(
     let path = std::fs::read_link(&file).unwrap_or_else(|_| file.clone());
     let index = headers.iter().find(|header| header.p_type == libc::PT_GNU_EH_FRAME).map(place);
     if let Some(index) = index {
-        // SAFETY: these parts of a module are loaded, are never written to and stay: nothing unloads a library here.
+        // SAFETY: these ranges are mapped and never written to. They stay mapped, because this
+        // process never unloads a library.
         let bytes = |range: &Range<u64>| unsafe {
             let length = (range.end - range.start) as usize;
             std::slice::from_raw_parts(range.start as *const u8, length)

@@ -1,10 +1,11 @@
-//! When the raft log entries of traced calls passed the actors.
+//! Records when the raft log entries of traced calls were appended, persisted, committed and
+//! applied.
 //!
-//! The raft actor and the applier tell of all entries that they handle. It is kept only while a traced call waits for an
-//! entry.
+//! The raft actor and the applier report all entries that they handle. The reports are kept only
+//! while a traced call is waiting for an entry.
 //!
-//! A traced call asks for these times afterwards. So no message between actors carries a trace, and
-//! without tracing each actor has a single branch for it.
+//! A traced call looks its times up afterwards. Messages between actors therefore carry no trace
+//! context, and with tracing off each actor pays only a branch.
 
 use std::collections::VecDeque;
 
@@ -14,25 +15,25 @@ use tokio::time::Instant;
 
 use quorate_core::types::Index;
 
-/// Batches remembered at most. Older ones are applied long since.
+/// The maximum number of batches remembered. Older ones have long been applied.
 const BATCHES_MAX: usize = 1024;
 
-/// When an entry reached each part; `None` where that is not known.
+/// When an entry reached each stage. A time is `None` if it is unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EntryTiming {
     pub index: Index,
-    /// It was given to the WAL.
+    /// When the entry was handed to the WAL.
     pub appended: Option<Instant>,
-    /// It was on this member's disk.
+    /// When the entry was durable on this member's disk.
     pub persisted: Option<Instant>,
-    /// It was known to be committed, and given to the applier.
+    /// When the entry was known to be committed, and was handed to the applier.
     pub committed: Option<Instant>,
     pub applied: Instant,
 }
 
-/// Entries that the WAL was given together.
+/// Entries that were handed to the WAL together.
 struct Batch {
-    /// The raft node's number for it.
+    /// The raft node's sequence number for this batch.
     number: u64,
     last: Index,
     appended: Instant,
@@ -41,23 +42,23 @@ struct Batch {
 
 #[derive(Default)]
 struct Inner {
-    /// By the ID of the request.
+    /// The timings of the tracked requests, by request ID.
     followed: FxHashMap<u64, Option<EntryTiming>>,
     batches: VecDeque<Batch>,
     commits: VecDeque<(Index, Instant)>,
 }
 
-/// The ways of followed proposals.
+/// The timings of the proposals that are being traced.
 #[derive(Default)]
 pub struct EntryTimings(Mutex<Inner>);
 
 impl EntryTimings {
-    /// Begins to follow request `id`, before it is proposed.
+    /// Starts tracking request `id`. Call this before proposing it.
     pub(super) fn follow(&self, id: u64) {
         self.0.lock().followed.insert(id, None);
     }
 
-    /// The way of a request that is applied.
+    /// Returns the timing of request `id`, once it has been applied.
     pub(super) fn of(&self, id: u64) -> Option<EntryTiming> {
         self.0.lock().followed.get(&id).copied().flatten()
     }
@@ -71,7 +72,7 @@ impl EntryTimings {
         }
     }
 
-    /// Runs `note` if anybody waits.
+    /// Runs `note` if any request is being tracked.
     fn note(&self, note: impl FnOnce(&mut Inner)) {
         let mut inner = self.0.lock();
         if !inner.followed.is_empty() {
@@ -86,7 +87,7 @@ impl EntryTimings {
         }
     }
 
-    /// The WAL is given entries up to `last`.
+    /// Records that batch `number`, with the entries up to `last`, was handed to the WAL.
     pub fn appended(&self, number: u64, last: Index) {
         let appended = Instant::now();
         self.note(|inner| {
@@ -94,7 +95,7 @@ impl EntryTimings {
         });
     }
 
-    /// All batches up to `number` are on disk.
+    /// Records that all batches up to `number` are on disk.
     pub fn persisted(&self, number: u64) {
         let now = Instant::now();
         self.note(|inner| {
@@ -105,13 +106,13 @@ impl EntryTimings {
         });
     }
 
-    /// The applier is given the committed entries up to `last`.
+    /// Records that the committed entries up to `last` were handed to the applier.
     pub fn committed(&self, last: Index) {
         let now = Instant::now();
         self.note(|inner| inner.commits.push_back((last, now)));
     }
 
-    /// The entry at `index`, which holds request `id`, is applied.
+    /// Records that the entry at `index`, which holds request `id`, has been applied.
     pub fn applied(&self, id: u64, index: Index) {
         self.note(|inner| {
             let Inner { followed, batches, commits } = inner;

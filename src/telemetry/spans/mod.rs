@@ -1,8 +1,8 @@
-//! Distributed tracing: the way of a client's call as OpenTelemetry spans.
+//! Distributed tracing: records the stages of a client's call as OpenTelemetry spans.
 //!
-//! A [`Trace`] belongs to a call, and is there only if the caller's trace is sampled or the call is picked. While the call's
-//! task runs, the trace is the thread's [`current`] one. So whatever the call waits for adds its spans without being handed
-//! anything:
+//! A call has a [`Trace`] only if the caller's trace is sampled, or if the member samples the call
+//! itself. While the call's task runs, its trace is the thread's [`current`] one, so any code that
+//! the call awaits can add spans without being passed the trace:
 //!
 //! ```text
 //! etcdserverpb.KV/Put            the call, from its headers to its status      api/grpc/call.rs
@@ -14,10 +14,11 @@
 //!    └─ reply                    until the call's thread has the answer
 //! ```
 //!
-//! `entry_timings` knows when an entry passed the actors. The OpenTelemetry SDK, which `provider` sets up, samples the calls and
-//! sends their spans to a collector.
+//! `entry_timings` records when an entry reached each stage. The OpenTelemetry SDK, which
+//! `provider` sets up, samples the calls and exports their spans to a collector.
 //!
-//! **Invariant**: with tracing off there is no [`Tracer`], and each of these places costs a branch.
+//! **Invariant**: with tracing off there is no [`Tracer`], and each instrumentation point costs one
+//! branch.
 
 mod entry_timings;
 mod provider;
@@ -47,9 +48,9 @@ pub use self::trace::{Request, Step, Trace};
 pub struct Tracer {
     provider: SdkTracerProvider,
     scopes: Scopes,
-    /// Whether any call without a caller's trace is sampled.
+    /// Whether calls without a parent trace can be sampled.
     samples_roots: bool,
-    /// When the entries of traced calls passed the actors.
+    /// When the entries of traced calls reached each stage.
     pub entry_timings: EntryTimings,
 }
 
@@ -75,17 +76,18 @@ pub async fn within<F: Future>(trace: Option<&Arc<Trace>>, work: F) -> F::Output
     .await
 }
 
-/// Begins a step of the current call, if there is a tracer and the call is traced. It ends when it is dropped.
+/// Starts a child span of the current call, if there is a tracer and the call is traced. The span
+/// ends on drop.
 pub fn step(tracer: Option<&Tracer>, name: &'static str) -> Option<Step> {
     let trace = tracer.and_then(|_| current())?;
     Some(trace.step(name, Vec::new()))
 }
 
 impl Tracer {
-    /// Starts to send spans to the collector, on the runtime of this thread.
+    /// Starts exporting spans to the collector, on this thread's runtime.
     ///
     /// # Errors
-    /// The address is not one.
+    /// If the collector's address is invalid.
     pub fn start(options: &Options) -> Result<Self, ExportError> {
         let provider = provider::start(options)?;
         let own = InstrumentationScope::builder("quorate").with_version(env!("CARGO_PKG_VERSION"));
@@ -101,8 +103,8 @@ impl Tracer {
         })
     }
 
-    /// Begins the trace of a call with these headers, if it is sampled. [`Trace::describe`] names it afterwards, so that
-    /// other calls do not pay for a name.
+    /// Starts the trace of a call with these headers, if it is sampled. [`Trace::describe`] names
+    /// it afterwards, so that unsampled calls do not pay for building a name.
     pub fn begin(&self, headers: &HeaderMap) -> Option<Arc<Trace>> {
         if !self.samples_roots && !headers.contains_key("traceparent") {
             return None;
@@ -114,7 +116,7 @@ impl Tracer {
         call.is_recording().then(|| Arc::new(Trace::new(self.scopes.clone(), call)))
     }
 
-    /// Follows the proposal `id` on its way through the raft log, if the current call is traced.
+    /// Tracks proposal `id` through the raft log, if the current call is traced.
     pub fn follow(&self, id: u64) -> Option<TracedProposal<'_>> {
         let trace = current()?;
         self.entry_timings.follow(id);
@@ -143,7 +145,7 @@ impl Extractor for Headers<'_> {
     }
 }
 
-/// A proposal of a traced call. It is forgotten when this is dropped.
+/// A proposal of a traced call. Tracking stops on drop.
 pub struct TracedProposal<'t> {
     tracer: &'t Tracer,
     id: u64,
@@ -152,7 +154,7 @@ pub struct TracedProposal<'t> {
 }
 
 impl TracedProposal<'_> {
-    /// The answer is here: adds the spans of its way.
+    /// Adds a span for each stage of the proposal. Call this when its result arrives.
     pub fn arrived(self) {
         let Some(timing) = self.tracer.entry_timings.of(self.id) else { return };
         let index = || vec![KeyValue::new("raft.index", timing.index.0 as i64)];

@@ -1,7 +1,8 @@
 //! Sets up the OpenTelemetry SDK as etcd does: parent-based sampling, batches, and OTLP over gRPC.
 //!
-//! No call waits for the collector. Spans that find the SDK's queue full, or that the collector does not take in time,
-//! are lost. The log tells of failed exports and of the first overflow, not of spans that a collector rejects in part.
+//! No call waits for the collector. Spans are lost if the SDK's queue is full, or if the collector
+//! does not accept them in time. Failed exports and the first overflow are logged, but partial
+//! rejections by the collector are not.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,12 +20,12 @@ use tonic::transport::Channel;
 
 use crate::logging::rate_limit::Seldom;
 
-/// How long an attempt may take, and for how long a batch is retried.
+/// The timeout of one export attempt, and also how long a batch is retried.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two lines about lost spans.
+/// The minimum interval between log lines about lost spans.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The collector, and the names of this member in its spans.
+/// The collector's address, and the names that identify this member in its spans.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The collector, in any form of an [`Endpoint`].
@@ -32,11 +33,11 @@ pub struct Options {
     pub service_name: String,
     /// Left out if it is empty.
     pub instance_id: String,
-    /// Calls without a caller's trace that begin a trace, of a million.
+    /// The sampling rate for calls without a parent trace, per million calls.
     pub per_million: u64,
 }
 
-/// Why there is no tracing.
+/// Why tracing cannot be set up.
 #[derive(thiserror::Error, Debug)]
 pub enum ExportError {
     #[error("--distributed-tracing-address: {0:?} is not an address such as localhost:4317")]
@@ -72,7 +73,8 @@ pub(super) fn start(options: &Options) -> Result<SdkTracerProvider, ExportError>
         .build())
 }
 
-/// A channel that connects at its first use, with the resolver and the address forms of every other dial.
+/// Returns a lazily connected channel, with the same resolver and address syntax as all other
+/// outgoing connections.
 fn channel(address: &str) -> Result<Channel, ExportError> {
     // Without a port, gRPC dials 443.
     let endpoint = address.parse().or_else(|_| format!("{address}:443").parse());
@@ -92,7 +94,7 @@ struct Exporter {
     otlp: Arc<opentelemetry_otlp::SpanExporter>,
     runtime: Handle,
     address: String,
-    /// Since the last line in the log.
+    /// The number of spans lost since the last log line.
     lost: AtomicUsize,
 }
 
@@ -100,7 +102,8 @@ impl SpanExporter for Exporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         static LINE: Seldom = Seldom::every(LOG_INTERVAL);
         let (otlp, count) = (self.otlp.clone(), batch.len());
-        // The SDK's thread may outlive the runtime, and would panic if it polled a timer then.
+        // The export runs as a task, because the SDK's thread may outlive the runtime, and would
+        // then panic on polling a timer.
         let task = self.runtime.spawn(async move {
             // The channel's timeout does not cover the body of a response.
             let limit = 2 * EXPORT_TIMEOUT;
@@ -114,7 +117,7 @@ impl SpanExporter for Exporter {
                 tracing::warn!(address, lost, %error, "lost spans of distributed tracing");
             }
         }
-        // All that the SDK does with an error is to log it, for every batch.
+        // The error is not returned, because the SDK would only log it, once per batch.
         Ok(())
     }
 }

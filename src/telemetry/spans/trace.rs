@@ -1,4 +1,4 @@
-//! The trace of a call: makes its spans.
+//! Creates the spans of one traced call.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -30,9 +30,10 @@ pub struct Trace {
     scopes: Scopes,
     /// Holds the span of the whole call.
     call: Context,
-    /// The same moment on both clocks. All times derive from it, so a step of the wall clock distorts no span.
+    /// The call's start on the monotonic and wall clocks. All timestamps derive from it, so a wall
+    /// clock jump cannot distort a span.
     began: (Instant, SystemTime),
-    /// Holds the span of the request. The spans of all steps are below it.
+    /// Holds the request's span, which is the parent of the spans of all steps.
     request: Mutex<Option<Context>>,
     /// The text of the error that the client gets.
     message: Mutex<String>,
@@ -62,7 +63,8 @@ impl Trace {
         }
     }
 
-    /// Notes that the request is admitted and its work begins. Without `request`, all steps belong to the call.
+    /// Starts the request's span, once the request has been admitted. If `request` is `None`, steps
+    /// become children of the call's span.
     pub fn ask(&self, request: Option<Request>) {
         *self.request.lock() = request.map(|Request { name, attributes }| {
             let span = self.span(name, attributes, Instant::now());
@@ -75,7 +77,7 @@ impl Trace {
         Step { trace: self.clone(), began: Instant::now(), request: Request { name, attributes } }
     }
 
-    /// Adds a step that is over.
+    /// Adds the span of a step that has already finished.
     pub fn add(&self, name: &'static str, attributes: Vec<KeyValue>, from: Instant, to: Instant) {
         let request = self.request.lock();
         let parent = request.as_ref().unwrap_or(&self.call);
@@ -83,12 +85,13 @@ impl Trace {
         self.scopes.quorate.build_with_context(span, parent).end_with_timestamp(self.wall_time(to));
     }
 
-    /// Notes the text of the error that the client gets.
+    /// Records the error message that the client gets.
     pub fn failed(&self, message: &str) {
         message.clone_into(&mut self.message.lock());
     }
 
-    /// Ends the call with the name of its gRPC status. `is_fault`: the server is to blame.
+    /// Ends the call with the name of its gRPC status code. `is_fault` marks the span as a server
+    /// error.
     pub fn end(&self, code: &'static str, is_fault: bool) {
         let now = self.wall_time(Instant::now());
         if let Some(request) = self.request.lock().take() {
@@ -114,7 +117,7 @@ impl Trace {
     }
 }
 
-/// A step under way; it ends when this is dropped.
+/// A step in progress. Its span ends on drop.
 pub struct Step {
     trace: Arc<Trace>,
     began: Instant,

@@ -1,4 +1,4 @@
-//! Commands that end by themselves.
+//! Compares `quorate ctl` with etcdctl for commands that exit on their own.
 
 use quorate_proto::etcdserverpb as pb;
 

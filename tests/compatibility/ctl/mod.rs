@@ -1,7 +1,8 @@
-//! `quorate ctl` beside the etcdctl of the release that Quorate follows: the same commands on the same data print the same
-//! bytes, and end with the same exit code.
+//! Compares `quorate ctl` with the etcdctl of the etcd release that Quorate tracks. The same
+//! commands on the same data must print the same bytes and return the same exit code.
 //!
-//! Each tool has a member of its own. Both members have the same id, so only addresses, times and lease ids differ.
+//! Each tool talks to its own member. Both members have the same ID, so only addresses, times and
+//! lease IDs differ.
 
 mod commands;
 mod running;

@@ -1,4 +1,5 @@
-//! Commands that go on until somebody ends them.
+//! Compares `quorate ctl` with etcdctl for commands that run until they are stopped, such as
+//! watches and locks.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Servers that listen on the socket of a file. Both tools work on the same member.
+//! Compares `quorate ctl` with etcdctl over Unix sockets. Both tools talk to the same member.
 
 use std::os::unix::fs::symlink;
 use std::os::unix::process::CommandExt;

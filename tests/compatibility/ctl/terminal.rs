@@ -1,4 +1,5 @@
-//! What differs from etcdctl on purpose: several servers for a snapshot, reasons behind a time limit, pipes that close.
+//! Tests where `quorate ctl` deliberately differs from etcdctl: several endpoints for a snapshot,
+//! the cause shown with a timeout, and closed pipes.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;

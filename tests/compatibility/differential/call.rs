@@ -1,4 +1,5 @@
-//! Every call that has a single answer, as data: it can be recorded, sent again, shortened and printed.
+//! Represents every unary call as data, so that it can be recorded, replayed, minimised and
+//! printed.
 
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};

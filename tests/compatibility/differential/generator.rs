@@ -1,5 +1,5 @@
-//! Draws steps that affect each other: few keys, leases, users and watch IDs, revisions at which something happened,
-//! values that exist. A share of everything is invalid.
+//! Generates random steps that are likely to interact: they use few keys, leases, users and watch
+//! IDs, and revisions and values that exist. A share of all inputs is invalid.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! Finds the few steps that cause a difference.
+//! Shrinks a failing sequence to the few steps that cause the difference.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

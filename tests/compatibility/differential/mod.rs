@@ -1,12 +1,13 @@
-//! Sends the same random requests to the program under test and to a real etcd, in lock step. Codes, texts, replies,
-//! revisions and watch events must be equal.
+//! Sends the same random requests to the program under test and to a real etcd, in lock step.
+//! Status codes, error messages, responses, revisions and watch events must be equal.
 //!
-//! That etcd is the release that Quorate follows. `rules.rs` lists the intended differences. Any
-//! other difference is a failure. The test then prints the seed, and the few steps that cause the difference.
+//! The etcd is the release that Quorate tracks. `rules.rs` lists the intended differences. On any
+//! other difference the test fails, and prints the seed and the few steps that cause it.
 //!
-//! `DIFF_SEED=<seed>` runs that seed alone. `DIFF_SECONDS=<seconds>` runs as many seeds as the time allows; with both,
-//! the seeds begin at `DIFF_SEED`. `DIFF_STEPS` is the number of steps of a seed. `DIFF_ALL=1` does not stop at the
-//! first difference: it lists a difference of each kind, without shortening the steps.
+//! `DIFF_SEED=<seed>` runs only that seed. `DIFF_SECONDS=<seconds>` runs as many seeds as the time
+//! allows, starting at `DIFF_SEED` if that is set. `DIFF_STEPS` is the number of steps per seed.
+//! `DIFF_ALL=1` continues after the first difference, and lists one of each kind without minimising
+//! the steps.
 
 use crate::kit::server;
 

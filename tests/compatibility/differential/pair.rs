@@ -1,4 +1,4 @@
-//! Both members in lock step: every action is done to both, and their answers are compared.
+//! Runs each step on both members, and compares their responses.
 
 use futures_util::future::join_all;
 use quorate_proto::etcdserverpb as pb;

@@ -1,5 +1,5 @@
-//! The intended differences between etcd and the program under test. The comparison allows no others. A rule covers
-//! exactly the requests whose answers differ.
+//! The intended differences between etcd and the program under test. The comparison allows no
+//! others. Each rule matches exactly the requests whose responses differ.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

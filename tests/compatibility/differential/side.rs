@@ -1,4 +1,4 @@
-//! A member of the pair: its clients, tokens and watch streams.
+//! One of the two members being compared, with its clients, tokens and watch streams.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;

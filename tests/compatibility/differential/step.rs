@@ -1,4 +1,4 @@
-//! An action on both members, as data.
+//! A step of a differential test: an action to run on both members, represented as data.
 
 use quorate_proto::etcdserverpb as pb;
 

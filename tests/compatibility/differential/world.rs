@@ -1,4 +1,4 @@
-//! The state of the members, as far as their equal answers have shown it.
+//! Tracks the members' state, as far as it is known from their matching responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 

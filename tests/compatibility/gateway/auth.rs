@@ -1,4 +1,4 @@
-//! The user of a JSON request, while authentication is on.
+//! Tests how JSON gateway requests are authenticated.
 
 use http::Method;
 use http_body_util::Full;

@@ -1,4 +1,4 @@
-//! A small HTTP client, a connection for each request.
+//! A minimal HTTP client that opens one connection per request.
 
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, Method, Request, Response};

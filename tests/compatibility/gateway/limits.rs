@@ -1,4 +1,4 @@
-//! Requests that are too large, too deep or too many.
+//! Tests the JSON gateway with requests that are too large, too deeply nested or too numerous.
 
 use http::Method;
 use http_body_util::Full;

@@ -1,5 +1,5 @@
-//! The JSON gateway as its clients see it: every path, with the same requests to etcd, streams, WebSocket, browsers'
-//! rules, and requests beyond the limits.
+//! End-to-end tests of the JSON gateway: every path compared with etcd, streams, WebSocket, CORS
+//! and host checks, and request limits.
 
 mod auth;
 pub mod http;

@@ -1,4 +1,5 @@
-//! The checks that requests pass before the gateway, and the flag that switches the gateway off.
+//! Tests the CORS and host checks in front of the JSON gateway, and the flag that disables the
+//! gateway.
 
 use http::Method;
 use http_body_util::Full;

@@ -1,4 +1,4 @@
-//! The gateway over WebSocket.
+//! Tests the JSON gateway over WebSocket.
 
 use futures_util::{SinkExt, StreamExt};
 use http::Method;

@@ -1,4 +1,5 @@
-//! Responses that come line by line, to requests that may come line by line too.
+//! Tests the JSON gateway's streaming calls, whose responses, and sometimes requests, are sent line
+//! by line.
 
 use std::convert::Infallible;
 use std::pin::Pin;

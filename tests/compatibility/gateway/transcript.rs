@@ -1,4 +1,4 @@
-//! The requests that curl would send to every path, and their responses.
+//! Sends curl-style requests to every path of the JSON gateway, and checks the responses.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Three members to run a suite against, with the names that the suites expect.
+//! A three-member cluster for a client library's test suite, with the names that the suites expect.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};

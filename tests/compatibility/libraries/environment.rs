@@ -1,4 +1,5 @@
-//! Libraries installed below the target directory. They are installed once, and again when their requirements change.
+//! Installs client libraries under the target directory, and reinstalls them only when their
+//! requirements change.
 
 use std::fs::{self, File};
 use std::io::Write;

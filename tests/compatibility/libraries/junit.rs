@@ -1,4 +1,4 @@
-//! JUnit's XML, as far as pytest writes it: `testcase` elements and the results in them.
+//! Parses the subset of JUnit XML that pytest writes: `testcase` elements and their results.
 
 use crate::compatibility::libraries::verdict::{Outcome, Results, add};
 

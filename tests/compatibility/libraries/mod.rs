@@ -1,13 +1,14 @@
-//! Client libraries in other languages, with their authors' tests: a test that passes with etcd has to pass with
-//! Quorate.
+//! Runs the upstream test suites of client libraries in other languages. A test that passes against
+//! etcd must pass against Quorate.
 //!
-//! Each suite runs twice at the same time, against three members of the installed etcd and against three members of the
-//! binary under test. etcd's result is the measure, so a test that fails with every current server proves nothing
-//! against Quorate. Such tests are listed by name, and so are tests that are known to fail with Quorate. Each list must
-//! be true: an unlisted test that fails is a failure, and so is a listed test that passes.
+//! Each suite runs twice in parallel: against three members of the installed etcd, and against
+//! three members of the binary under test. etcd's result is the baseline, so a test that fails
+//! against every current server does not count against Quorate. Such tests are listed by name, and
+//! so are tests that are known to fail against Quorate. The lists must be accurate: an unlisted
+//! test that fails is an error, and so is a listed test that passes.
 //!
-//! The libraries are installed from their registries once, below the target directory. Where that is impossible, the
-//! tests are skipped. `QUORATE_SKIP_CLIENTS=1` leaves them out.
+//! The libraries are installed once from their registries, under the target directory. If that is
+//! impossible, the tests are skipped. `QUORATE_SKIP_CLIENTS=1` skips them too.
 
 use crate::kit::rig;
 

@@ -1,4 +1,5 @@
-//! etcd3 for Node.js, with the project's own test cases, because its package comes without its tests.
+//! Tests the Node.js library etcd3 with our own test cases, because its package does not include
+//! its tests.
 
 use std::fs::{self, File};
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Test suites of Python libraries: a virtual environment for each, and pytest in it.
+//! Runs the test suites of Python libraries with pytest, each in its own virtual environment.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

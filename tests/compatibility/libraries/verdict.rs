@@ -1,4 +1,5 @@
-//! Compares the results of a suite with each program, and decides whether the test passes.
+//! Compares a suite's results against etcd with its results against Quorate, and decides whether
+//! the test passes.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -1,4 +1,5 @@
-//! The running program of a cell: its start, the proof that it works, and what it has kept.
+//! Runs the client program of a test case (a cell): starts it, verifies that it works, and reports
+//! what survived the fault.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,4 +1,5 @@
-//! The table of cells: which program runs through which fault, and which members it knows.
+//! The test matrix. Each cell specifies a client program, a fault, and the members that the program
+//! knows.
 
 use super::fault::Fault::{self, *};
 use super::patroni::Mode::{Etcd3, Failsafe, V2};

@@ -1,5 +1,5 @@
-//! A disk that stalls: strace holds a member's `fsync` and `fdatasync`. Unlike a failpoint, this
-//! works for etcd and for release builds too.
+//! Simulates a stalled disk by delaying a member's `fsync` and `fdatasync` with strace. Unlike a
+//! failpoint, this also works for etcd and for release builds.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! The faults. Each one proves that it has happened, and panics otherwise.
+//! Injects the faults of the parity suite. Each fault verifies that it took effect, and panics
+//! otherwise.
 
 use std::path::Path;
 use std::time::Duration;

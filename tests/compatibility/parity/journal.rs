@@ -1,4 +1,4 @@
-//! The file in which an application reports what it does and sees.
+//! Parses the journal file in which a client application reports what it does and observes.
 //!
 //! Each line begins with the Unix time in milliseconds. Other lines, such as a library's log, are
 //! ignored.

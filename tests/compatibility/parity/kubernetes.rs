@@ -1,4 +1,5 @@
-//! kube-apiserver in a cell: a client of its API updates, reads and watches ConfigMaps.
+//! Runs kube-apiserver in the parity suite, with an API client that updates, reads and watches
+//! ConfigMaps.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,6 +1,7 @@
-//! The programs run through a block, and through the loss of their right to read. etcd has neither.
+//! Tests that the client programs recover from being temporarily blocked, and from losing their
+//! read permission. etcd has neither feature.
 //!
-//! They reach their member through a relay, which logs them in as the user `app`.
+//! The programs reach their member through a relay, which authenticates them as the user `app`.
 
 use std::convert::Infallible;
 use std::fs;

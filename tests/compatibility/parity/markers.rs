@@ -1,4 +1,4 @@
-//! Numbered writes throughout a run. A watch counts as kept if it delivers all of them.
+//! Writes numbered markers throughout a run. A watch has survived if it delivers all of them.
 
 use std::cell::RefCell;
 use std::rc::Rc;

@@ -1,5 +1,6 @@
-//! Real programs run through faults, on Quorate and on etcd. What a program keeps on etcd, it has
-//! to keep on Quorate. docs/parity.md describes the suite and its variables.
+//! Runs real client programs through faults, against Quorate and against etcd. Whatever a program
+//! keeps with etcd, such as a lock or a watch, it must also keep with Quorate. docs/parity.md
+//! describes the suite and its variables.
 
 mod application;
 mod cells;

@@ -1,4 +1,5 @@
-//! The suite's own view of the cluster. Unlike the cluster's usual client, it can log in.
+//! The client with which the parity suite observes the cluster. Unlike the usual test client, it
+//! can authenticate.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What was observed in a cell on one server, and how that compares with etcd.
+//! The outcome of one test case (a cell) on one server, and its comparison with etcd's outcome.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,5 +1,5 @@
-//! Patroni in a cell: the primary of a PostgreSQL cluster without replicas. Its calls are the
-//! health checks with which a load balancer finds the primary.
+//! Runs Patroni in the parity suite, as the primary of a PostgreSQL cluster without replicas. The
+//! recorded calls are the health checks that a load balancer uses to find the primary.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};

@@ -1,4 +1,4 @@
-//! The programs of the suite: their names, their versions and their installation.
+//! The client programs of the parity suite: their names, versions and installation.
 
 use std::path::PathBuf;
 use std::process::Command;

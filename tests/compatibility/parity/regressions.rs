@@ -1,4 +1,5 @@
-//! The cells that have found a fault in Quorate. They run in every slow run, without etcd.
+//! The parity test cases that have found a bug in Quorate. They run with the slow tests, and do not
+//! need etcd.
 
 use super::cells::{CELLS, Cell, PATRONI_4_0, PATRONI_4_1};
 use super::fault::Fault;

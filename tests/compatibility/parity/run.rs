@@ -1,4 +1,5 @@
-//! One run: a cluster, the programs of some cells on it, a fault, and the outcomes.
+//! Performs one parity run: starts a cluster and some client programs, injects a fault, and
+//! collects the outcomes.
 
 use std::fs;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! The servers that the suite compares. Each is a column of the table.
+//! The servers that the parity suite compares. Each is a column of the results table.
 
 use std::path::PathBuf;
 use std::{env, fs};

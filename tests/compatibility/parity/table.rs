@@ -1,4 +1,4 @@
-//! The saved outcomes as a Markdown table.
+//! Renders the saved outcomes as a Markdown table.
 
 use super::cells::Cell;
 use super::outcome::Outcome;

@@ -1,4 +1,5 @@
-//! The commands, flags, variables, routes, metrics and JSON output of the released binary. The lists only ever grow.
+//! Checks that no released command, flag, environment variable, route, metric or JSON field
+//! disappears. The lists may only grow.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, BufReader, Write};

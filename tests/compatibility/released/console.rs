@@ -1,5 +1,5 @@
-//! The routes of the console's API, their parameters and the fields of their replies. console.txt
-//! lists them, and only ever grows.
+//! Checks that the console API keeps its released routes, parameters and response fields.
+//! console.txt lists them, and may only grow.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -1,4 +1,4 @@
-//! The program's own storage engine, and its tests.
+//! Implements and tests a storage engine with the public API, as an external program would.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};

@@ -1,4 +1,4 @@
-//! The fields of JSON values, in the form that json.txt and console.txt list them in.
+//! Lists the fields of a JSON value in the format of json.txt and console.txt.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! etcd's messages and services, as another program uses them.
+//! Uses the types of etcd's messages and services as an external program would.
 
 use bytes::Bytes;
 use prost::Message;

@@ -1,7 +1,8 @@
-//! A program by another author. It uses everything that releases 0.1 to 0.4 offer to Rust programs: the crates `engine-api`,
-//! `engine-conformance` and `quorate-proto`, and the modules `cli`, `config`, `daemon`, `engines` and `logging` of
-//! `quorate`. If a public item of theirs is removed or gets another name or type, the program no longer compiles.
-//! Change the product then, not the program: keep the old name beside the new name.
+//! Guards the public Rust API by acting as an external program. It uses everything that releases
+//! 0.1 to 0.4 offer: the crates `engine-api`, `engine-conformance` and `quorate-proto`, and the
+//! modules `cli`, `config`, `daemon`, `engines` and `logging` of `quorate`. If a public item is
+//! removed, renamed or changes its type, these tests stop compiling. In that case fix the product,
+//! not the tests: keep the old name alongside the new one.
 //!
 //! `binary.rs` does the same for commands, routes, metrics and JSON output, and `console.rs` for
 //! the console's API. They start members, so they are modules of `tests/server.rs`.

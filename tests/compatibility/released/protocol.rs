@@ -1,5 +1,6 @@
-//! The gRPC methods and the field numbers, also of Quorate's own services, whose Rust types may change.
-//! `descriptors.bin` is the last release's copy of `src/proto/generated/descriptors.bin`.
+//! Checks that gRPC methods and field numbers stay compatible, including those of Quorate's own
+//! services, whose Rust types may change. `descriptors.bin` is the last release's copy of
+//! `src/proto/generated/descriptors.bin`.
 
 use std::collections::BTreeSet;
 

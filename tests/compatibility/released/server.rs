@@ -1,4 +1,4 @@
-//! A program that contains a member, with its own log.
+//! Embeds a member with a custom logger, as an external program would.
 
 use std::io;
 use std::process::ExitCode;

@@ -1,4 +1,4 @@
-//! A program that reads and changes etcd's settings.
+//! Reads and changes the configuration with the public API, as an external program would.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

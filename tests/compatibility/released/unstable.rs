@@ -1,4 +1,5 @@
-//! The modules that 0.4.0 exported without a promise. Their items may change, but their paths stay.
+//! Pins the paths of the modules that 0.4.0 exported without a stability guarantee. Their items may
+//! change.
 
 #![expect(unused_imports, reason = "the test is that they compile")]
 

@@ -1,4 +1,4 @@
-//! `check`: damage is named with its place, and with the way out.
+//! Tests that `quorate utl check` reports the location of damage and how to recover from it.
 
 use std::fs;
 use std::path::Path;

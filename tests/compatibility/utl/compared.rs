@@ -1,4 +1,5 @@
-//! The commands of etcdutl beside the real etcdutl, on the same files: equal output and exit codes.
+//! Compares `quorate utl` with the real etcdutl on the same files. Output and exit codes must be
+//! equal.
 
 use std::collections::BTreeMap;
 use std::fs;

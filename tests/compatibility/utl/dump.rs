@@ -1,4 +1,4 @@
-//! `dump-logs` and `dump-db`.
+//! Tests `dump-logs` and `dump-db`.
 
 use serde_json::Value;
 

@@ -1,5 +1,5 @@
-//! `quorate utl` as an operator uses it: beside the tools of etcd, and for everything between a backup and members that serve
-//! its data.
+//! End-to-end tests of `quorate utl`: comparisons with etcd's tools, and every step from a backup
+//! to members that serve its data.
 
 mod check;
 mod compared;

@@ -1,4 +1,5 @@
-//! The page checksums of the engine `bbolt`: all commands verify them, and they follow the database.
+//! Tests the page checksums of the `bbolt` engine: all commands verify them, and they stay in step
+//! with the database.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The tools keep owners, modes, symlinks, mount points and the files of others.
+//! Tests that the tools preserve file owners, modes, symlinks, mount points and unrelated files.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};

@@ -1,4 +1,5 @@
-//! Backups become members again: on every engine, as a cluster of three, and never by halves.
+//! Tests restoring members from a backup: on every engine, as a three-member cluster, and without
+//! ever leaving a partial restore.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! Programs that speak the v2 API: `etcdctl`, `curl` and python-etcd get what they get of etcd.
+//! Tests that the v2 clients `etcdctl`, `curl` and python-etcd get the same results from Quorate as
+//! from etcd.
 
 use std::process::Command;
 

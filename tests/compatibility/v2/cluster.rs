@@ -1,4 +1,5 @@
-//! What a cluster says of itself, and what is left without a quorum: a cluster of Quorate beside one of etcd 3.4.
+//! Compares Quorate with etcd 3.4 on v2 statistics, the member list, and behaviour without a
+//! quorum.
 
 use serde_json::Value as Json;
 

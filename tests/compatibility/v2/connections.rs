@@ -1,4 +1,4 @@
-//! Many connections that stay open, and send requests without waiting for the replies.
+//! Tests the v2 API with many persistent connections and pipelined requests.
 
 use std::io::{BufReader, Read, Write};
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! What a data directory holds of the v2 API: it outlives restarts, releases, engines, and the API being switched off.
+//! Tests that v2 data survives restarts, changes of release or engine, and disabling the v2 API.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Keys of the v2 API in a cluster that is to go back to etcd 3.6, which does not start with any such key.
+//! Tests how v2 keys interact with a downgrade to etcd 3.6, which refuses to start if any exist.
 
 use std::process::Command;
 

@@ -1,4 +1,5 @@
-//! The same calls, from a seed, to Quorate and to etcd 3.4: status, headers and body are equal.
+//! Sends the same seeded random v2 requests to Quorate and to etcd 3.4. Status, headers and body
+//! must be equal.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;

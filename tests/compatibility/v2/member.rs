@@ -1,4 +1,4 @@
-//! Members of Quorate and etcd with the v2 API, and plain HTTP to them.
+//! Helpers that start Quorate and etcd members with the v2 API, and send them plain HTTP requests.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};

@@ -1,4 +1,4 @@
-//! Members of etcd 3.4 and Quorate in one cluster with keys of the v2 API.
+//! Tests v2 keys in a mixed cluster of etcd 3.4 and Quorate members.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};

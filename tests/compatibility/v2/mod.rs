@@ -1,4 +1,5 @@
-//! The v2 API as its users meet it: beside etcd 3.4, by their own clients, over their own data directories.
+//! End-to-end tests of the v2 API: comparisons with etcd 3.4, real v2 clients, and existing data
+//! directories.
 
 mod clients;
 mod cluster;

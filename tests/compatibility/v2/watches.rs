@@ -1,4 +1,4 @@
-//! Watchers of Quorate get what those of etcd 3.4 get, byte by byte but for times.
+//! Tests that v2 watchers get the same bytes from Quorate as from etcd 3.4, apart from timestamps.
 
 use std::io::{BufRead, BufReader, Read};
 use std::net::TcpStream;

@@ -1,4 +1,5 @@
-//! `etcdctl downgrade` of the release that Quorate follows, against both servers: the same output and the same log lines.
+//! Runs `etcdctl downgrade`, from the release that Quorate tracks, against Quorate and etcd. Output
+//! and log lines must be equal.
 
 use std::collections::BTreeSet;
 use std::path::Path;

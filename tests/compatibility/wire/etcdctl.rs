@@ -1,4 +1,4 @@
-//! Debian's etcdctl against both servers: the same commands, the same output.
+//! Runs Debian's etcdctl against Quorate and etcd. The same commands must give the same output.
 
 use std::process::Output;
 

@@ -1,4 +1,4 @@
-//! gRPC and HTTP below the messages: metadata, framing, compression, texts of refusals, streams.
+//! Tests the gRPC and HTTP transport: metadata, framing, compression, error messages and streams.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

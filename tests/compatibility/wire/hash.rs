@@ -1,4 +1,5 @@
-//! HashKV: equal to etcd's at every revision, before and after a compaction, with every engine, and after a restart.
+//! Tests that HashKV matches etcd's at every revision, before and after a compaction, with every
+//! engine, and after a restart.
 
 use std::time::Instant;
 

@@ -1,5 +1,5 @@
-//! Locks and elections: the same calls to both servers have the same answers. Waiting callers also get the right answer
-//! when a lease ends, a caller leaves or a member stops.
+//! Tests that lock and election calls get the same responses from Quorate and etcd. Waiters must
+//! also get the right response when a lease ends, a caller disconnects or a member stops.
 
 use std::io::Read;
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
-//! The running server as clients see it: the same calls to it and to a real etcd. That etcd is the release that Quorate
-//! follows, if `scripts/peers` has built it.
+//! Compares Quorate's wire behaviour with a real etcd's by sending both the same calls. The etcd is
+//! the release that Quorate tracks, if `scripts/peers` has built it.
 //!
-//! Each test starts members of its own, on free ports, in a directory of its own.
+//! Each test starts its own members, on free ports and in its own directory.
 
 mod downgrade;
 mod etcdctl;

@@ -1,4 +1,5 @@
-//! Requests to one member, each with the answer of etcd 3.7.5, which is asked too.
+//! Sends requests to a single member, and expects the responses of etcd 3.7.5. The same requests
+//! also run against etcd.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;

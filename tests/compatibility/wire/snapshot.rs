@@ -1,4 +1,5 @@
-//! Snapshots work with etcd's tools: etcdctl saves, checks and restores them, and a real etcd serves their content.
+//! Tests that snapshots work with etcd's tools: etcdctl saves, checks and restores them, and a real
+//! etcd serves their content.
 
 use std::path::Path;
 use std::process::{Command, Output};

@@ -1,4 +1,4 @@
-//! Large requests and responses beside small ones, and clients that stall.
+//! Tests that large requests and responses, and stalled clients, do not block small requests.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

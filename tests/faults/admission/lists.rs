@@ -1,4 +1,4 @@
-//! Lists that are larger than the memory for replies.
+//! Tests range responses that exceed the memory budget for responses.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! The memory budget, and fairness between clients.
+//! Tests the memory budget, and fairness between clients.
 
 mod connections;
 mod lists;

@@ -1,4 +1,5 @@
-//! `quorate ctl top`: each API's work is attributed to its user, address and prefix, and only root sees it.
+//! Tests `quorate ctl top`: the load on each API is attributed to its user, address and prefix, and
+//! only root can see it.
 
 use std::process::{Command, Output};
 

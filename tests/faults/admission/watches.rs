@@ -1,4 +1,4 @@
-//! Watches under the smallest memory budget.
+//! Tests watches under the smallest memory budget.
 
 use quorate_proto::etcdserverpb as pb;
 

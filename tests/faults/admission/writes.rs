@@ -1,4 +1,4 @@
-//! More writes than raft takes at a time are delayed, not refused.
+//! Tests that a burst of more writes than raft accepts at once is delayed, not rejected.
 
 use futures_util::future::join_all;
 

@@ -1,4 +1,5 @@
-//! The cluster finds the flaws of its backup and heals them, and the tools call no broken backup sound.
+//! Tests that the cluster detects and heals missing or damaged backup objects, and that the tools
+//! never report a broken backup as healthy.
 
 use std::fs;
 use std::path::{Path, PathBuf};

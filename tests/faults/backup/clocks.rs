@@ -1,4 +1,4 @@
-//! `--at` after a spell of a wrong clock, and under a wrong `TZ`.
+//! Tests `--at` after the clock has been wrong for a while, and with an invalid `TZ`.
 
 use std::ops::RangeInclusive;
 

@@ -1,4 +1,5 @@
-//! A bad object is named, with the last moment that can be restored, and nothing is half restored.
+//! Tests that a damaged backup object is reported with the last restorable point in time, and never
+//! causes a partial restore.
 
 use std::fs;
 

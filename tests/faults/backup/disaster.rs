@@ -1,7 +1,9 @@
-//! Three members under load lose their disks at a random moment, and are restored, round after round.
+//! Repeatedly destroys the disks of three members under load at a random moment, and restores the
+//! cluster from its backup.
 //!
-//! `BACKUP_ROUNDS`, `BACKUP_RATE` (writes a second), `BACKUP_SEED` and `BACKUP_PROGRAM` (another build of Quorate) change
-//! the run. With `--nocapture` it prints the time lost, which decides nothing.
+//! `BACKUP_ROUNDS`, `BACKUP_RATE` (writes per second), `BACKUP_SEED` and `BACKUP_PROGRAM` (another
+//! build of Quorate) configure the run. With `--nocapture`, the test prints the window of lost
+//! writes, for information only.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! Two clusters with one ID, one past and one URL never write one history.
+//! Tests that two clusters with the same ID, past and backup URL never write to the same backup
+//! history.
 
 use super::{OFTEN, Store, assert_has, destroy, id, keys, number, start, write};
 use crate::kit::process::copy_dir;

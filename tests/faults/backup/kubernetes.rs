@@ -1,5 +1,5 @@
-//! A real kube-apiserver runs on while its cluster is restored to the moment before a mistake, or is
-//! recovered from a member that lacks writes.
+//! Tests that a real kube-apiserver keeps running while its cluster is restored to the moment
+//! before a mistake, or is recovered from a member that lacks writes.
 
 use std::collections::BTreeMap;
 use std::time::Instant;

@@ -1,5 +1,5 @@
-//! The steps after a disaster, as the manual prints them and as the chart renders them. Only addresses, paths and the
-//! time are replaced.
+//! Runs the disaster recovery steps exactly as the manual prints them and the Helm chart renders
+//! them. Only addresses, paths and the time are substituted.
 
 use std::collections::BTreeMap;
 use std::fs;

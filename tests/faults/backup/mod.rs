@@ -1,4 +1,4 @@
-//! Continuous backup as an operator uses it: members with `--backup-to`, and `quorate utl backup`.
+//! End-to-end tests of continuous backup: members with `--backup-to`, and `quorate utl backup`.
 
 mod checks;
 mod clocks;

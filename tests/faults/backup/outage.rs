@@ -1,4 +1,5 @@
-//! A store that fails costs the backup, and never the cluster. The metrics tell.
+//! Tests that an outage of the backup store affects only the backup, never the cluster, and shows
+//! in the metrics.
 
 use super::{OFTEN, Store, assert_has, id, keys, number, start, write};
 use crate::kit::rig::cluster::{Cluster, Options};

@@ -1,4 +1,4 @@
-//! `backup show`, `backup diff`, and `ctl revert` to a time.
+//! Tests `backup show`, `backup diff`, and `ctl revert` to a point in time.
 
 use std::process::Command;
 

@@ -1,4 +1,5 @@
-//! A lost quorum is recovered from a member that lacks writes which the backup and the clients have.
+//! Tests recovering a lost quorum from a member that lacks writes which the backup and the clients
+//! have seen.
 
 use super::{OFTEN, Store, id, keys, start, write};
 use crate::kit::manual::forcing_flags;

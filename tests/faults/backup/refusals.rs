@@ -1,4 +1,4 @@
-//! Wrong settings and arguments are refused with their cause.
+//! Tests that invalid backup settings and arguments are rejected with the reason.
 
 use super::{Store, assert_has, names, write};
 use crate::kit::ports::free_address;

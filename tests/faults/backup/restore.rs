@@ -1,4 +1,4 @@
-//! What a restored cluster has.
+//! Tests the contents of a cluster that is restored from a continuous backup.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,4 +1,5 @@
-//! docs/operations/second-site.md: a restore onto other machines, and the return of the old ones.
+//! Tests docs/operations/second-site.md: a restore onto other machines, followed by the return of
+//! the old ones.
 
 use std::process::Command;
 

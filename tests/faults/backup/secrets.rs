@@ -1,4 +1,4 @@
-//! Encryption, and what must reach neither the store nor a log.
+//! Tests backup encryption, and that secrets reach neither the store nor a log.
 
 use std::os::unix::fs::PermissionsExt;
 

@@ -1,4 +1,5 @@
-//! Real S3 servers, behind a proxy that injects errors, throttling and cut replies.
+//! Tests backups against real S3 servers, behind a proxy that injects errors, throttling and
+//! truncated responses.
 
 use super::{OFTEN, Store, destroy, keys, number, start, write};
 use crate::kit::rig::cluster::Options;

@@ -1,4 +1,5 @@
-//! A shipper without a member, on a store in memory and a paused clock: days of checks and retention in moments.
+//! Tests the backup shipper without a member. An in-memory store and a paused clock let days of
+//! checks and retention run in moments.
 
 use std::cell::Cell;
 use std::collections::VecDeque;

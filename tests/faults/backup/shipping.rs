@@ -1,4 +1,4 @@
-//! Members keep one unbroken history, and keep it small.
+//! Tests that members ship a single backup history without gaps, and keep it small.
 
 use std::time::Duration;
 

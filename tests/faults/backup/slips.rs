@@ -1,4 +1,4 @@
-//! A slip in the settings deletes nothing, exposes nothing, and is logged.
+//! Tests that a mistake in the backup settings deletes nothing, exposes nothing, and is logged.
 
 use super::outage::wait_until;
 use super::{OFTEN, Store, assert_has, keys, start, write};

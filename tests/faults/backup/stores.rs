@@ -1,4 +1,5 @@
-//! Stores that differ from a plain MinIO. All have static credentials, and listen on the loopback device.
+//! Tests object stores that behave differently from a plain MinIO. All use static credentials, and
+//! listen on loopback.
 
 use std::ffi::OsStr;
 use std::fs;

@@ -1,4 +1,4 @@
-//! Backups and members of release 0.3.0.
+//! Tests compatibility with backups and members of release 0.3.0.
 
 use std::path::{Path, PathBuf};
 

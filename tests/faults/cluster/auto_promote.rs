@@ -1,4 +1,4 @@
-//! `--auto-promote`: a learner becomes a voter by itself.
+//! Tests `--auto-promote`, with which a learner becomes a voter automatically.
 
 use tonic::transport::Endpoint;
 

@@ -1,4 +1,5 @@
-//! The default comparison of members names a member with other data, and no sound one.
+//! Tests that the default consistency check between members identifies a diverged member, and never
+//! a healthy one.
 
 use std::time::Duration;
 

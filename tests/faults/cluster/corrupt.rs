@@ -1,4 +1,5 @@
-//! A member whose stored data differs from the others': the cluster finds it, reports it, and keeps it from spreading.
+//! Tests that the cluster detects and reports a member with corrupt data, and keeps the corruption
+//! from spreading.
 
 use std::future::Future;
 use std::ops::{Bound, ControlFlow};

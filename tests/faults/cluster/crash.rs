@@ -1,4 +1,4 @@
-//! Members that crash and come back.
+//! Tests clusters whose members crash and restart.
 
 use crate::kit::rig::cluster::Options;
 use crate::kit::scenario::{cannot_serve, others, under_load};

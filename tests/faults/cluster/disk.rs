@@ -1,4 +1,5 @@
-//! Disks that fill. One full member stops, and the others continue. If all fill, writes stop instead.
+//! Tests full disks. If one member's disk fills, that member stops and the others continue. If all
+//! disks fill, writes stop instead.
 
 use std::process::Command;
 use std::time::Instant;

@@ -1,4 +1,4 @@
-//! Clusters that go back to the release of etcd before theirs, member by member, while clients work.
+//! Tests rolling downgrades to the previous etcd release under client load.
 
 use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction::{Cancel, Enable, Validate};
 

@@ -1,4 +1,4 @@
-//! Members of a cluster with different storage engines, and members that change their engine.
+//! Tests clusters whose members use different storage engines, or change their engine.
 
 use std::path::Path;
 use std::process::Command;

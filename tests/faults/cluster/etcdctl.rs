@@ -1,7 +1,8 @@
-//! Debian's etcdctl against three members: its output has to be the same as with etcd.
+//! Runs Debian's etcdctl against three members, and checks that its output is the same as with
+//! etcd.
 //!
-//! Both clusters go through the same script. Its commands and its output name members by their part in the script,
-//! because IDs, ports and the leader differ between clusters.
+//! Both clusters run the same script. Commands and output refer to members by their role in the
+//! script, because IDs, ports and the leader differ between clusters.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};

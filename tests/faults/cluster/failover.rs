@@ -1,4 +1,5 @@
-//! Real members lose a leader or their peers. `tests/faults/sim` has the cases that need exact timing.
+//! Tests real members that lose their leader or their peers. `tests/faults/sim` has the cases that
+//! need exact timing.
 
 use std::time::Duration;
 

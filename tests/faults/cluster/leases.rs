@@ -1,4 +1,4 @@
-//! Calls about leases are not behind the keys that a member shows.
+//! Tests that a member's responses about leases are never older than the keys that it serves.
 
 use quorate_proto::etcdserverpb as pb;
 

@@ -1,4 +1,4 @@
-//! Links that are cut one way, or lose packets.
+//! Tests asymmetric partitions and packet loss between members.
 
 use std::time::Instant;
 

@@ -1,5 +1,5 @@
-//! Locks and elections in a cluster: their order, and that two callers never hold the same lock at once, whatever
-//! happens to leaders, leases and callers.
+//! Tests locks and elections in a cluster: waiters are served in order, and two callers never hold
+//! the same lock, whatever happens to leaders, leases and callers.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -1,5 +1,6 @@
-//! The five texts by which Bitnami's start script decides whether a data directory still belongs to its cluster. The
-//! script waits for one of them without a time limit, and deletes the directory after any but the first.
+//! Tests the five log messages from which Bitnami's start script decides whether a data directory
+//! still belongs to its cluster. The script waits for one of them without a timeout, and deletes
+//! the directory after any but the first.
 
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;

@@ -1,5 +1,5 @@
-//! Members that have lost what they acknowledged, and may not repair themselves: they stay out, say what to do, and the
-//! cluster keeps every write.
+//! Tests members that have lost acknowledged state while automatic repair is off. They must stay
+//! out of the cluster and log what to do, and the cluster must keep every write.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
-//! Faults of which the effect on writes is timed.
+//! Measures how long faults interrupt writes.
 //!
-//! Each of these tests waits until the others with clusters have ended, and these wait for it. The tests stand together,
-//! so that one wait is enough for all.
+//! These tests never run at the same time as other cluster tests. They are in one module, so that
+//! they wait for the other tests only once.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Members that are added and removed while clients work.
+//! Tests adding and removing members under client load.
 
 use std::time::Duration;
 

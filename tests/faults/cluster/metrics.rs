@@ -1,4 +1,4 @@
-//! Every metric moves when the thing that it counts happens.
+//! Tests that every metric changes when the event that it measures happens.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};

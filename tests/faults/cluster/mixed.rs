@@ -1,4 +1,4 @@
-//! Members of one cluster, some of which are a real etcd (3.4).
+//! Tests mixed clusters of Quorate and real etcd 3.4 members.
 
 use std::process::Command;
 

@@ -1,6 +1,7 @@
-//! Clusters under faults: acknowledged writes are kept, answers are true, and the cluster continues.
+//! Tests clusters under faults: acknowledged writes are kept, responses are correct, and the
+//! cluster keeps serving.
 //!
-//! `QUORATE_TEST_PROGRAM=etcd` runs the same against etcd.
+//! `QUORATE_TEST_PROGRAM=etcd` runs the same tests against etcd.
 
 mod auto_promote;
 mod compare;

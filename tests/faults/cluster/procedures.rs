@@ -1,4 +1,4 @@
-//! The procedures of docs/operations/, carried out with the commands that stand there.
+//! Runs the procedures in docs/operations/, with the commands that those pages show.
 
 use std::path::PathBuf;
 use std::process::Command;

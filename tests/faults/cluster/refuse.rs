@@ -1,4 +1,5 @@
-//! Members that do not belong to the cluster: they are refused with a reason, and the cluster is not disturbed.
+//! Tests that members which do not belong to the cluster are rejected with a reason, and do not
+//! disrupt it.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! A follower that was away for so long that the raft log no longer has its next entries: it gets a
-//! snapshot.
+//! Tests that a follower gets a snapshot if the entries that it needs have been compacted from the
+//! raft log.
 
 use std::time::Instant;
 

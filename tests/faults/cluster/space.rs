@@ -1,4 +1,4 @@
-//! A cluster that runs out of space, and gets space back.
+//! Tests a cluster that runs out of space and then reclaims it.
 
 use std::collections::BTreeSet;
 

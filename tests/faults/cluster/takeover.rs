@@ -1,5 +1,5 @@
-//! Directories of a real etcd that members of Quorate take over one after the other, while clients work: nothing is
-//! lost, and every voter keeps its vote.
+//! Tests a rolling migration in which Quorate takes over the data directories of a real etcd
+//! cluster under load. No data is lost, and every voter stays a voter.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,7 +1,8 @@
-//! A member that applies ahead of its WAL is killed, and its directory still starts.
+//! Tests that a member still starts after being killed while it has applied entries that its WAL
+//! has not synced.
 //!
 //! `CRASH_ROUNDS` is the number of kills. `AHEAD_RELEASE` names the binary of an earlier release,
-//! which then takes its turn on the directory.
+//! which is then also run on the data directory.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! Kills a member in each step of a compaction. It must end up with the hash and the rows of an
+//! Kills a member at each step of a compaction. It must end up with the same hash and rows as an
 //! etcd that was not interrupted.
 
 use std::ops::{Bound, ControlFlow};

@@ -1,4 +1,4 @@
-//! Disks that hang, as the clients of a real cluster see them.
+//! Tests what the clients of a real cluster see when a disk hangs.
 
 use std::cell::Cell;
 use std::rc::Rc;

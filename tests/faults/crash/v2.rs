@@ -1,4 +1,4 @@
-//! A client of the v2 API that works on while members crash.
+//! A v2 API client that keeps writing while members crash, and then verifies its writes.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

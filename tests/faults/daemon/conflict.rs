@@ -1,4 +1,5 @@
-//! Two processes that want the same directory or port: the second process names the first.
+//! Tests two processes that compete for the same data directory or port. The second must report the
+//! conflict with the first.
 
 use crate::kit::process::{Setup, runtime};
 

@@ -1,4 +1,5 @@
-//! SIGKILL at any moment: every acknowledged write is there afterwards, once, at its revision.
+//! Tests that after a SIGKILL at any moment, every acknowledged write is present exactly once, at
+//! its revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};

@@ -1,5 +1,5 @@
-//! Directories that a member must not start on, or must repair first. Each refusal has a clear message, and nothing is
-//! lost.
+//! Tests damaged data directories that a member must reject or repair before starting. Each
+//! rejection has a clear message, and no data is lost.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::{PermissionsExt, chown};

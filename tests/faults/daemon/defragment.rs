@@ -1,4 +1,4 @@
-//! Defragmentation while reads and writes go on.
+//! Tests defragmentation under concurrent reads and writes.
 
 use std::time::{Duration, Instant};
 

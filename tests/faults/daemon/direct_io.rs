@@ -1,4 +1,4 @@
-//! `--wal-direct-io`, as the kernel sees it.
+//! Tests the effect of `--wal-direct-io` as the kernel reports it.
 
 use std::fs::{self, File};
 use std::os::unix::fs::OpenOptionsExt;

@@ -1,4 +1,4 @@
-//! Connections on the peer and metrics ports of a member with a low limit of open files.
+//! Tests connections to the peer and metrics ports of a member with a low open file limit.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

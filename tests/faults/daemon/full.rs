@@ -1,4 +1,5 @@
-//! A disk without space: the member acknowledges only writes that it keeps, and continues when there is space again.
+//! Tests a full disk: the member acknowledges only durable writes, and recovers once there is space
+//! again.
 
 use quorate_proto::etcdserverpb as pb;
 

@@ -1,4 +1,4 @@
-//! A member that starts from its saved index.
+//! Tests starting a member from its saved key index.
 
 use quorate_core::mvcc::save_schedule::CHANGES_MIN;
 use quorate_proto::etcdserverpb as pb;

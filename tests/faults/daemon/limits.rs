@@ -1,4 +1,5 @@
-//! Limits that a running member keeps: the space quota, the time of leases, the length of history.
+//! Tests the limits that a running member enforces: the space quota, lease TTLs and history
+//! retention.
 
 use std::os::unix::fs::{MetadataExt, chown};
 use std::time::{Duration, Instant};

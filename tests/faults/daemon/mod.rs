@@ -1,4 +1,4 @@
-//! The member as an operator sees it: a process, its directory, its signals, its ports and its log.
+//! Tests the member as a process: its data directory, signals, ports and log.
 
 mod conflict;
 mod crash;

@@ -1,4 +1,4 @@
-//! HTTP on the ports of a running member, and a Prometheus that scrapes it.
+//! Tests the HTTP endpoints of a running member, and scraping by a real Prometheus.
 
 use std::collections::BTreeSet;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! A member or a proxy leaves the sockets and directories of others alone.
+//! Tests that a member or a proxy does not touch sockets and directories that are not its own.
 
 use std::fs;
 use std::net::TcpStream;

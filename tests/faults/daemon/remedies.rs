@@ -1,4 +1,5 @@
-//! A start that meets trouble names the way out, and this way works. `quorate utl check` agrees with it.
+//! Tests that a failed start suggests a remedy, that the remedy works, and that `quorate utl check`
+//! agrees with it.
 
 use std::fs;
 use std::os::unix::fs::FileExt;

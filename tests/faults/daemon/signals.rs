@@ -1,4 +1,4 @@
-//! The end of a member by signals, and its notification that it serves.
+//! Tests shutdown by signals, and the readiness notification.
 
 use std::io::{Read, Write};
 use std::os::linux::net::SocketAddrExt;

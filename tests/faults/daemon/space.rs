@@ -1,4 +1,4 @@
-//! A member that runs out of space, and gets space back.
+//! Tests a member that runs out of space and then reclaims it.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! The log at a terminal is for people. Everywhere else it is etcd's.
+//! Tests that the log is human-readable on a terminal, and in etcd's format everywhere else.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};

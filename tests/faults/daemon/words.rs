@@ -1,4 +1,4 @@
-//! The texts of the program: on the command line, and in the log lines that tools wait for.
+//! Tests the program's command-line messages, and the log lines that tools wait for.
 
 use std::process::{Command, Output, Stdio};
 

@@ -1,10 +1,10 @@
-//! Every decoder of bytes from a network or a disk. Its input is the corpus, with every input that a decoder once
-//! failed on, and a few thousand mutations of valid input. `scripts/fuzz` searches for more, guided by the code that
-//! each input reaches.
+//! Fuzzes every decoder of network or disk data. The inputs are a few thousand mutations of valid
+//! data, and the corpus, which holds every input that has ever broken a decoder. `scripts/fuzz`
+//! runs coverage-guided fuzzing to find more.
 //!
-//! `FUZZ_SEED` draws other mutations, `FUZZ_ROUNDS` more of them. The current input is always in a file, which the test
-//! names. The file stays after a failure, even if the process ends. `FUZZ_INPUT=<file>` runs that input alone. After
-//! the repair, add it to `corpus/`.
+//! `FUZZ_SEED` selects other mutations, and `FUZZ_ROUNDS` runs more of them. The current input is
+//! always written to a file whose path the test prints, so it survives even a crash of the process.
+//! `FUZZ_INPUT=<file>` runs only that input. After fixing the bug, add the input to `corpus/`.
 
 mod mutate;
 mod targets;

@@ -1,4 +1,4 @@
-//! Damage, drawn from a seed.
+//! Mutates fuzz inputs at random, from a seed.
 
 use seeded::Random;
 

@@ -1,4 +1,4 @@
-//! The same clients and judges, with proxies that own keys and answer reads from memory.
+//! Runs the linearizability tests through leasing proxies, which serve reads from their cache.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -1,8 +1,7 @@
-//! Compares the answers of a cluster, while its members and links fail, with the possible answers of a single store
-//! that does one thing at a time.
+//! Checks that a cluster's responses are linearizable while its members and links fail.
 //!
-//! `LIN_SECONDS` is the duration of the faults (15), `LIN_SEED` chooses them. `QUORATE_TEST_PROGRAM=etcd` runs the same
-//! against etcd, which checks the judges.
+//! `LIN_SECONDS` is how long faults are injected (default 15), and `LIN_SEED` chooses them.
+//! `QUORATE_TEST_PROGRAM=etcd` runs the same tests against etcd, which validates the checkers.
 
 use crate::kit::{check, record, rig};
 

@@ -1,4 +1,4 @@
-//! The faults while the clients work: one after the other, drawn from a seed.
+//! Injects a seeded random sequence of faults, one at a time, while the clients run.
 
 use std::time::{Duration, Instant};
 

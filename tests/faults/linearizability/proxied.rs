@@ -1,5 +1,5 @@
-//! The same clients and judges, with a gRPC proxy before the members: watches through it keep the promises of a member's
-//! watches.
+//! Runs the linearizability tests through a gRPC proxy. Watches through the proxy must give the
+//! same guarantees as watches on a member.
 
 use std::time::{Duration, Instant};
 

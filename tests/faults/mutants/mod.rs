@@ -1,10 +1,11 @@
-//! The patches beside this file. Each is a bug, and names the test that notices it. Numbers up to 17 are bugs that
-//! releases of etcd have had, by the record of its robustness tests and its issues. The others are slips that are
-//! easily made where Quorate decides about correctness. From 50 on, each removes a safety rule of the repair,
-//! and from 80 on, one of the continuous backup, of failover, of locks or of lone founders.
+//! Mutation tests. Each patch next to this file introduces a bug, and names the test that catches
+//! it. Numbers up to 17 are bugs that etcd releases have had, according to its robustness tests and
+//! issues. The others are easy mistakes in Quorate's correctness-critical code. From 50 on, each
+//! removes a safety rule of the repair, and from 80 on, a safety rule of the continuous backup, of
+//! failover, of locks or of single-member bootstrap.
 //!
-//! `scripts/mutate` applies each patch to a copy of the code and runs its test. This module only checks that each patch
-//! still fits the code at a single place, and that its test exists.
+//! `scripts/mutate` applies each patch to a copy of the code and runs its test. This module only
+//! checks that each patch still applies in exactly one place, and that its test exists.
 
 use std::path::{Path, PathBuf};
 

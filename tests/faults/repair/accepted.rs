@@ -1,4 +1,5 @@
-//! Whole clusters that were put back to copies of different moments, and `quorate utl accept-rollback`.
+//! Tests `quorate utl accept-rollback` on clusters whose members were all rolled back to copies
+//! from different times.
 
 use super::rollback::c_witnesses;
 use super::*;

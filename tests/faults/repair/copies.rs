@@ -1,4 +1,5 @@
-//! Who gets a copy, what it holds, and where it is put.
+//! Tests the copy of the data that a peer sends for a repair: who may get it, what it contains, and
+//! where it is stored.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! What a bad disk does to a member's files. Files are changed in place, so a running member sees it too.
+//! Injects disk faults into a member's files. Files are changed in place, so a running member sees
+//! the damage too.
 
 use std::fs::{self, File};
 use std::io::Read;

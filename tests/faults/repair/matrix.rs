@@ -1,4 +1,5 @@
-//! Each fault in each file, in stopped and in running members. `table.rs` says how to run all cells.
+//! Tests each fault in each file, on stopped and on running members. `table.rs` explains how to run
+//! the full matrix.
 
 use std::path::PathBuf;
 use std::{fmt, fs};

@@ -1,4 +1,5 @@
-//! Damaged members as processes: they give no wrong answer, and repair themselves or say what to do.
+//! Tests that damaged member processes never return a wrong response, and either repair themselves
+//! or log what to do.
 //!
 //! ```text
 //! let mut cluster = filled(3, options("redb")).await;

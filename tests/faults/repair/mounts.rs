@@ -1,4 +1,5 @@
-//! Volumes that come late. The data path is a symlink here, which changes where it leads as a mount does.
+//! Tests data volumes that are mounted late. The tests simulate a mount by retargeting a symlink at
+//! the data path.
 
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -1,4 +1,4 @@
-//! The process around a repair: what clients, probes and supervisors see of it.
+//! Tests what clients, health probes and supervisors see of a member's process during a repair.
 
 use std::fs;
 use std::net::SocketAddr;

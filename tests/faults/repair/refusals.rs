@@ -1,4 +1,5 @@
-//! The limits of repair. A member that gives up keeps its files and prints commands, which these tests run.
+//! Tests the cases that automatic repair cannot handle. A member that gives up keeps its files and
+//! prints recovery commands, which these tests run.
 
 use std::fs;
 use std::process::Command;

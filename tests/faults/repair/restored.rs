@@ -1,4 +1,4 @@
-//! Former members beside a restore that has their IDs.
+//! Tests members of the old cluster running alongside a restored cluster that has the same IDs.
 
 use std::path::Path;
 use std::sync::Arc;

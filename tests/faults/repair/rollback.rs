@@ -1,4 +1,4 @@
-//! Data directories that were replaced by an older copy.
+//! Tests members whose data directory was replaced by an older copy.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! The scrub of running members: it finds damage that nobody reads, and repairs WAL and snapshots locally.
+//! Tests the background scrub, which finds damage in data that nobody reads, and repairs the WAL
+//! and snapshots locally.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Snapshots and repairs on disks with little space.
+//! Tests snapshots and repairs on nearly full disks.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;

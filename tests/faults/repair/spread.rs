@@ -1,4 +1,5 @@
-//! Damage stays in its member, even if no scrub has found it yet. `table.rs` says how to run all cells.
+//! Tests that damage does not spread to other members, even before a scrub has found it. `table.rs`
+//! explains how to run the full matrix.
 
 use std::fmt;
 

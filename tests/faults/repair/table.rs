@@ -1,7 +1,8 @@
-//! Runs a table of cases on each engine, and prints it. Member B gets the faults.
+//! Runs a matrix of test cases on each engine, and prints the results. Faults are injected into
+//! member B.
 //!
-//! An ordinary run takes a sample. `REPAIR_MATRIX=all` runs all cells. Any other text selects the cells whose
-//! `ENGINE: ROW` contains it; `|` separates alternatives.
+//! By default only a sample runs. `REPAIR_MATRIX=all` runs all cases. Any other value selects the
+//! cases whose `ENGINE: ROW` contains it, with `|` between alternatives.
 
 use std::fmt::Display;
 use std::panic::AssertUnwindSafe;

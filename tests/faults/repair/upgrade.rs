@@ -1,4 +1,4 @@
-//! Rolling upgrades from earlier releases.
+//! Tests repairs during and after rolling upgrades from earlier releases.
 
 use super::faults::{flip_entry, flip_value, wipe};
 use super::table::ENGINES;

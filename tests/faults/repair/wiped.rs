@@ -1,4 +1,5 @@
-//! A member that has lost its volume comes back under its old command line, however the cluster has changed since.
+//! Tests that a member which has lost its volume rejoins with its old command line, however the
+//! cluster has changed since.
 
 use super::faults::{flip_value, wipe};
 use super::{

@@ -1,4 +1,4 @@
-//! Raft's promises, checked on every message that leaves a member.
+//! Checks raft's invariants on every message that a member sends.
 
 use std::collections::BTreeMap;
 use std::hash::Hasher;

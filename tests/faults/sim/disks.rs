@@ -1,4 +1,4 @@
-//! Disks that hang under a member that goes on applying, and disks that fill.
+//! Simulates disks that hang while the member keeps applying entries, and disks that fill up.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Faults that aim at the leader: true and false link failures, and proposals that outlast a term.
+//! Injects faults that target the leader: real and falsely reported link failures, and proposals
+//! that outlast a term.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,8 +1,8 @@
-//! The history that all members share, and the checks against it.
+//! Records the history that all members must agree on, and checks responses against it.
 //!
-//! The state of every member is read each time that the member publishes it. The first member that shows a revision
-//! adds it to the history. Every later member has to show the same. Calls and watches are recorded with their answers
-//! and compared with the whole history at the end.
+//! A member's state is read whenever the member publishes it. The first member to reach a revision
+//! adds it to the history, and every other member must match it. Calls and watches are recorded
+//! with their responses, and compared with the complete history at the end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};

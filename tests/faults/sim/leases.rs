@@ -1,4 +1,4 @@
-//! Leases with checkpoints, which the leader writes into the raft log where the feature is on.
+//! Checks lease checkpoints, which the leader writes to the raft log if the feature is enabled.
 
 use std::time::Duration;
 

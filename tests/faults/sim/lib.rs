@@ -1,12 +1,14 @@
-//! Whole clusters in a single thread, from a seed.
+//! Deterministic simulation of an entire cluster on a single thread, driven by a seed.
 //!
-//! The members are real: every actor of the server, its write-ahead log, its services. Their surroundings are
-//! simulated: disks that lose unsynced writes or [`damage`] synced ones, threads that hang, a network that loses and
-//! delays, and a clock that moves only when there is nothing else to do. So minutes of a cluster's life take
-//! milliseconds, and a seed that fails always fails in the same way.
+//! The members run the real code: all actors, the WAL and the services. Their environment is
+//! simulated: disks that lose unsynced writes or [`damage`] synced ones, threads that hang, a
+//! network that drops and delays messages, and a clock that advances only when everything is idle.
+//! Minutes of cluster time therefore take milliseconds, and a failing seed always fails in the same
+//! way.
 //!
-//! [`run`] is a life. Clients call and watch while faults strike. Then the faults end, and every answer has to agree
-//! with a single history ([`history`]).
+//! [`run`] performs one simulation run, also called a life. Clients send requests and watch while
+//! faults are injected. Then the faults stop, and every response must be consistent with a single
+//! history ([`history`]).
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! The log lines of the simulated members.
+//! Handles the log output of the simulated members.
 
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;

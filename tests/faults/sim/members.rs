@@ -1,4 +1,4 @@
-//! Members that are replaced while the cluster lives.
+//! Replaces members while the simulated cluster is running.
 
 use std::rc::Rc;
 use std::time::Duration;

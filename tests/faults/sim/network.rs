@@ -1,8 +1,8 @@
-//! The network between the members: it delays, loses, repeats and reorders messages, and knows which members are cut
-//! off.
+//! The simulated network between members. It delays, drops, duplicates and reorders messages, and
+//! tracks partitions.
 //!
-//! Raft's messages travel as values. Questions over HTTP go through pipes to the real handlers. [`RaftAudit`] sees
-//! every message as it leaves.
+//! Raft messages are passed as values, while HTTP requests go through pipes to the real handlers.
+//! [`RaftAudit`] sees every message as it is sent.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};

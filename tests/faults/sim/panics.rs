@@ -1,4 +1,4 @@
-//! Ends the run when a task panics. Otherwise only the task would end.
+//! Fails the run when a task panics. Otherwise the panic would end only that task.
 
 use std::cell::RefCell;
 use std::sync::Once;

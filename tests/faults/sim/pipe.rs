@@ -1,4 +1,4 @@
-//! A connection between two machines, which a partition breaks.
+//! A simulated connection between two machines, which breaks on a partition.
 
 use std::io;
 use std::pin::Pin;

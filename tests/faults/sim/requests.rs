@@ -1,4 +1,4 @@
-//! Checks that no request commits twice, by the appends that leaders send.
+//! Inspects the leaders' append messages to check that no request is committed twice.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! The course of a run: clients call, faults strike, and at the end all members have to serve and agree.
+//! The phases of a run: clients send requests while faults are injected, and at the end all members
+//! must be serving and consistent.
 
 use std::cell::Cell;
 use std::future::Future;

@@ -1,6 +1,7 @@
-//! The users of the clients, and their permissions as far as the clients know them.
+//! The simulated clients' users, and the permissions that the clients know them to have.
 //!
-//! Users are identified by the name in a certificate, because passwords and tokens would bring randomness of their own.
+//! Users are identified by the name in a certificate, because passwords and tokens would add
+//! nondeterminism.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The parts of a run, and the loop that drives it.
+//! The components of a simulation run, and the loop that drives them.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! The lines of gRPC calls.
+//! Tests the audit log lines of gRPC calls.
 
 use std::time::Duration;
 

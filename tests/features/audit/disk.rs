@@ -1,4 +1,5 @@
-//! The file: its settings, its rotation, its last lines, and a disk that hangs or is full.
+//! Tests the audit log file: its settings, rotation, the final lines at shutdown, and a hung or
+//! full disk.
 
 use std::fs;
 use std::io::{BufRead, BufReader};

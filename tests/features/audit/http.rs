@@ -1,4 +1,5 @@
-//! The lines of JSON, WebSocket and v2 requests, and of those that the rules of the port deny.
+//! Tests the audit log lines of JSON, WebSocket and v2 requests, and of requests that the client
+//! port's access rules deny.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

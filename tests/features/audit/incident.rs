@@ -1,4 +1,5 @@
-//! A prefix is deleted by mistake, on a cluster with mTLS and users.
+//! Uses the audit log to investigate a prefix that was deleted by mistake, on a cluster with mTLS
+//! and users.
 
 use std::process::Command;
 

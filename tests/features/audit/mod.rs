@@ -1,4 +1,4 @@
-//! `--audit-log`, as an operator reads it: the lines of each API, and a disk that does not take them.
+//! End-to-end tests of `--audit-log`: the lines of each API, and a disk that fails to store them.
 
 mod calls;
 mod disk;

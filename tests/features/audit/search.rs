@@ -1,4 +1,4 @@
-//! `quorate utl audit`, and the lines that it needs.
+//! Tests searching with `quorate utl audit`, and the log lines that the search relies on.
 
 use std::io::Write;
 use std::path::PathBuf;

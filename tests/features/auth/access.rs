@@ -1,5 +1,5 @@
-//! The permission that each call needs. Every call is made without a user, by a user without a role, by a user with the
-//! needed permission, and by root.
+//! Tests the permission that each call needs. Every call is made anonymously, by a user without a
+//! role, by a user with the needed permission, and by root.
 
 use futures_util::future::join_all;
 use quorate_proto::authpb::Permission;

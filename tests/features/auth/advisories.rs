@@ -1,8 +1,8 @@
-//! Each vulnerability of etcd that was published in 2026, with the test that finds it. The installed etcd 3.4 is older
-//! than all the repairs, so it shows that these tests find something.
+//! Regression tests for each etcd vulnerability published in 2026. The installed etcd 3.4 predates
+//! all the fixes, so it shows that the tests can detect the vulnerabilities.
 //!
-//! Two more vulnerabilities concern TLS and have their tests there (`tests/features/tls`): client certificates that are accepted
-//! although a revocation list names them, and handshakes that never end.
+//! Two more vulnerabilities concern TLS, and are tested in `tests/features/tls`: accepting revoked
+//! client certificates, and handshakes that never finish.
 
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb as pb;

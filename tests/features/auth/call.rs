@@ -1,4 +1,4 @@
-//! Every call of the API as data, so that a table can hold the expected result of each.
+//! Represents every API call as data, for table-driven tests.
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::health::HealthCheckRequest;

@@ -1,4 +1,5 @@
-//! Users, roles and tokens on all members of a cluster, through crashes, snapshots and members of etcd.
+//! Tests that users, roles and tokens are consistent on all members, across crashes and snapshots,
+//! and in mixed clusters with etcd.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Signed tokens. A member makes a token, and every other member that knows the key accepts it, whichever program it
-//! runs. Other texts that are signed with the same key are refused.
+//! Tests JWT tokens. A token that one member issues is accepted by every Quorate or etcd member
+//! that has the key. Other payloads signed with the same key are rejected.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

@@ -1,7 +1,9 @@
-//! Authentication from outside: who may call what, how long tokens live, and whether all members of a cluster agree.
+//! End-to-end tests of authentication: who may call what, how long tokens live, and whether all
+//! members of a cluster agree.
 //!
-//! The expected answers are those of the release that Quorate follows, and this release is asked too.
-//! `QUORATE_TEST_PROGRAM=etcd` runs everything against etcd alone, which checks the tests themselves.
+//! The expected responses are those of the etcd release that Quorate tracks, and the tests run
+//! against that release too. `QUORATE_TEST_PROGRAM=etcd` runs everything against etcd alone, which
+//! validates the tests themselves.
 
 mod access;
 mod advisories;

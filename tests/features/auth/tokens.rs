@@ -1,4 +1,4 @@
-//! Simple tokens: their form, the places where a client can send them, and their end.
+//! Tests simple tokens: their format, where a client can send them, and when they become invalid.
 
 use std::time::{Duration, Instant};
 

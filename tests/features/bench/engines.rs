@@ -1,5 +1,6 @@
-//! `quorate bench engines` and `quorate bench server` as a user calls them, at small sizes whose speed means nothing.
-//! Every engine has to finish, the reports have to be consistent, and no files may be left behind.
+//! Smoke tests of `quorate bench engines` and `quorate bench server`, at sizes too small for
+//! meaningful timings. Every engine must finish, the reports must be consistent, and no files may
+//! be left behind.
 
 use std::collections::BTreeSet;
 use std::fs;

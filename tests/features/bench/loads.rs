@@ -1,4 +1,5 @@
-//! `quorate bench` against a real etcd: the report has to agree with the content of the server.
+//! Runs `quorate bench` against a real etcd, and checks that the report matches the data on the
+//! server.
 
 use std::ffi::OsString;
 use std::io::{Read, Write};

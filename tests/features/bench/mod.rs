@@ -1,4 +1,4 @@
-//! `quorate bench`: its reports have to be true. No test here judges speed.
+//! Tests that the reports of `quorate bench` are accurate. No test here checks speed.
 
 mod engines;
 mod loads;

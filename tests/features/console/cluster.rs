@@ -1,4 +1,4 @@
-//! The overview of whole clusters, healthy or not.
+//! Tests the console's overview of healthy and unhealthy clusters.
 
 use quorate_proto::etcdserverpb as pb;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! `quorate console` as a process.
+//! Tests the `quorate console` process: its flags, startup and shutdown.
 
 use serde_json::json;
 use tokio::net::TcpListener;

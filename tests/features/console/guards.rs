@@ -1,4 +1,5 @@
-//! Who gets an answer at all: the secret, host names, other sites, and when a member has a console.
+//! Tests the console's access checks: the secret, host names, cross-site requests, and when a
+//! member serves the console at all.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Revisions, differences and revert.
+//! Tests the console's revision history, diffs and revert.
 
 use quorate_proto::etcdserverpb::{self as pb, request_op::Request};
 use serde_json::{Value, json};

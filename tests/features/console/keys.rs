@@ -1,4 +1,4 @@
-//! The tree, single keys, leases and watches.
+//! Tests the console's API for the key tree, single keys, leases and watches.
 
 use quorate_proto::etcdserverpb as pb;
 use serde_json::{Value, json};

@@ -1,4 +1,5 @@
-//! The console's API as a browser calls it: at `quorate console` before Quorate and etcd, and at a member.
+//! Tests the console's API as a browser calls it: on `quorate console` in front of Quorate or etcd,
+//! and on a member.
 
 mod cluster;
 mod command;

@@ -1,4 +1,4 @@
-//! `revert/apply` as the callers of release 0.3.0 use it: they repeat the request of `revert/plan`
+//! Tests `revert/apply` as clients of release 0.3.0 use it: they repeat the `revert/plan` request
 //! with its `plannedAt`.
 
 use quorate_proto::authpb::permission::Type;

@@ -1,4 +1,5 @@
-//! A visitor sees what their roles allow, by password and by certificate.
+//! Tests that a console user sees only what their roles allow, whether logged in by password or by
+//! certificate.
 
 use std::sync::Arc;
 

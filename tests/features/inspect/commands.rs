@@ -1,4 +1,4 @@
-//! What the commands print.
+//! Tests the output of the inspection commands.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

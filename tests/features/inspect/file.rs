@@ -1,4 +1,4 @@
-//! `export` and `import`.
+//! Tests `export` and `import`.
 
 use std::fs;
 

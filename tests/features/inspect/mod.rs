@@ -1,4 +1,5 @@
-//! The commands of docs/inspect.md and their library, against Quorate and against etcd.
+//! Tests the commands in docs/inspect.md and the library behind them, against Quorate and against
+//! etcd.
 
 mod commands;
 mod file;

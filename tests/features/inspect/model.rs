@@ -1,4 +1,5 @@
-//! The library's results equal what plain ranges over a random store give, however they are paged.
+//! Tests that the inspection library's results on a random store match plain range reads, however
+//! they are paginated.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! `revert`: what it writes, what it leaves, and what it reports.
+//! Tests `revert`: what it writes, what it leaves unchanged, and what it reports.
 
 use std::io::{Read, Write};
 use std::process::Stdio;

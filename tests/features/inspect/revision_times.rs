@@ -1,4 +1,4 @@
-//! The members' record of when they applied which revision.
+//! Tests the members' record of when they applied each revision.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `undo`, and the rules for leases and Kubernetes objects that all plans share.
+//! Tests `undo`, and the rules for leases and Kubernetes objects that all plans share.
 
 use bytes::Bytes;
 use quorate_inspect::{Change, Inspector, PlanOptions, UndoRequest};

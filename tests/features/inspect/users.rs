@@ -1,4 +1,4 @@
-//! A user sees what their roles allow, and nothing else.
+//! Tests that the inspection commands show a user only what their roles allow.
 
 use quorate_client::methods;
 use quorate_inspect::{Inspector, RevertRequest, Saved};

@@ -1,4 +1,4 @@
-//! Temporary rules: blocks on every API, and in an emergency.
+//! Tests temporary rules that block clients, on every API and in an emergency.
 
 use futures_util::{SinkExt, StreamExt, stream};
 use http::Method;

@@ -1,4 +1,4 @@
-//! The limits file: at a start, at a reload, and on trial.
+//! Tests the limits file at startup, on reload, and in a trial run.
 
 use super::{Ctl, Rules, assert_refused, example, metric, wait_metric};
 use crate::kit::browser::Browser;

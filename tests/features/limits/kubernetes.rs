@@ -1,4 +1,5 @@
-//! A client of a real kube-apiserver floods a custom resource, under the example's rules.
+//! Tests the example rules against a client that floods a custom resource through a real
+//! kube-apiserver.
 
 use futures_util::future::join_all;
 use serde_json::json;

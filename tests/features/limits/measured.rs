@@ -1,4 +1,4 @@
-//! Measurements of limits. They print figures, and judge no time.
+//! Measures the effect of limits. The tests print figures, and assert nothing about timing.
 //!
 //! `cargo test --release --test server limits::measured -- --ignored --nocapture --test-threads=1`
 

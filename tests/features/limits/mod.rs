@@ -1,4 +1,5 @@
-//! Limits by prefix, user and address (docs/limits.md), and watches whose right has ended.
+//! Tests limits by prefix, user and address (docs/limits.md), and watches whose permission has been
+//! revoked.
 
 mod blocks;
 mod file;

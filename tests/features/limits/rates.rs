@@ -1,4 +1,4 @@
-//! Rates and `max-watches`, and what `top` shows of a client.
+//! Tests rate limits and `max-watches`, and what `top` shows about a client.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! A watch needs its user's right for as long as it lasts. The end of the grace period is tested
-//! with the hub, whose clock a test can advance.
+//! Tests that a watch delivers events only while its user has permission. The end of the grace
+//! period is covered by the watch hub's tests, which can advance the clock.
 
 use http::Method;
 use http_body_util::Full;

@@ -1,4 +1,4 @@
-//! `max-bytes` and `max-keys`.
+//! Tests the storage limits `max-bytes` and `max-keys`.
 
 use std::collections::BTreeMap;
 

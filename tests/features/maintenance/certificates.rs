@@ -1,4 +1,5 @@
-//! Certificates that open connections hide, and those that expire.
+//! Tests how the maintenance checks treat expiring certificates, and certificate problems that
+//! established connections hide.
 
 use std::time::{Duration, SystemTime};
 

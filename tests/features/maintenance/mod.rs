@@ -1,4 +1,5 @@
-//! `ctl ok-to-stop`, `ctl member roll` and `ctl member replace`, and the verdict that they share.
+//! Tests `ctl ok-to-stop`, `ctl member roll` and `ctl member replace`, and the safety check that
+//! they share.
 
 mod certificates;
 mod replace;

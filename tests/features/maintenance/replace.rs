@@ -1,4 +1,4 @@
-//! `ctl member replace`, killed after each of its steps.
+//! Tests `ctl member replace`, killing the command after each of its steps.
 
 use super::{BRIEF, Ctl, light_load};
 use crate::features::migration::{ctl, etcd, start};

@@ -1,4 +1,5 @@
-//! `ctl member roll`. Its command only prints the member's name, and the test restarts that member.
+//! Tests `ctl member roll`. The restart command given to it only prints the member's name, and the
+//! test restarts that member.
 
 use std::time::{Duration, Instant};
 

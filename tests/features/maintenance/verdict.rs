@@ -1,6 +1,7 @@
-//! Puts clusters into random states, and acts on each yes of `ok-to-stop`.
+//! Puts clusters into random states, and really stops a member whenever `ok-to-stop` allows it.
 //!
-//! `VERDICT_STATES` states are tried from `VERDICT_SEED` on, `VERDICT_AT_ONCE` at a time.
+//! The test tries `VERDICT_STATES` states, starting at seed `VERDICT_SEED`, and runs
+//! `VERDICT_AT_ONCE` of them in parallel.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

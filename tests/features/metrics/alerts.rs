@@ -1,6 +1,7 @@
-//! Every alert in a real Prometheus beside real members: the alerts in `deploy/` and those that etcd publishes.
+//! Tests every alert with a real Prometheus and real members: the alerts in `deploy/` and those
+//! that etcd publishes.
 //!
-//! Each fault is made on members of its own, while a healthy cluster serves beside them. In the rules, time runs
+//! Each fault gets its own members, while a healthy cluster runs alongside. In the rules, time runs
 //! [`FASTER`]: an alert that waits for ten minutes fires after ten seconds.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! The buckets of etcd's histograms. Dashboards and alerts name their bounds.
+//! The bucket bounds of etcd's histograms, which dashboards and alerts depend on.
 
 /// Each histogram with its first bound, the factor between two bounds, and their number.
 #[rustfmt::skip]

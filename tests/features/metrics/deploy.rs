@@ -1,4 +1,4 @@
-//! The alerts and dashboards in `deploy/`.
+//! Tests the alerts and dashboards in `deploy/`.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,5 +1,5 @@
-//! The page `/metrics` as other programs read it: against the list of etcd's metrics, against a running etcd, through
-//! promtool, and scraped by a real Prometheus.
+//! Tests `/metrics` against the list of etcd's metrics and against a running etcd, and with
+//! promtool and a real Prometheus.
 
 mod alerts;
 mod buckets;

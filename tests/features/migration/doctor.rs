@@ -1,4 +1,5 @@
-//! `ctl doctor` on real members. The unit tests of the console make each rule fire.
+//! Tests `ctl doctor` on real members. The individual rules are covered by the console's unit
+//! tests.
 
 use serde_json::{Value, json};
 

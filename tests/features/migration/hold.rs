@@ -1,4 +1,5 @@
-//! From etcd to Quorate and back to the same etcd, with `--hold-cluster-version`.
+//! Tests migrating from etcd to Quorate and back to the same etcd release, with
+//! `--hold-cluster-version`.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

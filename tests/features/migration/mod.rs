@@ -1,4 +1,5 @@
-//! The move from etcd and back: `ctl doctor`, `quorate rehearse` and `--hold-cluster-version`.
+//! Tests migration from etcd and back: `ctl doctor`, `quorate rehearse` and
+//! `--hold-cluster-version`.
 
 pub mod doctor;
 mod hold;

@@ -1,4 +1,4 @@
-//! `quorate rehearse` beside real etcd members.
+//! Tests `quorate rehearse` alongside real etcd members.
 
 use std::fs;
 use std::os::unix::fs::{FileExt, PermissionsExt};

@@ -1,4 +1,5 @@
-//! The commands that `doctor` prints fit the cause, and cure it when a shell runs them as printed.
+//! Tests that the commands which `doctor` suggests match the problem, and fix it when run verbatim
+//! in a shell.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! `--proxy on|readonly`.
+//! Tests the forwarding proxy, `--proxy on|readonly`.
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! `gateway start`.
+//! Tests the TCP gateway, `gateway start`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::Command;

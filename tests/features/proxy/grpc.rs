@@ -1,4 +1,4 @@
-//! `grpc-proxy start`.
+//! Tests the gRPC proxy, `grpc-proxy start`.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Members and proxies spell the headers of HTTP/1.1 replies as etcd does.
+//! Tests that members and proxies spell HTTP/1.1 response headers as etcd does.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! HTTP/2 and gRPC's protocol, at `grpc-proxy` and at `--proxy`.
+//! Tests how `grpc-proxy` and `--proxy` handle the HTTP/2 and gRPC protocols.
 
 use std::collections::HashSet;
 use std::io::Write;

@@ -1,4 +1,5 @@
-//! `grpc-proxy start --experimental-leasing-prefix`. `tests/faults/linearizability/leased.rs` judges answers under load.
+//! Tests the leasing proxy, `grpc-proxy start --experimental-leasing-prefix`.
+//! `tests/faults/linearizability/leased.rs` checks its responses under load.
 
 use nix::sys::signal::Signal;
 use quorate_proto::etcdserverpb as pb;

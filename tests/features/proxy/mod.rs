@@ -1,4 +1,4 @@
-//! The programs between clients and members, with members of Quorate and of etcd behind them.
+//! Tests the proxies and the gateway, in front of Quorate and etcd members.
 
 mod forward;
 mod gateway;

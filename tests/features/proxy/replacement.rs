@@ -1,4 +1,5 @@
-//! Every member of a cluster is replaced, while clients work through proxies that follow the cluster.
+//! Tests that proxies track the cluster's membership while every member is replaced under client
+//! load.
 
 use std::cell::{Cell, RefCell};
 use std::path::Path;

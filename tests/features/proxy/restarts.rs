@@ -1,4 +1,4 @@
-//! Watches through the gRPC proxy while its member restarts.
+//! Tests watches through the gRPC proxy while the member behind it restarts.
 
 use quorate_proto::etcdserverpb as pb;
 use tonic::Code;

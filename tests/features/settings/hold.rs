@@ -1,4 +1,4 @@
-//! Other spellings of `--hold-cluster-version`.
+//! Tests variant spellings of `--hold-cluster-version`.
 
 use super::loader::{Answer, file, load, served};
 

@@ -1,4 +1,5 @@
-//! Flags, variables and files through the real loader. Tests that need a process start the binary.
+//! Tests flags, environment variables and configuration files with the real loader. Tests that need
+//! a process start the binary.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -1,4 +1,4 @@
-//! Command lines and configuration files as etcd's users write them.
+//! Tests command lines and configuration files as etcd's users write them.
 
 mod hold;
 mod loader;

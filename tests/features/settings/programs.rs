@@ -1,4 +1,4 @@
-//! Command lines of scripts and units, run against a member.
+//! Tests command lines from scripts and service units against a member.
 
 use std::net::TcpStream;
 use std::process::{Command, Stdio};

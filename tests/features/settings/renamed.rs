@@ -1,4 +1,4 @@
-//! Settings under their names of etcd 3.4 to 3.6.
+//! Tests settings under the names that they had in etcd 3.4 to 3.6.
 
 use quorate_config::{Config, Gate, Notice};
 

@@ -1,4 +1,4 @@
-//! The rules of docs/flags.md, checked for every flag of every command.
+//! Checks every flag of every command against the rules in docs/flags.md.
 
 use std::any::TypeId;
 use std::path::PathBuf;

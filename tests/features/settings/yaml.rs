@@ -1,4 +1,4 @@
-//! YAML files, read by Quorate and by etcd.
+//! Tests that Quorate and etcd read the same YAML configuration files.
 
 use std::process::{Command, Stdio};
 

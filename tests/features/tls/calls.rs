@@ -1,4 +1,4 @@
-//! Calls between members besides raft's messages, and a snapshot, over TLS.
+//! Tests snapshot transfers and non-raft calls between members over TLS.
 
 use quorate_proto::etcdserverpb as pb;
 use tokio_stream::wrappers::ReceiverStream;

@@ -1,4 +1,4 @@
-//! Certificates of every kind, shown to a member and to a real etcd.
+//! Tests that a member accepts and rejects the same kinds of certificate as a real etcd.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! `quorate-client` and a member, over TLS and with a login.
+//! Tests `quorate-client` against a member with TLS and authentication.
 
 use std::time::Duration;
 

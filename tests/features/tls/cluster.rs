@@ -1,4 +1,4 @@
-//! Members that use TLS between each other: they form a cluster, and members without a valid certificate are kept out.
+//! Tests peer TLS: members form a cluster, and members without a valid certificate are rejected.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! curl over TLS: the pages of the client and the metrics port, by HTTP/1.1 and HTTP/2.
+//! Tests the HTTP endpoints of the client and metrics ports with curl over TLS, on HTTP/1.1 and
+//! HTTP/2.
 
 use std::process::Command;
 

@@ -1,4 +1,5 @@
-//! A member that dials another: the certificate that it shows, the certificates that it accepts, and its timeout.
+//! Tests outgoing peer connections: the certificate that a member presents, the certificates that
+//! it accepts, and its timeout.
 
 use std::io;
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,4 @@
-//! etcdctl over TLS: accepted and refused clients, with Quorate and with etcd.
+//! Tests which etcdctl clients Quorate and etcd accept or reject over TLS.
 
 use std::process::{Command, Stdio};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! TLS between real programs: members and their clients, members and each other, and etcd among them.
+//! End-to-end tests of TLS: between clients and members, between members, and in mixed clusters
+//! with etcd.
 
 mod calls;
 mod certificates;

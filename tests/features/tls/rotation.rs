@@ -1,4 +1,4 @@
-//! New certificates, and a new CA, for a cluster at work. No client may notice.
+//! Tests rotating the certificates and the CA of a cluster under load. No client may notice.
 
 use std::cell::{Cell, RefCell};
 use std::io;

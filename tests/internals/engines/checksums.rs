@@ -1,4 +1,4 @@
-//! Row checksums over the real files of redb, lmdb and fjall.
+//! Tests row checksums on the real files of redb, lmdb and fjall.
 
 use std::fs::{self, File};
 use std::ops::{Bound, ControlFlow, Range};

@@ -1,5 +1,5 @@
-//! Data directories that change their engine. Nothing is lost, the source is never changed, and a conversion that was
-//! stopped can be run again.
+//! Tests converting a data directory to another engine. No data is lost, the source is never
+//! changed, and an interrupted conversion can be run again.
 
 use std::ops::{Bound, ControlFlow};
 use std::os::unix::process::ExitStatusExt;

@@ -1,4 +1,4 @@
-//! The tables of docs/engines.md equal the engines' own descriptions.
+//! Checks that the tables in docs/engines.md match the engines' own descriptions.
 
 use engine_built_in::list::markdown;
 

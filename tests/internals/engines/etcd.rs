@@ -1,4 +1,4 @@
-//! Directories of a real etcd.
+//! Tests opening and converting the data directories of a real etcd.
 
 use std::path::Path;
 use std::process::Command;

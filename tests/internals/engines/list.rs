@@ -1,4 +1,4 @@
-//! `quorate engines`.
+//! Tests `quorate engines`.
 
 use engine_built_in::{ALL, DEFAULT};
 use serde_json::Value;

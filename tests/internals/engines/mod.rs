@@ -1,6 +1,6 @@
-//! Storage engines as an operator sees them: listed, documented, chosen, and converted.
+//! Tests how storage engines are listed, documented, selected and converted.
 //!
-//! The engines come from the list of built-in engines, so a new engine is tested here without a change.
+//! The tests iterate over the list of built-in engines, so a new engine is covered automatically.
 
 use crate::kit::process;
 

@@ -1,4 +1,4 @@
-//! What is reported as in use is what a defragmentation cannot free.
+//! Tests that the size reported as in use is the size that a defragmentation cannot free.
 
 use engine_api::{Batch, Durability, Engine, Options, Table};
 use engine_conformance::Rng;

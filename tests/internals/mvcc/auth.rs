@@ -1,4 +1,5 @@
-//! Authentication in the state machine: every member makes the same decision about a change.
+//! Tests authentication in the state machine, where every member must make the same decision about
+//! a change.
 
 use bytes::Bytes;
 use engine_api::Engine;

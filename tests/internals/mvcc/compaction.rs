@@ -1,4 +1,4 @@
-//! The order of a compaction's deletes, and a crash after each of its slices.
+//! Tests the order in which a compaction deletes rows, and a crash after each of its batches.
 
 use engine_api::Engine;
 use quorate_core::command::Command;

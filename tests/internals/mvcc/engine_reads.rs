@@ -1,4 +1,5 @@
-//! The applier is a single thread, so a write that reads the engine can make all others wait for the disk.
+//! Tests that writes avoid unnecessary engine reads. The applier is a single thread, so one write
+//! that waits for the disk delays all others.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! A real member, asked over gRPC: compactions that callers wait for, streams of ranges, and hashes before and after a
-//! kill.
+//! Tests MVCC on a real member over gRPC: compactions that callers wait for, streamed ranges, and
+//! hashes before and after a kill.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,4 +1,5 @@
-//! The multi-version store and the state machine around it: scripts, a model, and readers that race with compaction.
+//! Tests the MVCC store and the state machine around it, with scripts, a model, and readers that
+//! race with compaction.
 
 mod auth;
 mod compaction;

@@ -1,7 +1,8 @@
-//! Random histories against a simple model: writes, leases, compactions in slices, engine commits, and crashes at any
-//! point between them. A start after a crash finds a saved index, which may be an old one.
+//! Checks random histories against a simple model: writes, leases, batched compactions, engine
+//! commits, and crashes at any point between them. After a crash, the store restarts from a saved
+//! index, which may be stale.
 //!
-//! `MVCC_SEED=n` repeats a history, `MVCC_HISTORIES=n` runs more histories.
+//! `MVCC_SEED=n` reproduces a history, and `MVCC_HISTORIES=n` runs more histories.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;

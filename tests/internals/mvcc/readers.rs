@@ -1,5 +1,5 @@
-//! Readers that race with writes, engine commits and compactions. Each answer is right, or says that the revision is
-//! compacted.
+//! Tests readers that race with writes, engine commits and compactions. Each read must be correct,
+//! or report that its revision is compacted.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,4 +1,5 @@
-//! Reads the content of an engine back, including files of other servers and damaged files.
+//! Tests rebuilding the store from an engine's contents, including damaged files and files written
+//! by other servers.
 
 use bytes::Bytes;
 use engine_api::{Batch, Durability, Engine, EngineError, Table};

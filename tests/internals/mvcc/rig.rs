@@ -1,4 +1,5 @@
-//! A state machine over an engine that can be committed to, crashed and restored at will.
+//! A test harness for the state machine, whose engine a test can commit, crash and restore at any
+//! point.
 
 use std::sync::Arc;
 

@@ -1,9 +1,10 @@
-//! Scripts in tests/fixtures/scripts/mvcc. A line `> command` is followed by its answer. `REWRITE_SCRIPTS=1` writes the answers
-//! anew. A line `# --- title` begins with an empty store.
+//! Runs the scripts in tests/fixtures/scripts/mvcc. A line `> command` is followed by its expected
+//! output, which `REWRITE_SCRIPTS=1` regenerates. A line `# --- title` starts over with an empty
+//! store.
 //!
-//! A request first passes the checks that a client's request passes. It goes through the raft log
-//! unless it only reads. `force` skips the checks, like an entry that another server accepted.
-//! `silent` applies the entry without a waiting caller.
+//! A request is first validated like a client's request, and goes through the raft log unless it is
+//! read-only. `force` skips the validation, like an entry that another server accepted. `silent`
+//! applies the entry without a waiting caller.
 
 use std::fmt::Write as _;
 use std::ops::ControlFlow;

@@ -1,5 +1,5 @@
-//! The simple model: a whole map of keys for every revision, and a list of every change. It follows etcd's rules line
-//! by line and forgets nothing.
+//! The reference model of the store: a full map of keys for every revision, and a list of every
+//! change. It follows etcd's rules literally, and never discards anything.
 
 use std::collections::{BTreeMap, BTreeSet};
 

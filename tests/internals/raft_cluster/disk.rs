@@ -1,4 +1,4 @@
-//! Leaders whose disk hangs.
+//! Tests leaders whose disk hangs.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Elections, and leaders that hand over.
+//! Tests elections and leadership transfers.
 
 use super::*;
 

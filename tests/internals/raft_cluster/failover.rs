@@ -1,4 +1,4 @@
-//! Fast elections, and moves away from a slow disk.
+//! Tests fast failover elections, and leadership transfers away from a slow disk.
 
 use quorate_core::raft::failover::{Announcement, MoveCause};
 

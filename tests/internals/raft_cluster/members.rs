@@ -1,4 +1,4 @@
-//! Changes of members.
+//! Tests membership changes.
 
 use super::*;
 

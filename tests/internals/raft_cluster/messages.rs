@@ -1,4 +1,4 @@
-//! Messages that no member should send.
+//! Tests the handling of invalid raft messages.
 
 use super::*;
 

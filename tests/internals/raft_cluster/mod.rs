@@ -1,5 +1,5 @@
-//! Whole clusters of raft members in a single thread, from a seed: a lossy network, disks that are slow, and crashes
-//! that only persisted data survives.
+//! Simulates raft clusters on a single thread, from a seed, with a lossy network, slow disks, and
+//! crashes that lose all unpersisted data.
 
 mod disk;
 mod elections;

@@ -1,4 +1,4 @@
-//! Linearizable reads.
+//! Tests linearizable reads.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Entries on their way to a majority, and what a member says before its disk has them.
+//! Tests log replication, and which messages a member may send before it has persisted the entries.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Starts from a disk, whole or damaged.
+//! Tests restarts from intact and from damaged raft storage.
 
 use super::*;
 

@@ -1,4 +1,5 @@
-//! Followers whose log is not what their leader remembers.
+//! Tests followers whose log has been rolled back, and so differs from what the leader has
+//! recorded.
 
 use super::*;
 

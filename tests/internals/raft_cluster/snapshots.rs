@@ -1,4 +1,4 @@
-//! Followers that need a snapshot.
+//! Tests followers that need a snapshot.
 
 use super::*;
 

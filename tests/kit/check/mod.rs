@@ -1,13 +1,16 @@
-//! Checks whether the answers of a cluster are possible answers of a single store that does one thing at a time.
+//! Checks whether a cluster's responses are linearizable.
 //!
-//! Pure: histories in, violations out. There are three judges. No judge trusts the property that it checks:
+//! The checks are pure functions from histories to violations. There are three checkers, and none
+//! assumes the property that it checks:
 //!
-//! - [`watch`]: each member's watch from revision 1 must give the whole history, without gap or repetition, the same on
-//!   all.
-//! - [`order`]: the server names a revision for everything that it does. That is a total order. It must hold every
-//!   acknowledged write once, show every read the state at its revision, and agree with real time.
-//! - [`search`]: believes no revision. It looks for any order of the operations that explains the answers and agrees
-//!   with real time (Wing and Gong's search with Lowe's memory), key group by key group.
+//! - [`watch`]: a watch from revision 1 must deliver the complete history, without gaps or
+//!   duplicates, and the same on every member.
+//! - [`order`]: the revisions that the server reports define a total order. That order must contain
+//!   every acknowledged write once, give every read the state at its revision, and agree with real
+//!   time.
+//! - [`search`]: does not trust revisions. For each group of keys, it searches for any order of the
+//!   operations that explains the responses and agrees with real time (Wing and Gong's algorithm
+//!   with Lowe's memoisation).
 
 // Two test binaries share this module, and each uses a part of it.
 #![allow(dead_code)]

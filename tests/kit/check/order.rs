@@ -1,12 +1,14 @@
-//! The server's own order: every operation at its revision.
+//! Checks linearizability in the server's own order, which places every operation at its revision.
 //!
-//! Given the changes of every revision, the history is ordered by revisions: a write comes first at its revision, and
-//! reads follow in the order of their calls. In this order, the history is linearizable exactly if
+//! Given the changes of every revision, the history is sorted by revision. Within a revision, the
+//! write comes first, and reads follow in the order of their calls. In this order, the history is
+//! linearizable if and only if
 //! - each acknowledged write is the only change at its revision;
 //! - each other revision belongs to a single write whose outcome is unknown;
-//! - each answer is the answer of the state at its revision;
-//! - no operation is at a revision below a revision that was known before it began, and no write is at such a revision
-//!   itself. Reads from the memory of a proxy may be at older revisions: only [`super::search`] finds out if they are old.
+//! - each response matches the state at its revision;
+//! - no operation has a revision below one that was known before it began, and no write has such a
+//!   known revision itself. Reads from a proxy's cache may have older revisions, and only
+//!   [`super::search`] can tell whether they are stale.
 
 use std::collections::HashMap;
 

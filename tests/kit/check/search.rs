@@ -1,11 +1,13 @@
-//! Looks for an order of the operations that explains their answers, and believes no revision.
+//! Searches for an order of the operations that explains their responses, without trusting
+//! revisions.
 //!
-//! The search of Wing and Gong: take any operation that no other operation has to precede. If the state gives its
-//! answer, put it next and continue from there. When nothing fits, go back. With Lowe's memory, the same set of
-//! operations with the same state is not tried twice.
+//! This is Wing and Gong's algorithm: pick any operation that no other has to precede. If its
+//! response matches the state, put it next and continue from there. If no operation fits,
+//! backtrack. With Lowe's memoisation, the same set of operations with the same state is never
+//! tried twice.
 //!
-//! The search decides every history. Operations are tried in the order of hints, so that true histories are decided at
-//! once. A wrong hint costs time, and changes nothing in the result.
+//! The search is exhaustive. Hints determine the order in which operations are tried, so that valid
+//! histories are accepted quickly. A wrong hint costs time, but cannot change the result.
 
 use std::collections::{BTreeMap, HashSet};
 

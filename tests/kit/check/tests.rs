@@ -1,4 +1,4 @@
-//! Tests of the judges: true histories pass, and each kind of violation is found.
+//! Tests the checkers: valid histories pass, and each kind of violation is found.
 
 use std::collections::BTreeMap;
 

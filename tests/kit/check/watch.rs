@@ -1,4 +1,5 @@
-//! Checks the watch events of all members: the whole history, once, in order, and the same on each member.
+//! Checks that each member's watch delivers the complete history exactly once and in order, and
+//! that all members deliver the same events.
 
 use std::collections::HashMap;
 

@@ -1,7 +1,7 @@
-//! Certificates of every kind that clients show, with the expected decision about each.
+//! Client certificates of every kind, each with whether it should be accepted.
 //!
-//! The rules are those of Go's `crypto/x509`, which etcd uses. All CAs are trusted together, and each has a
-//! name of its own.
+//! The rules are those of Go's `crypto/x509`, which etcd uses. All CAs are trusted at the same
+//! time, and each has a distinct name.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,4 +1,4 @@
-//! Certificates for tests: CAs, certificates that they sign, and revocation lists.
+//! Generates CAs, certificates and revocation lists for tests.
 
 #![forbid(unsafe_code)]
 

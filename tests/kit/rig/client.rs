@@ -1,4 +1,4 @@
-//! A client of one member: every call has a deadline.
+//! A client for one member that sets a deadline on every call.
 
 use std::error::Error;
 use std::future::Future;

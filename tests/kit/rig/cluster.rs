@@ -1,4 +1,4 @@
-//! A cluster: its members, its network, and its addresses for clients.
+//! A test cluster: its members, its network, and its client addresses.
 
 use std::future::Future;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Failpoints of members (`src/failpoint`): where their processes stall, fail or die.
+//! Sets failpoints (`src/failpoint`) in member processes, to make them stall, fail or crash.
 
 use std::io;
 

@@ -1,11 +1,11 @@
-//! Clusters of real processes on the loopback device, whose links and members can be made to fail.
+//! Runs clusters of real processes on loopback, with fault injection for links and members.
 //!
 //! ```text
 //! member a ── dials ──► proxy of b ──► b's peer port        clients ──► every member's client port
 //! ```
 //!
-//! All members advertise their proxy's address as their peer URL, so everything that goes between two
-//! members passes through [`net`], which holds it to a rule for each ordered pair.
+//! Each member advertises its proxy's address as its peer URL, so all peer traffic passes through
+//! [`net`], which applies one rule per ordered pair of members.
 
 // Two test binaries share this module, and each uses a part of it.
 #![allow(dead_code)]

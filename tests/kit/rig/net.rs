@@ -1,22 +1,24 @@
 //! The network between members: a proxy in front of each member's peer port, and a rule for each ordered pair of
 //! members.
 //!
-//! A connection carries bytes both ways, and the direction does not show which member dialled: the data of a stream
-//! flows from the dialled member to the dialler. So the rule of (a, b) holds for all bytes from a to b, on the
-//! connections that a dialled and on the connections that b dialled. Cutting this rule alone is an asymmetric
-//! partition.
+//! A connection carries bytes both ways, and a raft stream's data flows from the dialled member to
+//! the dialler. The rule for (a, b) therefore applies to all bytes from a to b, whichever of the
+//! two dialled the connection. Cutting only that direction gives an asymmetric partition.
 //!
-//! The system's socket tables show which member dialled. The port that a connection comes from belongs to a socket, and
-//! the socket to a member's process. This works also for requests that name no sender (`/version`, `/members`, probes).
+//! The kernel's socket tables reveal which member dialled: the source port identifies a socket, and
+//! the socket identifies a member's process. This also works for requests that name no sender
+//! (`/version`, `/members`, probes).
 //!
-//! A rule does this to a TCP connection:
-//! - cut: bytes are no longer taken from the sender, as when no packet gets through. The ends notice by their timeouts.
-//!   When the link is back, connections that were cut are reset, so withheld bytes are lost, not late. A connection
-//!   made while the link is cut seems open to the dialler, but gets no answer.
+//! The rules have these effects on a TCP connection:
+//! - cut: the proxy stops reading from the sender, as if no packet got through, and both ends
+//!   notice by their timeouts. When the link is restored, cut connections are reset, so withheld
+//!   bytes are lost rather than delayed. A connection made while the link is cut looks open to the
+//!   dialler, but gets no response.
 //! - reset: connections are reset at once, and so is each new one, as when a proxy restarts.
-//! - delay: each piece is delivered later, by this time.
-//! - loss: a lost packet loses no bytes. It holds back all bytes behind it until it is sent again, after 200 ms, then
-//!   400 ms, then 800 ms. A new connection whose first packets are lost is refused.
+//! - delay: each chunk is delivered late by the given time.
+//! - loss: a lost packet loses no bytes, but holds back all later bytes until it is retransmitted,
+//!   after 200 ms, then 400 ms, then 800 ms. A new connection whose first packets are lost is
+//!   refused.
 
 use std::collections::HashMap;
 use std::io;

@@ -1,4 +1,4 @@
-//! The program that the members of a cluster run.
+//! Selects the program that the members of a test cluster run.
 
 /// The program that the members run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

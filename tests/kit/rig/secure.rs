@@ -1,4 +1,4 @@
-//! TLS in a cluster: the ports that use it, and the credentials of clients.
+//! The TLS setup of a test cluster: which ports use TLS, and the clients' credentials.
 
 use std::future::Future;
 use std::io;

@@ -1,4 +1,4 @@
-//! Random numbers for tests, which a seed repeats.
+//! Seeded, reproducible random numbers for tests.
 
 #![forbid(unsafe_code)]
 

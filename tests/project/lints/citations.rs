@@ -1,8 +1,8 @@
-//! Every page and heading that a text of the repository cites exists, and so does every target of a link, and every file
-//! that a page names.
+//! Checks that every page and heading cited in the repository exists, as does every link target and
+//! every file that a page names.
 //!
-//! A citation is the path of a page, or path and heading: `docs/PAGE.md, "Heading"`. It may continue in the next line
-//! of a comment.
+//! A citation is the path of a page, optionally with a heading: `docs/PAGE.md, "Heading"`. It may
+//! continue on the next line of a comment.
 
 use std::collections::BTreeMap;
 use std::fs;

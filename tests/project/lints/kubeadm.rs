@@ -1,4 +1,5 @@
-//! The files for kubeadm must not kill a repair, allow one into a bare mount point, or found a second cluster.
+//! Checks that the kubeadm files cannot kill a member during a repair, allow a repair into a bare
+//! mount point, or found a second cluster.
 
 const MANIFEST: &str = include_str!("../../../deploy/kubeadm/etcd.yaml");
 const FOR_INIT: &str = include_str!("../../../deploy/kubeadm/patches/etcd.yaml");

@@ -1,4 +1,5 @@
-//! No module of the server imports from a layer above its own, and no two folders of a crate import each other.
+//! Checks that no server module imports from a higher layer, and that no two folders of a crate
+//! import each other.
 
 use std::collections::BTreeMap;
 use std::fs;

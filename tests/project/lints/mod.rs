@@ -1,4 +1,4 @@
-//! Rules for the source tree and its texts.
+//! Lints for the source tree and the documentation.
 
 mod citations;
 mod kubeadm;

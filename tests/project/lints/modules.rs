@@ -1,4 +1,5 @@
-//! Every suite is compiled. Cargo would ignore a file that no program declares.
+//! Checks that every test suite is compiled. Cargo would ignore a file that no test binary
+//! declares.
 
 use std::collections::BTreeSet;
 use std::fs;

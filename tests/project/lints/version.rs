@@ -1,4 +1,4 @@
-//! `Cargo.toml` holds the version, and the files that repeat it agree with it.
+//! Checks that every file that repeats the version agrees with `Cargo.toml`.
 
 use std::fs;
 use std::path::Path;

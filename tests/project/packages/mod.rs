@@ -1,5 +1,5 @@
-//! The packages that `deploy/packages` makes. A small script takes the place of the program in them: it calls the binary
-//! under test, which gives the manual its flags.
+//! Tests the packages that `deploy/packages` builds. In these packages the program is replaced by a
+//! small script that calls the binary under test, which supplies the flags for the manual.
 
 use std::fs;
 use std::io::Read;

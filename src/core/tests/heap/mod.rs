@@ -1,4 +1,4 @@
-//! Counts the memory of a program that includes this module.
+//! A global allocator that counts the heap usage of the test binary that includes this module.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,7 +10,7 @@ struct Counting;
 #[global_allocator]
 static HEAP: Counting = Counting;
 
-// SAFETY: all work is left to the system's allocator.
+// SAFETY: every call is forwarded to the system allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         HELD.fetch_add(layout.size(), Ordering::Relaxed);
@@ -23,7 +23,7 @@ unsafe impl GlobalAlloc for Counting {
     }
 }
 
-/// Bytes that are allocated and not freed.
+/// Returns the number of bytes that are currently allocated.
 pub fn held() -> usize {
     HELD.load(Ordering::Relaxed)
 }

@@ -1,4 +1,5 @@
-//! The same calls, from a seed, to a running etcd 3.4 and to the store: replies, watches and snapshots are equal.
+//! Sends the same seeded random requests to a running etcd 3.4 and to the v2 store, and checks that
+//! responses, watch events and snapshots are equal.
 #![allow(clippy::disallowed_types, reason = "only the core itself must not use files and sockets")]
 
 use std::fs;
@@ -19,12 +20,12 @@ use serde_json::{Deserializer, Value as Json, json};
 
 use crate::form::{Random, request};
 
-/// More steps than the history holds.
+/// The number of requests, chosen to overflow the event history.
 const STEPS: usize = 1600;
 const START: i64 = 1_800_000_000_000_000_000;
 const MILLISECOND: i64 = 1_000_000;
 
-/// A running etcd, which ends with this value.
+/// A running etcd, which is killed on drop.
 struct Etcd {
     process: Process,
     client: String,
@@ -45,7 +46,7 @@ impl Etcd {
         let mut command = Command::new("etcd");
         command
             .env("TZ", "UTC")
-            // The power does not fail here. Older releases do not know the variable.
+            // The test does not need durability. Older etcd releases ignore the variable.
             .env("ETCD_UNSAFE_NO_FSYNC", "true")
             .args(sole_member_flags("m", &folder, &client_url, &peer_url))
             .args(["--enable-v2=true", "--snapshot-count=40", "--log-level=error"]);
@@ -61,7 +62,8 @@ impl Etcd {
         panic!("etcd does not serve after 30 s");
     }
 
-    /// Sends a request in HTTP/1.0, to which the body of the response is not chunked and ends with the connection.
+    /// Sends a request. It uses HTTP/1.0, so that the response body is not chunked and ends when
+    /// the connection closes.
     fn send(&self, method: &str, target: &str) -> TcpStream {
         let mut stream = TcpStream::connect(&self.client).expect("etcd accepts");
         write!(stream, "{method} {target} HTTP/1.0\r\nContent-Length: 0\r\n\r\n")
@@ -76,10 +78,12 @@ impl Etcd {
         })
     }
 
-    /// The store in the newest snapshot, once it is at `index`.
+    /// Returns the serialised v2 store from etcd's newest snapshot, once that store has reached
+    /// `index`.
     fn snapshot(&self, index: u64) -> Vec<u8> {
         for _ in 0..100 {
-            // Reads through the raft log make etcd take a snapshot, and change nothing.
+            // Quorum reads go through the raft log, so they trigger a snapshot without changing
+            // data.
             for _ in 0..45 {
                 self.call("GET", "/v2/keys/?quorum=true");
             }
@@ -104,7 +108,7 @@ impl Drop for Etcd {
     }
 }
 
-/// The body of a response, up to the end of the connection.
+/// Reads a response until the connection closes, and returns its body.
 fn body(mut stream: TcpStream) -> Vec<u8> {
     let mut response = Vec::new();
     // A killed etcd resets its connections.
@@ -114,7 +118,7 @@ fn body(mut stream: TcpStream) -> Vec<u8> {
     response.split_off(head + 4)
 }
 
-/// The answer without values that depend on the clock. A remaining life time only counts as present or absent.
+/// Strips the values that depend on the clock. An expiry time is reduced to whether it is present.
 fn timeless(mut value: Json) -> Json {
     match &mut value {
         Json::Object(fields) => {
@@ -145,7 +149,7 @@ fn strings(list: &Json) -> Vec<String> {
         .collect()
 }
 
-/// The stream of a watch on both sides: the response of etcd, and the events of the store.
+/// A streaming watch on both sides: etcd's response body, and the events from our store.
 struct Stream {
     etcd: JoinHandle<Vec<u8>>,
     id: WatcherId,
@@ -175,7 +179,7 @@ impl Pair {
     fn watch(&mut self, key: &str, recursive: bool) {
         let target = format!("/v2/keys{key}?wait=true&stream=true&recursive={recursive}");
         let stream = self.etcd.send("GET", &target);
-        // The first bytes come when the watcher is registered.
+        // etcd sends the first bytes once it has registered the watcher.
         stream.peek(&mut [0]).expect("etcd answers");
         let path = Path::new(format!("/1{key}"));
         let watching = self.store.watch(Watch { path, recursive, stream: true, since: 0 });
@@ -204,7 +208,7 @@ impl Pair {
         }
     }
 
-    /// Asks both for an event of the past.
+    /// Watches from the past index `since` on both sides, and compares the responses.
     fn look_back(&mut self, key: &str, recursive: bool, since: u64) {
         let watch = Watch { path: Path::new(format!("/1{key}")), recursive, stream: false, since };
         let ours = match self.store.watch(watch) {
@@ -240,8 +244,9 @@ fn etcd_does_the_same() {
         }
     }
 
-    // A file, a directory with a file that would live longer, and a file that does not expire yet. The first has to
-    // outlive these calls, which may wait for a slow disk.
+    // Creates an expiring file, an expiring directory with a longer-lived file in it, and a file
+    // that does not expire during the test. The first TTL must outlast these requests, even on a
+    // slow disk.
     for (key, parameters) in [
         ("/x/f", "value=1&ttl=3"),
         ("/x/d", "dir=true&ttl=4"),
@@ -269,7 +274,8 @@ fn etcd_does_the_same() {
     );
     let [mut ours, mut theirs] = [pair.store.freeze().to_json(), data].map(|data| parse(&data));
     for saved in [&mut ours, &mut theirs] {
-        // Each call makes etcd look for users. The order of name and version is random.
+        // etcd looks up users on every request, so its counters differ. It also stores the member
+        // name and the cluster version in either order, so their indexes vary.
         for counter in ["getsSuccess", "getsFail", "watchers"] {
             saved["Stats"][counter].take();
         }

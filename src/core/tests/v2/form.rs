@@ -1,11 +1,12 @@
-//! A call of `/v2/keys` as the request that etcd puts into the raft log for it, and numbers that
-//! follow from a seed.
+//! Test helpers: converts a `/v2/keys` call to the request that etcd writes to the raft log, and
+//! generates random calls from a seed.
 
 use fastrand::Rng;
 use quorate_core::command::V2Request;
 use quorate_core::v2::{Deadline, Timestamp};
 
-/// The request for `method` on `key`, with parameters such as `value=x&ttl=5`. Nothing is checked or decoded.
+/// Builds the request for `method` on `key`, with parameters such as `value=x&ttl=5`. The input is
+/// neither validated nor URL-decoded.
 pub fn request(method: &str, key: &str, parameters: &str, now: Timestamp) -> V2Request {
     let mut request = V2Request {
         method: if method == "GET" { "QGET" } else { method }.to_owned(),
@@ -32,7 +33,7 @@ pub fn request(method: &str, key: &str, parameters: &str, now: Timestamp) -> V2R
     request
 }
 
-/// Random numbers that repeat with their seed.
+/// A seeded random generator.
 pub struct Random(Rng);
 
 impl Random {
@@ -40,7 +41,7 @@ impl Random {
         Random(Rng::with_seed(seed))
     }
 
-    /// A number from 0 to `end`, without `end`.
+    /// Returns a number in `0..end`.
     pub fn below(&mut self, end: usize) -> usize {
         self.0.usize(..end)
     }
@@ -50,13 +51,14 @@ impl Random {
         items[self.below(items.len())]
     }
 
-    /// A key that other calls are likely to name too.
+    /// Returns a key from a small key space, so that calls often hit the same key.
     pub fn key(&mut self) -> String {
         let parts = 1 + self.below(3);
         (0..parts).map(|_| format!("/{}", self.of(&["a", "b", "ab", "_h", "c!"]))).collect()
     }
 
-    /// Method and parameters of a call. `index` is the tree's.
+    /// Returns the method and parameters of a random call. `index` is the current index of the
+    /// tree.
     pub fn call(&mut self, index: u64) -> (&'static str, String) {
         let recent = index.saturating_sub(self.below(12) as u64).max(1);
         let value = self.of(&["", "1", "2", "3"]);
@@ -65,7 +67,8 @@ impl Random {
             0..5 => ("PUT", format!("value={value}{ttl}")),
             5 => ("PUT", format!("dir=true{ttl}")),
             6 => ("PUT", format!("value={value}&prevExist=false{ttl}")),
-            // A deadline in the past would make the node expire at any moment.
+            // This update has no TTL, because one that overflows into the past would make the node
+            // expire at an unpredictable moment.
             7 => ("PUT", format!("value={value}&prevExist=true")),
             8 => ("PUT", "prevExist=true&refresh=true&ttl=5000".to_owned()),
             9 => ("PUT", "refresh=true&ttl=5000".to_owned()),

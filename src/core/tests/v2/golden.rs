@@ -1,4 +1,4 @@
-//! Replies and snapshots of etcd 3.4.23, byte by byte.
+//! Compares responses and snapshots byte for byte with those recorded from etcd 3.4.23.
 
 use quorate_core::v2::{Reply, Store, Timestamp};
 
@@ -7,7 +7,7 @@ use crate::form::request;
 /// 2026-11-20T15:31:59.325988873Z.
 const NOW: Timestamp = Timestamp(1_795_188_719_325_988_873);
 
-/// The body of a reply, as one line.
+/// Applies the request in `line` (method, key and parameters), and returns the response body.
 fn call(store: &mut Store, line: &str) -> String {
     let mut words = line.split(' ');
     let mut word = || words.next().unwrap_or_default();
@@ -79,7 +79,7 @@ fn calls_are_answered_as_by_etcd() {
             "PUT /t value=x&ttl=100",
             r#"{"action":"set","node":{"key":"/t","value":"x","expiration":"2026-11-20T15:33:39.325988873Z","ttl":100,"modifiedIndex":6,"createdIndex":6}}"#,
         ),
-        // Long ago is never for a set, and long ago for an update.
+        // A TTL that overflows into the past means no expiry for a set, but is kept for an update.
         (
             "PUT /t value=x&ttl=8000000000",
             r#"{"action":"set","node":{"key":"/t","value":"x","modifiedIndex":7,"createdIndex":7},"prevNode":{"key":"/t","value":"x","expiration":"2026-11-20T15:33:39.325988873Z","ttl":100,"modifiedIndex":6,"createdIndex":6}}"#,
@@ -93,7 +93,7 @@ fn calls_are_answered_as_by_etcd() {
             r#"{"action":"set","node":{"key":"/d","dir":true,"modifiedIndex":9,"createdIndex":9}}"#,
         ),
         ("PUT /d value=x", r#"{"errorCode":102,"message":"Not a file","cause":"/d","index":9}"#),
-        // The event has the new index, the directory keeps its own.
+        // The event has the new index, but the directory keeps its old `modifiedIndex`.
         (
             "PUT /d prevExist=true",
             r#"{"action":"update","node":{"key":"/d","dir":true,"modifiedIndex":10,"createdIndex":9},"prevNode":{"key":"/d","dir":true,"modifiedIndex":9,"createdIndex":9}}"#,
@@ -174,7 +174,8 @@ fn replies_can_be_short() {
 fn a_snapshot_is_read_and_written_byte_by_byte() {
     let saved = include_str!("etcd-3.4.23.json").trim_end();
     let mut store = Store::recover(saved.as_bytes()).unwrap();
-    // A byte that was no UTF-8 has become a character, which etcd does not escape either.
+    // etcd saved an invalid UTF-8 byte as an escaped U+FFFD. Once loaded, that is an ordinary
+    // character, which etcd does not escape either.
     let again = saved.replace("\\ufffd", "\u{fffd}");
     assert!(store.freeze().to_json() == again.as_bytes(), "the bytes differ");
     assert!(store.has_deadlines());

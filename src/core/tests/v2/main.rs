@@ -1,4 +1,4 @@
-//! The v2 API's state against etcd's documented replies, a naive model, and a running etcd 3.4.
+//! Tests the v2 store against etcd's documented responses, a naive model, and a running etcd 3.4.
 
 mod etcd;
 mod form;

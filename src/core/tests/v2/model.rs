@@ -1,4 +1,5 @@
-//! Random calls against a twin that keeps its nodes by their text, and looks at all of them each time.
+//! Checks random requests against a naive model, `Twin`, which keeps its nodes in a flat map by
+//! path and scans all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +20,8 @@ struct Node {
     deadline: i64,
 }
 
-/// The outcome of a call: action, path, the event's indexes and the value before, or the code and cause of an error.
+/// The outcome of a call: the action, path, event indexes and previous value, or an error code and
+/// cause.
 type Outcome = Result<(&'static str, String, u64, u64, Option<String>), (u16, String)>;
 
 struct Twin {
@@ -41,7 +43,8 @@ impl Twin {
         Twin { nodes, index: 0, removed: Vec::new() }
     }
 
-    /// Why `path` is no node: the first part that is missing, or a file above.
+    /// Returns the error for a `path` that does not exist: its first missing component, or an
+    /// ancestor that is a file.
     fn fault(&self, path: &str) -> (u16, String) {
         let mut level = String::new();
         for part in path.split('/').skip(1) {
@@ -180,18 +183,18 @@ impl Twin {
     }
 }
 
-/// A watcher of the store, and its request.
+/// A watcher registered in the store, with the parameters of its request.
 struct Watcher {
     id: WatcherId,
     path: String,
     recursive: bool,
     stream: bool,
-    /// The first index that counts.
+    /// The first index whose events the watcher receives.
     since: u64,
 }
 
 impl Watcher {
-    /// The number of times that the watcher gets an event.
+    /// Returns how many times the watcher should receive the given event.
     fn expects(&self, index: u64, changed: &str, removed: &[String]) -> usize {
         if index < self.since {
             return 0;
@@ -210,7 +213,7 @@ fn told(event: &Event) -> (&'static str, String, u64, u64, Option<String>) {
     (event.action.name(), event.node.path.text(), event.index(), event.node.created, value)
 }
 
-/// All nodes of a snapshot by their paths.
+/// Collects all nodes of a snapshot into `nodes`, by path.
 fn flat(node: &Json, nodes: &mut BTreeMap<String, Node>) {
     let value = node["Children"].is_null().then(|| node["Value"].as_str().unwrap().to_owned());
     let number = |field: &str| node[field].as_u64().unwrap();

@@ -1,4 +1,5 @@
-//! `quorate::config`. `Config` has the hidden field `given`, so no program can list all its fields.
+//! Pins the public items of `quorate::config`. `Config` has the hidden field `given`, so no
+//! external program can list all its fields.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! `engine-api`, `engine-conformance` and `quorate::engines`.
+//! Pins the public items of `engine-api`, `engine-conformance` and `quorate::engines`.
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Every public item with its type. Nothing here runs: it only has to compile. A new release adds its new items.
+//! Pins every public item and its type. This code never runs, and only has to compile. Each release
+//! adds its new items.
 
 #![allow(dead_code, deprecated, reason = "it is never called, and names everything")]
 

@@ -1,4 +1,5 @@
-//! Macros that turn a declaration into the code that another program could write against it.
+//! Macros that pin a declaration, by expanding it to code that an external program could write
+//! against it.
 
 pub use std::collections::BTreeMap;
 pub use std::fmt::{Debug, Display};

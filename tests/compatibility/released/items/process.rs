@@ -1,4 +1,4 @@
-//! `quorate::{cli, daemon, logging}`.
+//! Pins the public items of `quorate::{cli, daemon, logging}`.
 
 use std::ffi::OsString;
 use std::time::SystemTime;

@@ -1,4 +1,4 @@
-//! `quorate-proto`.
+//! Pins the public items of `quorate-proto`.
 
 use prost::DecodeError;
 use quorate_proto::json::{self, Error, Input, Json, Object, Scanner};

@@ -1,4 +1,4 @@
-//! The raft log's entries, applied to the state machine.
+//! Fuzzes applying raft log entries to the state machine.
 
 use bytes::Bytes;
 use engine_api::{Durability, Engine, View};

@@ -1,4 +1,4 @@
-//! The objects of a continuous backup, their names, and the times that name a moment in it.
+//! Fuzzes the decoding of continuous backup objects, their names, and point-in-time arguments.
 
 use bytes::Bytes;
 use prost::Message;

@@ -1,4 +1,4 @@
-//! bbolt files: read page by page, and opened by the engine.
+//! Fuzzes bbolt files, both by reading them page by page and by opening them with the engine.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Certificates, which every client may show, and revocation lists.
+//! Fuzzes the parsing of certificates, which any client can present, and of revocation lists.
 
 use quorate_net::tls::crl::RevocationLists;
 use quorate_net::tls::{common_name, read_certificate};

@@ -1,7 +1,8 @@
-//! The building of X.509 chains, compared with a model.
+//! Fuzzes X.509 chain building against a model.
 //!
-//! No mutation of DER keeps a signature valid. So the input describes a set of certificates, which
-//! are then really signed. Few names and keys make loops, cross-signatures and impostors common.
+//! Mutating DER would invalidate the signatures, so the input instead describes a set of
+//! certificates, which are then really signed. Using few names and keys makes loops,
+//! cross-signatures and impostors common.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;

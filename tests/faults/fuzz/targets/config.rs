@@ -1,4 +1,4 @@
-//! Flags, files and the texts in them.
+//! Fuzzes the parsing of flags, configuration files and their values.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;

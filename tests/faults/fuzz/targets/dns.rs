@@ -1,4 +1,4 @@
-//! The system's files about name resolution.
+//! Fuzzes the parsing of the system's resolver configuration files.
 
 use quorate_net::dns::config::Config;
 

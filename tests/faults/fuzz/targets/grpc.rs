@@ -1,4 +1,4 @@
-//! gRPC as the server, the client and the proxy read it without tonic.
+//! Fuzzes the gRPC parsing that the server, the client and the proxy do without tonic.
 
 use std::convert::Infallible;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Measures the memory that a piece of work takes. A length from outside must not be believed before that many bytes
-//! have arrived.
+//! Measures the memory that a decoder allocates. A decoder must not trust a length in its input
+//! before that many bytes have arrived.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;

@@ -1,4 +1,5 @@
-//! A client's HTTP/2 connection, through the guard, the `:authority` rewriter and the receive window.
+//! Fuzzes a client's HTTP/2 connection through the guard, the `:authority` rewriter and the receive
+//! window.
 
 use std::io;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! Makes decisions from a fuzzer's bytes.
+//! Derives structured choices from a fuzzer's bytes.
 
 /// Bytes that are taken from the front. When they are used up, everything is zero and empty.
 pub struct Input<'a>(pub &'a [u8]);

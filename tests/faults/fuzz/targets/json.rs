@@ -1,4 +1,4 @@
-//! Requests and replies as JSON.
+//! Fuzzes the JSON mapping of requests and responses.
 
 use std::fmt::Debug;
 

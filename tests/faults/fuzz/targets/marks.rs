@@ -1,4 +1,4 @@
-//! The files that engines keep beside the files of a library.
+//! Fuzzes the metadata files that engines keep next to their storage library's files.
 
 use std::cell::OnceCell;
 use std::fs;

@@ -1,8 +1,8 @@
-//! The fuzz targets: a function for each decoder of bytes from a network or a disk. It takes any bytes, and panics if
-//! the decoder breaks a rule.
+//! The fuzz targets: one function for each decoder of network or disk data. A target takes
+//! arbitrary bytes, and panics if the decoder violates an invariant.
 //!
-//! A format that ends in a checksum hides the decoders behind the checksum: no mutation gets past it. So such bytes are
-//! decoded twice: as they are, and as the content of a valid envelope.
+//! No mutation gets past a checksum, so the decoders behind one would never be reached. Input for
+//! such formats is therefore decoded twice: as it is, and wrapped in a valid envelope.
 
 mod apply;
 mod backup;

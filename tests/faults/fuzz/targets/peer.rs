@@ -1,4 +1,5 @@
-//! Messages of other members: on the two streams, and before a snapshot.
+//! Fuzzes the decoding of peer messages: on both kinds of raft stream, and at the start of a
+//! snapshot transfer.
 
 use std::convert::Infallible;
 use std::time::Duration;

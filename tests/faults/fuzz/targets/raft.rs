@@ -1,4 +1,5 @@
-//! A member among others that may send anything. It refuses or accepts each message, and continues.
+//! Fuzzes a raft member with arbitrary messages from its peers. It must accept or reject each
+//! message and keep running.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! The rows of an engine, as another server or damage may have left them.
+//! Fuzzes the decoding of engine rows, which may be damaged or written by another server.
 
 use bytes::Bytes;
 use engine_api::{Batch, Durability, Engine, Table};

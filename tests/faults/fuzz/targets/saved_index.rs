@@ -1,4 +1,4 @@
-//! The file from which a start reads the key index.
+//! Fuzzes the saved key index that a member reads at startup.
 
 use engine_api::{Batch, Durability, Engine};
 use engine_memory::Memory;

@@ -1,4 +1,4 @@
-//! The surroundings that decoders need: files, and a runtime.
+//! Provides the scratch files and the runtime that some fuzz targets need.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! `.snap` files and the v2 store in them.
+//! Fuzzes the decoding of `.snap` files and of the v2 store in them.
 
 use bytes::Bytes;
 use prost::Message;

@@ -1,4 +1,4 @@
-//! Tokens that clients show.
+//! Fuzzes the parsing of clients' auth tokens.
 
 use std::path::Path;
 use std::time::Duration;

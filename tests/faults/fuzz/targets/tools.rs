@@ -1,4 +1,4 @@
-//! The input of `quorate ctl`, `quorate utl` and the failpoint endpoint.
+//! Fuzzes the input of `quorate ctl`, `quorate utl` and the failpoint endpoint.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;

@@ -1,4 +1,4 @@
-//! Requests of the v2 API.
+//! Fuzzes v2 API requests.
 
 use std::collections::BTreeSet;
 

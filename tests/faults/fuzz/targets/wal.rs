@@ -1,4 +1,4 @@
-//! The write-ahead log, read from a disk in memory.
+//! Fuzzes reading the WAL from an in-memory disk.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Reads the store with the product's reader, and compares it with the cluster and with the simulator's record.
+//! Reads the backup with the production reader, and compares it with the cluster and with the
+//! simulator's record.
 
 use std::error::Error;
 use std::path::PathBuf;

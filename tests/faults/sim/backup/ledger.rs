@@ -1,5 +1,5 @@
-//! The promises of a backup that hold after each request: one chain of segments, no needless history, and no deletion
-//! of what the newest state needs.
+//! Checks the backup's invariants after each request to the store: one chain of segments, no
+//! unnecessary history, and no deletion of objects that the newest state needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 

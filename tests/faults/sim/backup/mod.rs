@@ -1,7 +1,8 @@
-//! Continuous backup to a simulated object store.
+//! Simulates continuous backup to an object store.
 //!
-//! `store.rs` carries the members' requests out, with faults. `ledger.rs` checks each change of the store, and `judge.rs`
-//! reads it at the end as an operator would. [`script`] kills a member at a chosen request.
+//! `store.rs` executes the members' requests and injects faults. `ledger.rs` checks each change to
+//! the store, and `judge.rs` reads the final backup as an operator would. [`script`] kills a member
+//! at a chosen request.
 
 mod judge;
 mod ledger;

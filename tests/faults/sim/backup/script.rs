@@ -1,4 +1,5 @@
-//! A life of three members whose only fault is the death of a member at one request to the store.
+//! A scripted run of three members, whose only fault is that a member is killed at a chosen request
+//! to the store.
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! The object store. It belongs to the world, so a request can outlive the member that has made it.
+//! The simulated object store. It lives outside the members, so a request can outlive the member
+//! that sent it.
 
 use std::cell::{Cell, RefCell};
 use std::hash::BuildHasher;

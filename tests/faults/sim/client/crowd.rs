@@ -1,6 +1,7 @@
-//! Many clients that call at the same moment, and again as soon as they have their answers.
+//! Simulates many clients that send requests at the same moment, and again as soon as they get a
+//! response.
 //!
-//! Their requests form large groups.
+//! Their requests form large batches.
 
 use std::ops::Range;
 use std::rc::Rc;

@@ -1,4 +1,4 @@
-//! Clients: each makes a call after the other, or watches, and records the answers.
+//! The simulated clients. Each sends requests one at a time, or watches, and records the responses.
 
 pub mod crowd;
 mod ranges;

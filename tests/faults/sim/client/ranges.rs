@@ -1,7 +1,7 @@
-//! Whole ranges of keys that go and come. The lowest keys are deleted and compacted, and later keys are lower than all
-//! that are left.
+//! A workload that deletes and creates entire key ranges. The lowest keys are deleted and
+//! compacted, and new keys sort below all remaining ones.
 //!
-//! The keys are long, so that a few hundred of them make an index with several levels.
+//! The keys are long, so that a few hundred of them give the index several levels.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The faults. Each does nothing if the machine has nothing that it may damage.
+//! Injects storage damage. A fault does nothing if the machine has no data that it may damage.
 
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};

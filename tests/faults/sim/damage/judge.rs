@@ -1,4 +1,5 @@
-//! Compares what a member finds, repairs and refuses with the faults that it has had. An error is a violation.
+//! Checks what a member detects, repairs and refuses against the faults injected into it. Any error
+//! returned is an invariant violation.
 
 use std::path::Path;
 

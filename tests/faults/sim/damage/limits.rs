@@ -1,4 +1,5 @@
-//! When a fault may strike. These conditions keep it outside of what docs/repair.md lists as undetectable.
+//! Decides when a fault may be injected, avoiding the cases that docs/repair.md lists as
+//! undetectable.
 
 use std::path::Path;
 use std::sync::Arc;

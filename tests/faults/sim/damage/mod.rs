@@ -1,7 +1,7 @@
-//! Damage to what members have stored, and its repair.
+//! Simulates damage to the members' stored data, and its repair.
 //!
-//! [`inject`] has the faults, and [`limits`] says when they may strike. [`judge`] checks what members make of them.
-//! [`script`] is for lives whose faults are chosen by a test.
+//! [`inject`] has the faults, and [`limits`] decides when they may be injected. [`judge`] checks
+//! how members react. [`script`] supports runs in which a test chooses the faults.
 
 pub mod inject;
 pub mod judge;

@@ -1,4 +1,5 @@
-//! Lives of three members in which a test chooses each fault and its moment. All checks are those of a random life.
+//! Scripted runs of three members, in which a test chooses each fault and its timing. The checks
+//! are the same as in a random run.
 
 use std::cell::Cell;
 use std::rc::Rc;

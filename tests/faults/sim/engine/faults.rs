@@ -1,4 +1,4 @@
-//! Rows that read differently from how they were written. A fault lasts until its row is written again.
+//! Simulates corrupt engine rows. A row stays corrupt until it is written again.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};

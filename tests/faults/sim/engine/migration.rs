@@ -1,4 +1,5 @@
-//! The checksums around the simulated engine. Their migration takes small steps, so that commits and crashes come between.
+//! Wraps the simulated engine with row checksums. Checksums are added in small steps, so that
+//! commits and crashes interleave with the migration.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

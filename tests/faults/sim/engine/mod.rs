@@ -1,7 +1,8 @@
-//! A storage engine that loses in a crash everything that its promises allow it to lose.
+//! A simulated storage engine that, in a crash, loses everything that its durability contract
+//! allows it to lose.
 //!
-//! Its rows live outside the simulated disk, on a [`Shelf`]. A file on the disk names them. So the engine's directory
-//! can be renamed, replaced or lost like a real directory.
+//! Its rows are kept outside the simulated disk, on a [`Shelf`], and a file on the disk refers to
+//! them. The engine's directory can therefore be renamed, replaced or lost like a real one.
 
 mod faults;
 mod migration;

@@ -1,4 +1,4 @@
-//! Simulates clusters from many seeds: `quorate-sim --seeds 1000000`.
+//! Runs the cluster simulation for many seeds: `quorate-sim --seeds 1000000`.
 
 use std::process::ExitCode;
 use std::sync::Mutex;

@@ -1,4 +1,4 @@
-//! A member's connection to the store of its backup.
+//! A simulated member's connection to its backup store.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! A machine: a disk, and at times a member that runs on it, with all of its actors.
+//! A simulated machine: a disk and, while the machine is up, a member with all of its actors.
 
 pub mod connection;
 mod launch;

@@ -1,4 +1,5 @@
-//! The two directories to which a machine's data path can lead: its volume, and the bare mount point.
+//! The two directories that a simulated machine's data path can resolve to: its volume, and the
+//! bare mount point.
 
 use std::io;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What the simulator knows of the damage on a machine.
+//! The simulator's record of the damage on a machine.
 
 use std::cell::Cell;
 use std::rc::Rc;

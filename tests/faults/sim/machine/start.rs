@@ -1,4 +1,5 @@
-//! The steps of a start, in the daemon's order: open the member, with a repair whenever it is damaged.
+//! Starts a simulated member with the daemon's sequence: opens the member, and repairs it whenever
+//! it is found damaged.
 
 use std::cell::{Cell, RefCell};
 use std::hash::BuildHasher;

@@ -1,6 +1,6 @@
-//! Each thread of a member is a [`LocalSet`]. The world polls the threads one after the other, in an order from the
-//! seed. A thread that is not polled for a while stands for a thread that hangs. If no thread is polled, the whole
-//! process hangs.
+//! Simulates each thread of a member as a [`LocalSet`]. The simulator polls the threads in an order
+//! derived from the seed. Not polling a thread for a while simulates a hung thread, and polling
+//! none simulates a hung process.
 
 use std::cell::Cell;
 use std::future::pending;

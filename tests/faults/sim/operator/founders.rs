@@ -1,4 +1,5 @@
-//! A member that names only itself, as after `kubeadm upgrade`, and finds its directory empty.
+//! Simulates a member that lists only itself as the initial cluster, as after `kubeadm upgrade`,
+//! and starts on an empty data directory.
 
 use std::time::Duration;
 

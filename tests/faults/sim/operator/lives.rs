@@ -1,5 +1,5 @@
-//! Random lives of the procedures, with crashes, partitions and any order of starts. They avoid what docs/repair.md
-//! lists as undetectable.
+//! Random runs of the operator's procedures, with crashes, partitions and any start order. They
+//! avoid the cases that docs/repair.md lists as undetectable.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Clients that abandon calls of the lock service, and repeat them elsewhere with the same lease.
+//! Simulates clients that abandon lock calls, and retry them on another member with the same lease.
 
 use std::cell::Cell;
 use std::time::Duration;

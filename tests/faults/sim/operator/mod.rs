@@ -1,7 +1,8 @@
-//! An operator's procedures: late mounts, restores, and rollbacks of a whole cluster.
+//! Simulates an operator's procedures: late mounts, restores, and rollbacks of an entire cluster.
 //!
-//! [`Operator`] has their steps, which tests script and [`lives`] chooses at random. A restore and a rollback give up a
-//! part of the history. Members that still have it are [`Standing::Former`], and all others pass the usual checks.
+//! [`Operator`] provides the steps, which tests script and [`lives`] chooses at random. A restore
+//! or a rollback discards part of the history. Members that still have that part are
+//! [`Standing::Former`], and all others must pass the usual checks.
 
 pub mod founders;
 pub mod lives;

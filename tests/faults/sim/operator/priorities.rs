@@ -1,4 +1,4 @@
-//! A preferred member that fails again and again, while the others lead in turn.
+//! Simulates a preferred leader that fails repeatedly, while the other members take turns leading.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Saves and restores snapshots. The tool works only on real files, so this writes what it and etcdutl would.
+//! Saves and restores snapshots in the simulation. The restore tool works only on real files, so
+//! this module writes what that tool and etcdutl would write.
 
 use std::error::Error;
 use std::ops::Bound::Unbounded;

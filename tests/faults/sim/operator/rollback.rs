@@ -1,4 +1,5 @@
-//! Puts machines back to images of their volumes, and takes the steps of `quorate utl accept-rollback`.
+//! Rolls machines back to images of their volumes, and performs the steps of
+//! `quorate utl accept-rollback`.
 
 use std::ops::Bound::Unbounded;
 use std::ops::ControlFlow;

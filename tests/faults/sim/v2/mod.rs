@@ -1,4 +1,5 @@
-//! Clients of the v2 API: what they are told stays true, and what has a TTL goes.
+//! Simulated v2 API clients, which check that responses stay consistent and that keys with a TTL
+//! expire.
 
 mod record;
 

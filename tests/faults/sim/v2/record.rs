@@ -1,4 +1,5 @@
-//! The changes of the tree as the first member has told them. Every later answer has to agree.
+//! Records each change to the v2 tree as it was first reported. Every later response must agree
+//! with the record.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,5 +1,5 @@
-//! etcdctl with users, against both servers. Its output, its errors and its exit code must be equal, however a user
-//! logs in.
+//! Runs etcdctl with authentication against Quorate and etcd. Output, errors and exit codes must be
+//! equal for every way of logging in.
 
 mod users;
 mod waiting;

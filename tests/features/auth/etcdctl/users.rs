@@ -1,4 +1,4 @@
-//! Users, roles, and switching authentication on and off.
+//! Tests the etcdctl commands for users and roles, and for enabling and disabling authentication.
 
 use super::{Pair, ROOT, WRONG, Way, Who, user};
 use crate::kit::ctl::Printed;

@@ -1,4 +1,5 @@
-//! Commands that keep running: watches, and locks and elections whose holders come and go.
+//! Tests long-running etcdctl commands with authentication: watches, and locks and elections whose
+//! holders change.
 
 use quorate_proto::etcdserverpb as pb;
 

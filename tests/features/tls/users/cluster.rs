@@ -1,5 +1,5 @@
-//! Users of a cluster with TLS everywhere: requests that followers pass on for them, and their view while certificates
-//! and the CA are replaced.
+//! Tests authenticated users in a cluster with TLS everywhere: requests that followers forward for
+//! them, and their watches while certificates and the CA are rotated.
 
 use pki::{Authority, Leaf};
 use quorate_proto::authpb::permission::Type;

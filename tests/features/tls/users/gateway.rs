@@ -1,4 +1,5 @@
-//! The user of a JSON request over TLS, by either version of HTTP. A token names the user, a certificate never does.
+//! Tests authentication of JSON gateway requests over TLS, on both HTTP versions. Only a token
+//! identifies the user, never a certificate.
 
 use std::process::Command;
 

@@ -1,5 +1,5 @@
-//! Users with certificates and authentication together: the user that a certificate names, and the effect of a token
-//! beside it, by every way that clients connect.
+//! Tests client certificates combined with authentication, for every way that clients connect:
+//! which user a certificate identifies, and what happens if a token is sent too.
 
 mod cluster;
 mod gateway;

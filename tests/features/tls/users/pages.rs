@@ -1,5 +1,5 @@
-//! Pages and calls that need no user although authentication is on, or that need any user, and the certificates in the
-//! metrics.
+//! Tests the HTTP endpoints and calls that need no user, or any user, while authentication is on.
+//! Also tests the certificate metrics.
 
 use std::process::Command;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

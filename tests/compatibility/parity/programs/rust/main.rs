@@ -1,4 +1,5 @@
-//! The application of etcd-client in the parity suite. ../../journal.rs describes its output.
+//! The parity suite's test application for the etcd-client crate. ../../journal.rs describes its
+//! output.
 //!
 //! Arguments: NAME ENDPOINT[,ENDPOINT...]
 

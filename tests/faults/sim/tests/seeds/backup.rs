@@ -1,4 +1,4 @@
-//! The shipper of a backup dies at every step.
+//! Kills the member that ships the backup at each request to the store.
 
 use quorate_sim::backup::script::{self, AT_A_READ, Kill, REQUEST};
 

@@ -1,5 +1,5 @@
-//! Members that apply ahead of a slow or hung disk, and disks that fill. The simulator checks that no
-//! acknowledged write is lost, and that no sound member is repaired.
+//! Tests members that apply entries ahead of a slow or hung disk, and disks that fill up. The
+//! simulator checks that no acknowledged write is lost, and that no healthy member is repaired.
 
 use std::path::Path;
 use std::sync::Arc;

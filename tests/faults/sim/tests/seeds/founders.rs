@@ -1,4 +1,5 @@
-//! Scripted starts of a member that names only itself on an empty directory.
+//! Scripted tests of a member that lists only itself as the initial cluster, and starts on an empty
+//! data directory.
 
 use quorate_sim::operator::founders::prepare;
 use quorate_sim::operator::{Layout, Operator};

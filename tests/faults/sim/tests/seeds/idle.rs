@@ -1,4 +1,4 @@
-//! What time alone does to a member that is down, or has no traffic.
+//! Tests the effect of elapsed time on a member that is down or idle.
 
 use std::time::Duration;
 

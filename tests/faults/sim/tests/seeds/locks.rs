@@ -1,4 +1,5 @@
-//! Scripted races between the cleanup of an abandoned `Lock` and a later call with its lease.
+//! Scripted races between the cleanup of an abandoned `Lock` call and a later call with the same
+//! lease.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Runs some hundred seeds, and checks that a seed repeats. `quorate-sim --seeds 1000000` runs more.
+//! Runs a few hundred seeds, and checks that a seed is deterministic. `quorate-sim --seeds 1000000`
+//! runs more.
 
 mod backup;
 mod disks;

@@ -1,4 +1,5 @@
-//! For each rule about hidden and empty directories, a life that depends on it.
+//! One scripted run for each safety rule about data directories that are empty or hidden by a
+//! mount.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Scripted failures of a preferred member. Member 0 is preferred, and member 2 is a tie-breaker.
+//! Scripted failures of the preferred leader. Member 0 is preferred, and member 2 is a tie-breaker.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! For each safety rule of src/server/repair/mod.rs, a life in which all depends on it.
-//! tests/faults/mutants removes the rules.
+//! For each safety rule in src/server/repair/mod.rs, a scripted run that fails without that rule.
+//! tests/faults/mutants removes the rules to prove this.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

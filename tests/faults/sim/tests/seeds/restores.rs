@@ -1,4 +1,4 @@
-//! For each rule about restores and former members, a life that depends on it.
+//! One scripted run for each safety rule about restores and members of the pre-restore cluster.
 
 use std::path::Path;
 

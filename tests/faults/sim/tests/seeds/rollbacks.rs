@@ -1,4 +1,4 @@
-//! For each rule of `quorate utl accept-rollback`, a life that depends on it.
+//! One scripted run for each safety rule of `quorate utl accept-rollback`.
 
 use quorate_core::repair::{DamageKind, Finding};
 use quorate_server::repair::accept::AcceptError;
