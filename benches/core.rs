@@ -156,7 +156,8 @@ impl History for NoHistory {
     }
 }
 
-/// Sends an event to `watchers` watchers of its key, spread over ten streams, and encodes each reply for the wire.
+/// Sends an event to `watchers` watchers of its key, spread over ten streams, and encodes each
+/// reply for the wire.
 #[divan::bench(args = [1, 1_000], sample_count = 20)]
 fn tell_watchers_of_an_event(bencher: Bencher<'_, '_>, watchers: u64) {
     const STREAMS: u64 = 10;

@@ -218,9 +218,10 @@ pub trait Engine: Send + Sync + 'static {
     /// As [`Engine::view`].
     fn size_in_use(&self) -> Result<u64, EngineError>;
 
-    /// Bytes of [`Engine::size`] that a [`reclaim`](Engine::reclaim) cannot free: live data, and the padding around it.
-    /// Clients see them as `dbSizeInUse`, and tools defragment until the two sizes agree. An engine need not implement
-    /// this method if [`Engine::size_in_use`] includes its padding.
+    /// Bytes of [`Engine::size`] that a [`reclaim`](Engine::reclaim) cannot free: live data, and
+    /// the padding around it. Clients see them as `dbSizeInUse`, and tools defragment until the two
+    /// sizes agree. An engine need not implement this method if [`Engine::size_in_use`] includes
+    /// its padding.
     ///
     /// # Errors
     /// As [`Engine::view`].
@@ -242,7 +243,8 @@ pub trait Engine: Send + Sync + 'static {
     /// using its old file. `Unusable` if the engine declares [`Reclaim::Never`].
     fn reclaim(&self) -> Result<Reclaimed, EngineError>;
 
-    /// Like [`reclaim`](Engine::reclaim), but at the full speed of the disk. The caller must be the engine's only user.
+    /// Like [`reclaim`](Engine::reclaim), but at the full speed of the disk. The caller must be the
+    /// engine's only user.
     ///
     /// # Errors
     /// The errors of `reclaim`.
@@ -300,7 +302,8 @@ pub trait Engine: Send + Sync + 'static {
     }
 }
 
-/// Reads all rows, with a new view for each MiB. This is the second step of the default [`Engine::scrub`].
+/// Reads all rows, with a new view for each MiB. This is the second step of the default
+/// [`Engine::scrub`].
 ///
 /// # Errors
 /// As [`Engine::view`] and [`View::scan`].

@@ -1,7 +1,8 @@
 //! The bbolt file format. Parses and validates pages, and builds new ones.
 //!
-//! A file is an array of pages. Pages 0 and 1 hold the root of the bucket tree. The other pages are branches and leaves
-//! of B+trees: a tree for the bucket names, and a tree for each bucket. Some files also have a list of free pages.
+//! A file is an array of pages. Pages 0 and 1 hold the root of the bucket tree. The other pages are
+//! branches and leaves of B+trees: a tree for the bucket names, and a tree for each bucket. Some
+//! files also have a list of free pages.
 //!
 //! ```text
 //! page          id u64 | flags u16 | count u16 | overflow u32 | elements | keys and values
@@ -13,8 +14,8 @@
 //! freelist      ids u64..., ascending; from 65,535 ids on, count is 65,535 and the first u64 is the number of ids
 //! ```
 //!
-//! All numbers are little-endian. `pos` counts from the start of its element. Content that does not fit into a page
-//! continues over the next `overflow` pages.
+//! All numbers are little-endian. `pos` counts from the start of its element. Content that does not
+//! fit into a page continues over the next `overflow` pages.
 
 use std::ops::{Deref, Range};
 
@@ -200,8 +201,8 @@ pub struct Page<B> {
 }
 
 impl<B: Deref<Target = [u8]>> Page<B> {
-    /// Checks everything in a page that can be checked without other pages. The caller checks the page's number,
-    /// because inline pages have none.
+    /// Checks everything in a page that can be checked without other pages. The caller checks the
+    /// page's number, because inline pages have none.
     ///
     /// # Errors
     /// The first damage found in the page.

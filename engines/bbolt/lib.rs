@@ -24,7 +24,8 @@
 //! it once, to find the free pages and check its integrity. A stored freelist is trusted, as in
 //! bbolt; [`Bbolt::check`] detects a wrong one.
 //!
-//! An open view keeps the pages that it sees from being reused, so the file grows while a view is open.
+//! An open view keeps the pages that it sees from being reused, so the file grows while a view is
+//! open.
 
 #![forbid(unsafe_code)]
 

@@ -162,8 +162,8 @@ impl BuiltIn {
             .sum()
     }
 
-    /// Opens the engine in a directory, which is created if it is missing. An engine without files ignores the
-    /// directory.
+    /// Opens the engine in a directory, which is created if it is missing. An engine without files
+    /// ignores the directory.
     pub fn open(&self, dir: &Path, options: &Options) -> Result<Arc<dyn Engine>, EngineError> {
         engine_shared::scope::open_scoped(|| (self.open)(dir, options))
     }

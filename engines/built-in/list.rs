@@ -26,7 +26,8 @@ enum Form {
     Json,
 }
 
-/// Runs the command line `args`. The exit code is 2 for a wrong command line, and 1 if the output cannot be written.
+/// Runs the command line `args`. The exit code is 2 for a wrong command line, and 1 if the output
+/// cannot be written.
 pub fn run(args: &[String]) -> ExitCode {
     let words = std::iter::once("engines").chain(args.iter().map(String::as_str));
     let cli = match Cli::try_parse_from(words) {

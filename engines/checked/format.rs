@@ -130,7 +130,8 @@ pub(crate) fn decode_root(mut body: &[u8]) -> Option<Root> {
     body.is_empty().then_some(root)
 }
 
-/// Decodes any bytes as a leaf, a branch and a root, and checks that the results survive a round trip.
+/// Decodes any bytes as a leaf, a branch and a root, and checks that the results survive a round
+/// trip.
 #[doc(hidden)]
 pub fn fuzz(bytes: &[u8]) {
     for height in [0, 1] {

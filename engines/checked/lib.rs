@@ -89,7 +89,8 @@ impl Checked {
     /// and writes none.
     ///
     /// # Errors
-    /// `Corrupt` if the root of the checksums is damaged or lost; `Unusable` if a newer release wrote it.
+    /// `Corrupt` if the root of the checksums is damaged or lost; `Unusable` if a newer release
+    /// wrote it.
     pub fn open(inner: Arc<dyn Engine>) -> Result<Checked, EngineError> {
         let place = format!("engine {}", inner.name());
         Checked::named(inner, place)
@@ -141,7 +142,8 @@ impl Checked {
         Ok(())
     }
 
-    /// Verifies the root's row, and drops all cached nodes, so that the next scan verifies their rows too.
+    /// Verifies the root's row, and drops all cached nodes, so that the next scan verifies their
+    /// rows too.
     fn reload(&self) -> Result<(), EngineError> {
         // Holding a reference defers freeing the old tree until the locks are released.
         let _old = self.root();

@@ -13,8 +13,8 @@
 //! }
 //! ```
 //!
-//! If an engine promises that buffered commits survive an orderly drop, add `buffered_survives_drop: true` to test this
-//! too.
+//! If an engine promises that buffered commits survive an orderly drop, add
+//! `buffered_survives_drop: true` to test this too.
 //!
 //! By default, the crash cases kill a writer 15 times and simulate 30 power losses. The cases with
 //! random operations, and those with commits during a reclaim, run two or three rounds. To run more

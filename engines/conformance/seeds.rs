@@ -1,4 +1,5 @@
-//! The seeds and the number of rounds of a randomized case, and the environment variables that change them.
+//! The seeds and the number of rounds of a randomized case, and the environment variables that
+//! change them.
 
 /// Parses the environment variable `name` as a number.
 pub(crate) fn number(name: &str) -> Option<u64> {

@@ -263,8 +263,8 @@ pub(crate) fn cut(path: &Path, end: u64) -> Result<(), EngineError> {
     .map_err(|error| failed("cut", path, error))
 }
 
-/// Overwrites `[0, end)` of a journal with batches that have no effect and occupy hardly any space. A missing file is
-/// no error.
+/// Overwrites `[0, end)` of a journal with batches that have no effect and occupy hardly any space.
+/// A missing file is no error.
 ///
 /// Returns whether the file system supports this; if not, the file is unchanged.
 pub(crate) fn fill(dir: &Path, fill: Fill) -> Result<bool, EngineError> {

@@ -21,9 +21,9 @@
 //! the journals and truncates a torn tail. If fjall then recovers a smaller number than the durable
 //! number in `mark`, the engine refuses to open, because acknowledged batches are missing.
 //!
-//! fjall can show a half-applied batch to a reader: when one of its threads finishes a table at that moment, the
-//! visible sequence number moves past the batch. So only the committer takes snapshots, between two batches, and views
-//! share the latest snapshot.
+//! fjall can show a half-applied batch to a reader: when one of its threads finishes a table at
+//! that moment, the visible sequence number moves past the batch. So only the committer takes
+//! snapshots, between two batches, and views share the latest snapshot.
 //!
 //! All memtables are sealed together, once their combined size reaches a limit, and an engine
 //! thread flushes them to tables. So a journal can be deleted once all its memtables are flushed,
@@ -70,7 +70,8 @@ const DAMAGED_NEW: &str = "damaged-tail.new";
 
 /// The name of the engine's own tree.
 const OWN: &str = "quorate";
-/// The ID of our own tree. It is the first tree that is created, so the journal can be read without fjall's catalogue.
+/// The ID of our own tree. It is the first tree that is created, so the journal can be read without
+/// fjall's catalogue.
 const OWN_ID: u64 = 1;
 /// The row of our own tree that every batch writes.
 const OWN_BATCH: &[u8] = b"batch";
@@ -415,7 +416,8 @@ impl Engine for Fjall {
         Ok(live.min(self.size()?))
     }
 
-    /// Adds upper bounds for the headers and index entries of blocks, and for the files that even empty trees have.
+    /// Adds upper bounds for the headers and index entries of blocks, and for the files that even
+    /// empty trees have.
     fn size_after_reclaim(&self) -> Result<u64, EngineError> {
         const FIXED_BYTES: u64 = 128 << 10;
         let live = self.size_in_use()?;

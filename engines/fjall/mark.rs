@@ -8,7 +8,8 @@
 //! sectors have 4 KiB, the largest unit that disks write at once, because two marks in the same
 //! sector would be torn together. A sector holds these little-endian numbers, followed by zeros:
 //!
-//! `magic 8 | turn 8 | durable 8 | fill.journal 8 | fill.end 8 | fill.number 8 | xxh3 of all before 8`
+//! `magic 8 | turn 8 | durable 8 | fill.journal 8 | fill.end 8 | fill.number 8 | xxh3 of all before
+//! 8`
 //!
 //! A durable commit writes the mark after the journal is synced. The mark itself is synced only
 //! occasionally, because a stale mark makes the check weaker but never wrong.

@@ -230,9 +230,10 @@ impl Shared {
         self.turn_over()
     }
 
-    /// Makes fjall clean up: it drops data that no snapshot needs, starts a new journal if the current journal is
-    /// large, and removes journals whose rows are all in tables. fjall does this when it seals a memtable itself. So
-    /// this seals the memtable of our own tree, which every batch writes to.
+    /// Makes fjall clean up: it drops data that no snapshot needs, starts a new journal if the
+    /// current journal is large, and removes journals whose rows are all in tables. fjall does this
+    /// when it seals a memtable itself. So this seals the memtable of our own tree, which every
+    /// batch writes to.
     fn turn_over(&self) -> Result<(), EngineError> {
         let mut work = self.work.lock();
         // fjall's thread syncs the journal and then flushes the sealed memtables. So only one may

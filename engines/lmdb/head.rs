@@ -20,8 +20,8 @@
 //!   newest pair looks the same.
 //! - If no slot is intact, opening fails.
 //!
-//! Opening trusts only the meta page in `head`. The meta pages in the data file may belong to commits whose pages never
-//! reached the disk.
+//! Opening trusts only the meta page in `head`. The meta pages in the data file may belong to
+//! commits whose pages never reached the disk.
 
 use std::fs::{self, File};
 use std::io;

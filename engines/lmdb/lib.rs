@@ -15,8 +15,8 @@
 //! LMDB can commit with fsyncs, or without any at the risk that a power loss corrupts the file.
 //! This engine commits without them, and protects the file itself:
 //!
-//! - A durable commit syncs the data file and then writes its meta page to `head`, with a checksum. These are two
-//!   syncs, as many as LMDB's own durable commit makes.
+//! - A durable commit syncs the data file and then writes its meta page to `head`, with a checksum.
+//!   These are two syncs, as many as LMDB's own durable commit makes.
 //! - A read transaction stays open on the last durable state, so LMDB overwrites none of its pages.
 //! - Opening copies the meta page from `head` into the data file. This restores the last durable
 //!   state, no matter which later writes reached the disk, or in what order.
@@ -35,8 +35,8 @@
 //! - The file cannot outgrow `map-bytes` of address space, which is reserved on opening. The
 //!   default costs nothing on 64-bit Linux, where a process has 128 times as much. A commit that
 //!   exceeds the limit fails as on a full disk.
-//! - An open view keeps the pages that later commits free from being reused, so the file grows while a view is open. At
-//!   most 8192 views can be open at once; the next view fails.
+//! - An open view keeps the pages that later commits free from being reused, so the file grows
+//!   while a view is open. At most 8192 views can be open at once; the next view fails.
 //! - The engine's memory is the page cache. Mapped pages count towards the process's memory, and
 //!   the kernel evicts them when it needs to. Only the changes of the current commit are held
 //!   separately until they are written.
@@ -155,8 +155,8 @@ struct Writer {
     generation: u64,
     /// A reader of the last durable state, which keeps the pages of this state from being reused.
     pin: ReadTxn,
-    /// Whether there are commits that are not durable. The next fields are the bytes that these commits have written,
-    /// and the length of the file before them.
+    /// Whether there are commits that are not durable. The next fields are the bytes that these
+    /// commits have written, and the length of the file before them.
     dirty: bool,
     buffered: u64,
     durable_bytes: u64,

@@ -31,8 +31,8 @@ pub(crate) type ReadTxn = RoTxn<'static, WithoutTls>;
 /// The maximum number of open read transactions. Each has a slot of 64 bytes in the lock file.
 pub(crate) const READERS_MAX: u32 = 8192;
 
-/// The size of a lock file for LMDB: a header as long as two slots, and a slot for each reader. LMDB lengthens the file
-/// if its mutexes take more space.
+/// The size of a lock file for LMDB: a header as long as two slots, and a slot for each reader.
+/// LMDB lengthens the file if its mutexes take more space.
 const LOCK_BYTES: usize = (READERS_MAX as usize + 2) * 64;
 
 /// The size of LMDB's page header: page number, padding, flags, and two fields that are zero in a
@@ -82,7 +82,8 @@ fn lock_path(path: &Path) -> PathBuf {
     name.into()
 }
 
-/// Removes a data file and its lock file. A process that has the data file open keeps it until it closes the file.
+/// Removes a data file and its lock file. A process that has the data file open keeps it until it
+/// closes the file.
 pub(crate) fn remove(path: &Path) -> Result<(), EngineError> {
     remove_if_there(path)?;
     remove_if_there(&lock_path(path))
@@ -437,7 +438,8 @@ fn translate(doing: &str, path: &Path, error: heed::Error) -> EngineError {
             | MdbError::Incompatible
             | MdbError::Problem),
         ) => corrupt(path, error.to_string()),
-        // A read fails its transaction only at a missing or invalid page. LMDB does not always report that first error.
+        // A read fails its transaction only at a missing or invalid page. LMDB does not always
+        // report that first error.
         heed::Error::Mdb(error @ MdbError::BadTxn) if doing == "read" => {
             corrupt(path, error.to_string())
         }

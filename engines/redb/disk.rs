@@ -19,8 +19,8 @@ use crate::write_coalescing::WriteBuffer;
 
 /// The threads that may write pages.
 ///
-/// When a read misses its full cache, redb tries to write a dirty page, and the reader could wait for the disk. If that
-/// write fails, redb keeps the page and evicts a clean one instead.
+/// When a read misses its full cache, redb tries to write a dirty page, and the reader could wait
+/// for the disk. If that write fails, redb keeps the page and evicts a clean one instead.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum Writers {
     /// Any thread may write. This applies while the file is being opened or closed.
@@ -117,7 +117,8 @@ impl DiskState {
         self.in_use.store(true, Ordering::Relaxed);
     }
 
-    /// Marks the file as replaced. Only open views still read it, so later writes to it need no sync.
+    /// Marks the file as replaced. Only open views still read it, so later writes to it need no
+    /// sync.
     pub(crate) fn retire(&self) {
         self.retired.store(true, Ordering::Release);
     }

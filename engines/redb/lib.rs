@@ -15,9 +15,9 @@
 //! spill into free pages of the file. After a crash, the file holds the state of the last durable
 //! commit. Opening it takes milliseconds, because each durable commit records which pages are free.
 //!
-//! Freed pages are reused only after a durable commit, so a long run of buffered commits grows the file. Views between
-//! two commits share a read transaction. An open view keeps the pages that later commits free from being reused, so the
-//! file grows while a view is open.
+//! Freed pages are reused only after a durable commit, so a long run of buffered commits grows the
+//! file. Views between two commits share a read transaction. An open view keeps the pages that
+//! later commits free from being reused, so the file grows while a view is open.
 //!
 //! The reported `size` is the space that the files occupy. `data.redb` may be larger, because redb
 //! doubles its length when it grows.

@@ -37,7 +37,8 @@ pub enum Content {
     Snapshot(Manifest),
     Check(CheckRecord),
     Clock(ClockRecord),
-    /// Rows of a table, or a piece of the v2 API's state. The frames of a snapshot are numbered from 0.
+    /// Rows of a table, or a piece of the v2 API's state. The frames of a snapshot are numbered
+    /// from 0.
     Rows {
         snapshot: u32,
         number: u64,
@@ -54,7 +55,8 @@ pub struct Segment {
     pub head: Head,
 }
 
-/// Describes a snapshot. It is written after all parts, so a snapshot that has a manifest is complete.
+/// Describes a snapshot. It is written after all parts, so a snapshot that has a manifest is
+/// complete.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Manifest {
     pub point: Point,

@@ -1,4 +1,5 @@
-//! Continuous backup (docs/backup.md): committed entries and snapshots in an object store, and their replay.
+//! Continuous backup (docs/backup.md): committed entries and snapshots in an object store, and
+//! their replay.
 //!
 //! | module | does |
 //! | --- | --- |

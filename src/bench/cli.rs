@@ -10,9 +10,9 @@ use super::servers::ServerArgs;
 
 /// Measures a server of etcd's v3 API, or two servers side by side; or storage engines.
 ///
-/// Each client sends its next request when it has the reply to the last request (closed loop). With --rate,
-/// requests are due at even intervals instead. Latency then counts from the time at which a request was due, so a
-/// stall of the server shows in all requests that it delayed.
+/// Each client sends its next request when it has the reply to the last request (closed loop). With
+/// --rate, requests are due at even intervals instead. Latency then counts from the time at which a
+/// request was due, so a stall of the server shows in all requests that it delayed.
 #[derive(Parser, Debug)]
 #[command(name = "quorate bench", bin_name = "quorate bench", disable_version_flag = true)]
 pub struct Cli {
@@ -20,7 +20,8 @@ pub struct Cli {
     pub program: Program,
 }
 
-/// The subject of a run: a workload on a running server, or several workloads over several engines or servers.
+/// The subject of a run: a workload on a running server, or several workloads over several engines
+/// or servers.
 #[derive(Subcommand, Debug, Clone)]
 pub enum Program {
     #[command(flatten)]

@@ -334,7 +334,8 @@ fn share(budget: Budget, round: u32, rounds: u32) -> Budget {
     }
 }
 
-/// A progress bar on the terminal, if standard error is a terminal. Counts requests, or time if the budget is a time.
+/// A progress bar on the terminal, if standard error is a terminal. Counts requests, or time if the
+/// budget is a time.
 struct Bar {
     bar: ProgressBar,
     timed: bool,

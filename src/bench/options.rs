@@ -23,7 +23,8 @@ pub enum Command {
     TxnPut(TxnPut),
     /// Put to watched keys as fast as possible, and count what the watchers get
     Watch(Watch),
-    /// Put to watched keys at a modest rate, and measure how long an event takes from the put's start
+    /// Put to watched keys at a modest rate, and measure how long an event takes from the put's
+    /// start
     WatchLatency(Watch),
     /// Renew leases; each client has a lease of its own
     LeaseKeepalive(LeaseKeepalive),
@@ -69,7 +70,8 @@ pub struct CommonOptions {
     #[arg(long, value_parser = duration)]
     #[serde(serialize_with = "in_seconds")]
     pub warmup: Option<Duration>,
-    /// Requests per second over all clients (open loop); 0 for closed loop [default: 0; 100 for watch-latency]
+    /// Requests per second over all clients (open loop); 0 for closed loop [default: 0; 100 for
+    /// watch-latency]
     #[arg(long, visible_alias = "put-rate", value_parser = rate)]
     pub rate: Option<f64>,
     /// Where the random choices begin; the same seed makes the same requests
@@ -167,8 +169,8 @@ pub struct Put {
     #[command(flatten)]
     #[serde(flatten)]
     pub compact: CompactOptions,
-    /// Do this over and over in the second half of each turn. The result shows the puts of both halves apart. A turn
-    /// ends when its last defragmentation has ended
+    /// Do this over and over in the second half of each turn. The result shows the puts of both
+    /// halves apart. A turn ends when its last defragmentation has ended
     #[arg(long, value_enum, value_delimiter = ',', conflicts_with_all = ["compact_interval", "logins"])]
     pub during: Vec<MaintenanceOp>,
     /// Logins per second beside the puts, on connections of their own
@@ -178,7 +180,8 @@ pub struct Put {
 
 #[derive(Args, Serialize, Debug, Clone)]
 pub struct Range {
-    /// The key to read, or where the range begins; without it keys of the key space, as put writes them
+    /// The key to read, or where the range begins; without it keys of the key space, as put writes
+    /// them
     #[arg(conflicts_with_all = ["key_space_size", "sequential_keys", "populate", "range_keys"])]
     pub key: Option<String>,
     /// Where the range ends (exclusive)

@@ -110,7 +110,8 @@ pub fn thread_cpu() -> Duration {
     clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("every thread has this clock").into()
 }
 
-/// Bytes that this process has caused to be written to a disk. `None` if the system does not count them.
+/// Bytes that this process has caused to be written to a disk. `None` if the system does not count
+/// them.
 pub fn own_disk_writes() -> Option<u64> {
     writes("self").map(|writes| writes.bytes)
 }

@@ -183,7 +183,8 @@ impl PreciseTimer {
         use nix::sys::timerfd::{ClockId, TimerFd, TimerFlags};
         let flags = TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC;
         let timer = timer::Timer(TimerFd::new(ClockId::CLOCK_MONOTONIC, flags)?);
-        // SAFETY: the timer owns its descriptor, which is neither replaced nor closed while it is registered.
+        // SAFETY: the timer owns its descriptor, which is neither replaced nor closed while it is
+        // registered.
         let timer = unsafe { tokio::io::unix::AsyncFd::register(timer) }?;
         Ok(PreciseTimer { timer })
     }
@@ -279,7 +280,8 @@ mod tests {
         let supply =
             TicketSource::new(slice(10, Some(10_000.0), Some(Duration::from_millis(1))), 0, 1);
         on_runtime(async {
-            // No client takes a ticket while requests fall due. After the deadline, no ticket is given out.
+            // No client takes a ticket while requests fall due. After the deadline, no ticket is
+            // given out.
             supply.feed(1).await.unwrap();
             PreciseTimer::new().unwrap().wait_until(supply.slice.deadline.unwrap()).await.unwrap();
             assert!(supply.take().await.is_none());

@@ -19,7 +19,8 @@ use super::workload::Load;
 /// The index in [`super::workload::Work::kinds`] under which events are recorded.
 const EVENT: usize = 1;
 
-/// The number of events that all watchers of a server have received, and the number that the session waits for.
+/// The number of events that all watchers of a server have received, and the number that the
+/// session waits for.
 #[derive(Debug)]
 pub struct Delivery {
     received: AtomicU64,
@@ -80,8 +81,8 @@ impl WatchStream {
         Ok(WatchStream { stream, watchers: FxHashMap::default(), prev_kv })
     }
 
-    /// Creates a watcher of `key` and waits for the server's confirmation. Records the time that this took, in
-    /// nanoseconds.
+    /// Creates a watcher of `key` and waits for the server's confirmation. Records the time that
+    /// this took, in nanoseconds.
     ///
     /// # Errors
     /// If the server refuses, or the stream breaks.
@@ -162,7 +163,7 @@ impl WatchStream {
         let mut own = 0;
         for slim::Event { deleted, kv } in reply.events {
             let Some(start) = load.stamp(&kv.value).filter(|_| !deleted) else {
-                continue; // written by somebody else
+                continue; // Another client wrote this value.
             };
             let Some(watcher) = &mut watcher else {
                 tally.error("event for no watcher".into(), now);

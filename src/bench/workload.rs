@@ -83,7 +83,8 @@ impl Keys {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Work {
     Put {
-        /// Whether users log in meanwhile: see [`LoadProfile::logins`](super::session::LoadProfile::logins).
+        /// Whether users log in meanwhile: see
+        /// [`LoadProfile::logins`](super::session::LoadProfile::logins).
         logins: bool,
     },
     /// Puts that run alone in the first half of each slice, and during maintenance in the second

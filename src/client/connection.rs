@@ -74,8 +74,8 @@ pub struct Options {
     /// Keepalive pings, which detect a dead connection. If `None`, calls and streams wait for as
     /// long as their connection stays open.
     pub keep_alive: Option<KeepAlive>,
-    /// Headers that are sent with every call, such as `hasleader: true`, or `token` with a token that was issued
-    /// elsewhere.
+    /// Headers that are sent with every call, such as `hasleader: true`, or `token` with a token
+    /// that was issued elsewhere.
     pub headers: HeaderMap,
 }
 
@@ -481,7 +481,8 @@ impl Connection {
         }
     }
 
-    /// Logs in again on the same connection, unless another channel has done so since the generation `failed`.
+    /// Logs in again on the same connection, unless another channel has done so since the
+    /// generation `failed`.
     pub(super) async fn renew_token(
         self: &Arc<Self>,
         failed: u64,

@@ -42,7 +42,8 @@ pub enum CallError {
     /// The server returned an error status.
     #[error("{}: {message}", code_name(*.code))]
     Status { code: u32, message: String },
-    /// The connection broke, or the stream was reset; the request may or may not have been executed.
+    /// The connection broke, or the stream was reset; the request may or may not have been
+    /// executed.
     #[error("connection: {0}")]
     Transport(h2::Error),
     /// The connection broke before the request was sent, or the server reports that it has not

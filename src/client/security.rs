@@ -18,7 +18,8 @@ pub struct Security {
     /// `--cert` and `--key`: the client certificate for mTLS. Set both, or leave both empty.
     pub cert: PathBuf,
     pub key: PathBuf,
-    /// `--insecure-skip-tls-verify`: every server is trusted. An attacker on the network can then read and change everything.
+    /// `--insecure-skip-tls-verify`: every server is trusted. An attacker on the network can then
+    /// read and change everything.
     pub insecure_skip_tls_verify: bool,
     /// `--insecure-transport`.
     pub insecure_transport: bool,

@@ -1,8 +1,8 @@
 //! The errors of a server on which clients branch.
 //!
-//! etcd's protocol identifies an error only by its text: several share a gRPC code, the codes differ
-//! between releases, and a watch, a lock and a login report none. This is the one place that reads
-//! these texts.
+//! etcd's protocol identifies an error only by its text: several share a gRPC code, the codes
+//! differ between releases, and a watch, a lock and a login report none. This is the one place that
+//! reads these texts.
 
 macro_rules! server_errors {
     ($($(#[$doc:meta])* $name:ident = $text:literal,)*) => {

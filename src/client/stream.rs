@@ -66,7 +66,8 @@ impl<Q, R> Stream<Q, R> {
     /// Returns the next message, still encoded.
     ///
     /// # Errors
-    /// The status with which the server ended the stream ([`CallError::Ended`] for OK), or the failure that broke it.
+    /// The status with which the server ended the stream ([`CallError::Ended`] for OK), or the
+    /// failure that broke it.
     pub async fn next(&mut self) -> Result<Bytes, CallError> {
         loop {
             if let Some(len) = split(&self.buffer)? {

@@ -28,7 +28,7 @@ pub fn help() -> String {
     let mut config = Config::default();
     let mut text = String::new();
     for &group in Group::ALL {
-        let _ = writeln!(text, "{group}:\n"); // into a string, which cannot fail
+        let _ = writeln!(text, "{group}:\n"); // Writing to a string cannot fail.
         for flag in FLAGS.iter().filter(|flag| flag.group == group) {
             let slot = (flag.slot)(&mut config);
             let default = slot.print();

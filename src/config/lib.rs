@@ -1,12 +1,13 @@
-//! The settings of a member: etcd's flags, `ETCD_*` variables and configuration file, and a few settings of Quorate
-//! under the same rules.
+//! The settings of a member: etcd's flags, `ETCD_*` variables and configuration file, and a few
+//! settings of Quorate under the same rules.
 //!
 //! [`flags`] is the table of all flags. Parsing, `--help`, the names of the variables and the
 //! file's keys are derived from it. A setting passes through two steps:
 //!
-//! 1. Text is parsed into [`Config`], by [`load()`] from the command line and the environment, or by [`mod@file`] from
-//!    YAML.
-//! 2. [`validate`] checks the rules between fields, and derives values that depend on several fields.
+//! 1. Text is parsed into [`Config`], by [`load()`] from the command line and the environment, or
+//!    by [`mod@file`] from YAML.
+//! 2. [`validate`] checks the rules between fields, and derives values that depend on several
+//!    fields.
 //!
 //! A `Config` from [`load()`] has passed both steps. Zeros that stand for a default have been
 //! replaced, so every field can be used as it is. Only the engine and its options may still depend
@@ -81,8 +82,8 @@ pub struct Config {
     pub log: Log,
     pub tracing: Tracing,
     pub gates: FeatureGates,
-    /// The pause between two checkpoints of a lease (needs [`Gate::LeaseCheckpoint`]). As in etcd, no flag sets it, but
-    /// tests shorten it. At least 1 ms.
+    /// The pause between two checkpoints of a lease (needs [`Gate::LeaseCheckpoint`]). As in etcd,
+    /// no flag sets it, but tests shorten it. At least 1 ms.
     pub lease_checkpoint_interval: Duration,
     /// Raw strings that [`validate`] checks in etcd's order and converts into the typed fields
     /// above. Internal to Quorate's crates: this may change in any release.
@@ -101,13 +102,14 @@ impl Config {
         &mut self.given.extra
     }
 
-    /// Whether the WAL is written with `O_DIRECT`, where the file system supports it. Never with `--unsafe-no-fsync`,
-    /// because a direct write waits for the disk.
+    /// Whether the WAL is written with `O_DIRECT`, where the file system supports it. Never with
+    /// `--unsafe-no-fsync`, because a direct write waits for the disk.
     pub fn wal_direct_io(&self) -> bool {
         self.extra().wal_direct_io && !self.storage.unsafe_no_fsync
     }
 
-    /// Whether the client ports serve the web console. By default they do if no other machine can reach the member.
+    /// Whether the client ports serve the web console. By default they do if no other machine can
+    /// reach the member.
     pub fn console(&self) -> bool {
         self.extra().enable_console
             && (self.extra().console_beyond_loopback || self.is_on_loopback())

@@ -45,7 +45,8 @@ pub enum Notice {
         data_dir: PathBuf,
     },
     OnePort,
-    /// No longer used, because checkpoints of leases always persist. The variant stays for programs that name it.
+    /// No longer used, because checkpoints of leases always persist. The variant stays for programs
+    /// that name it.
     CheckpointWithoutPersist,
     BcryptCost {
         given: u64,

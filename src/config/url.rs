@@ -1,4 +1,5 @@
-//! URLs of members and clients. Their text is kept as it was written, because IDs are computed from it.
+//! URLs of members and clients. Their text is kept as it was written, because IDs are computed from
+//! it.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -155,7 +156,8 @@ impl Url {
         &self.text
     }
 
-    /// Host and port as written (`localhost:2379`, `[::1]:2379`). For unix URLs, the text between `//` and the path.
+    /// Host and port as written (`localhost:2379`, `[::1]:2379`). For unix URLs, the text between
+    /// `//` and the path.
     pub fn host(&self) -> &str {
         &self.text[self.host.clone()]
     }

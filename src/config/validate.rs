@@ -335,8 +335,8 @@ fn tls(config: &Config) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Fills in settings that depend on the machine or on several settings, and replaces 0 by the default where 0 stands
-/// for it.
+/// Fills in settings that depend on the machine or on several settings, and replaces 0 by the
+/// default where 0 stands for it.
 pub(super) fn resolve(
     config: &mut Config,
     sources: &mut Sources,

@@ -40,7 +40,8 @@ impl Alarms {
         self.active.contains(&(kind as i32, member))
     }
 
-    /// The alarms of a kind, or of all kinds for `None`, by kind and member. A kind is a number here and not an
+    /// The alarms of a kind, or of all kinds for `None`, by kind and member. A kind is a number
+    /// here and not an
     /// [`AlarmType`]: newer members may raise kinds that this release has no name for.
     pub fn list(&self, kind: Option<i32>) -> Vec<AlarmMember> {
         self.active

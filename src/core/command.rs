@@ -1,4 +1,5 @@
-//! The content of a normal log entry: etcd's `InternalRaftRequest`, read straight into the request that it carries.
+//! The content of a normal log entry: etcd's `InternalRaftRequest`, read straight into the request
+//! that it carries.
 //!
 //! Requests of the v2 API have their own entry format. In a cluster with members older than 3.5,
 //! such requests carry the members' attributes and the cluster's version. They are decoded as the

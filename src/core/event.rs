@@ -89,11 +89,12 @@ pub trait History {
         self.changes(from.main, to, &mut |event| event.revision < from || visit(event))
     }
 
-    /// The encoded value that `key` had at main revision `at`; `None` if the key did not exist then, or if that
-    /// revision is compacted.
+    /// The encoded value that `key` had at main revision `at`; `None` if the key did not exist
+    /// then, or if that revision is compacted.
     ///
     /// # Errors
-    /// [`HistoryError::Storage`], or [`HistoryError::NotInMemory`] from a view that does not read the disk.
+    /// [`HistoryError::Storage`], or [`HistoryError::NotInMemory`] from a view that does not read
+    /// the disk.
     fn value_at(&self, key: &[u8], at: i64) -> Result<Option<KeyValueBytes>, HistoryError>;
 }
 

@@ -1,10 +1,12 @@
-//! Decides from hashes whether the members hold the same data: docs/etcd/api.md, "Corruption checks".
+//! Decides from hashes whether the members hold the same data: docs/etcd/api.md, "Corruption
+//! checks".
 //!
-//! Two hashes can be compared only if they were taken at the same revision, under the same compact revision. A hash
-//! that cannot be compared proves nothing: a member that is behind, or does not answer, is not suspect.
+//! Two hashes can be compared only if they were taken at the same revision, under the same compact
+//! revision. A hash that cannot be compared proves nothing: a member that is behind, or does not
+//! answer, is not suspect.
 //!
-//! A difference does not show which side is damaged. So a majority of the voters decides, and the member that compares
-//! counts like any other.
+//! A difference does not show which side is damaged. So a majority of the voters decides, and the
+//! member that compares counts like any other.
 
 use std::collections::BTreeMap;
 
@@ -113,8 +115,8 @@ pub fn start_verdict(
     }
 }
 
-/// The members to raise an alarm for, given groups with equal data: those outside the majority of all `voters`, or 0
-/// (the cluster) if groups differ and none is a majority.
+/// The members to raise an alarm for, given groups with equal data: those outside the majority of
+/// all `voters`, or 0 (the cluster) if groups differ and none is a majority.
 fn outvoted<K>(groups: &BTreeMap<K, Vec<MemberId>>, voters: &[MemberId]) -> Vec<MemberId> {
     let is_majority = |group: &Vec<MemberId>| is_majority(group, voters);
     if groups.len() == 1 {
@@ -149,7 +151,8 @@ pub struct Mismatch {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeriodicVerdict {
     pub suspects: Vec<Mismatch>,
-    /// The members to raise an alarm for: those outside the majority, or 0 (the cluster) if there is no majority.
+    /// The members to raise an alarm for: those outside the majority, or 0 (the cluster) if there
+    /// is no majority.
     pub alarm: Vec<MemberId>,
     /// There are peers, and each has answered with the leader's hash.
     pub is_unanimous: bool,
@@ -221,8 +224,8 @@ pub enum CompactionVerdict {
     /// All comparable members agree, but some could not be compared. An older compaction may cover
     /// them.
     Incomplete,
-    /// The members by hash, and the members to raise an alarm for: those outside the majority, or 0 (the cluster) if
-    /// there is no majority.
+    /// The members by hash, and the members to raise an alarm for: those outside the majority, or 0
+    /// (the cluster) if there is no majority.
     Different { groups: BTreeMap<u32, Vec<MemberId>>, alarm: Vec<MemberId> },
 }
 
@@ -241,7 +244,8 @@ impl CompactionCheck {
         hashes.into_iter().filter(|hash| self.agreed < Some(hash.revision)).collect()
     }
 
-    /// Compares the hash of a compaction. Older compactions matter only if the result is `Incomplete`.
+    /// Compares the hash of a compaction. Older compactions matter only if the result is
+    /// `Incomplete`.
     pub fn compare(
         &mut self,
         leader: MemberId,
@@ -327,7 +331,8 @@ mod tests {
             // A peer that has applied the latest writes, and a peer that has not.
             (hashed(9, 3, 12), vec![Ok(hashed(7, 3, 12)), Ok(own)], vec![]),
             (own, vec![Ok(hashed(7, 3, 11)), Ok(own)], vec![(2, RevisionAhead)]),
-            // A compaction that only the peer has made, and a compaction that the leader has made by now.
+            // A compaction that only the peer has made, and a compaction that the leader has made
+            // by now.
             (own, vec![Ok(hashed(9, 4, 10))], vec![(2, CompactRevisionAhead)]),
             (hashed(9, 4, 10), vec![Ok(hashed(9, 4, 10))], vec![]),
             // A peer that has not compacted yet proves nothing.
@@ -463,7 +468,8 @@ mod tests {
             (own, vec![with(7), with(8)], vec![3], false),
             (own, vec![ahead(), with(7)], vec![2], false),
             (own, vec![with(8), with(7), with(9), with(7)], vec![2, 4], false),
-            // The leader has other data, has lost a revision or a compaction, or contradicts itself.
+            // The leader has other data, has lost a revision or a compaction, or contradicts
+            // itself.
             (own, vec![with(8), Ok(hashed(8, 3, 11))], vec![1], false),
             (own, vec![ahead(), ahead()], vec![1], false),
             (own, vec![compacted(), compacted()], vec![1], false),

@@ -1,5 +1,5 @@
-//! The pure core: no actor, socket, file, clock or randomness. Time and input come in, messages and effects go out. So
-//! the same code runs under the actors and under a simulator.
+//! The pure core: no actor, socket, file, clock or randomness. Time and input come in, messages and
+//! effects go out. So the same code runs under the actors and under a simulator.
 //!
 //! The core uses the generated protobuf messages, but none of the service traits. Log entries and
 //! stored values are protobuf by definition, so a second set of types would only add conversions to

@@ -190,7 +190,8 @@ impl Recovery {
         Recovery { own: in_force, in_force }
     }
 
-    /// Whether the member should lift its alarm now. The answer stays true until the alarm has ended.
+    /// Whether the member should lift its alarm now. The answer stays true until the alarm has
+    /// ended.
     ///
     /// `raised` is whether this member has requested the alarm since the last step, `in_force` is
     /// whether the alarm is active, and `is_back` is the result of [`Quota::is_back`].

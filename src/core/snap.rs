@@ -15,7 +15,8 @@ use crate::bbolt::ReadAt;
 use crate::cluster::membership::{MemberRecord, Membership};
 use crate::wal::parse_hex16;
 
-/// The reason why a file is not a valid snapshot. The member puts the file aside and uses an older snapshot.
+/// The reason why a file is not a valid snapshot. The member puts the file aside and uses an older
+/// snapshot.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 pub enum SnapDamage {
     #[error("file is empty")]
@@ -304,7 +305,8 @@ impl From<&Membership> for V2Membership {
 }
 
 impl V2Membership {
-    /// The JSON of a v2 store that holds this membership and nothing else: the `data` of a snapshot.
+    /// The JSON of a v2 store that holds this membership and nothing else: the `data` of a
+    /// snapshot.
     pub fn to_v2_store(&self) -> Vec<u8> {
         let mut index = 0;
         let mut root = Node { path: "/".to_owned(), ..directory() };
@@ -404,7 +406,8 @@ fn directory() -> Node {
     Node { children: Some(BTreeMap::new()), ..Node::default() }
 }
 
-/// Puts a leaf at `path`, or a directory if `value` is `None`, and creates the directories above it.
+/// Puts a leaf at `path`, or a directory if `value` is `None`, and creates the directories above
+/// it.
 fn insert(root: &mut Node, path: &str, value: Option<String>, index: &mut u64) {
     *index += 1;
     let mut node = root;

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-/// A position in the store's history: the `main` counter rises by one per writing transaction, `sub`
-/// counts the changes inside it from 0.
+/// A position in the store's history: the `main` counter rises by one per writing transaction,
+/// `sub` counts the changes inside it from 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Revision {
     pub main: i64,

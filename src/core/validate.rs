@@ -31,8 +31,9 @@ pub enum CheckError {
     RoleNameTooLong,
 }
 
-/// The longest name of a new user or role, in bytes. Names are keys in the storage engine. This server's engines hold
-/// longer keys, too, but a member of etcd panics when it has to store such a key.
+/// The longest name of a new user or role, in bytes. Names are keys in the storage engine. This
+/// server's engines hold longer keys, too, but a member of etcd panics when it has to store such a
+/// key.
 pub const NAME_BYTES_MAX: usize = 32_768;
 
 /// Checks a request to add a user.
@@ -103,7 +104,8 @@ pub fn txn(request: &pb::TxnRequest, ops_max: usize) -> Result<(), CheckError> {
     Ok(())
 }
 
-/// Whether the operations only read and put, and put no key twice. Most lists are like this, and need no sets of keys.
+/// Whether the operations only read and put, and put no key twice. Most lists are like this, and
+/// need no sets of keys.
 fn puts_differ(ops: &[pb::RequestOp]) -> bool {
     let mut keys = SmallVec::<[&[u8]; 16]>::new();
     for op in ops {
@@ -147,8 +149,8 @@ struct Writes<'r> {
 }
 
 impl<'r> Writes<'r> {
-    /// Whether an earlier delete covers the key. A range that ends at `\0` ("to the end") covers no key here, as in
-    /// etcd.
+    /// Whether an earlier delete covers the key. A range that ends at `\0` ("to the end") covers no
+    /// key here, as in etcd.
     fn deletes(&self, key: &[u8]) -> bool {
         self.deleted.contains(key)
             || self.deleted_ranges.range(..=key).next_back().is_some_and(|(_, end)| key < *end)
@@ -213,8 +215,9 @@ fn intervals(ops: &[pb::RequestOp]) -> Result<Writes<'_>, CheckError> {
     Ok(writes)
 }
 
-/// Whether a transaction may put a key after it has deleted that key with an open-ended range. [`txn`] accepts this, as
-/// etcd does. But etcd loses such a key in a compaction at that revision, and panics if the put keeps a value or lease.
+/// Whether a transaction may put a key after it has deleted that key with an open-ended range.
+/// [`txn`] accepts this, as etcd does. But etcd loses such a key in a compaction at that revision,
+/// and panics if the put keeps a value or lease.
 pub fn puts_after_open_delete(request: &pb::TxnRequest) -> bool {
     deleted_from(request, None).is_err()
 }
@@ -252,7 +255,8 @@ pub fn is_read_only(request: &pb::TxnRequest) -> bool {
         .all(|op| matches!(op.request, Some(Op::RequestRange(_))))
 }
 
-/// Whether every range of a read-only transaction is serializable. A transaction without operations is serializable.
+/// Whether every range of a read-only transaction is serializable. A transaction without operations
+/// is serializable.
 pub fn is_serializable(request: &pb::TxnRequest) -> bool {
     request
         .success

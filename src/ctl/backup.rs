@@ -25,7 +25,8 @@ const BYTES_MAX: usize = 1 << 30;
 
 #[derive(Args, Clone, Debug)]
 pub struct BackupFlags {
-    /// Backup with earlier states, as in the members' --backup-to: file:///DIR, s3://BUCKET/PREFIX or az://CONTAINER/PREFIX
+    /// Backup with earlier states, as in the members' --backup-to: file:///DIR, s3://BUCKET/PREFIX
+    /// or az://CONTAINER/PREFIX
     // This is a string because clap would echo an invalid URL, which may contain a secret.
     #[arg(long, value_name = "string")]
     pub from: Option<String>,

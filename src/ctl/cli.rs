@@ -111,22 +111,23 @@ pub enum Command {
     Txn(TxnArgs),
     /// Print changes of keys as they happen
     ///
-    /// The command behind -- runs for each change, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and
-    /// ETCD_WATCH_VALUE in its environment.
+    /// The command behind -- runs for each change, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,
+    /// ETCD_WATCH_KEY and ETCD_WATCH_VALUE in its environment.
     #[command(override_usage = "watch [flags] <key> [range_end] [-- command [arguments]]")]
     Watch(WatchArgs),
 
     /// Show how a key or a prefix has changed since a revision or a time
     ///
-    /// + marks a key that was added, - one that was deleted, and ~ one whose value or lease has changed.
+    /// + marks a key that was added, - one that was deleted, and ~ one whose value or lease has
+    /// changed.
     #[command(
         override_usage = "diff [flags] <key> (--rev <revision> | --at <time>) [--from <backup>]"
     )]
     Diff(DiffArgs),
     /// Show which prefixes, keys or Kubernetes kinds take the space
     ///
-    /// Sizes are the bytes of keys and values at one revision. The database also holds free pages, and the older
-    /// revisions that --history adds up.
+    /// Sizes are the bytes of keys and values at one revision. The database also holds free pages,
+    /// and the older revisions that --history adds up.
     #[command(override_usage = "du [flags] [prefix]")]
     Du(DuArgs),
     /// Print one revision of a prefix as JSON Lines, YAML or JSON, which import reads
@@ -146,8 +147,9 @@ pub enum Command {
     Ls(LsArgs),
     /// Put a key or a prefix back as it was at a revision or a time
     ///
-    /// It shows the difference and asks first. Then it writes in transactions of up to 128 keys, so the whole is not
-    /// atomic. Keys that had a lease are left out, and so are keys that change meanwhile.
+    /// It shows the difference and asks first. Then it writes in transactions of up to 128 keys, so
+    /// the whole is not atomic. Keys that had a lease are left out, and so are keys that change
+    /// meanwhile.
     ///
     /// It takes back all later changes of these keys. To take back one revision, use undo.
     #[command(
@@ -171,7 +173,8 @@ pub enum Command {
     /// Say what is wrong with a cluster of etcd or Quorate, and what to do
     ///
     /// It reads the status and the metrics of each member, changes nothing, and prints no value.
-    /// The exit code is 1 if something needs action, and with --strict also if a part of its health is unknown.
+    /// The exit code is 1 if something needs action, and with --strict also if a part of its health
+    /// is unknown.
     #[command(override_usage = "doctor [flags]")]
     Doctor(DoctorArgs),
     /// Prepare the cluster for an older release
@@ -182,7 +185,8 @@ pub enum Command {
     Endpoint(EndpointArgs),
     /// List, add and remove limits by prefix, user and address
     ///
-    /// Only Quorate has this command. It asks every member. While authentication is on, it needs the role root.
+    /// Only Quorate has this command. It asks every member. While authentication is on, it needs
+    /// the role root.
     #[command(subcommand)]
     Limit(LimitCommand),
     /// List, add, change and remove members
@@ -193,8 +197,9 @@ pub enum Command {
     MoveLeader(MoveLeaderArgs),
     /// Say whether members may be stopped without costing the quorum
     ///
-    /// It watches a cluster of etcd or Quorate for --stable-for. The exit code is 0 if the sound voters without those
-    /// named are a quorum, and no member differs or lacks a connection. Otherwise it is 1.
+    /// It watches a cluster of etcd or Quorate for --stable-for. The exit code is 0 if the sound
+    /// voters without those named are a quorum, and no member differs or lacks a connection.
+    /// Otherwise it is 1.
     #[command(override_usage = "ok-to-stop [flags] <member name or id>...")]
     OkToStop(OkToStopArgs),
     /// Save, inspect and restore backups
@@ -202,9 +207,10 @@ pub enum Command {
     Snapshot(SnapshotCommand),
     /// Show the users, addresses and key prefixes that cost each member the most
     ///
-    /// The figures cover the last 30 to 60 seconds. Cost weighs requests, visited keys, and bytes in both directions. While
-    /// authentication is off, a user is the name in the client's certificate. A prefix is the first two directories of a key.
-    /// Connections and watchers are those that are open now.
+    /// The figures cover the last 30 to 60 seconds. Cost weighs requests, visited keys, and bytes
+    /// in both directions. While authentication is off, a user is the name in the client's
+    /// certificate. A prefix is the first two directories of a key. Connections and watchers are
+    /// those that are open now.
     ///
     /// Only Quorate has this command. While authentication is on, it needs the role root.
     #[command(override_usage = "top [flags]")]
@@ -215,7 +221,8 @@ pub enum Command {
     Elect(ElectArgs),
     /// Hold a lock, or run a command while holding it
     ///
-    /// The command has ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment. etcdctl ends with its exit code.
+    /// The command has ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment. etcdctl ends with its
+    /// exit code.
     #[command(override_usage = "lock [flags] <lock> [-- command [arguments]]")]
     Lock(LockArgs),
 

@@ -34,9 +34,9 @@ enum EndpointCommand {
     Health,
     /// Print version, size and place in the cluster of each server
     ///
-    /// The columns are: endpoint, id, version, storage version, size, size in use, percentage not in use, quota, is
-    /// leader, is learner, raft term, raft index, raft applied index, errors, target version of a downgrade, whether a
-    /// downgrade is enabled.
+    /// The columns are: endpoint, id, version, storage version, size, size in use, percentage not
+    /// in use, quota, is leader, is learner, raft term, raft index, raft applied index, errors,
+    /// target version of a downgrade, whether a downgrade is enabled.
     #[command(override_usage = "status [flags]")]
     Status,
 }

@@ -322,8 +322,8 @@ impl Globals {
         self.open_for(Wait::Answer(self.command_timeout))
     }
 
-    /// [`Globals::open`] for a command whose calls may take any time. A server has to be reached within
-    /// --command-timeout.
+    /// [`Globals::open`] for a command whose calls may take any time. A server has to be reached
+    /// within --command-timeout.
     pub fn open_patient(&self) -> Result<(Session, Printer), Failure> {
         self.open_for(Wait::Reach(self.command_timeout))
     }

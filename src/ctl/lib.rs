@@ -1,8 +1,8 @@
-//! `quorate ctl`: the commands of etcdctl, with its arguments, output and exit codes. They work on any server of etcd's v3
-//! API.
+//! `quorate ctl`: the commands of etcdctl, with its arguments, output and exit codes. They work on
+//! any server of etcd's v3 API.
 //!
-//! A command reads its arguments (`parser`), calls the servers (`session`) and prints the reply (`output`). The output
-//! depends only on the reply and the flags.
+//! A command reads its arguments (`parser`), calls the servers (`session`) and prints the reply
+//! (`output`). The output depends only on the reply and the flags.
 
 #![forbid(unsafe_code)]
 

@@ -34,14 +34,15 @@ pub enum MemberCommand {
     Remove { id: Vec<OsString> },
     /// Replace a member by a new one, step by step
     ///
-    /// It adds a learner, prints its settings, waits until it keeps up, and promotes it. Then it removes the old member.
-    /// After an interruption, the same command goes on with the next step.
+    /// It adds a learner, prints its settings, waits until it keeps up, and promotes it. Then it
+    /// removes the old member. After an interruption, the same command goes on with the next step.
     #[command(override_usage = "replace [flags] <old name or id> <new name> --peer-urls <urls>")]
     Replace(ReplaceArgs),
     /// Run a command that restarts a member, for each member in turn
     ///
-    /// It takes the learners, the followers, and then the leader. Before and after each, all members have to be sound.
-    /// The command has QUORATE_MEMBER, QUORATE_MEMBER_ID and QUORATE_MEMBER_HOST in its environment.
+    /// It takes the learners, the followers, and then the leader. Before and after each, all
+    /// members have to be sound. The command has QUORATE_MEMBER, QUORATE_MEMBER_ID and
+    /// QUORATE_MEMBER_HOST in its environment.
     #[command(override_usage = "roll [flags] -- <command> [arguments]")]
     Roll(RollArgs),
     /// Change the peer URLs of a member

@@ -1,4 +1,5 @@
-//! `top`: the users, addresses and key prefixes that cost each member the most. etcdctl has no such command.
+//! `top`: the users, addresses and key prefixes that cost each member the most. etcdctl has no such
+//! command.
 
 use clap::Args;
 use quorate_client::{ServerError, methods};

@@ -1,4 +1,5 @@
-//! `quorate console`: serves the web console on loopback, for the cluster that the flags of `ctl` name.
+//! `quorate console`: serves the web console on loopback, for the cluster that the flags of `ctl`
+//! name.
 
 use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -26,8 +27,8 @@ const IDLE: [&str; 5] = ["debug", "hex", "max_recv_bytes", "max_request_bytes", 
 
 /// Serve a web console on loopback, for any cluster of Quorate or etcd
 ///
-/// It prints the address to open, and runs until it is interrupted. The address holds a secret: whoever has it acts with the
-/// credentials of these flags.
+/// It prints the address to open, and runs until it is interrupted. The address holds a secret:
+/// whoever has it acts with the credentials of these flags.
 #[derive(Parser, Debug)]
 #[command(name = "console")]
 struct Cli {

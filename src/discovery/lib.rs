@@ -6,9 +6,9 @@
 //! | [`v3`] | below a key of another cluster (`--discovery-token`, `--discovery-endpoints`) |
 //! | [`srv`] | in SRV records of a DNS domain (`--discovery-srv`) |
 //!
-//! With the first two, the members of a new cluster write their names and URLs into a registry and wait until there are
-//! enough. [`Registry`] runs these steps, and [`roster`] interprets the records.
-//! docs/etcd/discovery.md describes the protocols.
+//! With the first two, the members of a new cluster write their names and URLs into a registry and
+//! wait until there are enough. [`Registry`] runs these steps, and [`roster`] interprets the
+//! records. docs/etcd/discovery.md describes the protocols.
 
 #![forbid(unsafe_code)]
 

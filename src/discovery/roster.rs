@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use super::error::DiscoveryError;
 
-/// The registered members, in the order of their registration. The first `size` of them are the cluster.
+/// The registered members, in the order of their registration. The first `size` of them are the
+/// cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Roster {
     size: usize,

@@ -7,8 +7,8 @@
 //! value  = "(" [number / quoted text / "true" / "false"] ")"
 //! ```
 //!
-//! `sleep` takes milliseconds or a duration such as `"1m30s"`. `2*sleep(50)->panic` sleeps twice and panics the third
-//! time. `pause`, which gofail lacks, blocks until the point is cleared.
+//! `sleep` takes milliseconds or a duration such as `"1m30s"`. `2*sleep(50)->panic` sleeps twice
+//! and panics the third time. `pause`, which gofail lacks, blocks until the point is cleared.
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;

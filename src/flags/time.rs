@@ -201,7 +201,8 @@ impl<'a> Typed<'a> {
                 )
             });
         };
-        // CST and IST each name several zones, so an abbreviation counts only if it is this machine's.
+        // CST and IST each name several zones, so an abbreviation counts only if it is this
+        // machine's.
         let fits = |at: &Timestamp| {
             zone.to_offset_info(*at).abbreviation().eq_ignore_ascii_case(name)
                 && zone.to_datetime(*at) == time

@@ -111,8 +111,8 @@ fn batch_len(left: &VecDeque<&Change>, keys_max: usize, bytes_max: usize) -> usi
 
 impl Inspector {
     /// Applies `plan`, except for keys that have changed since it was made. Before each
-    /// transaction, `should_continue` receives the outcome so far and can return `false` to stop. Dropping
-    /// the future loses the outcome.
+    /// transaction, `should_continue` receives the outcome so far and can return `false` to stop.
+    /// Dropping the future loses the outcome.
     pub async fn apply(
         &self,
         plan: &Plan,

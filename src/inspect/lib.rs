@@ -1,4 +1,5 @@
-//! Lists, measures, compares and reverts the keys of a cluster. `quorate ctl` and the console both show its results.
+//! Lists, measures, compares and reverts the keys of a cluster. `quorate ctl` and the console both
+//! show its results.
 //!
 //! On Quorate, lists, sizes and searches run in the server (`quoratepb.Inspect`). Any other server
 //! of etcd's v3 API is read with paginated ranges. Both paths build their pages with [`page`], so

@@ -1,7 +1,8 @@
 //! Requests and results.
 //!
-//! In JSON, bytes are base64, and revisions, versions and lease IDs are decimal strings. Counts and sizes are numbers.
-//! A request may leave out any field. Revision 0 stands for the newest revision, and limit 0 for the default.
+//! In JSON, bytes are base64, and revisions, versions and lease IDs are decimal strings. Counts and
+//! sizes are numbers. A request may leave out any field. Revision 0 stands for the newest revision,
+//! and limit 0 for the default.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -139,7 +140,8 @@ pub struct UsageRequest {
     pub kinds: bool,
 }
 
-/// The bytes of keys and values at a revision. Older revisions and the engine's overhead do not count.
+/// The bytes of keys and values at a revision. Older revisions and the engine's overhead do not
+/// count.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Usage {
     #[serde(with = "decimal")]
@@ -256,7 +258,8 @@ pub struct Value {
 #[serde(default, deny_unknown_fields)]
 pub struct DiffRequest {
     pub keys: Keys,
-    /// The revision of the old state. It is ignored if that state is given as [`Saved`](crate::Saved).
+    /// The revision of the old state. It is ignored if that state is given as
+    /// [`Saved`](crate::Saved).
     #[serde(with = "decimal")]
     pub from: i64,
     #[serde(with = "decimal")]

@@ -1,7 +1,7 @@
 //! The HTTP/2 limits of members and proxies.
 //!
-//! h2 ends a connection with `ENHANCE_YOUR_CALM` when one of its counters overflows. Its defaults suit browsers, while a
-//! client of etcd may open or cancel thousands of streams at once.
+//! h2 ends a connection with `ENHANCE_YOUR_CALM` when one of its counters overflows. Its defaults
+//! suit browsers, while a client of etcd may open or cancel thousands of streams at once.
 //!
 //! | GOAWAY says | h2 counts | limit |
 //! |---|---|---|
@@ -11,7 +11,8 @@
 //! | `too_many_internal_resets` | stream errors and refused streams, over the connection's life | [`STREAMS_MAX`] |
 //! | `too_many_continuations`, `header_list_way_too_large` | the frames and bytes of a header block | follows from [`HEADER_LIST_MAX`] |
 //!
-//! hyper does not expose two settings of h2, so they are set through the values that h2 derives them from:
+//! hyper does not expose two settings of h2, so they are set through the values that h2 derives
+//! them from:
 //!
 //! - The budget for short DATA frames is half the connection window.
 //! - h2 remembers twice as many reset streams as may be open, for 5 s, and ignores frames that

@@ -1,4 +1,5 @@
-//! The networking that members, proxies and clients share: TLS, DNS, and the settings and adapters around hyper.
+//! The networking that members, proxies and clients share: TLS, DNS, and the settings and adapters
+//! around hyper.
 
 pub mod connection_guard;
 pub mod dns;

@@ -70,7 +70,8 @@ pub mod snappb {
     include!("generated/snappb.rs");
 }
 
-/// Quorate's own services, for its own tools. Their messages will gain fields, so these types are not stable.
+/// Quorate's own services, for its own tools. Their messages will gain fields, so these types are
+/// not stable.
 #[doc(hidden)]
 pub mod quoratepb {
     include!("generated/quoratepb.rs");

@@ -1,7 +1,9 @@
-//! A member of a cluster: its actors, client API and peer network. The crate `quorate` runs it as a process.
+//! A member of a cluster: its actors, client API and peer network. The crate `quorate` runs it as a
+//! process.
 //!
-//! A module imports only from lower layers: `runtime` ← `state` ← `actors` ← `member` ← `api` ← `assembly`.
-//! ARCHITECTURE.md has the layers, and a map of the code. All of this crate may change in any release.
+//! A module imports only from lower layers: `runtime` ← `state` ← `actors` ← `member` ← `api` ←
+//! `assembly`. ARCHITECTURE.md has the layers, and a map of the code. All of this crate may change
+//! in any release.
 
 pub mod access;
 pub mod actors;

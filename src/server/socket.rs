@@ -335,8 +335,8 @@ impl AcceptedConnection {
 #[derive(Clone, Copy, Debug)]
 pub struct OverTls;
 
-/// A value in the extensions of an HTTP request. It must live as long as the request's connection, even after the
-/// connection has become a WebSocket.
+/// A value in the extensions of an HTTP request. It must live as long as the request's connection,
+/// even after the connection has become a WebSocket.
 #[derive(Clone)]
 pub struct ConnectionScoped(pub Arc<dyn Any + Send + Sync>);
 

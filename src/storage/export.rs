@@ -1,4 +1,5 @@
-//! Writes the content of an engine as a snapshot for another member: the reverse of [`install`](super::install).
+//! Writes the content of an engine as a snapshot for another member: the reverse of
+//! [`install`](super::install).
 //!
 //! The index, term, configuration, members and data must be consistent, so all are read from a
 //! single view of the engine.

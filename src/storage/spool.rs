@@ -1,4 +1,5 @@
-//! Writes a view of the engine into a temporary bbolt file, so that a slow receiver keeps no view open.
+//! Writes a view of the engine into a temporary bbolt file, so that a slow receiver keeps no view
+//! open.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Seek, SeekFrom, Write};

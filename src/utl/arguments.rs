@@ -1,4 +1,5 @@
-//! The commands and their flags. `dump-logs` also takes flags with a single dash, as `etcd-dump-logs` does.
+//! The commands and their flags. `dump-logs` also takes flags with a single dash, as
+//! `etcd-dump-logs` does.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -45,9 +46,9 @@ pub enum Task {
     Check(CheckArgs),
     /// Continue a stopped cluster whose members were all put back to copies, such as VM snapshots
     ///
-    /// Without --from, it shows the last term and index of this copy, and changes nothing. Choose a copy, as a rule the
-    /// newest. Then run it with the same --from on every member, and start them in any order. Writes that the chosen
-    /// copy lacks are lost.
+    /// Without --from, it shows the last term and index of this copy, and changes nothing. Choose a
+    /// copy, as a rule the newest. Then run it with the same --from on every member, and start them
+    /// in any order. Writes that the chosen copy lacks are lost.
     AcceptRollback(AcceptRollbackArgs),
     /// Search audit logs: who changed or deleted a key, and when
     ///
@@ -57,8 +58,8 @@ pub enum Task {
     Audit(AuditArgs),
     /// Show the WAL (write-ahead log) of a data directory
     ///
-    /// With -w json, each entry is a JSON object in a line of its own, with its keys and values in base64. Passwords are
-    /// left out.
+    /// With -w json, each entry is a JSON object in a line of its own, with its keys and values in
+    /// base64. Passwords are left out.
     DumpLogs(LogsArgs),
     /// Show the tables of a data directory or a backup
     #[command(subcommand)]
@@ -80,8 +81,8 @@ pub enum Task {
 pub enum SnapshotTask {
     /// Make the data directory of a new cluster's member from a backup
     ///
-    /// The directory gets its name when all of it is on disk. Each member of the new cluster is restored from the same file,
-    /// with the same --initial-cluster and --initial-cluster-token.
+    /// The directory gets its name when all of it is on disk. Each member of the new cluster is
+    /// restored from the same file, with the same --initial-cluster and --initial-cluster-token.
     Restore(RestoreArgs),
     /// Check a backup, and print its hash, revision, number of keys, size and storage version
     Status {
@@ -93,7 +94,8 @@ pub enum SnapshotTask {
 
 #[derive(Args, Debug)]
 pub struct RestoreArgs {
-    /// The backup; or a copy of etcd's `db`, with --skip-hash-check; or the data directory of a member that does not run
+    /// The backup; or a copy of etcd's `db`, with --skip-hash-check; or the data directory of a
+    /// member that does not run
     #[arg(value_name = "FILE")]
     pub files: Vec<PathBuf>,
     #[command(flatten)]
@@ -101,13 +103,16 @@ pub struct RestoreArgs {
     /// Take a file whose SHA-256 is missing or wrong
     #[arg(long)]
     pub skip_hash_check: bool,
-    /// How far to raise the revision, so that it does not go back for clients; needs --mark-compacted
+    /// How far to raise the revision, so that it does not go back for clients; needs
+    /// --mark-compacted
     #[arg(long, value_name = "REVISIONS", default_value_t = 0)]
     pub bump_revision: u64,
-    /// Mark all revisions of the backup as compacted, so that watchers of the old cluster start anew
+    /// Mark all revisions of the backup as compacted, so that watchers of the old cluster start
+    /// anew
     #[arg(long)]
     pub mark_compacted: bool,
-    /// Storage engine of the new directory. With `bbolt`, etcd starts on it too; `quorate engines` lists the engines
+    /// Storage engine of the new directory. With `bbolt`, etcd starts on it too; `quorate engines`
+    /// lists the engines
     #[arg(long, value_name = "NAME", default_value = "bbolt")]
     pub engine: String,
     /// Options of the engine
@@ -197,7 +202,8 @@ pub struct AcceptRollbackArgs {
     /// Name or ID of the member whose copy the cluster continues from
     #[arg(long, value_name = "MEMBER")]
     pub from: Option<String>,
-    /// Raise the named copy's revision by this much at its next start, so that watchers list again; use 1000000000
+    /// Raise the named copy's revision by this much at its next start, so that watchers list again;
+    /// use 1000000000
     #[arg(long, value_name = "REVISIONS", default_value_t = 0, alias = "bump-revision",
         value_parser = clap::value_parser!(u64).range(..=quorate_core::repair::bump::AMOUNT_MAX))]
     pub force_new_cluster_bump_amount: u64,
@@ -214,8 +220,8 @@ pub enum EngineTask {
     /// Copy the data directory of a stopped member into another engine
     ///
     /// The source is only read. The new directory also gets the WAL and the snapshots, so that the
-    /// member can continue on it. At the end, every row of both engines is read and compared, and both
-    /// must have the same HashKV. If the command is interrupted at any point, run it again.
+    /// member can continue on it. At the end, every row of both engines is read and compared, and
+    /// both must have the same HashKV. If the command is interrupted at any point, run it again.
     Convert(ConvertArgs),
 }
 

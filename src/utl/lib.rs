@@ -1,5 +1,5 @@
-//! `quorate utl`: tools for data directories and backups. It has the commands of `etcdutl`, `etcd-dump-logs` and
-//! `etcd-dump-db`, with their arguments, output and exit codes.
+//! `quorate utl`: tools for data directories and backups. It has the commands of `etcdutl`,
+//! `etcd-dump-logs` and `etcd-dump-db`, with their arguments, output and exit codes.
 
 mod accept_rollback;
 mod arguments;
@@ -57,7 +57,8 @@ pub fn run(args: &[String]) -> ExitCode {
     run_as("quorate utl", args)
 }
 
-/// As [`run`], under the name that the binary was called by: `quorate utl`, or a name of [`is_link`].
+/// As [`run`], under the name that the binary was called by: `quorate utl`, or a name of
+/// [`is_link`].
 pub fn run_as(program: &str, args: &[String]) -> ExitCode {
     let command = LINKS.iter().find(|(link, _)| *link == program).and_then(|(_, command)| *command);
     let mut args: Vec<String> =

@@ -87,7 +87,8 @@ pub fn print(text: &str) -> Result<(), UtlError> {
     out.write_all(text.as_bytes()).and_then(|()| out.flush()).map_err(UtlError::Output)
 }
 
-/// Writes a line to standard error. A failure is ignored, because there is no place left to report it.
+/// Writes a line to standard error. A failure is ignored, because there is no place left to report
+/// it.
 pub fn tell(text: impl std::fmt::Display) {
     let _ = writeln!(io::stderr(), "{text}");
 }

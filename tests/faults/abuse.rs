@@ -48,7 +48,8 @@ impl Target {
         self.server.resident_bytes().saturating_sub(self.before)
     }
 
-    /// Checks that the member serves other clients, a dozen times, while its memory stays below `bound`.
+    /// Checks that the member serves other clients, a dozen times, while its memory stays below
+    /// `bound`.
     fn assert_unharmed(&self, bound: usize, what: &str) {
         let mut most = 0;
         for _ in 0..12 {
@@ -252,7 +253,8 @@ fn calls_that_say_nothing() {
     needs::require!(Slow);
     let target = Target::start(&[]);
     let mut raw = Raw::connect(target.server.addr);
-    // One stream more than the limit: the member refuses the last stream and leaves the others alone.
+    // One stream more than the limit: the member refuses the last stream and leaves the others
+    // alone.
     let count = (1 << 14) + 1;
     let mut burst = Vec::new();
     for n in 0..count {
@@ -348,7 +350,8 @@ fn headers_that_dribble() {
         for stream in &mut slow {
             stream.write_all(b"a").expect("HTTP/1.1 has five minutes");
         }
-        // Each round sends a missing byte of the payload, and an empty frame that continues the block.
+        // Each round sends a missing byte of the payload, and an empty frame that continues the
+        // block.
         ended[0] = ended[0] || dribbling.stream.write_all(&[0]).is_err();
         let empty = frame(CONTINUATION, 0, 1, &[]);
         ended[1] = ended[1] || continued.stream.write_all(&empty).is_err();
@@ -379,7 +382,8 @@ fn giant_headers() {
     }
     target.assert_unharmed(640 << 20, "giant headers");
     drop(attack);
-    // More names than the map of headers has places, each twice, in a message of the permitted size.
+    // More names than the map of headers has places, each twice, in a message of the permitted
+    // size.
     let field = |n: usize| {
         let name = format!("{n:05x}");
         [&[0, name.len() as u8][..], name.as_bytes(), &[0]].concat()

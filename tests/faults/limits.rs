@@ -14,7 +14,8 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use raw::*;
 
-/// The installed etcd has to pass the same tests, because these rules are gRPC's, and clients rely on them.
+/// The installed etcd has to pass the same tests, because these rules are gRPC's, and clients rely
+/// on them.
 fn programs() -> Vec<String> {
     let etcd = needs::Need::Etcd34.is_met().then(|| needs::path("etcd").display().to_string());
     [QUORATE.to_owned()].into_iter().chain(etcd).collect()
@@ -72,7 +73,8 @@ fn an_answer_forgives_pings() {
     }
 }
 
-/// The `:authority` of etcd's clients: 3.4 sends the endpoint as the user typed it, 3.5 sends a list.
+/// The `:authority` of etcd's clients: 3.4 sends the endpoint as the user typed it, 3.5 sends a
+/// list.
 #[test]
 fn authorities_that_are_none_are_served() {
     for program in &programs() {
@@ -370,7 +372,8 @@ fn with_wide_windows(server: &Server) -> Raw {
     raw
 }
 
-/// The bytes that the member has given to its socket of this connection, and that the client has not acknowledged.
+/// The bytes that the member has given to its socket of this connection, and that the client has
+/// not acknowledged.
 fn unacknowledged(raw: &Raw) -> Option<u32> {
     let [member, client] = [raw.stream.peer_addr(), raw.stream.local_addr()]
         .map(|end| format!(":{:04X}", end.expect("a socket").port()));
@@ -382,7 +385,8 @@ fn unacknowledged(raw: &Raw) -> Option<u32> {
     })
 }
 
-/// The responses of a turn leave together. A socket that takes no more must not keep those of others back.
+/// The responses of a turn leave together. A socket that takes no more must not keep those of
+/// others back.
 #[test]
 fn a_full_socket_holds_up_no_other_connection_of_its_thread() {
     needs::require!(Slow);
@@ -454,7 +458,8 @@ fn clients_that_do_not_read_hold_up_nobody() {
     }
     assert!(started.elapsed() < Duration::from_secs(20), "others wait");
 
-    // Another client reads its watch from the beginning. No event is missing, and the watch does not stall.
+    // Another client reads its watch from the beginning. No event is missing, and the watch does
+    // not stall.
     let mut reader = with_wide_windows(&server);
     reader.send(&head(1, WATCH));
     reader.send(&message(1, &watch_all(1), false));

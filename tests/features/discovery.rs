@@ -42,7 +42,8 @@ pub fn wait_healthy(server: SocketAddr) {
     });
 }
 
-/// Sets the number of members for the token `t`, by the manual's command that has the words `example`.
+/// Sets the number of members for the token `t`, by the manual's command that has the words
+/// `example`.
 fn set_size(service: SocketAddr, example: &str, size: &str) {
     const SECTION: &str = "Discovery";
     let server = service.to_string();
@@ -242,8 +243,8 @@ fn a_member_may_restart_during_the_discovery_but_not_return_without_its_data() {
     assert!(refused.contains("has already been bootstrapped"), "{refused}");
 }
 
-/// What the members of a test run in: a network of their own, with a DNS server that knows them. The script stands for the
-/// members; it ends with the answer of the first member.
+/// What the members of a test run in: a network of their own, with a DNS server that knows them.
+/// The script stands for the members; it ends with the answer of the first member.
 const NAMESPACE: &str = r#"
 set -eu
 ip link set lo up

@@ -4,7 +4,8 @@ use std::process::Command;
 
 use crate::kit::process::BINARY;
 
-/// Starts a member on 127.0.0.2, and a DNS server that knows it as `m.dc1.test`. Nothing listens on 127.0.0.9.
+/// Starts a member on 127.0.0.2, and a DNS server that knows it as `m.dc1.test`. Nothing listens on
+/// 127.0.0.9.
 const SETUP: &str = r#"
 set -eux
 trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT

@@ -188,7 +188,8 @@ fn short_requests_may_pile_up_behind_unread_responses() {
 #[test]
 fn data_that_crosses_refusals_is_ignored() {
     needs::require!(Slow);
-    // A unary call ends its stream with its message. A watch leaves it open, and resets it once it has the refusal.
+    // A unary call ends its stream with its message. A watch leaves it open, and resets it once it
+    // has the refusal.
     for is_unary in [true, false] {
         let (_server, mut raw) = connect();
         let mut streams = (1..).step_by(2);

@@ -16,8 +16,9 @@ async fn nghttpx(member: &Member) -> Front {
     Front::of(&needs::path("nghttpx"), address, &flags, &[]).await
 }
 
-/// HAProxy before 2.6.17 ends a backend connection with INTERNAL_ERROR if trailers arrive while its buffers are full
-/// (<https://github.com/haproxy/haproxy/issues/2388>). So a buffer holds more than the test has in flight.
+/// HAProxy before 2.6.17 ends a backend connection with INTERNAL_ERROR if trailers arrive while its
+/// buffers are full (<https://github.com/haproxy/haproxy/issues/2388>). So a buffer holds more than
+/// the test has in flight.
 async fn haproxy(member: &Member) -> Front {
     let (address, port) = (free_address(), member.client_port);
     let config = member.scratch().join("haproxy.cfg");
@@ -37,7 +38,8 @@ async fn haproxy(member: &Member) -> Front {
     Front::of(&needs::path("haproxy"), address, &["-db", "-f", config.to_str().unwrap()], &[]).await
 }
 
-/// nghttpx sends the request together with its preface, and insists that the member's first frame is SETTINGS.
+/// nghttpx sends the request together with its preface, and insists that the member's first frame
+/// is SETTINGS.
 #[tokio::test]
 async fn a_large_first_put_passes_nghttpx() {
     needs::require!(Program("nghttpx"));

@@ -135,7 +135,8 @@ fn a_single_member_is_not_talked_into_losing_its_quorum() {
         assert!(updated.is_learner);
         assert_eq!(said(client.member_remove(learner.id).await), Ok(()));
         assert_eq!(said(client.member_remove(learner.id).await), not_found());
-        // A second voter is let in, since it is how a cluster grows; until it runs, there is no quorum.
+        // A second voter is let in, since it is how a cluster grows; until it runs, there is no
+        // quorum.
         let second = add(&client, &["http://127.0.0.1:5"], false).await.unwrap();
         assert_eq!(second.members.len(), 2);
         let hasty = cluster.client_within(0, Duration::from_secs(1));
@@ -218,7 +219,8 @@ fn members_join_as_learners_are_promoted_and_removed() {
     });
 }
 
-/// Checks that a removed member stops by itself in good order, and does so again after another start.
+/// Checks that a removed member stops by itself in good order, and does so again after another
+/// start.
 async fn ended_as_removed(cluster: &mut Cluster, node: usize) {
     let status = cluster.wait_end(node).await;
     assert_eq!(status.code(), Some(0), "member {node}");
@@ -320,7 +322,8 @@ fn leases_are_kept_alive_through_any_member() {
             assert_eq!(stream.renew(short).await, Ok(5));
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        // A read of this member's own data, because the leader may just be changing on a busy machine.
+        // A read of this member's own data, because the leader may just be changing on a busy
+        // machine.
         let key = "leased".into();
         let local = pb::RangeRequest { key, serializable: true, ..Default::default() };
         assert_eq!(client.range(local).await.unwrap().kvs.len(), 1);

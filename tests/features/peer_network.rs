@@ -381,7 +381,8 @@ fn thousands_of_messages_arrive_in_order() {
         b.joined(1).await;
         let (mut sent_a, mut sent_b) = (Vec::new(), Vec::new());
         for n in 0..3000 {
-            // Each stream keeps the order of its messages. Between the two streams there is no order.
+            // Each stream keeps the order of its messages. Between the two streams there is no
+            // order.
             sent_a.extend([append(1, 2, n), heartbeat(1, 2, n)]);
             sent_b.push(heartbeat(2, 1, n));
             if n % 7 == 0 {

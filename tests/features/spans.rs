@@ -60,8 +60,8 @@ fn named(attributes: &[KeyValue]) -> BTreeMap<String, String> {
 }
 
 impl Collector {
-    /// A collector on a thread of its own, because a test waits on its thread for the end of a process. It ends with the
-    /// test.
+    /// A collector on a thread of its own, because a test waits on its thread for the end of a
+    /// process. It ends with the test.
     fn start() -> Collector {
         Collector::refusing(0)
     }

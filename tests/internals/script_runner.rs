@@ -5,9 +5,11 @@ use std::env;
 use std::fs;
 use std::path::Path;
 
-/// Runs the scripts in `dir` and compares the answers. `REWRITE_SCRIPTS=1` writes the answers instead.
+/// Runs the scripts in `dir` and compares the answers. `REWRITE_SCRIPTS=1` writes the answers
+/// instead.
 ///
-/// `new` makes the state at the beginning. `run` executes a command, and returns the lines of its answer.
+/// `new` makes the state at the beginning. `run` executes a command, and returns the lines of its
+/// answer.
 pub fn check<S>(dir: &Path, new: impl Fn() -> S, run: impl Fn(&mut S, &str) -> String) {
     let rewrite = env::var_os("REWRITE_SCRIPTS").is_some();
     let mut count = 0;

@@ -1,7 +1,7 @@
 //! A real kube-apiserver that stores its objects in a [`Cluster`], and a client of its REST API.
 //!
-//! A test begins with `needs::require!(KubeApiserver)`, and starts its cluster with [`Deck::options`]
-//! or without TLS.
+//! A test begins with `needs::require!(KubeApiserver)`, and starts its cluster with
+//! [`Deck::options`] or without TLS.
 
 use std::fs;
 use std::process::Command;
@@ -25,7 +25,8 @@ use crate::kit::rig::{TIMEOUT, wait_for};
 /// The bearer token of an administrator.
 const TOKEN: &str = "test-admin";
 
-/// The process ends with this value. It has no state, so a new one on the same cluster is a restart.
+/// The process ends with this value. It has no state, so a new one on the same cluster is a
+/// restart.
 pub struct ApiServer {
     connection: SendRequest<Full<Bytes>>,
     port: u16,
@@ -50,7 +51,8 @@ impl Drop for Directory {
 }
 
 impl ApiServer {
-    /// Starts an API server on all members, and waits until it is ready. Its certificate has the name `kube-apiserver`.
+    /// Starts an API server on all members, and waits until it is ready. Its certificate has the
+    /// name `kube-apiserver`.
     pub async fn start(cluster: &Cluster, deck: &Deck, args: &[&str]) -> ApiServer {
         let (dir, port) = (Directory(tempfile::tempdir().unwrap()), free_port());
         let path = dir.0.path();

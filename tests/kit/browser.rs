@@ -142,7 +142,8 @@ impl Browser {
         Box::new(Connector::new(move || config.clone()).connect(self.port).await.unwrap())
     }
 
-    /// Sends a request on a connection of its own, which ends with the future. Over TLS it speaks HTTP/2.
+    /// Sends a request on a connection of its own, which ends with the future. Over TLS it speaks
+    /// HTTP/2.
     pub async fn send(&self, method: &str, path: &str, body: impl Into<Bytes>) -> Reply {
         let request = Request::builder().method(method).uri(path);
         let mut request = request.header("content-type", "application/json");

@@ -39,8 +39,8 @@ pub async fn restore(snapshot: &Path) -> Member {
     command.args(["snapshot", "restore"]).arg(snapshot).arg("--data-dir").arg(&data_dir);
     let output = run(command, "");
     assert!(output.status.success(), "{kind:?} does not restore the snapshot: {output:?}");
-    // The restored log has the member's default address. This does not matter, because a member that runs alone has no
-    // others to reach it.
+    // The restored log has the member's default address. This does not matter, because a member
+    // that runs alone has no others to reach it.
     Member::over(kind, dir, data_dir, &[]).await
 }
 
@@ -62,8 +62,8 @@ pub struct Printed {
     pub code: Option<i32>,
 }
 
-/// The output of a command against a member. Values that belong to this member, such as its addresses and IDs, have a
-/// common name.
+/// The output of a command against a member. Values that belong to this member, such as its
+/// addresses and IDs, have a common name.
 pub fn printed(member: &Member, output: &Output) -> Printed {
     let errors = String::from_utf8_lossy(&output.stderr);
     let told: Vec<_> = errors.lines().filter(|line| !line.starts_with("{\"level\"")).collect();
@@ -117,13 +117,14 @@ impl Running {
         (0..count).map(|_| self.line()).collect()
     }
 
-    /// Tells it to end. Not with SIGINT: a Go program that a background job starts ignores that, as its
-    /// parent does.
+    /// Tells it to end. Not with SIGINT: a Go program that a background job starts ignores that, as
+    /// its parent does.
     pub fn terminate(&self) {
         self.child.signal(Signal::SIGTERM);
     }
 
-    /// The rest of the output, the errors, and the exit code. A process that a signal has ended has no exit code.
+    /// The rest of the output, the errors, and the exit code. A process that a signal has ended has
+    /// no exit code.
     pub fn end(mut self) -> (Vec<String>, String, Option<i32>) {
         let status = self.child.ended_within(TIMEOUT);
         let status = status.unwrap_or_else(|| panic!("it does not end behind {:?}", self.seen));

@@ -9,7 +9,8 @@ use crate::kit::ports::free_address;
 use crate::kit::process::wait_for;
 use crate::kit::{Process, sole_member_flags};
 
-/// The command that runs etcd on `data`. The caller may add flags, and decides about the log on stderr.
+/// The command that runs etcd on `data`. The caller may add flags, and decides about the log on
+/// stderr.
 pub fn command(data: &Path, client: SocketAddr, peer: SocketAddr) -> Command {
     let mut command = Command::new(crate::kit::tools::etcd());
     command

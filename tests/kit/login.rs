@@ -8,8 +8,9 @@ use tonic::metadata::{Ascii, MetadataValue};
 
 use crate::kit::server::{Api, GrpcError, Kind, Member, said};
 
-/// The cheapest hashes that both programs make: no test measures how dear they are. Each [`Member`] has these flags. A
-/// hash of the default cost takes long on a busy machine, because Quorate lets other work go first.
+/// The cheapest hashes that both programs make: no test measures how dear they are. Each [`Member`]
+/// has these flags. A hash of the default cost takes long on a busy machine, because Quorate lets
+/// other work go first.
 pub const CHEAP: [&str; 2] = ["--bcrypt-cost", "4"];
 
 /// The refusal of a grant that would leave a wider permission in force.

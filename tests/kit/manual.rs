@@ -30,7 +30,8 @@ fn marked(text: &str) -> Vec<String> {
     code.flat_map(str::lines).map(without_comment).collect()
 }
 
-/// The one marked command of a section that contains `words`. `changes` replace the page's examples.
+/// The one marked command of a section that contains `words`. `changes` replace the page's
+/// examples.
 pub fn command(section: &str, words: &str, changes: &[(&str, &str)]) -> String {
     let sections = PAGES.iter().flat_map(|page| page.split("\n## "));
     let found: Vec<_> = sections.filter(|text| text.lines().next() == Some(section)).collect();

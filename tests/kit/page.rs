@@ -98,7 +98,8 @@ pub fn body_length(head: &str) -> Option<usize> {
     Some(length.parse().expect("a length is a number"))
 }
 
-/// The whole body of a 200 answer. The server may be killed while it sends the body, which is an error then.
+/// The whole body of a 200 answer. The server may be killed while it sends the body, which is an
+/// error then.
 pub fn fetch(address: SocketAddr, path: &str) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(TIMEOUT))?;

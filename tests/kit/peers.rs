@@ -25,8 +25,8 @@ pub fn followed() -> Option<&'static Path> {
     release(FOLLOWED).map(|folder| FOLDER.get_or_init(|| folder).as_path())
 }
 
-/// etcdctl of the followed release, or else Quorate, which the caller runs under that name. The comparison then counts as
-/// skipped, but the test still checks the values that it spells out.
+/// etcdctl of the followed release, or else Quorate, which the caller runs under that name. The
+/// comparison then counts as skipped, but the test still checks the values that it spells out.
 pub fn etcdctl() -> PathBuf {
     followed().map_or(env!("CARGO_BIN_EXE_quorate").into(), |folder| folder.join("etcdctl"))
 }

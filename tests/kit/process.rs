@@ -60,7 +60,8 @@ pub fn limit_file_bytes(command: &mut Command, bytes: u64) {
     unsafe { command.pre_exec(limit) };
 }
 
-/// A program inherits the signals that `nohup`, or a shell's `&`, lets the tests ignore. This undoes that.
+/// A program inherits the signals that `nohup`, or a shell's `&`, lets the tests ignore. This
+/// undoes that.
 pub fn heed_signals(command: &mut Command) {
     let heed = || {
         for ignored in [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT] {
@@ -370,7 +371,8 @@ impl Client {
         Ok(self.maintenance.clone().alarm(request).await?.into_inner().alarms)
     }
 
-    /// Watches all keys from `from` on. The sender must be held for as long as the watch is to live.
+    /// Watches all keys from `from` on. The sender must be held for as long as the watch is to
+    /// live.
     pub async fn watch_all(
         &self,
         from: i64,
@@ -479,8 +481,8 @@ pub fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
-/// Whether a member can be started as `user`: that needs root, and a binary outside root's home. If not, a skip is
-/// recorded.
+/// Whether a member can be started as `user`: that needs root, and a binary outside root's home. If
+/// not, a skip is recorded.
 pub fn may_run_as(user: u32) -> bool {
     // Without root, this succeeds for the test's own user, who is no other user.
     let may = nix::unistd::geteuid().is_root()

@@ -46,7 +46,8 @@ pub struct Load {
     /// executes a put or a delete of a key that it does not own twice, so its clients write in
     /// transactions, which it executes once.
     pub leasing_of_etcd: Option<Node>,
-    /// Lets all plain reads be serializable, but judges them as linearizable. The judges must find the old answers.
+    /// Lets all plain reads be serializable, but judges them as linearizable. The judges must find
+    /// the old answers.
     pub trust_serializable: bool,
 }
 
@@ -130,8 +131,8 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Starts clients and a watcher on each of `nodes`; the store must be empty. Must be called within
-    /// a local task set: clients and watchers share what they record.
+    /// Starts clients and a watcher on each of `nodes`; the store must be empty. Must be called
+    /// within a local task set: clients and watchers share what they record.
     pub fn start(cluster: &Cluster, nodes: &[Node], load: Load) -> Recorder {
         let mut recorder = Recorder {
             started: Instant::now(),
@@ -235,8 +236,8 @@ impl Recorder {
         .await;
     }
 
-    /// Ends the clients, waits until every watcher has all events, and judges the records. `nodes` are the current
-    /// members, which all run and reach each other.
+    /// Ends the clients, waits until every watcher has all events, and judges the records. `nodes`
+    /// are the current members, which all run and reach each other.
     ///
     /// # Panics
     /// With the violations and the seed.
@@ -361,7 +362,8 @@ impl Worker {
             }
             60..68 => Call::plain(Step::Delete(key)),
             68..88 => {
-                // The known pair may be old. Then the comparison fails, and the client learns the new pair.
+                // The known pair may be old. Then the comparison fails, and the client learns the
+                // new pair.
                 let known = self.known.iter().find(|(known, _)| *known == key);
                 let kv = known.and_then(|(_, kv)| *kv);
                 let guard = match kv {
@@ -514,8 +516,8 @@ fn compare(guard: Guard, load: &Load) -> pb::Compare {
 fn plausible(status: &Status) -> bool {
     match status.code() {
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => true,
-        // The member's connection broke in the middle of a call; or, in etcd's words, a proposal was
-        // dropped while leadership went to another member, or the member was stopping.
+        // The member's connection broke in the middle of a call; or, in etcd's words, a proposal
+        // was dropped while leadership went to another member, or the member was stopping.
         Code::Unknown | Code::Internal => true,
         _ => false,
     }
@@ -547,7 +549,8 @@ impl Watcher {
         self.end.borrow().is_some_and(|last| self.last() >= last)
     }
 
-    /// Follows a single connection, until it breaks, has lasted long enough, or has sent all events.
+    /// Follows a single connection, until it breaks, has lasted long enough, or has sent all
+    /// events.
     async fn follow(&mut self) {
         let Ok(mut watching) = self.client.watch_all(self.last() + 1).await else { return };
         let long_enough = Duration::from_millis(500 + self.random.below(6000));

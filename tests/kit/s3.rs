@@ -93,7 +93,8 @@ impl S3Server {
     }
 }
 
-/// A directory with `public.crt` and `private.key`, as most guides make them: the certificate is also a CA.
+/// A directory with `public.crt` and `private.key`, as most guides make them: the certificate is
+/// also a CA.
 pub fn self_signed() -> TempDir {
     let (dir, mut openssl) = (tempfile::tempdir().unwrap(), Command::new(needs::path("openssl")));
     let args = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout private.key -out public.crt \
@@ -202,8 +203,9 @@ impl S3Proxy {
         (state.faults, state.hanging, state.quiet) = (faults.to_vec(), Vec::new(), None);
     }
 
-    /// Like [`Self::set`], but each fault is followed by a longer run of requests that pass. So work
-    /// that starts over after a failure ends after a few tries, and not only with some probability.
+    /// Like [`Self::set`], but each fault is followed by a longer run of requests that pass. So
+    /// work that starts over after a failure ends after a few tries, and not only with some
+    /// probability.
     pub fn set_thinning(&self, faults: &[Fault]) {
         self.set(faults);
         self.state.lock().unwrap().quiet = Some((0, 0));
@@ -214,7 +216,8 @@ impl S3Proxy {
         self.state.lock().unwrap().next_puts = faults.iter().rev().copied().collect();
     }
 
-    /// From now on, `rule` chooses a fault by the line and the headers of a request, or leaves it to the draw.
+    /// From now on, `rule` chooses a fault by the line and the headers of a request, or leaves it
+    /// to the draw.
     pub fn set_rule(&self, rule: fn(&str) -> Option<Fault>) {
         self.state.lock().unwrap().rule = rule;
     }

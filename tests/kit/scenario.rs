@@ -18,8 +18,8 @@ const WARM: usize = 60;
 /// All tests share this lock. A test that measures times, or starts many members, holds it alone.
 static MACHINE: RwLock<()> = RwLock::new(());
 
-/// Runs a cluster of three under load through `event`. Afterwards it heals the cluster and checks it: all answers must
-/// be true, all writes kept, the watches without gaps, and the members equal.
+/// Runs a cluster of three under load through `event`. Afterwards it heals the cluster and checks
+/// it: all answers must be true, all writes kept, the watches without gaps, and the members equal.
 pub fn under_load(options: Options, event: impl AsyncFnOnce(&mut Cluster, &mut Recorder)) {
     // The lock protects no data that a failed test could leave behind.
     let _shared = MACHINE.read().unwrap_or_else(PoisonError::into_inner);
@@ -91,7 +91,8 @@ pub fn others(node: Node) -> Vec<Node> {
     (0..3).filter(|other| *other != node).collect()
 }
 
-/// Checks that writes through this member are not acknowledged, and that it answers only reads of old state.
+/// Checks that writes through this member are not acknowledged, and that it answers only reads of
+/// old state.
 pub async fn cannot_serve(cluster: &Cluster, node: Node) {
     let client = cluster.client_within(node, Duration::from_secs(2));
     let (written, read) = tokio::join!(client.put("!cut off", ""), client.get("!cut off"));
@@ -99,7 +100,8 @@ pub async fn cannot_serve(cluster: &Cluster, node: Node) {
     assert!(read.is_err(), "member {node} answered a linearizable read without a quorum");
 }
 
-/// Puts `count` keys of `bytes` bytes, many at a time. A put is repeated if the leader changes meanwhile.
+/// Puts `count` keys of `bytes` bytes, many at a time. A put is repeated if the leader changes
+/// meanwhile.
 pub async fn fill(client: &Client, count: usize, bytes: usize) {
     const AT_A_TIME: usize = 64;
     let mut puts = tokio::task::JoinSet::new();

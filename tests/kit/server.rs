@@ -39,14 +39,15 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The etcd whose answers the program under test must give. `None`, and a recorded skip, if it is not built. No other
-    /// release takes its place, because the result of a test would then depend on the machine.
+    /// The etcd whose answers the program under test must give. `None`, and a recorded skip, if it
+    /// is not built. No other release takes its place, because the result of a test would then
+    /// depend on the machine.
     pub fn etcd() -> Option<Kind> {
         peers::followed().map(|_| Kind::Etcd)
     }
 
-    /// The other side of a comparison: [`Kind::etcd`], or else Quorate over another engine. The comparison then counts
-    /// as skipped, but the test still checks the values that it spells out.
+    /// The other side of a comparison: [`Kind::etcd`], or else Quorate over another engine. The
+    /// comparison then counts as skipped, but the test still checks the values that it spells out.
     pub fn judge() -> Kind {
         Kind::etcd().unwrap_or(Kind::Memory)
     }
@@ -106,8 +107,8 @@ impl Member {
         Self::over(kind, dir, data_dir, flags).await
     }
 
-    /// A member whose client port speaks TLS, with what `flags` say; with an empty data directory, ready to
-    /// serve.
+    /// A member whose client port speaks TLS, with what `flags` say; with an empty data directory,
+    /// ready to serve.
     pub async fn with_tls(kind: Kind, flags: &[&str], dial: Dial) -> Member {
         let dir = TempDir::new().unwrap();
         let data_dir = dir.path().join("data");
@@ -174,7 +175,8 @@ impl Member {
                 Ok(Err(status)) if asks(&status) => (true, true),
                 _ => (false, false),
             };
-            // A new cluster decides its version just after it begins to serve, and that is a change too.
+            // A new cluster decides its version just after it begins to serve, and that is a change
+            // too.
             let decided = |status: &pb::StatusResponse| !status.storage_version.is_empty();
             let status = api.maintenance.status(pb::StatusRequest {});
             let whole = self.kind == Kind::Etcd34
@@ -210,8 +212,8 @@ impl Member {
         }
     }
 
-    /// The test's clients run on while this waits. A server that stops waits for them to close their connections, and
-    /// gives up only after seven seconds.
+    /// The test's clients run on while this waits. A server that stops waits for them to close
+    /// their connections, and gives up only after seven seconds.
     async fn terminate(&mut self) {
         let Some(mut child) = self.child.take() else { return };
         child.signal(nix::sys::signal::Signal::SIGTERM);

@@ -9,7 +9,8 @@ use needs::Need;
 pub struct Tmpfs(PathBuf);
 
 impl Tmpfs {
-    /// Mounts a file system of this size; `None`, and a recorded skip, if this process may not mount.
+    /// Mounts a file system of this size; `None`, and a recorded skip, if this process may not
+    /// mount.
     pub fn mount(at: &Path, megabytes: u64) -> Option<Self> {
         std::fs::create_dir_all(at).unwrap();
         // A test that is killed leaves its mount behind.

@@ -34,11 +34,12 @@ pub fn free_listener() -> TcpListener {
     }
 }
 
-/// A port that no other run of these tests has. Ports are reserved in blocks, so that thousands of them need few file
-/// descriptors. A UDP socket on its first port reserves a block, because members use only TCP.
+/// A port that no other run of these tests has. Ports are reserved in blocks, so that thousands of
+/// them need few file descriptors. A UDP socket on its first port reserves a block, because members
+/// use only TCP.
 ///
-/// The port lies below the ports of outgoing connections, so no connection takes the port of a member while the member
-/// is down.
+/// The port lies below the ports of outgoing connections, so no connection takes the port of a
+/// member while the member is down.
 fn reserved() -> u16 {
     const BLOCK: u16 = 50;
     const BLOCKS: u16 = 400;
@@ -58,8 +59,8 @@ fn reserved() -> u16 {
 
 /// Whether a TCP socket of this machine has the port, on any address.
 ///
-/// The socket that finds this out never listens. So it is in no member's way, even if a process that another test starts at
-/// this moment shares it until its program is loaded.
+/// The socket that finds this out never listens. So it is in no member's way, even if a process
+/// that another test starts at this moment shares it until its program is loaded.
 fn is_taken(port: u16) -> bool {
     let everywhere: [IpAddr; 2] = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
     everywhere.into_iter().any(|ip| {

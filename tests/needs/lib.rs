@@ -1,8 +1,9 @@
 //! Declares what a test needs besides Rust, and records the tests that are skipped because it is
 //! missing.
 //!
-//! Rust's test harness counts a test that returns early as passed. So each skip is appended to the file that
-//! `TEST_SKIPS` names, and `scripts/testing/summary` counts them. See docs/testing.md, "Skipped tests".
+//! Rust's test harness counts a test that returns early as passed. So each skip is appended to the
+//! file that `TEST_SKIPS` names, and `scripts/testing/summary` counts them. See docs/testing.md,
+//! "Skipped tests".
 //!
 //! Only Quorate may substitute for a missing program. Another release of that program would behave
 //! differently, and a machine that has all programs, such as CI's, would never reveal that.
@@ -141,7 +142,8 @@ impl Need {
     }
 }
 
-/// The path of a program that the test has required. A command with a cleared environment does not search `PATH`.
+/// The path of a program that the test has required. A command with a cleared environment does not
+/// search `PATH`.
 pub fn path(name: &str) -> PathBuf {
     find(name).unwrap_or_else(|| panic!("{name} is not in PATH: the test lacks a needs::require!"))
 }

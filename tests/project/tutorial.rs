@@ -104,7 +104,8 @@ fn compare(commands: &str, shown: &str, printed: &str) -> Result<(), String> {
     Err(format!("\n{commands}--- the page shows:\n{shown}--- it printed:\n{printed}"))
 }
 
-/// A bash in a process group of its own. Whatever ends it, it first stops its jobs and waits for them.
+/// A bash in a process group of its own. Whatever ends it, it first stops its jobs and waits for
+/// them.
 struct Shell {
     child: Process,
     home: PathBuf,

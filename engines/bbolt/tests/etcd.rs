@@ -1,5 +1,5 @@
-//! A file that etcd and the engine use in turn: etcd writes it, the engine reads and changes it, and etcd continues
-//! with it.
+//! A file that etcd and the engine use in turn: etcd writes it, the engine reads and changes it,
+//! and etcd continues with it.
 //!
 //! `etcdctl snapshot status` is the reference: it checks every page as bbolt does, and its hash
 //! covers all buckets, keys and values. `etcd` and `etcdctl` must be in PATH.

@@ -40,8 +40,9 @@ pub struct Tracee {
     tracer: Option<JoinHandle<io::Result<(Log, ExitStatus)>>>,
 }
 
-/// Starts `command`, whose program must be a path. Records all changes that it and its children make to the files below
-/// `dir`, which stands for the disk. The files that exist at the start count as durable.
+/// Starts `command`, whose program must be a path. Records all changes that it and its children
+/// make to the files below `dir`, which stands for the disk. The files that exist at the start
+/// count as durable.
 ///
 /// # Errors
 /// If the program cannot be started or the system does not permit tracing.
@@ -153,7 +154,8 @@ struct Mapping {
 struct Tracer {
     nodes: HashMap<(u64, u64), Node>,
     known: Vec<TrackedFile>,
-    /// The file that the program writes its marks to. It stays open until the program has started and inherited it.
+    /// The file that the program writes its marks to. It stays open until the program has started
+    /// and inherited it.
     marks: File,
     events: Arc<Mutex<Vec<Event>>>,
     start: usize,

@@ -23,7 +23,8 @@ const NOW: UnixMs = UnixMs::MAX;
 
 #[derive(Args, Clone, Debug)]
 pub struct BackupArgs {
-    /// The backup, as in the members' --backup-to: file:///DIR, s3://BUCKET/PREFIX or az://CONTAINER/PREFIX
+    /// The backup, as in the members' --backup-to: file:///DIR, s3://BUCKET/PREFIX or
+    /// az://CONTAINER/PREFIX
     #[arg(long, value_name = "URL", env = "QUORATE_BACKUP_TO", hide_env_values = true, value_parser = UrlParser)]
     pub from: Location,
     /// File with the private key of an encrypted backup; may be repeated
@@ -32,7 +33,8 @@ pub struct BackupArgs {
     /// The history to read, as `backup list` names it; by default the one that has the moment
     #[arg(long, value_name = "ID")]
     pub history: Option<HistoryId>,
-    /// Directory with room for a copy of the database while it is read; by default $TMPDIR or /var/tmp
+    /// Directory with room for a copy of the database while it is read; by default $TMPDIR or
+    /// /var/tmp
     #[arg(long, value_name = "DIR")]
     pub temp_dir: Option<PathBuf>,
 }
@@ -95,7 +97,8 @@ pub struct MomentArgs {
     /// The state at this revision
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
     pub revision: Option<i64>,
-    /// The state at this time, such as "2026-12-24 18:00", "yesterday 6:00 PM", 2026-12-24T17:00:00Z, @1798131600 or "10m ago"
+    /// The state at this time, such as "2026-12-24 18:00", "yesterday 6:00 PM",
+    /// 2026-12-24T17:00:00Z, @1798131600 or "10m ago"
     #[arg(long, value_name = "TIME", value_parser = MomentArgs::past_time_or_now)]
     pub at: Option<UnixMs>,
     /// The state after this entry of the raft log; needs --history

@@ -1,4 +1,5 @@
-//! Turns the state at a moment into the data directory of a new cluster's member, or into a snapshot file.
+//! Turns the state at a moment into the data directory of a new cluster's member, or into a
+//! snapshot file.
 
 use std::io::{BufWriter, Write};
 use std::path::Path;

@@ -16,7 +16,8 @@ use crate::error::BackupError;
 use crate::frame::Content;
 use crate::store::Failure;
 
-/// The file in a restored member's directory that holds [`Restored`], until the cluster has a history.
+/// The file in a restored member's directory that holds [`Restored`], until the cluster has a
+/// history.
 pub const RESTORED_FILE: &str = "backup-history.json";
 
 /// Only this many of the newest histories are considered.

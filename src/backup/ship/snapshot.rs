@@ -88,7 +88,8 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    /// Adds `v2`, the JSON of the v2 API's state. `point`, `engine` and `ttl_min` go into the manifest.
+    /// Adds `v2`, the JSON of the v2 API's state. `point`, `engine` and `ttl_min` go into the
+    /// manifest.
     pub fn finish(
         mut self,
         v2: &[u8],

@@ -1,4 +1,5 @@
-//! Takes snapshots, merges segments, and runs checks and retention. Segments never wait for any of this.
+//! Takes snapshots, merges segments, and runs checks and retention. Segments never wait for any of
+//! this.
 //!
 //! - A snapshot is due when the entries since the last one exceed both 64 MiB and a third of its
 //!   size. While there are writes, it is also due daily, or twice in a shorter retention period.
@@ -400,7 +401,8 @@ impl Shipper {
             Some(clocks) => clocks,
             None => self.load_clock(history).await?,
         };
-        // The deletions come first, because the store may be full. The clock is saved even if they fail.
+        // The deletions come first, because the store may be full. The clock is saved even if they
+        // fail.
         let expired = self.expire(upkeep).await;
         let history = History { store: &self.retrying, id: &upkeep.id };
         let saved = match self.shipping(&upkeep.id).is_some() && !matches!(expired, Ok(false)) {

@@ -41,8 +41,9 @@ const SILENCE: Duration = Duration::from_secs(900);
 
 /// Measures storage engines on this machine.
 ///
-/// Each engine gets the same rows through the interface that the server uses, in a process of its own. All rows
-/// are checked at the end. Files are in a new directory below --dir, which is removed.
+/// Each engine gets the same rows through the interface that the server uses, in a process of its
+/// own. All rows are checked at the end. Files are in a new directory below --dir, which is
+/// removed.
 #[derive(Args, Debug, Clone)]
 pub struct EnginesArgs {
     /// Engines by name, or all that are built in
@@ -60,7 +61,8 @@ pub struct EnginesArgs {
         value_parser = value_parser!(u64).range(1..=1 << 20)
     )]
     pub value_size: Vec<u64>,
-    /// Longest time of one workload; loading, compacting and deleting take what they need [default: 3s; 200ms with --quick]
+    /// Longest time of one workload; loading, compacting and deleting take what they need [default:
+    /// 3s; 200ms with --quick]
     #[arg(long, value_parser = duration)]
     pub duration: Option<Duration>,
     /// An option of an engine; may be given again
@@ -332,8 +334,8 @@ fn notes(limit: Duration) -> Vec<String> {
     ]
 }
 
-/// Reports the space that the largest run may need, and refuses to start if the disk has less. A single engine runs
-/// at a time, and its files are removed before the next engine starts.
+/// Reports the space that the largest run may need, and refuses to start if the disk has less. A
+/// single engine runs at a time, and its files are removed before the next engine starts.
 fn check_room(
     engines: &[&'static BuiltIn],
     sizes: &[(u64, u64)],
@@ -440,7 +442,7 @@ fn run(
     bar.finish_and_clear();
     let outcome = match stopped {
         Some(error) => {
-            drop(worker); // which kills it
+            drop(worker); // This kills the process.
             Outcome::Failed { error }
         }
         None => {

@@ -35,11 +35,12 @@ use workload::Scale;
 /// The timeout for connecting to a server.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Measures this program with each storage engine, and other servers beside it, under the same load.
+/// Measures this program with each storage engine, and other servers beside it, under the same
+/// load.
 ///
-/// Servers of this program are started on free ports of the loopback device, with data below --dir, and ended
-/// afterwards. Servers given by --versus are only talked to; their keys 0000000000000000 and so on are
-/// overwritten.
+/// Servers of this program are started on free ports of the loopback device, with data below --dir,
+/// and ended afterwards. Servers given by --versus are only talked to; their keys 0000000000000000
+/// and so on are overwritten.
 #[derive(Args, Debug, Clone)]
 pub struct ServerArgs {
     /// Engines by name, or all that are built in, or none

@@ -24,7 +24,7 @@ pub(super) async fn keep_compacting(
     let mut compacted = 0;
     let mut ticks = tokio::time::interval(compact.interval);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    ticks.tick().await; // the first comes at once
+    ticks.tick().await; // The first tick is immediate.
     loop {
         ticks.tick().await;
         if !active.get() {

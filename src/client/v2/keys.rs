@@ -57,7 +57,8 @@ fn is_zero(ttl: &i64) -> bool {
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Response {
-    /// `get`, `set`, `create`, `update`, `delete`, `expire`, `compareAndSwap` or `compareAndDelete`.
+    /// `get`, `set`, `create`, `update`, `delete`, `expire`, `compareAndSwap` or
+    /// `compareAndDelete`.
     pub action: String,
     /// `None` if the request chose to omit the node.
     pub node: Option<Node>,
@@ -70,7 +71,8 @@ pub struct Response {
     pub cluster_id: String,
 }
 
-/// A write of a key or a directory, and its conditions. `Default` is an empty value without a condition.
+/// A write of a key or a directory, and its conditions. `Default` is an empty value without a
+/// condition.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Write {
     pub value: String,

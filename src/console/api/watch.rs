@@ -1,4 +1,5 @@
-//! Live watches. They share one WebSocket, because a browser opens only six HTTP/1.1 connections to a host.
+//! Live watches. They share one WebSocket, because a browser opens only six HTTP/1.1 connections to
+//! a host.
 
 use std::collections::{HashMap, VecDeque};
 use std::convert::Infallible;
@@ -142,7 +143,8 @@ pub fn upgrade(host: Arc<dyn Host>, limits: &Limits, head: Parts) -> Result<Resp
     Ok(response)
 }
 
-/// Serves commands until the socket has to close. The watches run within this future, so they end with it.
+/// Serves commands until the socket has to close. The watches run within this future, so they end
+/// with it.
 async fn converse(
     socket: &mut Socket,
     host: &dyn Host,

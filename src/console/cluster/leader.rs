@@ -29,7 +29,8 @@ async fn has_leader(visitor: &Visitor, server: &Server) -> Option<bool> {
     Some(Page::parse(&text).sum("etcd_server_has_leader")? > 0.0)
 }
 
-/// Returns the address of each of the visitor's servers that is a voter, and the last committed index in its WAL.
+/// Returns the address of each of the visitor's servers that is a voter, and the last committed
+/// index in its WAL.
 pub(super) async fn commit_indexes(visitor: &Visitor) -> Vec<(String, u64)> {
     let ask = async |server: &Server| {
         let text = timeout(visitor.patience, server.metrics.read()).await.ok()?.ok()?;

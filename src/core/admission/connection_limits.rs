@@ -43,7 +43,8 @@ impl ConnectionLimits {
         own.requests <= HELD_LITTLE || all.requests <= self.requests
     }
 
-    /// Whether a connection's next request is refused. That never happens while it holds at most `assured` bytes.
+    /// Whether a connection's next request is refused. That never happens while it holds at most
+    /// `assured` bytes.
     pub fn refuses(own: Held, all: Held, assured: usize) -> bool {
         own.requests > assured && all.requests > Self::REQUESTS_MAX
     }

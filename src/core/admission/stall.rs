@@ -1,7 +1,7 @@
 //! Classifies a client as stalled, slow or keeping up.
 //!
-//! Time is counted in samples, which the connection's own thread takes once a second. A late sample still counts once,
-//! so the server's delays are never held against a client.
+//! Time is counted in samples, which the connection's own thread takes once a second. A late sample
+//! still counts once, so the server's delays are never held against a client.
 
 /// A connection counts as stalled after this many samples without progress. TCP and HTTP/2 open
 /// their windows in steps of some 100 KiB, so a slow reader shows no progress for seconds.

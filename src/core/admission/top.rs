@@ -1,8 +1,9 @@
 //! The users, addresses and key prefixes with the highest cost in a recent window, in fixed memory.
 //!
-//! Each list is a weighted Space-Saving sketch: a new name replaces the cheapest one, and inherits its weight as an error
-//! bound. The sketch is set-associative, so an update needs neither a heap nor an allocation. A name is certain to stay
-//! if it has more than 1/16 of its set's weight. With evenly spread names, that is 1/256 of the total.
+//! Each list is a weighted Space-Saving sketch: a new name replaces the cheapest one, and inherits
+//! its weight as an error bound. The sketch is set-associative, so an update needs neither a heap
+//! nor an allocation. A name is certain to stay if it has more than 1/16 of its set's weight. With
+//! evenly spread names, that is 1/256 of the total.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

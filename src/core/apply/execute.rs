@@ -32,8 +32,8 @@ use crate::quota;
 use crate::types::{Index, LeaseId, MemberId, Revision};
 
 impl StateMachine {
-    /// Executes the request of the entry at `index`. `has_waiter` says whether a caller on this member waits for the
-    /// reply.
+    /// Executes the request of the entry at `index`. `has_waiter` says whether a caller on this
+    /// member waits for the reply.
     pub(super) fn execute(
         &mut self,
         values: &ValueReader<'_>,

@@ -1,9 +1,9 @@
 //! The state machine: a committed entry goes in; a reply, effects and an engine batch come out.
 //!
-//! [`StateMachine::apply`] takes the entries in index order, and skips the entries that the engine already holds. A conf
-//! change is applied here, and a request in `execute.rs`. Both change the state in memory, and add the changed rows to
-//! the next engine batch. The result is an [`Outcome`] for the caller, and [`Effects`] for the other parts of the
-//! member.
+//! [`StateMachine::apply`] takes the entries in index order, and skips the entries that the engine
+//! already holds. A conf change is applied here, and a request in `execute.rs`. Both change the
+//! state in memory, and add the changed rows to the next engine batch. The result is an [`Outcome`]
+//! for the caller, and [`Effects`] for the other parts of the member.
 //!
 //! [`StateMachine::cut`] returns the batch, which includes the applied index, so a crash can
 //! neither repeat nor lose a change. At the next start, [`StateMachine::restore`] reads the state

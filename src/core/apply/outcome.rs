@@ -15,7 +15,8 @@ use crate::quota::Limit;
 use crate::types::{Index, LeaseId};
 use crate::v2;
 
-/// Why a request is refused. Every member refuses it for the same reason, and its entry counts as applied.
+/// Why a request is refused. Every member refuses it for the same reason, and its entry counts as
+/// applied.
 #[derive(thiserror::Error, Debug)]
 pub enum ApplyError {
     #[error("revision {asked} is compacted, the oldest readable one is {compacted}")]

@@ -1,8 +1,8 @@
 //! Users, roles and role permissions, as replicated through the raft log (docs/etcd/api.md, "Users
 //! and roles").
 //!
-//! They can be changed while authentication is off, so a cluster can prepare them first. Each change raises the auth
-//! revision by 1 and leaves the revision of the keys alone.
+//! They can be changed while authentication is off, so a cluster can prepare them first. Each
+//! change raises the auth revision by 1 and leaves the revision of the keys alone.
 //!
 //! A user's permissions are the union of its roles' permissions. They are precomputed for each
 //! user, so a check costs a single look-up. [`access`] decides who may do what.
@@ -31,8 +31,8 @@ use rustc_hash::FxBuildHasher;
 use password::{Salt, Stamp};
 use ranges::RangePermissions;
 
-/// The user and the role that may do anything. Authentication cannot be switched on without this user
-/// in this role.
+/// The user and the role that may do anything. Authentication cannot be switched on without this
+/// user in this role.
 pub const ROOT: &str = "root";
 
 /// The key in the `auth` bucket of the enabled flag: one byte, 0 or 1.
@@ -88,7 +88,8 @@ pub enum AuthError {
     InvalidManagement,
 }
 
-/// All users and roles. A clone shares its memory, so the applier can publish a clone after each change.
+/// All users and roles. A clone shares its memory, so the applier can publish a clone after each
+/// change.
 #[derive(Clone, PartialEq, Debug)]
 pub struct AuthStore {
     enabled: bool,
@@ -435,8 +436,9 @@ impl AuthStore {
         }
         let mut role = self.role(&request.name)?.clone();
         let held = &mut role.key_permission;
-        // If several ranges begin with this key, etcd compares only the first of them. So a later range is stored a
-        // second time. Members must store the same data, so Quorate does the same.
+        // If several ranges begin with this key, etcd compares only the first of them. So a later
+        // range is stored a second time. Members must store the same data, so Quorate does the
+        // same.
         let first = held.partition_point(|held| held.key < given.key);
         match held.get_mut(first) {
             Some(same) if same.key == given.key && same.range_end == given.range_end => {
@@ -515,7 +517,8 @@ impl AuthStore {
         RangePermissions::merge(everything, held.flat_map(|role| &role.key_permission))
     }
 
-    /// Merges the permissions of the users that `in_question` selects. Users with the same roles share the result.
+    /// Merges the permissions of the users that `in_question` selects. Users with the same roles
+    /// share the result.
     fn merge_all(&mut self, in_question: impl Fn(&User) -> bool) {
         let mut merged: HashMap<&[String], Arc<RangePermissions>, FxBuildHasher> =
             HashMap::default();

@@ -85,7 +85,8 @@ pub struct Ranges {
     merged: Vec<Range>,
     /// The ranges as they were granted, for checks that `merged` cannot decide the way etcd does.
     tree: Tree,
-    /// Whether some ranges contain no key. etcd then misses other ranges when a request covers more than one key.
+    /// Whether some ranges contain no key. etcd then misses other ranges when a request covers more
+    /// than one key.
     muddled: bool,
 }
 

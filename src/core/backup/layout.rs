@@ -16,7 +16,8 @@ pub const PARTS: &str = "parts";
 pub const CHECKS: &str = "checks";
 pub const CLOCKS: &str = "clocks";
 
-/// The name of a history, such as `20261224-170000-1a2b3c4d`: the time in UTC when it was named, and a random number.
+/// The name of a history, such as `20261224-170000-1a2b3c4d`: the time in UTC when it was named,
+/// and a random number.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String")]
 pub struct HistoryId(String);

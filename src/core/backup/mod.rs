@@ -37,7 +37,8 @@ pub type UnixMs = i64;
 
 const DAY: i64 = 24 * 3_600_000;
 
-/// Identifies an entry among the logs of all clusters. Index and term alone repeat after each restore.
+/// Identifies an entry among the logs of all clusters. Index and term alone repeat after each
+/// restore.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct EntryId {
     pub index: u64,

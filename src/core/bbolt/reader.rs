@@ -190,8 +190,8 @@ impl<R: ReadAt> Reader<R> {
         self.walk(root, None, range, (&[], None), 0, &mut visit).map(|_| ())
     }
 
-    /// Visits every row of every bucket with the bucket's name, and checks that each page of the file is either used
-    /// once or free.
+    /// Visits every row of every bucket with the bucket's name, and checks that each page of the
+    /// file is either used once or free.
     pub fn check(&self, visit: &mut dyn FnMut(&[u8], &[u8], &[u8])) -> Result<(), BboltError> {
         let Meta { pages, freelist, root, .. } = self.meta;
         let mut used = PageSet::new(pages);
@@ -389,7 +389,8 @@ impl<R: ReadAt> Bucket<'_, R> {
         self.reader.last(&self.root)
     }
 
-    /// Calls `visit` with every key in the bounds in ascending order and its value, until it breaks.
+    /// Calls `visit` with every key in the bounds in ascending order and its value, until it
+    /// breaks.
     ///
     /// # Errors
     /// `Page` or `Read`. The rows visited before the error are valid.

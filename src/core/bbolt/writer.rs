@@ -47,8 +47,8 @@ pub trait BucketSource {
     /// The name, which is not empty.
     fn name(&self) -> &[u8];
 
-    /// Calls `visit` with every key in ascending order and its value. The writer calls this method twice, and needs the
-    /// same pairs both times. An error of `visit` must be returned at once.
+    /// Calls `visit` with every key in ascending order and its value. The writer calls this method
+    /// twice, and needs the same pairs both times. An error of `visit` must be returned at once.
     ///
     /// # Errors
     /// The errors of `visit`; `Source` if the bucket cannot be read.

@@ -1,8 +1,9 @@
 //! The rules for downgrades, which prepare a cluster for members of the previous release.
 //!
 //! An entry of the raft log enables a downgrade. The leader then lowers the version of the cluster
-//! to the target ([`cluster_version`](crate::cluster::cluster_version)), and every member is replaced by a
-//! server of the target. When all members run the target, another entry ends the downgrade.
+//! to the target ([`cluster_version`](crate::cluster::cluster_version)), and every member is
+//! replaced by a server of the target. When all members run the target, another entry ends the
+//! downgrade.
 
 use serde::{Deserialize, Serialize};
 
@@ -85,8 +86,8 @@ pub fn before(version: Version) -> Option<Version> {
     Some(Version { minor: version.minor.checked_sub(1)?, patch: 0, ..version })
 }
 
-/// Checks whether a cluster with these members can be downgraded to `target`. `v2_keys` is the number of keys that the
-/// store of the v2 API holds.
+/// Checks whether a cluster with these members can be downgraded to `target`. `v2_keys` is the
+/// number of keys that the store of the v2 API holds.
 ///
 /// # Errors
 /// Any but `Format`.
@@ -122,7 +123,8 @@ pub fn check_members(told: &[(MemberId, Option<bool>)]) -> Result<(), DowngradeE
     Ok(())
 }
 
-/// Whether all members run the target; `servers` has what each member runs, and `None` for a member that did not answer.
+/// Whether all members run the target; `servers` has what each member runs, and `None` for a member
+/// that did not answer.
 pub fn is_complete(target: Version, servers: &[Option<Version>]) -> bool {
     let runs_target = |server: &Option<Version>| {
         server.is_some_and(|server| (server.major, server.minor) == (target.major, target.minor))

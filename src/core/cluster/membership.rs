@@ -286,7 +286,8 @@ impl Membership {
         Ok(MembershipChange::Stored(id))
     }
 
-    /// Records the name and client URLs that a member publishes; `None` if the member is not in the cluster.
+    /// Records the name and client URLs that a member publishes; `None` if the member is not in the
+    /// cluster.
     pub fn set_attributes(
         &mut self,
         id: MemberId,

@@ -116,7 +116,8 @@ pub fn may_promote(members: &Membership) -> Result<(), ReconfigError> {
     Ok(())
 }
 
-/// Whether a learner whose log ends at `matched` is close enough to a leader whose log ends at `leader`.
+/// Whether a learner whose log ends at `matched` is close enough to a leader whose log ends at
+/// `leader`.
 pub fn is_ready(matched: Index, leader: Index) -> bool {
     u128::from(matched.0) * 100 >= u128::from(leader.0) * READY_PERCENT
 }

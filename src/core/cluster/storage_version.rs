@@ -10,7 +10,8 @@ use crate::cluster::membership::Version;
 use crate::command::{Command, LoggedCommand};
 use crate::meta::TERM;
 
-/// Key of the table `meta`. A member writes the row for itself, once the cluster's version is 3.6 or later.
+/// Key of the table `meta`. A member writes the row for itself, once the cluster's version is 3.6
+/// or later.
 pub const STORAGE_VERSION: &[u8] = b"storageVersion";
 
 /// The first release whose tables record their storage version and persist lease checkpoints.

@@ -1,7 +1,7 @@
 //! Digests that are equal on all healthy members, whatever their engine, flags and history.
 //!
-//! Members of different releases compare them, and backups record them. So a change of any digest needs a new path on
-//! the peer port, and a new version of the backup format.
+//! Members of different releases compare them, and backups record them. So a change of any digest
+//! needs a new path on the peer port, and a new version of the backup format.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;

@@ -1,7 +1,7 @@
 //! The default consistency check: compares the members' digests to find who has diverged.
 //!
-//! A member is blamed only if a majority of the voters agree with each other against it, twice in a row. Learners are
-//! compared, but have no vote: each is a copy of some leader.
+//! A member is blamed only if a majority of the voters agree with each other against it, twice in a
+//! row. Learners are compared, but have no vote: each is a copy of some leader.
 
 mod digest;
 #[cfg(test)]
@@ -53,7 +53,8 @@ pub fn names(parts: &Parts) -> String {
     parts.iter().map(|part| format!("{part:?}").to_lowercase()).collect::<Vec<_>>().join(",")
 }
 
-/// Whether `group`, whose members have equal data, outvotes all others. A sole voter needs a second member on its side.
+/// Whether `group`, whose members have equal data, outvotes all others. A sole voter needs a second
+/// member on its side.
 pub fn is_majority(group: &[MemberId], voters: &[MemberId]) -> bool {
     group.len() > 1 && group.iter().filter(|id| voters.contains(id)).count() > voters.len() / 2
 }

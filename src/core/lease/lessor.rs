@@ -12,8 +12,8 @@ pub struct LessorOptions {
     /// Milliseconds after which an expired lease is reported again if its revoke has not been
     /// applied. This is the request timeout: 5 s plus 2 election timeouts. At least 1.
     pub retry_ms: u64,
-    /// Milliseconds between two checkpoints of a lease that has more time left than this; `None` switches checkpoints
-    /// off (feature gate `LeaseCheckpoint`). At least 1.
+    /// Milliseconds between two checkpoints of a lease that has more time left than this; `None`
+    /// switches checkpoints off (feature gate `LeaseCheckpoint`). At least 1.
     pub checkpoint_interval_ms: Option<u64>,
 }
 
@@ -242,8 +242,8 @@ impl Lessor {
         expired
     }
 
-    /// The time at which [`Lessor::expired`] or [`Lessor::checkpoints_due`] has work again; `None` if there is no lease
-    /// to wait for.
+    /// The time at which [`Lessor::expired`] or [`Lessor::checkpoints_due`] has work again; `None`
+    /// if there is no lease to wait for.
     pub fn next_deadline(&mut self) -> Option<Uptime> {
         let alarm = self.next_alarm().map(|(at, _)| at);
         let checkpoint = self.next_checkpoint().map(|(at, _)| at);
@@ -359,7 +359,8 @@ impl Lessor {
             let remaining = i64::try_from(left_ms.div_ceil(1000)).unwrap_or(i64::MAX);
             // A lease that was just renewed still has its full TTL, and needs no checkpoint.
             if remaining < lease.ttl {
-                // A keep-alive that is answered before the checkpoint is applied would be forgotten by the next leader.
+                // A keep-alive that is answered before the checkpoint is applied would be forgotten
+                // by the next leader.
                 lease.noted = true;
                 due.push((id, remaining));
             }

@@ -55,8 +55,8 @@ pub enum RecordError {
 pub struct Lease {
     /// Seconds granted.
     pub ttl: i64,
-    /// The seconds that were left at the last checkpoint. 0 or less means that there was no checkpoint since the last
-    /// renewal.
+    /// The seconds that were left at the last checkpoint. 0 or less means that there was no
+    /// checkpoint since the last renewal.
     pub remaining: i64,
     keys: Keys,
 }
@@ -136,7 +136,8 @@ impl Keys {
     }
 }
 
-/// All leases and their attached keys. A clone shares its memory, so the applier can publish a clone after each batch.
+/// All leases and their attached keys. A clone shares its memory, so the applier can publish a
+/// clone after each batch.
 #[derive(Clone, Debug)]
 pub struct LeaseTable {
     ttl_min: i64,
@@ -267,7 +268,8 @@ impl LeaseTable {
         rest.map(|(key, id)| (key, *id))
     }
 
-    /// Whether any lease has an attached key that lies at or after `from`, and before `to` if `to` is given.
+    /// Whether any lease has an attached key that lies at or after `from`, and before `to` if `to`
+    /// is given.
     pub fn has_attached_in(&self, from: &[u8], to: Option<&[u8]>) -> bool {
         let found = self.attached.range::<_, [u8]>(bounds(from)).next();
         found.is_some_and(|(key, _)| to.is_none_or(|to| &key[..] < to))

@@ -1,4 +1,5 @@
-//! Policies that decide when a member commits, syncs, throttles, snapshots, compacts, defragments and scrubs.
+//! Policies that decide when a member commits, syncs, throttles, snapshots, compacts, defragments
+//! and scrubs.
 
 pub mod auto_defrag;
 pub mod autocompact;

@@ -35,7 +35,8 @@ impl Schedule {
     }
 }
 
-/// What a running member does about a damaged WAL or snapshot file. Its memory and its engine still have everything.
+/// What a running member does about a damaged WAL or snapshot file. Its memory and its engine still
+/// have everything.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Response {
     /// Takes a snapshot that makes the file unnecessary, and moves the file aside.

@@ -61,8 +61,8 @@ pub(super) fn unveil(entry: &mut eraftpb::Entry) {
     }
 }
 
-/// The change for the raft crate. `None` if the voters and learners stay as they are: for an update of a member's
-/// addresses, or a change without a member.
+/// The change for the raft crate. `None` if the voters and learners stay as they are: for an update
+/// of a member's addresses, or a change without a member.
 pub(super) fn to_apply(
     change: &ConfChange,
 ) -> Result<Option<eraftpb::ConfChangeV2>, ConfChangeError> {
@@ -84,8 +84,8 @@ pub(super) fn to_apply(
 mod tests {
     use super::*;
 
-    /// Conf change entries as etcd 3.4.23 wrote them into its WAL: the bootstrap of a single member, an update
-    /// of its peer URL, a learner added, the learner removed.
+    /// Conf change entries as etcd 3.4.23 wrote them into its WAL: the bootstrap of a single
+    /// member, an update of its peer URL, a learner added, the learner removed.
     const FROM_ETCD: [(&str, ConfChangeType, u64, u64, &str); 4] = [
         (
             "08001000188df2f48ec1f7a6d7bd01224d7b226964223a31333636383033333135313137313930313730392c\

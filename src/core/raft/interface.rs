@@ -178,7 +178,8 @@ pub struct Output {
     /// The messages that may be sent now. The node holds back messages that depend on unpersisted
     /// state until it is persisted. A `MsgSnap` must be answered by `Node::report_snapshot`.
     pub messages: Vec<raftpb::Message>,
-    /// The entries to apply, in order, each once. Those after `Node::synced` are not on this member's disk yet.
+    /// The entries to apply, in order, each once. Those after `Node::synced` are not on this
+    /// member's disk yet.
     pub committed: Vec<raftpb::Entry>,
     /// The reads whose read index has arrived. Each context appears once.
     pub reads: Vec<ReadState>,

@@ -26,7 +26,8 @@ pub(super) struct Log {
     entries: VecDeque<Entry>,
     /// The running total of the entries' sizes: at `front`, and then at each entry.
     totals: VecDeque<u64>,
-    /// The content of a snapshot message: index, term and members, no data. Index 0 means that there is no snapshot.
+    /// The content of a snapshot message: index, term and members, no data. Index 0 means that
+    /// there is no snapshot.
     offer: Snapshot,
     /// A member that needs a snapshot newer than `offer`. This is a `Cell` because the raft crate
     /// requests snapshots through `&self`.
@@ -135,7 +136,8 @@ impl Log {
         self.front.0 + self.totals.partition_point(|total| *total < surplus) as u64
     }
 
-    /// Replaces the whole log by a received snapshot. This member offers the same snapshot from now on.
+    /// Replaces the whole log by a received snapshot. This member offers the same snapshot from now
+    /// on.
     pub(super) fn install(&mut self, snapshot: &Snapshot) {
         self.front = (snapshot.get_metadata().index, snapshot.get_metadata().term);
         self.entries = VecDeque::new();

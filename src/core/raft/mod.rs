@@ -8,10 +8,11 @@
 //!
 //! The loop of a driver:
 //! 1. Feed inputs ([`Node::step`], [`Node::tick`], [`Node::propose`], ...), as many as are waiting.
-//! 2. While [`Node::has_output`], take an [`Node::output`]. Send `messages` at once. Hand `entries`, `hard_state` and
-//!    `snapshot` to the disk, and `committed` to the applier.
-//! 3. When the disk has all of output `number`, call [`Node::persisted`]. When the applier is done with an entry, call
-//!    [`Node::applied`]. Conf changes go through [`Node::apply_conf_change`] before that.
+//! 2. While [`Node::has_output`], take an [`Node::output`]. Send `messages` at once. Hand
+//!    `entries`, `hard_state` and `snapshot` to the disk, and `committed` to the applier.
+//! 3. When the disk has all of output `number`, call [`Node::persisted`]. When the applier is done
+//!    with an entry, call [`Node::applied`]. Conf changes go through [`Node::apply_conf_change`]
+//!    before that.
 //!
 //! While its disk is behind, a driver calls [`Node::output_beside_disk`] instead of taking a full
 //! output. If a leader's disk stalls, another member becomes the leader (`disk_stall`).
@@ -53,8 +54,8 @@ pub const MSG_HEARTBEAT: u32 = 8;
 /// The answer to a [`MSG_HEARTBEAT`].
 pub const MSG_HEARTBEAT_RESP: u32 = 9;
 
-/// Whether `message` is a proposal that is bound to a term. etcd can crash on one, so it may only go
-/// to a peer that has announced support: see [`failover::PendingProposals`].
+/// Whether `message` is a proposal that is bound to a term. etcd can crash on one, so it may only
+/// go to a peer that has announced support: see [`failover::PendingProposals`].
 pub fn is_stamped_proposal(message: &quorate_proto::raftpb::Message) -> bool {
     message.r#type == MSG_PROP && message.term != 0
 }

@@ -11,11 +11,12 @@ use raft::eraftpb::MessageType::{self, *};
 use super::confchange::{self, ConfChangeError};
 use super::convert;
 
-/// Terms and indexes above this are refused: a cluster cannot reach them, and arithmetic stays far from overflow.
+/// Terms and indexes above this are refused: a cluster cannot reach them, and arithmetic stays far
+/// from overflow.
 const NUMBER_MAX: u64 = u64::MAX >> 1;
 
-/// The reason why a message was refused. The caller only counts and logs it, because raft copes with lost messages.
-/// [`StepError::proves_loss`] names the exceptions.
+/// The reason why a message was refused. The caller only counts and logs it, because raft copes
+/// with lost messages. [`StepError::proves_loss`] names the exceptions.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 pub enum StepError {
     #[error("unknown message type {0}")]
@@ -145,7 +146,8 @@ fn proposal(message: &Message) -> Result<(), StepError> {
 }
 
 fn append(message: &Message) -> Result<(), StepError> {
-    // Only the position before the first entry has term 0. Elsewhere, term 0 would match an absent entry.
+    // Only the position before the first entry has term 0. Elsewhere, term 0 would match an absent
+    // entry.
     if (message.index == 0) != (message.log_term == 0) {
         let (kind, value) = (message.r#type, message.log_term);
         return Err(StepError::BadNumber { kind, what: "log term", value });

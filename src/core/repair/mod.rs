@@ -108,7 +108,8 @@ impl Finding {
     /// Creates a finding about the WAL.
     ///
     /// # Panics
-    /// In a debug build, if [`Finding::decode`] would not recognise the evidence in `cause` after a restart.
+    /// In a debug build, if [`Finding::decode`] would not recognise the evidence in `cause` after a
+    /// restart.
     pub fn of_wal(evidence: Evidence, cause: impl fmt::Display) -> Self {
         let finding = Finding::decode(DamageKind::Wal, &cause.to_string());
         debug_assert_eq!(finding.evidence, evidence, "a mark would lose the evidence of: {cause}");

@@ -1,4 +1,5 @@
-//! Decides from the answers of its peers whether a damaged member fetches a copy, waits, or gives up.
+//! Decides from the answers of its peers whether a damaged member fetches a copy, waits, or gives
+//! up.
 
 use std::cmp::Reverse;
 
@@ -42,7 +43,8 @@ pub enum Need {
     AtLeast(u64),
     /// A copy with an entry that was committed after the loss of the WAL.
     Barrier,
-    /// The copy that an operator has accepted, which ends in this term. No quorum exists yet to commit a barrier.
+    /// The copy that an operator has accepted, which ends in this term. No quorum exists yet to
+    /// commit a barrier.
     Accepted(Term),
 }
 

@@ -1,4 +1,5 @@
-//! The result of a write: the reply to its caller, the message to watchers, and an entry of the history.
+//! The result of a write: the reply to its caller, the message to watchers, and an entry of the
+//! history.
 
 use serde::Deserialize;
 
@@ -212,7 +213,8 @@ impl Event {
         out.push(b'\n');
     }
 
-    /// Writes the reply to a write with `noValueOnSuccess`: it has no nodes, unless the event is a deletion.
+    /// Writes the reply to a write with `noValueOnSuccess`: it has no nodes, unless the event is a
+    /// deletion.
     pub fn write_short_json(&self, out: &mut Vec<u8>) {
         match self.action {
             Action::Set | Action::Create | Action::Update | Action::CompareAndSwap => {

@@ -238,8 +238,8 @@ impl<'a> Reader<'a> {
         if self.eat(b'{') { Ok(()) } else { Err(self.error("an object")) }
     }
 
-    /// The name of the next field of an object; `None` at the object's end, which is read too. `first` says whether no
-    /// field has been read yet.
+    /// The name of the next field of an object; `None` at the object's end, which is read too.
+    /// `first` says whether no field has been read yet.
     ///
     /// # Errors
     /// If neither a field nor the object's end comes next.

@@ -1,7 +1,7 @@
 //! Bulk-loads a tree from the nodes of a snapshot, which are mostly in ascending order.
 //!
-//! `imbl` splits a full leaf in the middle, so ascending inserts would leave every leaf half empty. The second half of each
-//! leaf is therefore inserted a little later, after the split.
+//! `imbl` splits a full leaf in the middle, so ascending inserts would leave every leaf half empty.
+//! The second half of each leaf is therefore inserted a little later, after the split.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,5 @@
-//! The state behind the v2 API of etcd: a tree of files and directories, its watchers, users and roles.
+//! The state behind the v2 API of etcd: a tree of files and directories, its watchers, users and
+//! roles.
 //!
 //! **Index.** [`Tree::index`] counts the changes since the cluster was founded. Each write, each
 //! expiry of a node, and each membership update below `/0` takes the next index. Reads and refused
@@ -37,7 +38,8 @@
 //! checks again whenever the members change. A member that does not apply them must get neither
 //! appends nor snapshots, over streams or by POST.
 //!
-//! A lost `.snap` file loses the tree. A member without the file must not serve the tree, nor send it in a snapshot.
+//! A lost `.snap` file loses the tree. A member without the file must not serve the tree, nor send
+//! it in a snapshot.
 
 mod accounts;
 mod apply;

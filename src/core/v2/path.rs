@@ -18,7 +18,8 @@ const ESCAPE: u8 = 1;
 /// A buffer for building a path. Most paths need no allocation.
 pub(super) type Parts = SmallVec<[u8; 128]>;
 
-/// The path of a node from the root of the store, such as `/1/a/b`, without `.`, `..` and empty parts.
+/// The path of a node from the root of the store, such as `/1/a/b`, without `.`, `..` and empty
+/// parts.
 ///
 /// It is stored as its parts, each preceded by a separator: `/1/a` is `\0 1 \0 a`, and the root is
 /// empty.
@@ -123,7 +124,8 @@ impl Path {
         matches!(self.parts(), [SEPARATOR, b'0'] | [SEPARATOR, b'0', SEPARATOR, ..])
     }
 
-    /// Whether nobody may write the node: the root, and the directories of members (`/0`) and of clients (`/1`).
+    /// Whether nobody may write the node: the root, and the directories of members (`/0`) and of
+    /// clients (`/1`).
     pub fn is_read_only(&self) -> bool {
         matches!(self.parts(), [] | [SEPARATOR, b'0' | b'1'])
     }

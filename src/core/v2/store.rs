@@ -71,7 +71,8 @@ pub enum WatchStart {
 /// Tracks whether the tree's index agrees with the other members'.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Numbering {
-    /// Whether the index counts every change since the cluster was founded, so that it is the same on all members.
+    /// Whether the index counts every change since the cluster was founded, so that it is the same
+    /// on all members.
     pub is_counted: bool,
     /// Whether the raft log so far has contained a client write, or an index that all members
     /// adopted. This depends only on the raft log, not on what is still in the tree or the history.
@@ -390,8 +391,8 @@ impl Store {
         done
     }
 
-    /// Removes all nodes whose deadline is at or before `cutoff`, which is the leader's time. Each takes an index, in
-    /// the order of their deadlines.
+    /// Removes all nodes whose deadline is at or before `cutoff`, which is the leader's time. Each
+    /// takes an index, in the order of their deadlines.
     pub fn expire(&mut self, cutoff: Timestamp, now: Timestamp) {
         while let Some((deadline, path)) = self.deadlines.first()
             && deadline.moment() <= cutoff

@@ -232,7 +232,8 @@ pub struct File<'t> {
 }
 
 impl File<'_> {
-    /// Writes the body of the HTTP response. `now` is the time that the remaining TTL is counted from.
+    /// Writes the body of the HTTP response. `now` is the time that the remaining TTL is counted
+    /// from.
     pub fn write_json(self, now: Timestamp, out: &mut Vec<u8>) {
         // The names of the fields, the indexes and a time.
         const FRAME: usize = 150;

@@ -8,8 +8,8 @@ use rustc_hash::FxHashMap;
 use super::event::Event;
 use super::path::Path;
 
-/// The number of events that may wait for a client. A watcher with more waiting events is cancelled, and its response
-/// ends without an error.
+/// The number of events that may wait for a client. A watcher with more waiting events is
+/// cancelled, and its response ends without an error.
 pub const BACKLOG_MAX: usize = 100;
 
 /// Identifies a watcher on this member. IDs are never reused.

@@ -38,8 +38,8 @@ use quorate_proto::{raftpb, walpb};
 pub use self::replay::{Replay, ReplayedState, SnapshotScan, check_kind};
 pub use self::sync_mark::SyncMark;
 
-/// The size at which a segment is closed and the next begins, and the space that is allocated for each segment. It is
-/// etcd's number, in megabytes, not mebibytes.
+/// The size at which a segment is closed and the next begins, and the space that is allocated for
+/// each segment. It is etcd's number, in megabytes, not mebibytes.
 pub const SEGMENT_BYTES: u64 = 64_000_000;
 
 /// The unit that a disk writes atomically.
@@ -163,8 +163,9 @@ pub enum SegmentsError {
     Gap { missing: u64, before: SegmentName, after: SegmentName },
 }
 
-/// The position in `names` (ascending) of the first segment that a recovery from a snapshot at `index` must read: the
-/// last segment that begins at or before `index`. All later segments must be read too.
+/// The position in `names` (ascending) of the first segment that a recovery from a snapshot at
+/// `index` must read: the last segment that begins at or before `index`. All later segments must be
+/// read too.
 ///
 /// # Errors
 /// If no segment begins early enough, or if one is missing in between.

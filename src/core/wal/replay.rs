@@ -184,7 +184,8 @@ pub struct ReplayedState {
     pub last_index: u64,
 }
 
-/// Checks the type of the record at `position` in its segment. The checksum does not cover the type.
+/// Checks the type of the record at `position` in its segment. The checksum does not cover the
+/// type.
 pub fn check_kind(position: u64, kind: RecordKind, data: &[u8]) -> Result<(), Damage> {
     if (kind == RecordKind::Metadata) != (position == 1) {
         return Err(Damage::WrongKind(kind));
@@ -203,7 +204,8 @@ fn check_content(kind: RecordKind, data: &[u8]) -> Result<(), Damage> {
         _ if data.len() > STATE_BYTES_MAX => kind == RecordKind::Entry,
         RecordKind::Entry => {
             let entry: raftpb::Entry = decode(kind, data)?;
-            // A conf change may be empty. A hard state of term 1 has no vote: elections begin with term 2.
+            // A conf change may be empty. A hard state of term 1 has no vote: elections begin with
+            // term 2.
             matches!((entry.r#type, entry.term), (0, _) | (1, 1..)) || !entry.data.is_empty()
         }
         RecordKind::State => {

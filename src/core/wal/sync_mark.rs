@@ -17,7 +17,8 @@ pub struct SyncMark {
 }
 
 impl SyncMark {
-    /// The encoded length. It is less than a sector, so a power loss leaves the old mark or the new one.
+    /// The encoded length. It is less than a sector, so a power loss leaves the old mark or the new
+    /// one.
     pub const BYTES: usize = 36;
 
     pub fn encode(&self) -> [u8; Self::BYTES] {

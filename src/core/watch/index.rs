@@ -155,7 +155,8 @@ struct Node {
     end: End,
     /// Never empty for a node of the tree.
     watchers: WatcherGroup,
-    /// The priority of a parent is at least that of its children, which keeps the tree balanced in expectation.
+    /// The priority of a parent is at least that of its children, which keeps the tree balanced in
+    /// expectation.
     priority: u64,
     left: u32,
     right: u32,

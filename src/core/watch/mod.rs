@@ -1,10 +1,10 @@
 //! Watches: all watchers of a member, and the responses that each watcher gets.
 //!
-//! **Guarantee.** A watcher is sent every change of its keys from its first revision on: in order of revision, each
-//! once, none left out. All changes of a revision are in the same response, or in fragments of it that follow one
-//! another. A progress notice of revision R comes after every change up to R. A watch ends with a cancel, and no change
-//! follows the cancel. It is cancelled on request, because the history that it still needed was compacted, or after a
-//! pause (`pause.rs`).
+//! **Guarantee.** A watcher is sent every change of its keys from its first revision on: in order
+//! of revision, each once, none left out. All changes of a revision are in the same response, or in
+//! fragments of it that follow one another. A progress notice of revision R comes after every
+//! change up to R. A watch ends with a cancel, and no change follows the cancel. It is cancelled on
+//! request, because the history that it still needed was compacted, or after a pause (`pause.rs`).
 //!
 //! A synced watcher gets a response for each revision, as in etcd. Programs rely on that: some read
 //! only the first event of a response, and some take the header's revision as the event's. But a
@@ -125,7 +125,8 @@ impl Default for HubOptions {
         HubOptions {
             progress_interval_ms: 10 * 60 * 1000,
             max_request_bytes: 1536 * 1024,
-            // One batch of the applier can have thousands of revisions. The window bounds the memory.
+            // One batch of the applier can have thousands of revisions. The window bounds the
+            // memory.
             stream_capacity: 1 << 16,
             stream_bytes: WINDOW_MAX,
         }
@@ -193,8 +194,8 @@ pub struct Hub {
 #[derive(Debug)]
 struct Stream {
     watchers: BTreeMap<i64, Slot>,
-    /// The IDs of watchers that a compaction has cancelled. As in etcd, an ID is taken until the client cancels its
-    /// watcher too.
+    /// The IDs of watchers that a compaction has cancelled. As in etcd, an ID is taken until the
+    /// client cancels its watcher too.
     compacted: BTreeSet<i64>,
     next_id: i64,
     /// Responses that were not delivered yet, oldest first.
@@ -273,8 +274,8 @@ impl Filter {
 }
 
 impl Hub {
-    /// A hub without streams, at the store's current `revision`. `seed` decides the jitter of progress notices and the
-    /// layout of the tables.
+    /// A hub without streams, at the store's current `revision`. `seed` decides the jitter of
+    /// progress notices and the layout of the tables.
     ///
     /// # Panics
     /// If the options leave a stream no capacity.

@@ -18,7 +18,8 @@ impl Hub {
         watcher.state == State::Synced && watcher.start <= self.revision
     }
 
-    /// Answers a progress request if all watchers of the stream are synced. Otherwise the request is dropped.
+    /// Answers a progress request if all watchers of the stream are synced. Otherwise the request
+    /// is dropped.
     pub(super) fn requested_progress(&mut self, stream: StreamId) {
         let mut seen: Option<i64> = None;
         for &slot in self.streams[&stream].watchers.values() {

@@ -99,8 +99,8 @@ pub struct Response<E = EncodedEvents> {
     /// All fields but the events. The watch ID is the first watcher's.
     pub head: WatchResponse,
     pub events: E,
-    /// The IDs of the other watchers. Each gets a message of its own, which differs only in the ID. Only responses with
-    /// events are shared.
+    /// The IDs of the other watchers. Each gets a message of its own, which differs only in the ID.
+    /// Only responses with events are shared.
     pub others: VecDeque<i64>,
 }
 

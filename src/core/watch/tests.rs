@@ -501,7 +501,8 @@ fn a_catch_up_response_holds_at_most_a_thousand_revisions() {
         assert_eq!(response.header.unwrap().revision, 2501);
         batches.push((response.watch_id, response.events.len(), last.mod_revision));
     }
-    // Small budgets make small responses: no response of the first watcher has more than 2 x 1000 events.
+    // Small budgets make small responses: no response of the first watcher has more than 2 x 1000
+    // events.
     assert_eq!(batches.iter().filter(|b| b.0 == 0).map(|b| b.1).sum::<usize>(), 5000);
     assert_eq!(batches.iter().filter(|b| b.0 == 1).map(|b| b.1).sum::<usize>(), 102);
 
@@ -1246,7 +1247,8 @@ impl Model {
         let revision_of =
             |event: &mvccpb::Event| event.kv.as_ref().unwrap().parse().unwrap().mod_revision;
         let (first, last) = (revision_of(&events[0]), revision_of(&events[events.len() - 1]));
-        // Only responses from the history have several revisions, and their header has the revision at the scan's start.
+        // Only responses from the history have several revisions, and their header has the revision
+        // at the scan's start.
         assert!(
             first == last && revision == last || revision == self.scanned && last <= revision,
             "{what}"

@@ -70,7 +70,8 @@ impl WatcherGroup {
         self.all.iter().map(|(_, slot)| *slot)
     }
 
-    /// The groups for revision `main`, which is never lower than in an earlier call. All watchers have to be synced.
+    /// The groups for revision `main`, which is never lower than in an earlier call. All watchers
+    /// have to be synced.
     pub(super) fn groups(&self, watchers: &[Option<Watcher>], main: i64) -> &[StreamGroup] {
         self.groups.get_or_init(|| {
             let of =

@@ -37,7 +37,8 @@ pub struct ExportArgs {
     /// Changes nothing: the argument is always a prefix
     #[arg(long, hide = true)]
     prefix: bool,
-    /// jsonl has a line for each key; yaml and json are one map of keys to values, without leased keys
+    /// jsonl has a line for each key; yaml and json are one map of keys to values, without leased
+    /// keys
     #[arg(long, value_name = "string", default_value = "jsonl", ignore_case = true)]
     format: FileFormat,
     /// Revision to read; 0 for the newest

@@ -30,7 +30,8 @@ pub struct ImportArgs {
     /// Write the keys with this prefix in place of --prefix, or of the prefix that was exported
     #[arg(long, value_name = "string")]
     dest_prefix: Option<OsString>,
-    /// Delete the keys of the prefix that the file lacks; leased keys are left alone. Implies --strict
+    /// Delete the keys of the prefix that the file lacks; leased keys are left alone. Implies
+    /// --strict
     #[arg(long)]
     prune: bool,
     /// Write nothing if the plan deletes more keys than this

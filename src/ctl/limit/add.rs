@@ -28,13 +28,15 @@ pub struct AddArgs {
     /// How long the rule lasts, such as 30m, 1h or 7d; at most 30d
     #[arg(long = "for", value_name = "string")]
     duration: Option<String>,
-    /// Name of the rule, which replaces a temporary rule of that name; by default it is derived from the other flags
+    /// Name of the rule, which replaces a temporary rule of that name; by default it is derived
+    /// from the other flags
     #[arg(long, value_name = "string")]
     name: Option<String>,
     /// Apply only to keys that begin with this
     #[arg(long, value_name = "string")]
     prefix: Vec<OsString>,
-    /// Apply only to this user, or to this name in a client certificate; --user is the login, as always
+    /// Apply only to this user, or to this name in a client certificate; --user is the login, as
+    /// always
     #[arg(long, value_name = "string")]
     client: Vec<OsString>,
     /// Apply only to this IP address or network

@@ -1,4 +1,5 @@
-//! `limit`: lists, adds and removes the limits by prefix, user and address. etcdctl has no such command.
+//! `limit`: lists, adds and removes the limits by prefix, user and address. etcdctl has no such
+//! command.
 
 mod add;
 mod list;
@@ -37,8 +38,8 @@ pub enum LimitCommand {
     Add(Box<add::AddArgs>),
     /// Show the rules of all members, and their use
     ///
-    /// With --file, it shows what the rules of that file would refuse now. The members count the stored keys, and observe
-    /// the requests for a while. They refuse nothing by these rules.
+    /// With --file, it shows what the rules of that file would refuse now. The members count the
+    /// stored keys, and observe the requests for a while. They refuse nothing by these rules.
     #[command(override_usage = "list [flags]")]
     List(list::ListArgs),
     /// Remove a temporary rule from every member

@@ -27,7 +27,8 @@ pub struct ObserverArgs {
     /// How long members have to be sound; a lost connection can take 5s to show
     #[arg(long, value_name = "duration", value_parser = duration, default_value = "10s")]
     stable_for: Duration,
-    /// Also refuse if anything is not proved, such as the certificates of etcd, or room in the quota
+    /// Also refuse if anything is not proved, such as the certificates of etcd, or room in the
+    /// quota
     #[arg(long)]
     strict: bool,
     #[command(flatten)]

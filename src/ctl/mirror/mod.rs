@@ -49,7 +49,8 @@ pub struct MirrorArgs {
     /// Put nothing in the place of --prefix
     #[arg(long)]
     no_dest_prefix: bool,
-    /// After the first copy, delete the keys of the destination's prefix that the source lacks; leased keys stay
+    /// After the first copy, delete the keys of the destination's prefix that the source lacks;
+    /// leased keys stay
     #[arg(long)]
     prune: bool,
     /// File with the client certificate for the destination (mTLS)
@@ -61,7 +62,8 @@ pub struct MirrorArgs {
     /// File with the CA certificates that verify the destination
     #[arg(long, value_name = "string", value_parser = value_parser!(OsString))]
     dest_cacert: Option<OsString>,
-    /// Speak without TLS to a destination that has no scheme, unless another flag for its TLS is set
+    /// Speak without TLS to a destination that has no scheme, unless another flag for its TLS is
+    /// set
     #[arg(long, default_value = "true")]
     dest_insecure_transport: bool,
     /// User at the destination, also as name:password; without a password, it is asked for

@@ -194,7 +194,8 @@ pub fn line(text: impl std::fmt::Display) -> Result<(), Failure> {
     print(format!("{text}\n").as_bytes())
 }
 
-/// Writes a line to standard error. A failure is ignored, because there is no place left to report it.
+/// Writes a line to standard error. A failure is ignored, because there is no place left to report
+/// it.
 pub fn tell(text: impl std::fmt::Display) {
     let _unheard = writeln!(io::stderr(), "{text}");
 }

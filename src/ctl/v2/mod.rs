@@ -1,4 +1,5 @@
-//! The commands for the v2 API (`ETCDCTL_API=2`), as etcdctl 3.4 has them: the same arguments, output and exit codes.
+//! The commands for the v2 API (`ETCDCTL_API=2`), as etcdctl 3.4 has them: the same arguments,
+//! output and exit codes.
 
 mod accounts;
 mod cluster;

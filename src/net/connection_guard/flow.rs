@@ -28,7 +28,8 @@ impl SendState {
         self.written.load(Relaxed)
     }
 
-    /// Whether hyper waits for the socket, for its turn on the thread, or for the client's connection window.
+    /// Whether hyper waits for the socket, for its turn on the thread, or for the client's
+    /// connection window.
     pub fn is_blocked(&self) -> bool {
         self.write_waits.load(Relaxed)
             || self.flush_waits.load(Relaxed)

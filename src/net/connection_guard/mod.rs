@@ -290,7 +290,7 @@ enum GoAwayState {
     },
     /// The GOAWAY frame has been written. Nothing more is written, and bytes from the client are
     /// discarded.
-    Said,
+    Sent,
 }
 
 /// A connection that enforces [`Rules`].
@@ -454,7 +454,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
                 }
             }
             std::task::ready!(Pin::new(&mut self.io).poll_shutdown(cx))?;
-            self.leaving = GoAwayState::Said;
+            self.leaving = GoAwayState::Sent;
         }
         Poll::Ready(Ok(()))
     }
@@ -590,7 +590,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Guard<IO> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.leaving {
-            GoAwayState::Said => Poll::Ready(Ok(())),
+            GoAwayState::Sent => Poll::Ready(Ok(())),
             _ => {
                 let closed = std::task::ready!(Pin::new(&mut self.io).poll_shutdown(cx));
                 Poll::Ready(self.observed.exceeded.take().map_or(closed, Err))

@@ -1,4 +1,5 @@
-//! A query to one DNS server, through hickory: UDP with EDNS, and TCP for longer answers or with `use-vc`.
+//! A query to one DNS server, through hickory: UDP with EDNS, and TCP for longer answers or with
+//! `use-vc`.
 
 use std::io;
 use std::net::SocketAddr;

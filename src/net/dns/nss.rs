@@ -7,7 +7,8 @@ use nix::libc;
 use nix::sys::socket::{SockaddrLike, SockaddrStorage};
 use tokio::sync::Semaphore;
 
-/// Bounds the threads that wait for the C library. A call cannot be cancelled, so it may outlive its caller.
+/// Bounds the threads that wait for the C library. A call cannot be cancelled, so it may outlive
+/// its caller.
 static THREADS: Semaphore = Semaphore::const_new(8);
 
 async fn blocking<T: Send + 'static>(

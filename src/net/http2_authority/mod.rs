@@ -1,10 +1,10 @@
 //! Rewrites the invalid `:authority` values that etcd's Go clients send.
 //!
-//! A client of etcd 3.4 that dials `http://127.0.0.1:2379` sends exactly this text in `:authority`. A client of 3.5
-//! sends `#initially=[http://127.0.0.1:2379]`. etcd serves both, because its gRPC server reads no authority.
-//! hyper parses the authority, and resets the stream before Quorate's code sees the request. So `rewrite` overwrites
-//! an invalid value below hyper. A valid authority is left as it is, because plain HTTP pages and log lines may
-//! use it.
+//! A client of etcd 3.4 that dials `http://127.0.0.1:2379` sends exactly this text in `:authority`.
+//! A client of 3.5 sends `#initially=[http://127.0.0.1:2379]`. etcd serves both, because its gRPC
+//! server reads no authority. hyper parses the authority, and resets the stream before Quorate's
+//! code sees the request. So `rewrite` overwrites an invalid value below hyper. A valid authority
+//! is left as it is, because plain HTTP pages and log lines may use it.
 //!
 //! The new value has the same length as the old value, both encoded and decoded. Keeping the
 //! encoded length keeps all enclosing lengths valid. Keeping the decoded length makes hyper's HPACK

@@ -125,8 +125,8 @@ fn each_representation_is_read() {
         for (value, is_valid) in
             INVALID.map(|value| (value, false)).into_iter().chain(VALID.map(|v| (v, true)))
         {
-            // Size updates to 0 and to 4096, indexed fields of both tables, and other literals of each kind. Their
-            // names come from both tables, and a long name is spelled out.
+            // Size updates to 0 and to 4096, indexed fields of both tables, and other literals of
+            // each kind. Their names come from both tables, and a long name is spelled out.
             let mut payload = vec![0x20, 0x3f, 0xe1, 0x1f, 0x83, 0xbe, 0xff, 0x80, 0x01];
             payload.extend([&[0x44][..], &text("/", huffman)].concat());
             payload.extend([&[0x0f, 0x70][..], &text("x", huffman)].concat());

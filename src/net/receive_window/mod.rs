@@ -75,7 +75,8 @@ pub trait Memory: Unpin {
 }
 
 enum Width<P> {
-    /// The client has not acknowledged h2's only SETTINGS frame. All later acknowledgements are for this layer.
+    /// The client has not acknowledged h2's only SETTINGS frame. All later acknowledgements are for
+    /// this layer.
     Starting,
     Narrow {
         until: Instant,

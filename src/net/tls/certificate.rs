@@ -55,7 +55,8 @@ pub(super) struct Certificate {
     signature: Bytes,
     /// The basic constraints, if the certificate has any.
     pub(super) basic: Option<BasicConstraints>,
-    /// Whether the key may sign certificates. True if the certificate does not limit the usage of its key.
+    /// Whether the key may sign certificates. True if the certificate does not limit the usage of
+    /// its key.
     pub(super) may_sign: bool,
     /// The extended key usages, or `None` if all usages are allowed.
     pub(super) usages: Option<Usages>,

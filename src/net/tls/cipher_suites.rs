@@ -33,8 +33,8 @@ const SUITES: [(&str, SupportedCipherSuite); 8] = {
     ]
 };
 
-/// Suites that etcd offers and Quorate leaves out. They have no forward secrecy, no authenticated encryption, or a
-/// broken cipher.
+/// Suites that etcd offers and Quorate leaves out. They have no forward secrecy, no authenticated
+/// encryption, or a broken cipher.
 const REFUSED: [&str; 14] = [
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
@@ -76,8 +76,8 @@ impl Default for Policy {
 }
 
 impl Policy {
-    /// Versions are `TLS1.2`, `TLS1.3`, or empty for no bound. `cipher_suites` are Go's names of TLS 1.2 suites; an
-    /// empty list allows all of [`names`].
+    /// Versions are `TLS1.2`, `TLS1.3`, or empty for no bound. `cipher_suites` are Go's names of
+    /// TLS 1.2 suites; an empty list allows all of [`names`].
     ///
     /// # Errors
     /// If a suite is unknown, or all suites are weak.

@@ -9,7 +9,8 @@ const DNS: u8 = numbered(2);
 const URI: u8 = numbered(6);
 const IP: u8 = numbered(7);
 
-/// The alternative names of a certificate. The common name is not among them, because it does not name a host.
+/// The alternative names of a certificate. The common name is not among them, because it does not
+/// name a host.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(super) struct Names {
     pub(super) dns: Vec<String>,

@@ -47,7 +47,8 @@ impl OwnCertificate<'_> {
         if self.is_server() { "server" } else { "client" }
     }
 
-    /// Verifies the certificate for each of `hosts`. Returns the CA of its chain that expires first.
+    /// Verifies the certificate for each of `hosts`. Returns the CA of its chain that expires
+    /// first.
     ///
     /// An issuer that is missing from the CA file is an error only if `shares_ca_file`, that is, if
     /// the peer verifies with the same file.

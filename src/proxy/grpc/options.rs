@@ -86,8 +86,8 @@ pub struct Options {
     /// Serializable reads never show an older revision than reads before them
     #[arg(long)]
     pub experimental_serializable_ordering: bool,
-    /// Own the keys that clients read, by keys with this prefix, and answer further reads from memory. All clients that
-    /// write have to use such proxies
+    /// Own the keys that clients read, by keys with this prefix, and answer further reads from
+    /// memory. All clients that write have to use such proxies
     #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
     pub experimental_leasing_prefix: String,
     /// Log each call
@@ -104,7 +104,8 @@ pub struct Options {
 /// TLS to members.
 #[derive(clap::Args, Clone, Debug)]
 pub struct MemberTls {
-    /// Client certificate for members (mTLS). It must have no common name, which members could take for a user
+    /// Client certificate for members (mTLS). It must have no common name, which members could take
+    /// for a user
     #[arg(long, value_name = "FILE", default_value = "", hide_default_value = true, value_parser = path)]
     pub cert: PathBuf,
     /// Private key of --cert

@@ -44,7 +44,8 @@ impl Requests {
         }
     }
 
-    /// Buffers requests that cannot be served yet, because h2 ends a connection with too many unread short frames.
+    /// Buffers requests that cannot be served yet, because h2 ends a connection with too many
+    /// unread short frames.
     pub(crate) fn fill_buffer(&mut self, cx: &mut Context<'_>) {
         while self.received.len() < REQUEST_MAX && self.poll_receive(cx) == Poll::Ready(true) {}
     }

@@ -11,9 +11,11 @@ struct Controller {
     mount: &'static str,
     /// The files that hold a limit above which the kernel reclaims pages.
     limits: &'static [&'static str],
-    /// The field of `memory.stat` with the lowest limit of all ancestors, even those that a container cannot see.
+    /// The field of `memory.stat` with the lowest limit of all ancestors, even those that a
+    /// container cannot see.
     inherited_limit: Option<&'static str>,
-    /// The field of `memory.stat` for anonymous memory. A cgroup's total usage would also count its page cache.
+    /// The field of `memory.stat` for anonymous memory. A cgroup's total usage would also count its
+    /// page cache.
     anonymous: &'static str,
 }
 

@@ -178,7 +178,8 @@ fn spare_files() -> Result<usize, StartError> {
     Ok(usize::try_from(soft - RESERVED_FILES).unwrap_or(usize::MAX))
 }
 
-/// Binds every address that is not `inherited`. URLs of one port that differ only in their scheme share a socket.
+/// Binds every address that is not `inherited`. URLs of one port that differ only in their scheme
+/// share a socket.
 ///
 /// # Errors
 /// If an address is in use, or TLS cannot be set up.

@@ -132,7 +132,8 @@ impl Layout {
         entries.collect::<Vec<_>>().join(",")
     }
 
-    /// The flags of a member, as pairs of name and value. [`Layout::extra`] follows them on the command line.
+    /// The flags of a member, as pairs of name and value. [`Layout::extra`] follows them on the
+    /// command line.
     pub fn flags(&self, member: &MemberSpec) -> Vec<(&'static str, String)> {
         let mut flags = vec![
             ("name", member.name.clone()),

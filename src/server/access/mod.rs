@@ -218,7 +218,8 @@ impl Access {
         loop {
             match self.member.read_index().await {
                 Err(refusal @ RequestError::NotServing) => return Err(refusal.into()),
-                // As in etcd, the call waits for the member to recover. The token may well be valid.
+                // As in etcd, the call waits for the member to recover. The token may well be
+                // valid.
                 Err(RequestError::TimedOut) if !self.member.is_serving() => {}
                 waited => return Ok(waited.is_ok()),
             }
@@ -244,7 +245,8 @@ impl Access {
         Ok(())
     }
 
-    /// As [`Access::permit`], after this member has applied everything that was committed before this call.
+    /// As [`Access::permit`], after this member has applied everything that was committed before
+    /// this call.
     pub async fn permit_now(
         &self,
         principal: &Principal,

@@ -1,4 +1,5 @@
-//! The disk monitor: measures the free disk space, and acts before it ends, as `core/disk_space.rs` decides.
+//! The disk monitor: measures the free disk space, and acts before it ends, as `core/disk_space.rs`
+//! decides.
 //!
 //! - in: nothing. It measures on a timer, which is the faster the less room is left
 //! - out: `SaveSpace` to the WAL writer and the snapshotter; `RecordSnapshot` to the applier;

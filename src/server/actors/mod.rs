@@ -1,4 +1,5 @@
-//! The actors of a member. Each owns its state and at most one resource; [`spawn`](crate::runtime::spawn) places it.
+//! The actors of a member. Each owns its state and at most one resource;
+//! [`spawn`](crate::runtime::spawn) places it.
 //!
 //! The write path:
 //!
@@ -51,7 +52,8 @@
 //! - **Apply in index order, once.** Only raft sends `Apply`, and the applier skips the entries
 //!   that the engine already holds.
 //! - **The applied index and its data are in the same engine commit.**
-//! - **Nothing on disk is ahead of the WAL.** The applier may be, but its batches wait for `AwaitSynced`.
+//! - **Nothing on disk is ahead of the WAL.** The applier may be, but its batches wait for
+//!   `AwaitSynced`.
 //!
 //! A leader's snapshot takes the same path as entries: `Append` records it in the WAL, and `Apply`
 //! replaces the state and the engine. So `engine <= min(applied, synced)` and

@@ -1,4 +1,5 @@
-//! The timekeeper: records when this member applied which revision (`quorate_core::revision_times`).
+//! The timekeeper: records when this member applied which revision
+//! (`quorate_core::revision_times`).
 //!
 //! in:  `GetTimes`, `SampleTimes` and `SaveTimes` from member/times.rs
 //! out: `Requests` (read index) and `AwaitSynced` to actors/raft/mod.rs

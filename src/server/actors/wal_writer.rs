@@ -1,7 +1,8 @@
 //! The WAL writer: appends raft's entries to the WAL, with group commit.
 //!
 //! - in: `Append`, `SyncCommit` from raft; `SaveSnapshot`, `Release` from the snapshotter;
-//!   `GetExtent`, `CloseSegment` from the scrubber; `SaveSpace` from the disk monitor; `Close` from the daemon
+//!   `GetExtent`, `CloseSegment` from the scrubber; `SaveSpace` from the disk monitor; `Close` from
+//!   the daemon
 //! - out: `Persisted` to raft
 //!
 //! The writer has its own thread, because it blocks in fdatasync. All entries that arrive during a

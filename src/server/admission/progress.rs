@@ -1,4 +1,5 @@
-//! Samples a connection for its [`StallDetector`]s. The timer runs only while the server waits for the client.
+//! Samples a connection for its [`StallDetector`]s. The timer runs only while the server waits for
+//! the client.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -66,7 +67,8 @@ impl Progress {
         self.had_room.store(true, Relaxed);
     }
 
-    /// Waits until the next sample is due, and takes it. Returns the direction in which the client has stalled, if any.
+    /// Waits until the next sample is due, and takes it. Returns the direction in which the client
+    /// has stalled, if any.
     pub async fn next_sample(&self) -> Option<Direction> {
         while !self.is_sampling.load(Relaxed) {
             self.sampling_started.notified().await;

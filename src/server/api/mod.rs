@@ -1,4 +1,5 @@
-//! The client API: the listener, gRPC, the JSON gateway, the v2 API, the HTTP pages and the console.
+//! The client API: the listener, gRPC, the JSON gateway, the v2 API, the HTTP pages and the
+//! console.
 
 pub mod console;
 pub mod gateway;

@@ -1,4 +1,5 @@
-//! Starts the actors of a member: each on its thread, with the addresses of the actors that it sends messages to.
+//! Starts the actors of a member: each on its thread, with the addresses of the actors that it
+//! sends messages to.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -152,8 +153,8 @@ pub fn start(
     started
 }
 
-/// The mailboxes of all actors. They exist before the first actor starts, so that each actor is built with the
-/// addresses that it needs.
+/// The mailboxes of all actors. They exist before the first actor starts, so that each actor is
+/// built with the addresses that it needs.
 struct Mailboxes {
     raft: Mailbox<RaftActor>,
     wal: Mailbox<WalWriter>,

@@ -17,7 +17,8 @@ use super::queue::{Gap, Queue};
 /// The batching interval, which is also the delay before a failed write is retried.
 const PAUSE: Duration = Duration::from_millis(100);
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
-/// A write ends with the line that reaches this many bytes, so that a backlog is spread over rotated files.
+/// A write ends with the line that reaches this many bytes, so that a backlog is spread over
+/// rotated files.
 const CHUNK_BYTES: usize = 256 << 10;
 /// The capacity that the batch buffer shrinks to after a backlog.
 const BUFFER_KEPT: usize = 2 << 20;

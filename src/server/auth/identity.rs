@@ -44,8 +44,8 @@ impl<'a> Credentials<&'a str> {
             text.strip_prefix("Bearer ").unwrap_or(text)
         });
         let cert = extensions.get::<ClientCert>().filter(|_| !metadata.contains_key(&FROM_GATEWAY));
-        // A certificate without a name is still a credential. As in etcd, such a caller is refused for a missing
-        // permission, and not for a missing user name.
+        // A certificate without a name is still a credential. As in etcd, such a caller is refused
+        // for a missing permission, and not for a missing user name.
         let name = cert.map(|cert| cert.common_name.as_deref().unwrap_or_default());
         Credentials { token, name }
     }

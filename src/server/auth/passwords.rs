@@ -1,7 +1,7 @@
 //! Hashes and compares passwords on threads of low priority.
 //!
-//! bcrypt is slow on purpose: tens of milliseconds by default. Logins wait in a bounded queue, so that any number of them
-//! does not slow down other requests.
+//! bcrypt is slow on purpose: tens of milliseconds by default. Logins wait in a bounded queue, so
+//! that any number of them does not slow down other requests.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};

@@ -98,8 +98,8 @@ fn read(cluster: String) -> Result<BTreeMap<String, Vec<Url>>, DiscoveryError> {
         .map_err(|error| DiscoveryError::BadCluster { cluster, why: error.to_string() })
 }
 
-/// The peer URLs of the cluster that the configuration names, for a machine that is not a member. With a registry, it
-/// waits until the cluster has all its members.
+/// The peer URLs of the cluster that the configuration names, for a machine that is not a member.
+/// With a registry, it waits until the cluster has all its members.
 pub async fn peers(config: &Config) -> Result<Vec<Url>, BootstrapError> {
     let discovery = &config.discovery;
     let members = if let Some(location) = registry_location(discovery) {

@@ -220,8 +220,8 @@ pub fn resolve(host: &str) -> std::io::Result<IpAddr> {
     v4.or(found.first()).map(SocketAddr::ip).ok_or_else(none)
 }
 
-/// Checks the settings that a first start needs. A host name that does not resolve yet is looked up again, because in
-/// many installations the name appears only once the process runs.
+/// Checks the settings that a first start needs. A host name that does not resolve yet is looked up
+/// again, because in many installations the name appears only once the process runs.
 ///
 /// # Errors
 /// Returns a [`ConfigError`] with etcd's error text.

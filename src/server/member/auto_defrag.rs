@@ -45,7 +45,8 @@ impl Member {
     fn sample_space(&self, reserve: Reserve) -> Option<Sample> {
         let (shared, now) = (&self.shared, self.now());
         let is_disk_short = shared.disk.notice().is_short;
-        // The copy must not make the member short. One that is short already may use half of the rest.
+        // The copy must not make the member short. One that is short already may use half of the
+        // rest.
         let copy_bytes_max = |usage: Usage| match is_disk_short {
             true => usage.data.free / 2,
             false => reserve.room(Usage { reusable: 0, ..usage }),

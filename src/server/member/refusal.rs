@@ -38,7 +38,8 @@ impl Member {
     }
 
     /// Awaits `request`, which must have no effect that a repetition would double. A refusable
-    /// caller stops waiting once `is_hopeless` holds, which is checked when the raft status changes.
+    /// caller stops waiting once `is_hopeless` holds, which is checked when the raft status
+    /// changes.
     pub(super) async fn unless<T>(
         &self,
         is_hopeless: impl Fn() -> bool,

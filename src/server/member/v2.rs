@@ -49,7 +49,8 @@ impl Member {
     }
 
     /// Rejects a write if the v2 tree would no longer fit in a snapshot or, together with the
-    /// engine, in the space quota, or if the disks are full. The NOSPACE alarm does not apply to v2.
+    /// engine, in the space quota, or if the disks are full. The NOSPACE alarm does not apply to
+    /// v2.
     fn check_v2_quota(&self, cost: u64) -> Result<(), RequestError> {
         let held = self.shared.published.load().v2.text_bytes();
         let Sizes { live, physical } = self.shared.sizes();

@@ -20,8 +20,8 @@ const LINK_HEARTBEAT: u8 = 0;
 const ENTRIES: u8 = 1;
 const MESSAGE: u8 = 2;
 
-/// Why the bytes of a stream, or of a posted message, are not raft messages. A stream cannot be read any further after such
-/// an error.
+/// Why the bytes of a stream, or of a posted message, are not raft messages. A stream cannot be
+/// read any further after such an error.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 pub enum CodecError {
     #[error("message of {bytes} bytes is larger than {MESSAGE_BYTES_MAX}")]

@@ -2,8 +2,8 @@
 //! These requests do not go through raft, so the follower POSTs them to the leader's peer URL. Only
 //! the check for downgrade support can go to any member.
 //!
-//! Each thread keeps its connections to the leader open. So a keep-alive through a follower costs a round trip, but no
-//! handshake.
+//! Each thread keeps its connections to the leader open. So a keep-alive through a follower costs a
+//! round trip, but no handshake.
 
 use std::cell::RefCell;
 use std::collections::HashMap;

@@ -1,10 +1,11 @@
 //! The peer network: knows every other member, and has one [`Peer`] for each.
 //!
-//! in:  `Send` from actors/raft/mod.rs, `Members` from actors/applier/mod.rs, `Attach` and `AddRemote` from raft_routes.rs
-//! out: `Deliver`, `Attach`, `Urls`, `Close` to peer.rs; `Unreachable` to actors/raft/mod.rs
+//! - in: `Send` from actors/raft/mod.rs, `Members` from actors/applier/mod.rs, `Attach` and
+//!   `AddRemote` from raft_routes.rs
+//! - out: `Deliver`, `Attach`, `Urls`, `Close` to peer.rs; `Unreachable` to actors/raft/mod.rs
 //!
-//! The network, its peers and their sockets run on raft's thread, so a message between raft and a socket wakes no other
-//! thread.
+//! The network, its peers and their sockets run on raft's thread, so a message between raft and a
+//! socket wakes no other thread.
 //!
 //! A write to a follower crosses between raft and the network about ten times, and a thread wake-up
 //! costs more than the work that it triggers. Heartbeats need both raft and the network anyway, so

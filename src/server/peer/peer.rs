@@ -1,8 +1,9 @@
 //! The actor for one other member of the cluster. It sends messages to that member, and tracks
 //! whether it is reachable.
 //!
-//! in:  `Deliver`, `Attach`, `Urls`, `Close` from network.rs, `StreamUp` and `StreamDown` from stream.rs
-//! out: `Step`, `Link`, `Unreachable`, `SnapshotDone` to actors/raft/mod.rs
+//! - in: `Deliver`, `Attach`, `Urls`, `Close` from network.rs, `StreamUp` and `StreamDown` from
+//!   stream.rs
+//! - out: `Step`, `Link`, `Unreachable`, `SnapshotDone` to actors/raft/mod.rs
 //!
 //! `MsgApp` goes over the msgapp stream, and all other messages over the message stream. Without a
 //! stream, messages are POSTed. A snapshot is POSTed together with its database. If the queue is
@@ -286,7 +287,8 @@ impl Peer {
         refused
     }
 
-    /// Counts `lost` messages and reports them to raft. Logs them too, unless the peer is known to be out of reach.
+    /// Counts `lost` messages and reports them to raft. Logs them too, unless the peer is known to
+    /// be out of reach.
     pub(super) fn lost(&self, lost: &[RaftMessage], why: &dyn std::fmt::Display) {
         let Some(first) = lost.first() else { return };
         self.metrics.sent_failures.increment(lost.len() as u64);

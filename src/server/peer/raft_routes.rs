@@ -80,7 +80,8 @@ fn with_cluster(net: &PeerContext, mut response: Response) -> Response {
     response
 }
 
-/// Refuses a sender that cannot be a member of this cluster: it has another cluster ID or an incompatible release.
+/// Refuses a sender that cannot be a member of this cluster: it has another cluster ID or an
+/// incompatible release.
 fn refuse_cluster(net: &PeerContext, headers: &HeaderMap) -> Option<Response> {
     let ours = Version::parse(ETCD_VERSION).expect("a constant version parses");
     let sender = version(headers, "X-Server-Version");

@@ -1,5 +1,5 @@
-//! The streams between two members: endless HTTP responses with raft messages. The receiver of the messages dials. The
-//! sender writes into a [`StreamWriter`], the receiver has a [`Reader`].
+//! The streams between two members: endless HTTP responses with raft messages. The receiver of the
+//! messages dials. The sender writes into a [`StreamWriter`], the receiver has a [`Reader`].
 
 use std::io;
 use std::pin::Pin;
@@ -68,7 +68,8 @@ pub struct StreamWriter {
     queued: Arc<AtomicUsize>,
 }
 
-/// The response body that a [`StreamWriter`] feeds. Both run on the same thread, so no message changes threads here.
+/// The response body that a [`StreamWriter`] feeds. Both run on the same thread, so no message
+/// changes threads here.
 pub struct StreamBody {
     chunks: mpsc::UnboundedReceiver<Chunk>,
     queued: Arc<AtomicUsize>,

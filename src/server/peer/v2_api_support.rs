@@ -82,7 +82,8 @@ pub async fn page(State(member): State<Arc<Member>>, method: Method) -> Response
     ([(header::CONTENT_TYPE, "application/json")], json).into_response()
 }
 
-/// Refuses raft requests from a member that does not apply the v2 API, if this cluster has keys of this API.
+/// Refuses raft requests from a member that does not apply the v2 API, if this cluster has keys of
+/// this API.
 pub async fn require(State(member): State<Arc<Member>>, request: Request, next: Next) -> Response {
     if applies(request.headers()) || !member.published().v2.tree().is_used() {
         return next.run(request).await;

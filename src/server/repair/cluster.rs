@@ -141,7 +141,8 @@ impl<'a> Cluster<'a> {
         self.is_removed = self.states.values().any(has_removed);
         let lists =
             self.states.values().filter_map(|state| Some((state, self.own_in(&state.members)?.id)));
-        // A restored cluster that serves is newer than its former members, whose logs may be longer.
+        // A restored cluster that serves is newer than its former members, whose logs may be
+        // longer.
         let newest = lists.max_by_key(|(state, _)| match state.health {
             Health::Sound(offer) => {
                 let Lineage { restore, rollback } = state.claim.lineage;

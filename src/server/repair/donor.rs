@@ -207,7 +207,8 @@ impl Donor {
             r#type: MSG_SNAP,
             from: self.member.id().0,
             to: request.member_id,
-            // Read after the export, so that it is at least the term in which the last entry was committed.
+            // Read after the export, so that it is at least the term in which the last entry was
+            // committed.
             term: self.member.raft_status().await.map_err(|_| DonorError::NotSound)?.term.0,
             snapshot: Some(snapshot),
             ..Default::default()

@@ -180,7 +180,8 @@ impl Repair {
         port::router(self.port.clone())
     }
 
-    /// Replaces the damaged files, so that the member can start. Waits for as long as a peer may still help.
+    /// Replaces the damaged files, so that the member can start. Waits for as long as a peer may
+    /// still help.
     ///
     /// # Errors
     /// Returns a [`RepairError`], which includes instructions for the operator.
@@ -394,7 +395,8 @@ fn report(finding: &Finding) {
     tracing::error!(kind = finding.kind.name(), cause = finding.cause, "member is damaged");
 }
 
-/// Shows the past repairs of `data_dir` in the metrics. They are read from disk, because a repair begins a new process.
+/// Shows the past repairs of `data_dir` in the metrics. They are read from disk, because a repair
+/// begins a new process.
 pub fn report_history(disk: &dyn Disk, data_dir: &Path) {
     let (metrics, repairs) = (Metrics::global(), history(disk, data_dir).0);
     for kind in DamageKind::ALL {

@@ -31,7 +31,8 @@ pub(super) struct Port {
     pub(super) health: Health,
     /// The token of the copy that is awaited.
     pub(super) awaited: Option<(u64, oneshot::Sender<Delivery>)>,
-    /// The members that have dialled this one, by cluster ID and member ID. A wiped member may know no others.
+    /// The members that have dialled this one, by cluster ID and member ID. A wiped member may know
+    /// no others.
     pub(super) dialers: BTreeMap<(u64, u64), MemberRecord>,
 }
 

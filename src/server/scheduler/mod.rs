@@ -1,4 +1,5 @@
-//! The queues in which clients' work waits for memory and for reader threads. `quorate_core::admission` decides their order.
+//! The queues in which clients' work waits for memory and for reader threads.
+//! `quorate_core::admission` decides their order.
 //!
 //! Raft and the applier never wait here.
 

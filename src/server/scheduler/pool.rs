@@ -18,7 +18,8 @@ const FLOWS_TO_FILL: usize = 4;
 
 /// A pool of bytes that flows share fairly. Clones refer to the same pool.
 ///
-/// To avoid deadlock, never wait here while holding a reservation that only your own progress frees.
+/// To avoid deadlock, never wait here while holding a reservation that only your own progress
+/// frees.
 #[derive(Clone)]
 pub struct Pool(Arc<Inner>);
 

@@ -1,7 +1,7 @@
 //! Threads that read for clients, in fair order.
 //!
-//! Only one thread is woken at a time, and it wakes the next if there is still work. So reads from the page cache mostly
-//! share a wake-up, and reads from the disk still run side by side.
+//! Only one thread is woken at a time, and it wakes the next if there is still work. So reads from
+//! the page cache mostly share a wake-up, and reads from the disk still run side by side.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -2,8 +2,8 @@
 //!
 //! It is keyed by revision, and needs no invalidation: a revision's value never changes, and reads
 //! of compacted revisions are rejected before they get here. When a snapshot from the leader
-//! replaces the store, [`PublishedState`](crate::state::shared::PublishedState) starts with an empty
-//! cache.
+//! replaces the store, [`PublishedState`](crate::state::shared::PublishedState) starts with an
+//! empty cache.
 //!
 //! Eviction uses the CLOCK algorithm. A full cache admits a value from a read only on its second
 //! miss within a short time, so a large list evicts nothing.

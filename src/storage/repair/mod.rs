@@ -24,7 +24,8 @@ use crate::wal::WalError;
 use crate::witness_file::WitnessFile;
 use crate::{FileError, exists, remove, sync_parent, write_durably};
 
-/// The files of a member whose engine and WAL are closed. The caller holds the lock of the directory.
+/// The files of a member whose engine and WAL are closed. The caller holds the lock of the
+/// directory.
 #[derive(Clone, Debug)]
 pub struct DamagedDir {
     pub disk: SharedDisk,

@@ -240,7 +240,8 @@ impl DamagedDir {
         self.disk.exists(&self.wal_dir.join(DAMAGED_WAL)).unwrap_or(true)
     }
 
-    /// Makes the next start of an empty directory a first start. The files of a refused start are moved aside.
+    /// Makes the next start of an empty directory a first start. The files of a refused start are
+    /// moved aside.
     pub fn begin_anew(&self) -> Result<(), ReplaceError> {
         self.keep_engine()?;
         self.keep_wal()?;

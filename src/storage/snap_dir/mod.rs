@@ -1,5 +1,6 @@
-//! The directory `member/snap`: snapshot files, databases received from a leader, and the remains of both after a
-//! crash. An engine may have its `db` file in the same directory. This module does not touch that file.
+//! The directory `member/snap`: snapshot files, databases received from a leader, and the remains
+//! of both after a crash. An engine may have its `db` file in the same directory. This module does
+//! not touch that file.
 //!
 //! A file is renamed to its final name only after its content is durable, so a file with a final
 //! name is always complete.
@@ -157,8 +158,8 @@ impl SnapDir {
         let (encoding, sync) = match outcome {
             Ok(took) => took,
             Err(error) => {
-                // The file may have taken the disk's last space. If it cannot be removed now, the next start removes
-                // it.
+                // The file may have taken the disk's last space. If it cannot be removed now, the
+                // next start removes it.
                 self.disk.remove_file(&aside).ok();
                 return Err(error.into());
             }

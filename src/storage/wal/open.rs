@@ -127,7 +127,8 @@ impl InspectedWal {
     /// read if `near` is 0, or if the newest record turns out to need an older segment.
     ///
     /// # Errors
-    /// `Corrupt` and `Truncated` for damage that no crash explains. `Missing`, `Segments`, `Locked`, `Io`.
+    /// `Corrupt` and `Truncated` for damage that no crash explains. `Missing`, `Segments`,
+    /// `Locked`, `Io`.
     pub fn read(
         disk: SharedDisk,
         dir: &Path,

@@ -74,8 +74,8 @@ struct PreallocatorShared {
     /// The number of segments that the WAL has requested with `take`. If it includes the segment
     /// being prepared, that segment is needed immediately.
     wanted: AtomicU64,
-    /// The used bytes of the WAL's current segment, excluding `Wal::bytes_without_prefill`. This paces the
-    /// zero-filling, so that zeros are written no earlier and no further than needed.
+    /// The used bytes of the WAL's current segment, excluding `Wal::bytes_without_prefill`. This
+    /// paces the zero-filling, so that zeros are written no earlier and no further than needed.
     used: AtomicU64,
     /// The final value of `used` for the previous segment, or `u64::MAX` if this process has not
     /// finished a segment. After a segment of large syncs, few zeros are written ahead, because
@@ -231,7 +231,8 @@ impl Worker {
             // and reports any error at that point.
             let prepared = self.make(&path, count).ok();
             if prepared.is_none() {
-                // On a disk that is nearly full, the file may have taken the last space before the failure.
+                // On a disk that is nearly full, the file may have taken the last space before the
+                // failure.
                 self.disk.remove_file(&path).ok();
             }
             if ready.send(prepared).is_err() {

@@ -374,7 +374,8 @@ pub(super) fn read_segments(
     let replayed = replay.finish().map_err(corrupt)?;
     let metadata = walpb::Metadata::decode(replayed.metadata.clone())
         .map_err(|source| corrupt(Damage::Undecodable { kind: RecordKind::Metadata, source }))?;
-    // The sectors of an unsynced write reach the disk in any order, so bytes may follow what looks like the end.
+    // The sectors of an unsynced write reach the disk in any order, so bytes may follow what looks
+    // like the end.
     let is_torn = again.torn || !only_zeros(tail_segment, again.at)?;
     let torn =
         is_torn.then(|| TornWrite { segment: tail_segment.path.clone(), at: again.at, copy: None });

@@ -206,6 +206,6 @@ fn quote(to: &mut String, text: impl fmt::Display) {
     }
 
     to.push('"');
-    let _ = write!(Escaped(to), "{text}"); // a string takes it all
+    let _ = write!(Escaped(to), "{text}"); // Writing to a string cannot fail.
     to.push('"');
 }

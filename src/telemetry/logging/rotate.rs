@@ -144,7 +144,7 @@ impl RotatingFile {
             return;
         }
         if self.tidying.swap(true, Ordering::AcqRel) {
-            return; // the next rotation sees to the files that it leaves
+            return; // The next rotation cleans up the remaining files.
         }
         let (path, rotation, tidying) =
             (self.path.clone(), self.rotation.clone(), Arc::clone(&self.tidying));

@@ -1,8 +1,8 @@
 //! Defines every metric in a single table (name, type, labels, buckets and help), and provides the
 //! handles for updating them.
 //!
-//! Names, types, labels and buckets are etcd's, so that its dashboards and alerts work unchanged. A gauge that etcd
-//! named `_total` stays a gauge. Quorate's own metrics begin with `quorate_`.
+//! Names, types, labels and buckets are etcd's, so that its dashboards and alerts work unchanged. A
+//! gauge that etcd named `_total` stays a gauge. Quorate's own metrics begin with `quorate_`.
 //!
 //! Instrumented code holds a `&'static Metrics` (or an `Arc` in a test) and updates a field, which
 //! is an atomic addition of a few nanoseconds. [`Metrics::render`] reads the values at scrape time,
@@ -634,8 +634,8 @@ impl Metrics {
         self.ranges[usize::from(success)].get_or_init(|| self.range_duration.with(&[flag(success)]))
     }
 
-    /// Counts the operations that a transaction has executed, also in nested transactions. As in etcd, the transaction
-    /// itself counts if it had more than one operation.
+    /// Counts the operations that a transaction has executed, also in nested transactions. As in
+    /// etcd, the transaction itself counts if it had more than one operation.
     pub fn count_txn(&self, reply: &pb::TxnResponse) {
         #[derive(Default)]
         struct Done {
@@ -668,9 +668,9 @@ impl Metrics {
         }
     }
 
-    /// Counts a call in `etcd_server_client_requests_total`. `version` is the call's `client-api-version`. After
-    /// [`CLIENT_VERSIONS_MAX`] versions, new versions count as unknown. So do versions of more than
-    /// [`CLIENT_VERSION_LENGTH_MAX`] bytes.
+    /// Counts a call in `etcd_server_client_requests_total`. `version` is the call's
+    /// `client-api-version`. After [`CLIENT_VERSIONS_MAX`] versions, new versions count as unknown.
+    /// So do versions of more than [`CLIENT_VERSION_LENGTH_MAX`] bytes.
     pub fn count_client_request(&self, stream: bool, version: Option<&str>) {
         let slot = usize::from(stream);
         let kind = if stream { "stream" } else { "unary" };

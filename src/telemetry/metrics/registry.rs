@@ -4,11 +4,12 @@
 //! The handles are the `metrics` facade's, and [`Registry`] is a [`metrics::Recorder`], so the
 //! facade's macros update the same families. metrics-exporter-prometheus is not used, for three
 //! reasons:
-//! - Its histograms keep every sample in a queue until the queue is drained (16 bytes each, so memory grows with load).
-//!   Here a sample is two atomic additions into its bucket.
+//! - Its histograms keep every sample in a queue until the queue is drained (16 bytes each, so
+//!   memory grows with load). Here a sample is two atomic additions into its bucket.
 //! - Its counters cannot be fractional (`process_cpu_seconds_total`), and it does not format
 //!   numbers as Go does (`2.147483648e+09`), so its output could never match etcd's.
-//! - Its families come in random order, and a label value that ends in backslashes loses a backslash.
+//! - Its families come in random order, and a label value that ends in backslashes loses a
+//!   backslash.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

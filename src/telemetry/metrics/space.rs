@@ -121,7 +121,8 @@ mod tests {
     const LOW: &str = "LowSpace";
     const GROWS: &str = "Growth";
     const FREE: &str = "Fragmentation";
-    /// The conditions of the alerts in etcd's mixin. An alert fires when its condition holds for ten minutes.
+    /// The conditions of the alerts in etcd's mixin. An alert fires when its condition holds for
+    /// ten minutes.
     const ALERTS: [(&str, &str); 3] = [
         (LOW, "last_over_time(TOTAL[5m]) / last_over_time(QUOTA[5m]) * 100 > 95"),
         (GROWS, "predict_linear(TOTAL[4h], 4 * 60 * 60) > QUOTA"),

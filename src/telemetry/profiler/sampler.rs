@@ -62,8 +62,8 @@ struct Slot {
     copied: UnsafeCell<StackSample>,
 }
 
-// SAFETY: the thread that turns `state` from free to written is the only user of `copied` until the slot is full.
-// Then the collector is the only user, until it frees the slot.
+// SAFETY: the thread that turns `state` from free to written is the only user of `copied` until the
+// slot is full. Then the collector is the only user, until it frees the slot.
 unsafe impl Sync for Slot {}
 
 /// The slots. Allocated by the first profile and never freed, because a signal may arrive late.
@@ -210,7 +210,8 @@ impl Sampler {
     fn collect(&self, mut each: impl FnMut(&StackSample)) {
         for slot in self.slots {
             if slot.state.load(Ordering::Acquire) == FULL {
-                // SAFETY: a full slot belongs to the collector (see `Slot`), and there is a single collector.
+                // SAFETY: a full slot belongs to the collector (see `Slot`), and there is a single
+                // collector.
                 each(unsafe { &*slot.copied.get() });
                 slot.state.store(FREE, Ordering::Release);
             }

@@ -46,7 +46,8 @@ pub enum ExportError {
     Exporter(#[from] ExporterBuildError),
 }
 
-/// Starts the SDK's batching thread. The connection to the collector runs on the runtime of this thread.
+/// Starts the SDK's batching thread. The connection to the collector runs on the runtime of this
+/// thread.
 pub(super) fn start(options: &Options) -> Result<SdkTracerProvider, ExportError> {
     let Options { address, service_name, instance_id, per_million } = options.clone();
     let mut resource = Resource::builder_empty().with_service_name(service_name);

@@ -28,13 +28,13 @@ pub enum BackupTask {
     List(BackupArgs),
     /// Replay the backup, and compare it with the digests that the cluster has recorded
     ///
-    /// It reads all histories, unless --history or a moment is given. The exit code is 1 if an object is damaged, missing or
-    /// foreign.
+    /// It reads all histories, unless --history or a moment is given. The exit code is 1 if an
+    /// object is damaged, missing or foreign.
     Verify(verify::VerifyArgs),
     /// Make the data directory of a new cluster's member, or a snapshot file
     ///
-    /// Run it for one member. It prints the commands for the others. The revision is raised above all that clients may have
-    /// seen, so that watchers list again.
+    /// Run it for one member. It prints the commands for the others. The revision is raised above
+    /// all that clients may have seen, so that watchers list again.
     Restore(restore::RestoreArgs),
     /// Print keys as they were at a moment
     Show(keys::ShowArgs),

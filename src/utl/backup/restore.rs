@@ -36,10 +36,12 @@ pub struct RestoreArgs {
     /// Options of the engine
     #[arg(long, value_name = "NAME=VALUE,...", default_value = "")]
     engine_options: String,
-    /// How far to raise the revision; by default above all that clients may have seen. 0 keeps revision and history
+    /// How far to raise the revision; by default above all that clients may have seen. 0 keeps
+    /// revision and history
     #[arg(long, value_name = "REVISIONS")]
     bump_revision: Option<u64>,
-    /// ID of the history that the new cluster begins; by default a new one. It also replaces the default cluster token
+    /// ID of the history that the new cluster begins; by default a new one. It also replaces the
+    /// default cluster token
     #[arg(long, value_name = "ID")]
     new_history: Option<HistoryId>,
     /// Write a file for `snapshot restore` and etcdutl, instead of a data directory
@@ -51,7 +53,8 @@ pub struct RestoreArgs {
     /// Succeed without a restore if the data directory has a member, as for an init container
     #[arg(long)]
     skip_existing: bool,
-    /// Go on although the replay differs from the digests that the cluster has recorded; checksums still count
+    /// Go on although the replay differs from the digests that the cluster has recorded; checksums
+    /// still count
     #[arg(long)]
     skip_hash_check: bool,
     /// Without effect, as a raised revision always marks those below as compacted

@@ -46,14 +46,16 @@ pub struct LogsArgs {
     /// Index to stop before
     #[arg(long, value_name = "INDEX", default_value_t = u64::MAX, hide_default_value = true)]
     end_index: u64,
-    /// Kinds of entries to show: Normal, ConfigChange, Request (of the v2 API), InternalRaftRequest, or IRR and the name of a
-    /// request, such as IRRPut, IRRTxn, IRRLeaseGrant
+    /// Kinds of entries to show: Normal, ConfigChange, Request (of the v2 API),
+    /// InternalRaftRequest, or IRR and the name of a request, such as IRRPut, IRRTxn, IRRLeaseGrant
     #[arg(long, value_name = "KIND,...", default_value = "Normal,ConfigChange")]
     entry_type: String,
-    /// Program that explains the data of entries: it gets a line of hexadecimal digits for each, and answers STATUS|TEXT
+    /// Program that explains the data of entries: it gets a line of hexadecimal digits for each,
+    /// and answers STATUS|TEXT
     #[arg(long, value_name = "COMMAND", default_value = "")]
     stream_decoder: String,
-    /// Show every record of the WAL, also records that later records have replaced, as text and with passwords
+    /// Show every record of the WAL, also records that later records have replaced, as text and
+    /// with passwords
     #[arg(long)]
     raw: bool,
 }

@@ -123,7 +123,8 @@ async fn leases() {
             (&["lease", "keep-alive"], ""),
         ],
     );
-    // The id of a new lease is random. Only the format `simple`, and `--hex`, write it with letters.
+    // The id of a new lease is random. Only the format `simple`, and `--hex`, write it with
+    // letters.
     let formats: [&[&str]; 4] =
         [&["-w", "json"], &["-w", "fields"], &["-w", "protobuf"], &["-w", "table"]];
     compare_shapes(&sides, &formats, &[(&["lease", "grant", "100"], "")]);
@@ -287,8 +288,8 @@ async fn the_cluster() {
             (&["lock"], ""),
         ],
     );
-    // A learner that never starts. Its id follows from the time, and the order of the members from the id.
-    // The ID of a removed member is not given again: it also follows from the URL.
+    // A learner that never starts. Its id follows from the time, and the order of the members from
+    // the id. The ID of a removed member is not given again: it also follows from the URL.
     for (format, url) in [("simple", "http://127.0.0.1:1"), ("json", "http://127.0.0.1:2")] {
         let [ours, theirs] = sides.each_ref().map(|side| {
             // A busy disk may take longer than the default.

@@ -63,7 +63,8 @@ impl Side {
 async fn sides() -> [Side; 2] {
     let theirs = peers::etcdctl();
     let ours = env!("CARGO_BIN_EXE_quorate").into();
-    // Nobody listens there: a single member calls no other. The id of a member follows from this address.
+    // Nobody listens there: a single member calls no other. The id of a member follows from this
+    // address.
     let peer = format!("http://127.0.0.1:{}", free_port());
     let cluster = format!("default={peer}");
     let flags = ["--initial-advertise-peer-urls", &peer, "--initial-cluster", &cluster];
@@ -98,8 +99,8 @@ fn error(output: &Output) -> Option<String> {
     errors.lines().find_map(|line| line.strip_prefix("Error: ")).map(str::to_owned)
 }
 
-/// Runs each command with each of `formats` on both sides. What `look` finds has to be equal. `{n}` in an argument is the
-/// place of the format, so that a command can make a thing for each format.
+/// Runs each command with each of `formats` on both sides. What `look` finds has to be equal. `{n}`
+/// in an argument is the place of the format, so that a command can make a thing for each format.
 fn same<T: PartialEq + std::fmt::Debug + Send>(
     sides: &[Side; 2],
     formats: &[&[&str]],

@@ -214,7 +214,8 @@ fn txn_revisions(request: &mut pb::TxnRequest, change: &mut impl FnMut(&mut i64)
     }
 }
 
-/// The encoding of a message without one field, for each of its fields; then without one within them.
+/// The encoding of a message without one field, for each of its fields; then without one within
+/// them.
 fn shorter(message: &[u8]) -> Vec<Vec<u8>> {
     let Some(fields) = fields(message) else { return Vec::new() };
     let mut found = Vec::new();
@@ -329,8 +330,8 @@ impl Whole {
         reply.map(Response::new).ok_or_else(|| Status::unknown("the stream ended without a reply"))
     }
 
-    /// A lease whose id the member chooses, which is no number that the members have in common. So it is
-    /// revoked at once, and the reply tells 1 for an id that can be used.
+    /// A lease whose id the member chooses, which is no number that the members have in common. So
+    /// it is revoked at once, and the reply tells 1 for an id that can be used.
     async fn grant_any(
         &mut self,
         request: Request<pb::LeaseGrantRequest>,

@@ -18,7 +18,8 @@ use crate::compatibility::differential::side::{STREAMS, password};
 use crate::compatibility::differential::step::{Act, ROOT, Step, Who};
 use crate::compatibility::differential::world::{LEARNER, SELF, World};
 
-/// With a lock and an election, at most as many as etcd sorts without changing the order of equals: 12.
+/// With a lock and an election, at most as many as etcd sorts without changing the order of
+/// equals: 12.
 const KEYS: [&[u8]; 10] =
     [b"a", b"aa", b"ab", b"b", b"b\0", b"c", b"\0", b"\x7f", b"\xff", b"\xff\xff"];
 const VALUES: [&[u8]; 5] = [b"", b"v", b"w", b"vv", b"\0\xff"];
@@ -449,8 +450,8 @@ impl Generator {
         if self.one_in(15) { self.pick(&["", "none"]).into() } else { self.pick(&ROLES).into() }
     }
 
-    /// Changes users and roles. Root keeps its password, and no other user gets role root, because then other users
-    /// might do anything.
+    /// Changes users and roles. Root keeps its password, and no other user gets role root, because
+    /// then other users might do anything.
     fn users(&mut self, world: &World) -> Call {
         let (name, role) = (self.user(), self.role());
         let secret = match name.as_str() {

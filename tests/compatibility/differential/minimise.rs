@@ -16,8 +16,8 @@ pub struct Taken {
     pub revision: i64,
 }
 
-/// The shortest part of `items` that was found for which `fails` holds as for all items. No half, quarter, eighth and
-/// so on can be left out, and no single item.
+/// The shortest part of `items` that was found for which `fails` holds as for all items. No half,
+/// quarter, eighth and so on can be left out, and no single item.
 pub async fn shortest<T: Clone>(items: Vec<T>, mut fails: impl AsyncFnMut(&[T]) -> bool) -> Vec<T> {
     let mut left = items;
     // Mostly it is the last few.
@@ -79,8 +79,8 @@ async fn repeat(pair: &mut Pair, kept: &[Taken]) -> Option<(Vec<Step>, Differenc
     pair.settle().await.err().map(|difference| (taken, difference))
 }
 
-/// The revision in the shorter run that takes the place of `revision`: the revision after the same step, or after the
-/// last kept step before it.
+/// The revision in the shorter run that takes the place of `revision`: the revision after the same
+/// step, or after the last kept step before it.
 fn moved(revision: i64, before: &[(i64, i64)]) -> i64 {
     let (then, now) = *before.last().expect("there is a step");
     if revision <= 0 {

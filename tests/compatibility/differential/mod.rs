@@ -139,8 +139,8 @@ fn the_same_requests_have_the_same_answers() {
     assert!(listed.is_empty(), "{} kinds of differences: {listed:#?}", listed.len());
 }
 
-/// The test changes an answer on its way, as a faulty member might: the count of a range that has a key with a lease.
-/// The shortest steps are a lease, a put with this lease, and a range.
+/// The test changes an answer on its way, as a faulty member might: the count of a range that has a
+/// key with a lease. The shortest steps are a lease, a put with this lease, and a range.
 #[test]
 fn a_changed_answer_is_found_and_minimised() {
     needs::require!(Slow);

@@ -26,11 +26,11 @@ pub struct Setting {
     /// The program under test, and the other.
     pub kinds: [Kind; 2],
     pub patience: Patience,
-    /// Changes the answers of the program under test before they are compared. It does nothing, except in the test of
-    /// the comparison itself.
+    /// Changes the answers of the program under test before they are compared. It does nothing,
+    /// except in the test of the comparison itself.
     pub change: fn(&Call, &mut Answer),
-    /// Gets the differences that the members can continue from, because the steps only read. Without this function,
-    /// such differences end the comparison too.
+    /// Gets the differences that the members can continue from, because the steps only read.
+    /// Without this function, such differences end the comparison too.
     pub aside: Option<fn(Difference)>,
 }
 
@@ -75,7 +75,8 @@ impl Pair {
                 if self.world.watchers.iter().any(known) {
                     self.cancel(known).await
                 } else {
-                    // There is no response to wait for. A wrong response would be found with the next expected one.
+                    // There is no response to wait for. A wrong response would be found with the
+                    // next expected one.
                     self.ask_streams(*stream, cancel(*id));
                     Ok(())
                 }
@@ -168,7 +169,8 @@ impl Pair {
     /// A call that may change something.
     async fn change(&mut self, step: &Step, call: &Call) -> Result<(), Difference> {
         if matches!(call, Call::Compact(_)) {
-            // A compaction may or may not cancel watchers that have not caught up, so these are cancelled first.
+            // A compaction may or may not cancel watchers that have not caught up, so these are
+            // cancelled first.
             self.settle().await?;
             while let Some(late) = self.world.watchers.iter().position(|w| w.past && !w.told) {
                 let late = (self.world.watchers[late].stream, self.world.watchers[late].id);
@@ -340,8 +342,8 @@ impl Pair {
         Ok(())
     }
 
-    /// Waits for running compactions, because the hash of keys covers revisions that a compaction has not dropped yet.
-    /// A physical compaction that is refused still waits for the running ones.
+    /// Waits for running compactions, because the hash of keys covers revisions that a compaction
+    /// has not dropped yet. A physical compaction that is refused still waits for the running ones.
     async fn wait_for_compaction(&mut self) {
         let request = pb::CompactionRequest { revision: self.world.compacted, physical: true };
         let call = Call::Compact(request);

@@ -112,7 +112,8 @@ pub fn rewrite(other: Kind, step: &Step, world: &World, answer: &mut Answer) {
     }
 }
 
-/// A stream that is asked how far it is answers only if it has watchers, and all of them have begun.
+/// A stream that is asked how far it is answers only if it has watchers, and all of them have
+/// begun.
 pub fn progress_is_told(world: &World, stream: usize) -> bool {
     let mut watchers = world.watchers.iter().filter(|watcher| watcher.stream == stream).peekable();
     watchers.peek().is_some()

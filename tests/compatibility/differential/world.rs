@@ -16,8 +16,8 @@ use crate::compatibility::differential::side::STREAMS;
 use crate::compatibility::differential::step::Who;
 use crate::kit::server::kv;
 
-/// The ID that requests have for the member itself, and the next one for the learner: the real IDs differ between the
-/// clusters.
+/// The ID that requests have for the member itself, and the next one for the learner: the real IDs
+/// differ between the clusters.
 pub const SELF: u64 = 1;
 pub const LEARNER: u64 = 2;
 
@@ -35,8 +35,8 @@ pub struct Watcher {
     pub request: pb::WatchCreateRequest,
     /// The revision from which on its events were not compared yet.
     pub from: i64,
-    /// Whether the watcher began in the past. The number of its responses then depends on the time at which it catches
-    /// up.
+    /// Whether the watcher began in the past. The number of its responses then depends on the time
+    /// at which it catches up.
     pub past: bool,
     /// Whether the watcher has got an event. A watcher that began in the past has then caught up.
     pub told: bool,
@@ -48,8 +48,8 @@ pub struct World {
     pub compacted: i64,
     /// Every revision that was compacted at.
     pub compactions: BTreeSet<i64>,
-    /// The revision of the last compaction before the program under test was killed; -1 before that. The program no
-    /// longer knows the hashes of compactions up to this revision.
+    /// The revision of the last compaction before the program under test was killed; -1 before
+    /// that. The program no longer knows the hashes of compactions up to this revision.
     pub forgotten: i64,
     /// Whether a compaction may still be at work.
     pub compacting: bool,

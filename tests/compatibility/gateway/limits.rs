@@ -95,8 +95,8 @@ async fn nesting_is_refused_before_it_is_too_deep_for_anyone() {
             }
         }
         let mut kv = member.api().kv.max_encoding_message_size(usize::MAX);
-        // Encoding goes as deep as the message on the stack of this test. Of the deepest request that is
-        // accepted the reply, which has a header inside, is too deep for this client.
+        // Encoding goes as deep as the message on the stack of this test. Of the deepest request
+        // that is accepted the reply, which has a header inside, is too deep for this client.
         if depth <= 1000 && depth != 50 {
             match kv.txn(nested(depth)).await.map_err(said) {
                 Ok(_) => assert_eq!(accepted, depth, "both ways agree on what is too deep"),

@@ -103,7 +103,8 @@ async fn a_member_forgets_a_watch_whose_client_has_left() {
         let line = page.lines().find_map(|l| l.strip_prefix("etcd_debugging_mvcc_watcher_total "));
         line.expect("a count of watchers").parse::<f64>().unwrap()
     };
-    // Three streams: a request that has ended, a request that goes on, and a request with an unreadable end.
+    // Three streams: a request that has ended, a request that goes on, and a request with an
+    // unreadable end.
     let ended = open_whole(&member, "/v3/watch", CREATE_A).await;
     let (sender, goes_on) = open(&member, "/v3/watch", CREATE_A).await;
     let broken = open_whole(&member, "/v3/watch", &format!("{CREATE_A}x{CREATE_A}")).await;

@@ -12,8 +12,8 @@ use crate::kit::Process;
 /// A registry that takes longer than this to give a few packages is taken to be out of reach.
 const INSTALLATION: Duration = Duration::from_secs(600);
 
-/// The directory in which `make` installs the libraries of `recipe`. It is reused if an earlier run has completed the
-/// same recipe. `None`, and a recorded skip, if the installation fails.
+/// The directory in which `make` installs the libraries of `recipe`. It is reused if an earlier run
+/// has completed the same recipe. `None`, and a recorded skip, if the installation fails.
 pub fn installed(
     name: &str,
     recipe: &str,

@@ -11,7 +11,8 @@ use crate::compatibility::libraries::junit;
 use crate::compatibility::libraries::verdict::Results;
 use crate::kit::Process;
 
-/// The suites sleep for a minute or so; some of their tests wait for ever if an event does not come.
+/// The suites sleep for a minute or so; some of their tests wait for ever if an event does not
+/// come.
 const SUITE: Duration = Duration::from_secs(600);
 
 /// Random examples for each test that takes some. `CLIENT_EXAMPLES` sets another number.
@@ -25,8 +26,8 @@ pub struct Suite {
     pub requirements: &'static str,
     /// pytest's, in the library's source directory.
     pub arguments: &'static [&'static str],
-    /// Names and texts of our own tests, which run with the library's tests. They cover calls that the library's tests
-    /// leave out.
+    /// Names and texts of our own tests, which run with the library's tests. They cover calls that
+    /// the library's tests leave out.
     pub own: &'static [(&'static str, &'static str)],
 }
 
@@ -50,7 +51,8 @@ fn program(name: &str) -> PathBuf {
 }
 
 impl Suite {
-    /// Installs the library, what its suite needs, and the suite, which only the source package has.
+    /// Installs the library, what its suite needs, and the suite, which only the source package
+    /// has.
     pub fn prepare(self) -> Option<Ready> {
         let Suite { library, requirements, .. } = self;
         let release = requirements

@@ -132,8 +132,8 @@ fn programs_carry_on_after_a_block_and_after_a_lost_right() {
             application.wait_working(&observer).await;
             applications.push(application);
         }
-        // Patroni stops being the primary while it cannot renew its lock, as it must, and becomes it
-        // again. The others have to keep their watches, locks and sessions.
+        // Patroni stops being the primary while it cannot renew its lock, as it must, and becomes
+        // it again. The others have to keep their watches, locks and sessions.
         let carry_on = async |after: &str| {
             let since = now();
             all_show(&applications, after, |_, entries| has_succeeded_since(entries, since)).await;

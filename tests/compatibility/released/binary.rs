@@ -60,7 +60,8 @@ fn names_that_no_help_lists_stay() {
     }
 }
 
-/// Those that are not named after a flag of the v3 commands. Each gets a value that the error then shows.
+/// Those that are not named after a flag of the v3 commands. Each gets a value that the error then
+/// shows.
 #[test]
 fn variables_of_etcdctl_stay() {
     let closed = free_address().to_string();
@@ -236,7 +237,8 @@ fn json_output_and_audit_lines_keep_their_fields() {
     }
 }
 
-/// The reader refuses unknown fields, so this also keeps the fields that `bench engines --json` writes.
+/// The reader refuses unknown fields, so this also keeps the fields that `bench engines --json`
+/// writes.
 #[test]
 fn a_released_benchmark_report_is_read() {
     let report = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compatibility/released/report.json");

@@ -21,8 +21,8 @@ fn ended(command: &mut Command) -> (Ended, String) {
     ((text(&output.stdout), output.status.code()), text(&output.stderr))
 }
 
-/// Both tools with these arguments. `FILE` and `DIR` stand for a copy of the backup and of the data directory, which each
-/// tool gets for itself, since etcdutl writes to the files that it reads.
+/// Both tools with these arguments. `FILE` and `DIR` stand for a copy of the backup and of the data
+/// directory, which each tool gets for itself, since etcdutl writes to the files that it reads.
 fn both(etcdutl: &Path, backup: &Path, dir: &Path, args: &[&str]) {
     // The WAL takes more than 100 MB. Commands that are given the database alone do not see it.
     let copied = match args.iter().find(|arg| arg.starts_with("DIR")) {

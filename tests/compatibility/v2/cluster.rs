@@ -58,8 +58,8 @@ fn life(program: Program) -> Vec<String> {
         format!("{method} {target}: {} {headers:?} {}", reply.status, reply.body).replace(&id, "ID")
     };
     let of_third = |method| Call::new(method, &format!("/v2/members/{id}"));
-    // etcd 3.4 answers a change of the members before its raft counts it as applied, and drops the next change until
-    // then. A write between them waits for that.
+    // etcd 3.4 answers a change of the members before its raft counts it as applied, and drops the
+    // next change until then. A write between them waits for that.
     let change = |call: Call| {
         leader.set("/a", "1");
         say(call)

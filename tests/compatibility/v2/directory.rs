@@ -48,7 +48,8 @@ fn fill(member: &Member) {
     etcdctl(member, &["put", "key", "of v3"]);
 }
 
-/// As [`fill`], and then so many writes that a member with `--snapshot-count=20` has the keys in snapshots.
+/// As [`fill`], and then so many writes that a member with `--snapshot-count=20` has the keys in
+/// snapshots.
 fn fill_beyond_snapshots(member: &Member) {
     fill(member);
     for n in 0..60 {

@@ -214,7 +214,8 @@ fn shortest(mut calls: Vec<Call>) -> String {
     format!("{calls:#?}\n{told}")
 }
 
-/// What the metrics say of the calls. Gets with a quorum are left out, because the start of a member waits with them.
+/// What the metrics say of the calls. Gets with a quorum are left out, because the start of a
+/// member waits with them.
 fn counted(member: &Member) -> BTreeSet<String> {
     let page = member.get("/metrics").body;
     let names = ["received_total{", "failed_total{", "successful_duration_seconds_count{"];

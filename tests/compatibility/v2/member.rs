@@ -208,8 +208,8 @@ impl Member {
         self.child = Some(Process::spawn(command, &log));
     }
 
-    /// Waits until the member serves and the version of its cluster is decided: what members write of themselves
-    /// counts in the tree's index.
+    /// Waits until the member serves and the version of its cluster is decided: what members write
+    /// of themselves counts in the tree's index.
     pub fn wait_ready(&mut self) {
         let log = self.dir.join("log");
         wait_for("the v2 API", || {

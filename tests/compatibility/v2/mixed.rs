@@ -9,7 +9,8 @@ use crate::kit::peers::release;
 use crate::kit::process::wait_for;
 
 pub fn cluster(programs: [Program; 3], dir: &std::path::Path) -> Vec<Member> {
-    // A busy machine holds no leader up for so long that the others elect another one, which would lose a request.
+    // A busy machine holds no leader up for so long that the others elect another one, which would
+    // lose a request.
     let flags = ["--snapshot-count=50", "--election-timeout=3000"];
     let member = |(at, program)| {
         let name = format!("m{at}");
@@ -206,8 +207,8 @@ fn start(members: &mut [Member]) {
     }
 }
 
-/// etcd 3.7 ends when it applies an entry of the v2 API. So the API has to wait until it has gone, and it may not come
-/// back while there are keys.
+/// etcd 3.7 ends when it applies an entry of the v2 API. So the API has to wait until it has gone,
+/// and it may not come back while there are keys.
 #[test]
 fn members_that_do_not_apply_the_api_are_named_and_live_on() {
     let Some(programs) = release("3.7.5") else { return };

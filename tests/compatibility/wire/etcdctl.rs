@@ -399,7 +399,8 @@ async fn watches_from_the_past() {
     }
 }
 
-/// Some clients send the endpoint as the authority just as it was typed. A URL is not a valid authority.
+/// Some clients send the endpoint as the authority just as it was typed. A URL is not a valid
+/// authority.
 #[tokio::test]
 async fn endpoints_as_urls() {
     needs::require!(Etcd34);

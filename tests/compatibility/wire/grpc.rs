@@ -236,7 +236,8 @@ async fn metadata() {
         assert_eq!(ask(with("client-api-version", b"3.7")).await, Ok(()));
         assert_eq!(ask(with("client-api-version", "3.7-\u{e9}".as_bytes())).await, Ok(()));
         assert_eq!(ask(with("client-api-version", b"\xff\xfe")).await, Err(invalid.clone()));
-        // There is a leader, so the header has no effect. Values other than `true` have none either.
+        // There is a leader, so the header has no effect. Values other than `true` have none
+        // either.
         for value in [&b"true"[..], b"false", b"x"] {
             assert_eq!(ask(with("hasleader", value)).await, Ok(()));
         }
@@ -253,7 +254,8 @@ async fn metadata() {
     }
 }
 
-/// The member gives up a call when its deadline passes, and refuses a call with an unreadable deadline.
+/// The member gives up a call when its deadline passes, and refuses a call with an unreadable
+/// deadline.
 #[tokio::test]
 async fn deadlines() {
     // A compaction that a client waits for takes hours here.
@@ -442,7 +444,8 @@ async fn concurrent_watches() {
                 }
             }
             assert_eq!(seen, expected, "{kind:?}");
-            // All events have been sent, so a progress request gets its answer at once, for the whole stream.
+            // All events have been sent, so a progress request gets its answer at once, for the
+            // whole stream.
             watching.progress().await;
             let response = watching.next().await;
             assert_eq!(response.watch_id, -1, "{kind:?}");
@@ -457,8 +460,8 @@ async fn fragments() {
     for kind in and_etcd(&[Kind::Memory]) {
         let member = Member::start(kind).await;
         let mut api = member.api();
-        // A single revision, so all events are in a single response. It has twice the size of the largest request,
-        // because the events carry the previous pairs too.
+        // A single revision, so all events are in a single response. It has twice the size of the
+        // largest request, because the events carry the previous pairs too.
         let value = "v".repeat(350_000);
         let puts = || (0..4).map(|i| op::put(&format!("k{i}"), &value)).collect::<Vec<_>>();
         api.txn(vec![], puts(), vec![]).await.unwrap();

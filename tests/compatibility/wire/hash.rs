@@ -21,7 +21,8 @@ async fn fill(api: &mut Api) -> i64 {
         api.txn(vec![], ops, vec![]).await.unwrap();
     }
     api.lease.lease_revoke(pb::LeaseRevokeRequest { id: 7 }).await.unwrap();
-    // The last change is not a tombstone, because releases treat a tombstone at the compact revision differently.
+    // The last change is not a tombstone, because releases treat a tombstone at the compact
+    // revision differently.
     api.put("last", "v").await
 }
 
@@ -56,8 +57,9 @@ async fn equal_to_etcds_at_every_revision() {
     // A put, a tombstone, the middle of a transaction, the newest.
     let mut remembered = Vec::new();
     for at in [3, 7, 15, last] {
-        // The hash of a compaction covers the keys from before it, and names the compact revision from before it. etcd
-        // 3.4 refuses the compact revision itself. Later releases answer this hash, as long as they remember it.
+        // The hash of a compaction covers the keys from before it, and names the compact revision
+        // from before it. etcd 3.4 refuses the compact revision itself. Later releases answer this
+        // hash, as long as they remember it.
         remembered.extend(hashes(&mut in_etcd, at..=at).await);
         for api in [&mut in_etcd, &mut in_redb, &mut in_memory] {
             api.compact(at).await.unwrap();

@@ -358,7 +358,8 @@ async fn who_stops_waiting_leaves_the_queue() {
     }
 }
 
-/// etcd leaves the unknown lease of an abandoned call to run out. Quorate revokes the lease when the call ends.
+/// etcd leaves the unknown lease of an abandoned call to run out. Quorate revokes the lease when
+/// the call ends.
 #[tokio::test]
 async fn the_lease_of_an_abandoned_call_is_revoked() {
     let member = Member::start(Kind::Memory).await;
@@ -383,7 +384,8 @@ async fn the_lease_of_an_abandoned_call_is_revoked() {
     until("one lease", async || ids(&mut clients).await == [1]).await;
 }
 
-/// A call that joins the key of its own lease at the head of the queue, and leaves again, does not release the lock.
+/// A call that joins the key of its own lease at the head of the queue, and leaves again, does not
+/// release the lock.
 #[tokio::test]
 async fn a_lock_that_is_held_survives_calls_that_come_and_go() {
     let member = Member::start(Kind::Memory).await;
@@ -561,7 +563,8 @@ async fn observers_miss_nobody() {
         let (key, value, _) = observer.next().await;
         assert_eq!((key, value), expected);
     }
-    // The same, but the wanted revision was compacted meanwhile. The observer continues with the current leader.
+    // The same, but the wanted revision was compacted meanwhile. The observer continues with the
+    // current leader.
     let (at, _) = clients.campaign("e", 1, "last").await.unwrap();
     clients.api.compact(at).await.unwrap();
     assert_eq!(observer.next().await.1, "last");
@@ -583,7 +586,8 @@ async fn who_waits_when_a_member_stops_is_told() {
     assert!(matches!(code, Code::Unknown | Code::Unavailable), "{code:?} {text}");
     let ended = soon(observer.try_next()).await.unwrap_err();
     assert_eq!(ended.0, Code::Unavailable, "{ended:?}");
-    // The waiting call's key keeps its place in the queue for the next call, and the lock is still held.
+    // The waiting call's key keeps its place in the queue for the next call, and the lock is still
+    // held.
     let mut clients = Clients::of(&member);
     let again = clients.waiting("l", 2).await;
     let kept = clients.api.range(get("l/2")).await.unwrap();
@@ -593,8 +597,8 @@ async fn who_waits_when_a_member_stops_is_told() {
     assert_eq!(soon(again).await.unwrap().unwrap().key, "l/2");
 }
 
-/// Switches authentication on for root, for `u` with all rights below `l/`, and for `n` without rights. Their passwords
-/// are their names.
+/// Switches authentication on for root, for `u` with all rights below `l/`, and for `n` without
+/// rights. Their passwords are their names.
 async fn switch_auth_on(member: &Member) {
     let mut auth = member.api().auth;
     for name in ["root", "u", "n"] {

@@ -219,8 +219,8 @@ async fn compactions() {
         let mut api = member.api();
         fill(&mut api).await;
         let compacted = Err(error(Code::OutOfRange, COMPACTED));
-        // Compactions at the last revision again, at the next one, and at a future revision. A physical compaction that
-        // is refused waits only for the running compaction.
+        // Compactions at the last revision again, at the next one, and at a future revision. A
+        // physical compaction that is refused waits only for the running compaction.
         assert_eq!(api.compact(-1).await, compacted, "{kind:?}");
         assert_eq!(api.compact(0).await, Ok(6), "{kind:?}");
         assert_eq!(api.compact(0).await, compacted, "{kind:?}");
@@ -391,7 +391,8 @@ async fn watches() {
         assert_eq!((reply.watch_id, reply.canceled), (-1, true), "{kind:?}");
         let duplicate = "mvcc: duplicate watch ID provided on the WatchStream";
         assert_eq!(reply.cancel_reason, duplicate, "{kind:?}");
-        // Cancelling an unknown watch is not answered: the next answer is that to the request behind it.
+        // Cancelling an unknown watch is not answered: the next answer is that to the request
+        // behind it.
         watching.cancel(1234).await;
         let create = pb::WatchCreateRequest { watch_id: 8, ..all() };
         assert_eq!(watching.created(create).await.watch_id, 8, "{kind:?}");
@@ -457,7 +458,8 @@ async fn requested_progress() {
         let member = Member::start(kind).await;
         let mut api = member.api();
         let mut watching = api.watching();
-        // Without a watcher there is no answer to a progress request. So the next answer belongs to the next request.
+        // Without a watcher there is no answer to a progress request. So the next answer belongs to
+        // the next request.
         watching.progress().await;
         let ahead = pb::WatchCreateRequest { start_revision: 3, ..all() };
         assert_eq!(watching.created(ahead).await.watch_id, 0);
@@ -947,7 +949,8 @@ async fn a_full_store_is_cleaned_up() {
         let member = Member::with_flags(kind, &["--quota-backend-bytes", "16777216"]).await;
         let mut api = member.api();
         let mut refused = None;
-        // The size is measured with each commit to the engine, so writes before the next commit still fit.
+        // The size is measured with each commit to the engine, so writes before the next commit
+        // still fit.
         for i in 0..100 {
             let value = vec![b'v'; 1 << 20].into();
             let put = pb::PutRequest { key: format!("k{i}").into(), value, ..Default::default() };

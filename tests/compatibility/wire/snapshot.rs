@@ -93,8 +93,8 @@ async fn etcd_serves_what_a_snapshot_holds() {
         save(&member, &file);
         let told = status(&file);
         assert_eq!(told["revision"], before.revision, "{kind:?}: {told}");
-        // Entries, not keys: the later revisions of a key and its tombstone count too, and so do the
-        // few entries that describe the member.
+        // Entries, not keys: the later revisions of a key and its tombstone count too, and so do
+        // the few entries that describe the member.
         let entries = told["totalKey"].as_u64().unwrap();
         assert!((before.kvs.len() as u64..60).contains(&entries), "{kind:?}: {told}");
         let size = std::fs::metadata(&file).unwrap().len();
@@ -144,7 +144,8 @@ async fn large() {
     assert!(after == before, "the restored contents differ");
 }
 
-/// The other direction: snapshots with equal contents have equal hashes, whichever program wrote them.
+/// The other direction: snapshots with equal contents have equal hashes, whichever program wrote
+/// them.
 #[tokio::test]
 async fn equal_contents_have_equal_snapshots() {
     needs::require!(Etcd34);
@@ -160,8 +161,8 @@ async fn equal_contents_have_equal_snapshots() {
     assert_eq!((&told[0].1, &told[0].2), (&told[1].1, &told[1].2), "{told:?}");
     let Some(etcd) = told.get(2) else { return };
     assert_eq!(told[0].1, etcd.1, "{told:?}");
-    // etcd has a revision of users before there are any, and stores the cluster's version, which would keep older
-    // members from starting with a snapshot.
+    // etcd has a revision of users before there are any, and stores the cluster's version, which
+    // would keep older members from starting with a snapshot.
     let entries = [&told[0], etcd].map(|told| told.2.as_i64().expect("a number"));
     assert_eq!(entries[0] + 2, entries[1], "{told:?}");
 }

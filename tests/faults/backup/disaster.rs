@@ -28,8 +28,8 @@ const UNDER_WAY_MAX: usize = 1000;
 
 type State = BTreeMap<String, KeyValue>;
 
-/// A transaction that puts a shared key and deletes another. It also puts a key of its own, whose revision tells where it
-/// belongs if its reply is lost.
+/// A transaction that puts a shared key and deletes another. It also puts a key of its own, whose
+/// revision tells where it belongs if its reply is lost.
 struct Write {
     puts: [(String, String); 2],
     deleted: String,
@@ -102,7 +102,8 @@ async fn load_and_kill(
     (record.take(), killed)
 }
 
-/// Brings `state` from revision `from` to `to` by the clients' record, and compares it with `restored`.
+/// Brings `state` from revision `from` to `to` by the clients' record, and compares it with
+/// `restored`.
 fn check(state: &mut State, from: i64, to: i64, record: &[Write], restored: &State) {
     let placed = record.iter().filter_map(|write| {
         let found = || restored.get(&write.puts[0].0).map(|kv| kv.mod_revision);
@@ -136,7 +137,8 @@ fn each_restore_after_the_loss_of_all_disks_equals_the_cluster_at_some_revision(
         let (mut random, mut state, mut losses) = (Random::new(seed), State::new(), Vec::new());
         start(&mut cluster).await;
         for round in 1..=rounds {
-            // A put that is repeated would not be in the record, and a second delete changes nothing.
+            // A put that is repeated would not be in the record, and a second delete changes
+            // nothing.
             let own = pb::DeleteRangeRequest {
                 key: "own/".into(),
                 range_end: "own0".into(),

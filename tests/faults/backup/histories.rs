@@ -15,7 +15,8 @@ fn twin(store: &Store, cluster: &Cluster) -> Cluster {
     twin
 }
 
-/// Lets both clusters make the same revisions with other keys. Each has to end up with a history of its own.
+/// Lets both clusters make the same revisions with other keys. Each has to end up with a history of
+/// its own.
 async fn assert_kept_apart(store: &Store, mut pair: [Cluster; 2]) {
     pair.iter_mut().for_each(Cluster::heal);
     for cluster in &mut pair {

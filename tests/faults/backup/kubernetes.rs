@@ -15,7 +15,8 @@ use crate::kit::scenario::with_own_cluster;
 
 const MAPS: &str = "/api/v1/namespaces/test/configmaps";
 
-/// A cache as client-go keeps it: it resumes a watch that has ended, and lists again only if it is told to.
+/// A cache as client-go keeps it: it resumes a watch that has ended, and lists again only if it is
+/// told to.
 struct Informer {
     /// The data of each map, by name.
     cache: BTreeMap<String, Value>,

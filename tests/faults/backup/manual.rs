@@ -62,7 +62,8 @@ async fn read(member: &Daemon) -> (Vec<String>, u64) {
     (values.collect(), found.header.unwrap().cluster_id)
 }
 
-/// Writes a good and a bad value, and loses all disks. Returns a time between the two, and the ID of the cluster.
+/// Writes a good and a bad value, and loses all disks. Returns a time between the two, and the ID
+/// of the cluster.
 async fn disaster(store: &Store, machines: &[Machine; 3], members: [Daemon; 3]) -> (String, u64) {
     let client = &members[0].client();
     let put = |value: &'static str| {
@@ -133,7 +134,8 @@ fn the_manual_restores_members_with_dots_in_their_names() {
     }
 }
 
-/// The first of the `containers` of `pod`, as a kubelet would run it on `machine`. A secret is a directory in `store`.
+/// The first of the `containers` of `pod`, as a kubelet would run it on `machine`. A secret is a
+/// directory in `store`.
 fn container(
     store: &Store,
     all: &[Machine; 3],

@@ -78,7 +78,8 @@ impl Store {
         self.dir.path().join(name)
     }
 
-    /// The sorted names of the objects in a directory that nobody changes, as far as they have `part`.
+    /// The sorted names of the objects in a directory that nobody changes, as far as they have
+    /// `part`.
     fn objects(&self, part: &str) -> Vec<String> {
         let names = files(&self.root()).into_keys().map(|name| name.display().to_string());
         // A member that is killed may leave the temporary file of a put.

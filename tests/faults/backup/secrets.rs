@@ -16,7 +16,8 @@ fn has(bytes: &[u8], part: &str) -> bool {
     bytes.windows(part.len()).any(|window| window == part.as_bytes())
 }
 
-/// All that a reader of the store sees without a key: the objects, and the payloads that are only compressed.
+/// All that a reader of the store sees without a key: the objects, and the payloads that are only
+/// compressed.
 fn readable(store: &Store) -> Vec<u8> {
     let mut all = Vec::new();
     for name in store.objects("") {

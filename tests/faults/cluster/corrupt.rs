@@ -53,7 +53,8 @@ pub async fn filled(members: usize, args: &[&str]) -> Cluster {
     cluster
 }
 
-/// The engine of a member that does not run. Its commits have valid checksums, so only a comparison finds them.
+/// The engine of a member that does not run. Its commits have valid checksums, so only a comparison
+/// finds them.
 pub fn engine_of(cluster: &Cluster, node: Node) -> Arc<dyn Engine> {
     let redb = engine_built_in::find("redb").unwrap();
     let dir = redb.dir(&cluster.members[node].data).unwrap();

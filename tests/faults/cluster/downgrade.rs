@@ -12,7 +12,8 @@ use crate::kit::rig::program::Program;
 use crate::kit::rig::wait_for;
 use crate::kit::scenario::under_load_of;
 
-/// Waits until all of `nodes` have this storage version and this target of a downgrade, if there is one.
+/// Waits until all of `nodes` have this storage version and this target of a downgrade, if there is
+/// one.
 async fn all_have(cluster: &Cluster, nodes: &[Node], storage: &str, target: &str) {
     for &node in nodes {
         let client = cluster.client(node);

@@ -92,7 +92,8 @@ fn members_are_replaced_by_members_over_other_engines() {
     });
 }
 
-/// Makes the directory of a member that does not run one of another engine; the load goes on meanwhile.
+/// Makes the directory of a member that does not run one of another engine; the load goes on
+/// meanwhile.
 pub async fn convert(cluster: &mut Cluster, node: Node, engine: &'static BuiltIn) {
     let member = &mut cluster.members[node];
     let (data, new) = (member.data.clone(), member.dir.join("new"));

@@ -44,7 +44,8 @@ impl fmt::Display for Printed {
 /// A cluster on which the script is played. A leads first, B and C follow, D joins later.
 struct Stage {
     cluster: Cluster,
-    /// The names that both clusters share for something, and the forms of each name in this cluster.
+    /// The names that both clusters share for something, and the forms of each name in this
+    /// cluster.
     names: Vec<(String, Vec<String>)>,
     /// The members by part.
     cast: Vec<Node>,
@@ -55,14 +56,16 @@ const PARTS: [char; 4] = ['A', 'B', 'C', 'D'];
 
 const CHANGES: [&str; 4] = ["member add", "member update", "member promote", "member remove"];
 
-/// Asked for where 3.4's members have another rule; a URL that is taken keeps the change from being made.
+/// Asked for where 3.4's members have another rule; a URL that is taken keeps the change from being
+/// made.
 const TAKEN: &str = "member add again --peer-urls=http://PEER-A";
 const UNHEALTHY: &str = "Error: etcdserver: unhealthy cluster";
 const EXISTS: &str = "Error: etcdserver: Peer URLs already exists";
 
 impl Stage {
     async fn open(program: Program) -> Stage {
-        // An election timeout beyond the pauses of a busy machine, so that leadership moves only on request.
+        // An election timeout beyond the pauses of a busy machine, so that leadership moves only on
+        // request.
         let options = Options { heartbeat_ms: 100, election_ms: 2000, ..Options::default() };
         let cluster = Cluster::start(program, 3, options).await;
         let leader = cluster.leader().await;
@@ -152,8 +155,8 @@ impl Stage {
         (Printed { command, out, errors, code: output.status.code() }, output.stdout)
     }
 
-    /// etcd 3.4 answers a change of the members before its raft counts it as applied, and drops the next change until
-    /// then. A linearizable read waits for that.
+    /// etcd 3.4 answers a change of the members before its raft counts it as applied, and drops the
+    /// next change until then. A linearizable read waits for that.
     async fn finish_last_change(&self) {
         let running = self.cluster.running();
         // A member that is left alone can neither read nor change the members.
@@ -206,7 +209,8 @@ impl Stage {
         self.said.push(Printed { out: self.simple(&said.out), ..said });
     }
 
-    /// Waits until all running members know the same members, the same leader and the same revision.
+    /// Waits until all running members know the same members, the same leader and the same
+    /// revision.
     async fn settle(&self) {
         wait_for("the members to agree", || async {
             let mut views = BTreeSet::new();
@@ -336,8 +340,8 @@ const SAME: [(&str, &str); 7] = [
     ("cluster  ", "cluster "),
     // An alarm among the errors of a status. Since 3.7, no blank follows it.
     ("alarm:NOSPACE ", "alarm:NOSPACE"),
-    // The deadline passes on the asked member and on the client at the same time, and the client may report either. The
-    // member's message names the event that it was waiting for.
+    // The deadline passes on the asked member and on the client at the same time, and the client
+    // may report either. The member's message names the event that it was waiting for.
     ("rpc error: code = Unknown desc = context deadline exceeded", GAVE_UP),
     ("Error: etcdserver: request timed out", "Error: context deadline exceeded"),
     ("Error: etcdserver: no leader", "Error: context deadline exceeded"),
@@ -357,17 +361,18 @@ struct Otherwise {
 }
 
 const OTHERWISE: [Otherwise; 4] = [
-    // One voter of four has never run. 3.4 adds no member before all voters are connected. Since 3.5.30 and 3.6.11, it
-    // is enough if the connected voters are a majority of five.
+    // One voter of four has never run. 3.4 adds no member before all voters are connected. Since
+    // 3.5.30 and 3.6.11, it is enough if the connected voters are a majority of five.
     Otherwise { command: TAKEN, ours: EXISTS, theirs: UNHEALTHY },
-    // 3.4 proposes the promotion of a member that was removed, and a follower asks the leader again as
-    // long as that fails. Now the leader looks first whether it has such a learner.
+    // 3.4 proposes the promotion of a member that was removed, and a follower asks the leader again
+    // as long as that fails. Now the leader looks first whether it has such a learner.
     Otherwise {
         command: "member promote ID-D --command-timeout=1s",
         ours: "Error: etcdserver: member not found",
         theirs: "Error: context deadline exceeded",
     },
-    // 3.4 answers alarms without a header, which etcdctl itself does not survive when it prints fields.
+    // 3.4 answers alarms without a header, which etcdctl itself does not survive when it prints
+    // fields.
     Otherwise { command: "alarm list -w json", ours: "\"header\"", theirs: "\"alarms\"" },
     Otherwise {
         command: "alarm list -w fields",
@@ -376,8 +381,9 @@ const OTHERWISE: [Otherwise; 4] = [
     },
 ];
 
-/// The names of values that differ between any two clusters, and of sizes, log positions and versions, which depend on
-/// the server's implementation. They are the names in JSON, fields and tables.
+/// The names of values that differ between any two clusters, and of sizes, log positions and
+/// versions, which depend on the server's implementation. They are the names in JSON, fields and
+/// tables.
 const OWN: [&str; 21] = [
     "raft_term",
     "raftTerm",

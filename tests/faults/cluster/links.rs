@@ -31,7 +31,8 @@ fn the_leader_hears_nobody() {
     });
 }
 
-/// Checks that the others elect a leader and go on. The old leader steps down without answers, or loses an election.
+/// Checks that the others elect a leader and go on. The old leader steps down without answers, or
+/// loses an election.
 async fn goes_on_without(cluster: &mut Cluster, recorder: &mut Recorder, leader: usize) {
     let rest = others(leader);
     let outage = cluster.writable_after(&rest, Instant::now()).await;
@@ -40,7 +41,8 @@ async fn goes_on_without(cluster: &mut Cluster, recorder: &mut Recorder, leader:
     useless_until_healed(cluster, recorder, leader).await;
 }
 
-/// A member that is cut off serves no client while the others go on, and serves again when its links are back.
+/// A member that is cut off serves no client while the others go on, and serves again when its
+/// links are back.
 pub async fn useless_until_healed(cluster: &mut Cluster, recorder: &mut Recorder, node: usize) {
     cannot_serve(cluster, node).await;
     recorder.progress(30).await;
@@ -52,7 +54,8 @@ pub async fn useless_until_healed(cluster: &mut Cluster, recorder: &mut Recorder
 fn each_hears_only_one_other() {
     needs::require!(Slow);
     under_load(Options::brisk(), async |cluster, recorder| {
-        // A ring: 0 to 1 to 2 to 0. No member gets answers from the members that it asks, so none can lead.
+        // A ring: 0 to 1 to 2 to 0. No member gets answers from the members that it asks, so none
+        // can lead.
         for node in 0..3 {
             cluster.net.cut(&[(node + 1) % 3], &[node]);
         }

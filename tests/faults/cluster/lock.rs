@@ -77,7 +77,8 @@ async fn soon<T>(call: JoinHandle<T>) -> T {
 }
 
 const CONTENDERS: i64 = 20;
-/// The time after which a contender asks another member. A member that stands still does not answer.
+/// The time after which a contender asks another member. A member that stands still does not
+/// answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 /// The contenders come through all members, and get the lock in the order in which they came.
@@ -129,7 +130,8 @@ struct Record {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Trouble {
     None,
-    /// The contender sometimes leaves while it waits, and its lease sometimes ends while it holds the lock.
+    /// The contender sometimes leaves while it waits, and its lease sometimes ends while it holds
+    /// the lock.
     Leases,
 }
 
@@ -252,8 +254,9 @@ async fn guarded_put(
     }
 }
 
-/// Compares the history of the queue with the answers to the contenders. Each holder was at the head of the queue at
-/// the revision of its answer, and the writes under the lock came in the order of the holders.
+/// Compares the history of the queue with the answers to the contenders. Each holder was at the
+/// head of the queue at the revision of its answer, and the writes under the lock came in the order
+/// of the holders.
 async fn verify(client: &Client, acquired: &[Acquired]) {
     let end = client.put("end", "").await.unwrap();
     let mut watching = client.watch_all(1).await.unwrap();
@@ -274,7 +277,8 @@ async fn verify(client: &Client, acquired: &[Acquired]) {
             let deleted = event.r#type() == EventType::Delete;
             let kv = event.kv.expect("an event has a key").parse().unwrap();
             if kv.mod_revision > last {
-                // All changes of `last` have been seen, and the queue does not change before this revision.
+                // All changes of `last` have been seen, and the queue does not change before this
+                // revision.
                 for (_, told) in asked.range(last..kv.mod_revision) {
                     for told in told {
                         let head = queue.iter().min_by_key(|(_, created)| **created);
@@ -441,7 +445,8 @@ fn who_waits_outlives_the_leader() {
     });
 }
 
-/// A member that is cut off gives no locks: a waiting caller does not get its turn before the member is back.
+/// A member that is cut off gives no locks: a waiting caller does not get its turn before the
+/// member is back.
 #[test]
 fn a_member_that_is_cut_off_gives_no_locks() {
     needs::require!(Slow);

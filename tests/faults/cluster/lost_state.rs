@@ -146,7 +146,8 @@ fn a_wiped_member_does_not_vote_under_its_old_id() {
     with_own_cluster(async {
         let mut cluster = only_two_have_the_puts().await;
         wipe(&cluster, B);
-        // Without pre-vote, a campaign would raise the term in B's log, and the next start would trust this log.
+        // Without pre-vote, a campaign would raise the term in B's log, and the next start would
+        // trust this log.
         cluster.members[B].args.push("--pre-vote=false".to_owned());
         b_ends_at_its_first_contact(&mut cluster, WIPED).await;
         b_is_refused(&mut cluster, WIPED).await;

@@ -60,8 +60,8 @@ fn the_leader_stands_still_and_wakes_up() {
         tokio::time::sleep(until.saturating_duration_since(Instant::now())).await;
         let successor = cluster.leader().await;
         assert_ne!(successor, leader);
-        // The old leader hears its clients first, and still thinks that it leads. The judges check that no client gets
-        // an old answer.
+        // The old leader hears its clients first, and still thinks that it leads. The judges check
+        // that no client gets an old answer.
         cluster.resume(leader);
         recorder.progress(60).await;
         cluster.wait_serving(leader).await;

@@ -199,7 +199,8 @@ fn all_metrics_move() {
         return;
     }
     with_own_cluster(async {
-        // Most calls must succeed, and go to the member that led at the start. So there may be no election.
+        // Most calls must succeed, and go to the member that led at the start. So there may be no
+        // election.
         let options = Options { election_ms: 2000, ..Options::brisk() };
         let options = options.with(&[
             "--snapshot-count=100",
@@ -367,7 +368,8 @@ fn all_metrics_move() {
             })
             .await;
 
-        // The member gives up calls without a quorum after 9 s. Its clients must not give up earlier.
+        // The member gives up calls without a quorum after 9 s. Its clients must not give up
+        // earlier.
         let client = cluster.client_within(leader, TIMEOUT);
         let cluster_id = client.status().await.unwrap().header.unwrap().cluster_id;
         let port = address(cluster.members[leader].peer_port);

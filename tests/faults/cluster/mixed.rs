@@ -49,8 +49,8 @@ fn two_members_and_one_of_etcd() {
     all_lead([Program::Quorate, Program::Etcd, Program::Quorate]);
 }
 
-/// An etcd takes names up to the longest key of its file. The names are keys in each member's engine, and some engines'
-/// files hold only shorter keys.
+/// An etcd takes names up to the longest key of its file. The names are keys in each member's
+/// engine, and some engines' files hold only shorter keys.
 #[test]
 fn a_long_name_that_an_etcd_took_ends_nobody() {
     needs::require!(Slow, Etcd34);

@@ -14,7 +14,8 @@ use crate::kit::rig::program::Program;
 use crate::kit::rig::wait_for;
 use crate::kit::scenario::with_own_cluster;
 
-/// Runs a command beside the members, in the folder of the cluster. `Err` has what a command that failed wrote.
+/// Runs a command beside the members, in the folder of the cluster. `Err` has what a command that
+/// failed wrote.
 fn run(cluster: &Cluster, command: &str) -> Result<String, String> {
     let mut members = cluster.running();
     // `etcdctl snapshot save` takes a single endpoint.
@@ -96,7 +97,8 @@ fn statuses(cluster: &Cluster, command: &str) -> Result<Vec<Value>, String> {
     Ok(said.into_iter().map(|mut member| member["Status"].take()).collect())
 }
 
-/// Exchanges the program of each member, as the page says for a cluster that serves. `None` is Quorate.
+/// Exchanges the program of each member, as the page says for a cluster that serves. `None` is
+/// Quorate.
 async fn exchange_all(cluster: &mut Cluster, section: &str, binary: Option<PathBuf>) {
     for node in 0..3 {
         if cluster.leader().await == node {

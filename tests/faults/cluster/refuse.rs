@@ -26,7 +26,8 @@ async fn mismatch_is_logged(cluster: &Cluster, nodes: &[Node]) {
 fn a_member_with_the_token_of_another_cluster() {
     needs::require!(Slow);
     under_load_of(Load::default(), Options::default(), async |cluster, recorder| {
-        // The member loses its directory and is started anew with another token, so it belongs to another cluster.
+        // The member loses its directory and is started anew with another token, so it belongs to
+        // another cluster.
         let stray = cluster.follower().await;
         let rest: Vec<Node> = (0..3).filter(|node| *node != stray).collect();
         cluster.kill(stray);

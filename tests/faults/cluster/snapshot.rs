@@ -61,8 +61,8 @@ async fn snapshots_after(cluster: &mut Cluster, entries: usize) -> f64 {
     metric(cluster, away, "etcd_network_snapshot_receive_success").await
 }
 
-/// A log keeps exactly the configured number of entries. So a follower that lacks no more gets entries, and only a
-/// follower that lacks more gets a snapshot.
+/// A log keeps exactly the configured number of entries. So a follower that lacks no more gets
+/// entries, and only a follower that lacks more gets a snapshot.
 #[test]
 fn only_to_who_lacks_more_than_is_kept() {
     needs::require!(Slow);

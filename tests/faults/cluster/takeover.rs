@@ -17,8 +17,8 @@ use crate::kit::rig::program::Program;
 use crate::kit::rig::wait_for;
 use crate::kit::scenario::with_own_cluster;
 
-/// A cluster of `release` as kubeadm makes one: all but the founder have joined as learners and were promoted. The
-/// founder was replaced since.
+/// A cluster of `release` as kubeadm makes one: all but the founder have joined as learners and
+/// were promoted. The founder was replaced since.
 async fn grown(release: &Path, args: &[&str]) -> (Cluster, Recorder, Vec<Node>) {
     // Otherwise each change waits until all connections are 5 s old.
     let options = Options::brisk().with(&["--strict-reconfig-check=false"]).with(args);
@@ -89,7 +89,8 @@ async fn exchange_converted(
     recorder.progress(30).await;
 }
 
-/// The members of the cluster become Quorate's, one of them with another engine. Then each member is away once.
+/// The members of the cluster become Quorate's, one of them with another engine. Then each member
+/// is away once.
 async fn taken_over(release: &Path, args: &[&str]) {
     let (mut cluster, recorder, members) = grown(release, args).await;
     let etcd = release.join("etcd");

@@ -158,7 +158,8 @@ fn a_member_alone_whose_disk_hangs_is_alive_and_not_ready() {
             wait_for("the member to be ready", || is("/readyz", 200)).await;
             cluster.fail(0, point, "pause").await;
             let writer = client.clone();
-            // The call may time out meanwhile. `a_member_alone_waits_for_its_disk` checks its answer.
+            // The call may time out meanwhile. `a_member_alone_waits_for_its_disk` checks its
+            // answer.
             tokio::task::spawn_local(async move { writer.put("a", value).await });
             for (path, reason) in [
                 ("/readyz", "[-]linearizable_read failed: the disk under the WAL"),

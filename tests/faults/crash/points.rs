@@ -1,5 +1,6 @@
-//! Kills a member at each failpoint (a panic ends the process at once). No acknowledged write is lost, no entry is
-//! applied twice, revisions do not go back, and at the end all members have the same hash.
+//! Kills a member at each failpoint (a panic ends the process at once). No acknowledged write is
+//! lost, no entry is applied twice, revisions do not go back, and at the end all members have the
+//! same hash.
 
 use std::time::{Duration, Instant};
 
@@ -98,7 +99,8 @@ async fn outgrow_the_log(cluster: &Cluster, away: Node) {
     let id = cluster.id(leader).await;
     let client = cluster.client_within(last, Duration::from_secs(2));
     wait_for("another leader", || async {
-        // Raft gives the transfer up after an election timeout, and then the call waits without effect.
+        // Raft gives the transfer up after an election timeout, and then the call waits without
+        // effect.
         drop(client.move_leader(id).await);
         let status = client.status().await.map_err(|error| error.to_string())?;
         if status.leader == id { Ok(()) } else { Err("it still leads".to_string()) }
@@ -131,8 +133,8 @@ async fn die(cluster: &mut Cluster, recorder: &Recorder, node: Node, (point, by)
         assert!(Instant::now() < deadline, "member {node} does not come to {point}");
         match by {
             By::Compaction => {
-                // Enough revisions are superseded meanwhile to need several batches. The revisions that watchers have
-                // not seen yet must stay.
+                // Enough revisions are superseded meanwhile to need several batches. The revisions
+                // that watchers have not seen yet must stay.
                 tokio::time::sleep(Duration::from_millis(300)).await;
                 drop(client.compact(recorder.watched() - 1).await);
             }
@@ -141,7 +143,8 @@ async fn die(cluster: &mut Cluster, recorder: &Recorder, node: Node, (point, by)
                 drop(asked.clone().defragment(DefragmentRequest {}).await);
             }
             By::Snapshot => {
-                // If the leadership has moved back meanwhile, the member has got entries, and serves.
+                // If the leadership has moved back meanwhile, the member has got entries, and
+                // serves.
                 let client = cluster.client_within(node, Duration::from_secs(2));
                 if client.revision().await.is_ok() {
                     cluster.kill(node);

@@ -22,7 +22,8 @@ fn filled(args: &[&str]) -> Setup {
     runtime().block_on(async {
         let client = daemon.client();
         for n in 0..100 {
-            // Values without zeros, so that missing bytes do not look like bytes that were never written.
+            // Values without zeros, so that missing bytes do not look like bytes that were never
+            // written.
             client.put(&format!("k{n}"), vec![b'a' + (n % 26) as u8; 300]).await.unwrap();
         }
     });

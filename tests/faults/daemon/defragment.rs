@@ -7,8 +7,8 @@ use tonic::Status;
 
 use crate::kit::process::{Client, Daemon, Setup, TIMEOUT, runtime};
 
-/// The engine copies so slowly that a defragmentation lasts for [`LASTS`]: longer than a busy machine takes for the calls
-/// that come meanwhile.
+/// The engine copies so slowly that a defragmentation lasts for [`LASTS`]: longer than a busy
+/// machine takes for the calls that come meanwhile.
 const SLOW: &str = "--engine-options=reclaim-mib-per-second=1";
 const ROWS: usize = 160;
 const ROW_BYTES: usize = 100_000;

@@ -166,7 +166,8 @@ fn check_and_start_agree_about_a_lost_snapshot_file() {
     let mut daemon = fill(&setup);
     daemon.wait_logged("saved snapshot to disk");
     daemon.stop();
-    // A stop between a snapshot's file and its record leaves the copy of that file. The next start corrects this.
+    // A stop between a snapshot's file and its record leaves the copy of that file. The next start
+    // corrects this.
     setup.args.clear();
     setup.start().stop();
     let snap = setup.member_dir().join("snap");

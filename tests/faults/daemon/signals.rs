@@ -60,8 +60,8 @@ fn a_signal_drains_and_the_next_start_replays_nothing() {
     }
 }
 
-/// The program `own` as the first process of a PID namespace, as in a container, and its ID outside.
-/// `more` are further options of unshare(1).
+/// The program `own` as the first process of a PID namespace, as in a container, and its ID
+/// outside. `more` are further options of unshare(1).
 fn first_process(setup: &Setup, own: &Command, more: &[&str]) -> (Daemon, Pid) {
     let mut command = Command::new("unshare");
     command
@@ -86,7 +86,8 @@ fn first_process(setup: &Setup, own: &Command, more: &[&str]) -> (Daemon, Pid) {
 #[test]
 fn the_first_process_of_a_container_ends_by_signals_too() {
     needs::require!(Namespaces("--pid --fork"));
-    // The system gives such a process no signal that it has no handler for, at no moment of its life.
+    // The system gives such a process no signal that it has no handler for, at no moment of its
+    // life.
     let ends = |setup: &Setup, more: &[&str], message: &str, signal: Signal| {
         let (mut daemon, first) = first_process(setup, &setup.command(), more);
         daemon.wait_logged(message);

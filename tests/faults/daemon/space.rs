@@ -143,7 +143,8 @@ fn deleting_and_compacting_is_enough_to_write_again() {
     daemon.stop();
 }
 
-/// Kubernetes' API server puts a key before each of its compactions, and all of its clients go on meanwhile.
+/// Kubernetes' API server puts a key before each of its compactions, and all of its clients go on
+/// meanwhile.
 #[test]
 fn who_lifts_the_alarm_can_write_before_anything_is_compacted() {
     needs::require!(Slow);
@@ -192,7 +193,8 @@ fn an_alarm_that_the_member_did_not_raise_stays() {
     let daemon = setup.start();
     runtime().block_on(async {
         let client = daemon.client();
-        // A row for each alarm changes the size: once to be seen, once to be sure that it was looked at.
+        // A row for each alarm changes the size: once to be seen, once to be sure that it was
+        // looked at.
         for kind in [Nospace, Corrupt] {
             let before = live(&daemon);
             alarm(&client, true, kind).await;

@@ -15,7 +15,8 @@ use crate::kit::process::Setup;
 /// Both ends of a new terminal: the end that shows, and the end that a program writes to.
 fn terminal() -> (File, OwnedFd) {
     let (mut shows, mut takes) = (-1, -1);
-    // SAFETY: the descriptors are written to places that live through the call, and all else may be null.
+    // SAFETY: the descriptors are written to places that live through the call, and all else may be
+    // null.
     let opened =
         unsafe { libc::openpty(&raw mut shows, &raw mut takes, null_mut(), null(), null()) };
     assert_eq!(opened, 0, "{}", std::io::Error::last_os_error());
@@ -36,7 +37,8 @@ fn shown_until(mut command: Command, words: &str) -> Vec<String> {
     let (shows, takes) = terminal();
     command.env("TERM", "xterm").stderr(takes);
     let _program = Process::start(&mut command);
-    // The last end for writing has to close with the program, so that a program that ends is noticed.
+    // The last end for writing has to close with the program, so that a program that ends is
+    // noticed.
     drop(command);
     let mut lines = Vec::new();
     for line in BufReader::new(shows).lines() {

@@ -31,7 +31,8 @@ fn under_faults_clients_see_one_store() {
         let recorder = Recorder::start(&cluster, &[0, 1, 2], Load { seed, ..Load::default() });
         recorder.progress(50).await;
         let mut nemesis = Nemesis::new(seed);
-        // The leader stands still for longer than its clients wait, so some calls are never answered.
+        // The leader stands still for longer than its clients wait, so some calls are never
+        // answered.
         nemesis.strike("pause the leader", &mut cluster).await;
         nemesis.rage(&mut cluster, Instant::now() + Duration::from_secs(seconds)).await;
         recorder.progress(50).await;
@@ -41,7 +42,8 @@ fn under_faults_clients_see_one_store() {
     });
 }
 
-/// The judges find the old answers of a member that is cut off, if these are taken for current ones.
+/// The judges find the old answers of a member that is cut off, if these are taken for current
+/// ones.
 #[test]
 fn old_reads_of_a_real_cluster_are_found() {
     needs::require!(Slow);

@@ -66,7 +66,8 @@ impl Nemesis {
         }
     }
 
-    /// Brings about one of `FAULTS`, for a while. Some are still there afterwards, until the cluster is healed.
+    /// Brings about one of `FAULTS`, for a while. Some are still there afterwards, until the
+    /// cluster is healed.
     pub async fn strike(&mut self, fault: &str, cluster: &mut Cluster) {
         let all: Vec<Node> = (0..cluster.members.len()).collect();
         let leader = cluster.leader().await;
@@ -121,8 +122,8 @@ impl Nemesis {
         self.pause(500, 2500).await;
     }
 
-    /// Pauses a member for ten election timeouts. The others elect a leader and go on. The paused member wakes up as if
-    /// no time had passed.
+    /// Pauses a member for ten election timeouts. The others elect a leader and go on. The paused
+    /// member wakes up as if no time had passed.
     async fn stand_still(&self, cluster: &mut Cluster, node: Node) {
         cluster.pause(node);
         tokio::time::sleep(10 * cluster.options.election()).await;

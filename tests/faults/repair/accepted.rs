@@ -8,7 +8,8 @@ use crate::kit::scenario::with_own_cluster;
 
 const BUMP: &str = "--force-new-cluster-bump-amount=1000000000";
 
-/// A stopped cluster. The copy of member N has the keys up to `before-N`, and C knows that the others had more.
+/// A stopped cluster. The copy of member N has the keys up to `before-N`, and C knows that the
+/// others had more.
 async fn put_back() -> Cluster {
     let mut cluster = filled(3, direct("redb")).await;
     for node in [A, B, C] {

@@ -97,7 +97,8 @@ pub fn length(path: &Path) -> usize {
     fs::metadata(path).unwrap().len() as usize
 }
 
-/// Flips a bit in a small value of a filled member's engine. It is surely in the files after a clean stop.
+/// Flips a bit in a small value of a filled member's engine. It is surely in the files after a
+/// clean stop.
 pub fn flip_value(member: &Member) {
     at_each(&engine_files(member), b"value-0150", |path, at| flip(path, at + 9));
 }
@@ -116,7 +117,8 @@ pub fn flip_long_value(member: &Member) {
     at_each(&engine_files(member), b"value-0100", |path, at| flip(path, at + 9000));
 }
 
-/// Flips a bit `skip` bytes into the first `value` behind `key`. Some engines store all keys of a page before its values.
+/// Flips a bit `skip` bytes into the first `value` behind `key`. Some engines store all keys of a
+/// page before its values.
 pub fn flip_row(member: &Member, key: &[u8], value: &[u8], skip: usize) {
     at_each(&engine_files(member), key, |path, at| {
         let mut behind = [0; BLOCK];
@@ -147,7 +149,8 @@ pub fn roll_back(member: &Member) {
     fs::rename(member.dir.join("old"), &member.data).unwrap();
 }
 
-/// Lets [`fail_reads`] work from the member's next start on. Its program has to be linked dynamically.
+/// Lets [`fail_reads`] work from the member's next start on. Its program has to be linked
+/// dynamically.
 pub fn allow_read_errors(member: &mut Member) {
     static SHIM: OnceLock<Vec<u8>> = OnceLock::new();
     let path = member.dir.join("read_errors.so");

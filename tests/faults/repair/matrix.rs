@@ -62,7 +62,8 @@ enum Fault {
     RolledBack,
 }
 
-/// Snapshots come first, while the WAL is whole. The saved index comes last, because it needs many keys.
+/// Snapshots come first, while the WAL is whole. The saved index comes last, because it needs many
+/// keys.
 fn all_faults() -> Vec<Fault> {
     let at =
         |target, harms: &[Harm]| harms.iter().map(|&harm| At(target, harm)).collect::<Vec<_>>();
@@ -87,7 +88,8 @@ fn all_faults() -> Vec<Fault> {
     .concat()
 }
 
-/// The state of the member when the fault comes. A leader that stops in order is a follower by then.
+/// The state of the member when the fault comes. A leader that stops in order is a follower by
+/// then.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Moment {
     Stopped,

@@ -53,7 +53,8 @@ fn key(n: usize) -> String {
     format!("key-{n:04}")
 }
 
-/// 20 KB for each 100th key, else 100 bytes. It begins with `value-NNNN`, so that it can be found in a file.
+/// 20 KB for each 100th key, else 100 bytes. It begins with `value-NNNN`, so that it can be found
+/// in a file.
 fn value(n: usize) -> Vec<u8> {
     let mut value = format!("value-{n:04}").into_bytes();
     value.resize(if n.is_multiple_of(100) { 20_000 } else { 100 }, b'v');
@@ -144,8 +145,8 @@ fn repairs(member: &Member) -> usize {
     member.log_text().matches(REPAIRED).count()
 }
 
-/// Reads from the member until it has logged `count` repairs in all. No answer may be wrong, its process may not end, and
-/// afterwards [`all_agree`].
+/// Reads from the member until it has logged `count` repairs in all. No answer may be wrong, its
+/// process may not end, and afterwards [`all_agree`].
 async fn is_repaired(cluster: &mut Cluster, node: Node, count: usize) {
     let (client, began) = (cluster.client_within(node, Duration::from_secs(1)), Instant::now());
     while repairs(&cluster.members[node]) < count {

@@ -1,5 +1,5 @@
-//! A library for `LD_PRELOAD`, which `faults.rs` compiles. Reads of a file fail with EIO while the directory
-//! `UNREADABLE` has an entry with its inode number.
+//! A library for `LD_PRELOAD`, which `faults.rs` compiles. Reads of a file fail with EIO while the
+//! directory `UNREADABLE` has an entry with its inode number.
 
 use std::ffi::{c_char, c_int, c_void};
 use std::fs::File;

@@ -210,7 +210,8 @@ fn a_heartbeat_of_etcd_shows_a_rollback_without_a_witness() {
     });
 }
 
-/// Without a stream, messages are posted. The test takes such a POST in B's place, and passes its head on.
+/// Without a stream, messages are posted. The test takes such a POST in B's place, and passes its
+/// head on.
 #[test]
 fn a_post_of_a_witness_shows_a_rollback_only_to_its_receiver() {
     needs::require!(Slow);

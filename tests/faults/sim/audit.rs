@@ -19,7 +19,8 @@ pub struct RaftAudit {
     leaders: BTreeMap<u64, u64>,
     /// A hash of each entry, by index and term.
     entries: BTreeMap<(u64, u64), u64>,
-    /// The term of each entry that a leader has reported as committed, and the term of the first such leader.
+    /// The term of each entry that a leader has reported as committed, and the term of the first
+    /// such leader.
     committed: BTreeMap<u64, (u64, u64)>,
     /// The last vote that each member has sent: its term, and the candidate.
     votes: BTreeMap<u64, (u64, u64)>,
@@ -42,8 +43,9 @@ impl RaftAudit {
         }
     }
 
-    /// Looks at the state in which a member starts. It must not be free to vote again where it has voted. A new WAL may
-    /// lack a vote in a later term, whose candidate can never win (src/server/repair/mod.rs).
+    /// Looks at the state in which a member starts. It must not be free to vote again where it has
+    /// voted. A new WAL may lack a vote in a later term, whose candidate can never win
+    /// (src/server/repair/mod.rs).
     pub fn started(&mut self, member: u64, state: &raftpb::HardState, has_new_wal: bool) {
         let Some((term, candidate)) = self.votes.get(&member).copied() else { return };
         if has_new_wal && state.term < term {

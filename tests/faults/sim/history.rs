@@ -74,7 +74,8 @@ pub struct History {
     newest: i64,
     applied: u64,
     leases: BTreeMap<i64, Lease>,
-    /// Leases from before the cluster version 3.6. As in etcd, a restart forgets their checkpoints of that time.
+    /// Leases from before the cluster version 3.6. As in etcd, a restart forgets their checkpoints
+    /// of that time.
     early_leases: BTreeSet<LeaseId>,
     /// The voters that were seen last.
     voters: Vec<u64>,
@@ -223,8 +224,8 @@ impl History {
         ))
     }
 
-    /// Compares the whole state of a member with the states that others had after the same entry, and all of its keys
-    /// with those that the history makes.
+    /// Compares the whole state of a member with the states that others had after the same entry,
+    /// and all of its keys with those that the history makes.
     pub fn compare_whole(&mut self, shared: &Shared, now: &PublishedState) -> Result<(), String> {
         self.compare_state(shared, now)?;
         let revision = now.store.revision();
@@ -263,8 +264,8 @@ impl History {
         Ok(())
     }
 
-    /// A change of the members may not make a majority of voters that have never run. Only a member alone may let in a
-    /// second one.
+    /// A change of the members may not make a majority of voters that have never run. Only a member
+    /// alone may let in a second one.
     fn look_at_members(&mut self, now: &PublishedState) -> Result<(), String> {
         let members = || now.members.members();
         self.learners.extend(members().filter(|member| member.is_learner).map(|member| member.id));
@@ -331,7 +332,8 @@ impl History {
         changes.filter_map(|change| change.put.clone()).map(|kv| (kv.key, kv.value)).collect()
     }
 
-    /// Begins a new history that has to start with exactly `kept`. No other value of the old one may appear in it.
+    /// Begins a new history that has to start with exactly `kept`. No other value of the old one
+    /// may appear in it.
     ///
     /// # Errors
     /// A contradiction in the old history.
@@ -419,7 +421,8 @@ impl History {
         Ok(())
     }
 
-    /// Each put tells what came before it: when its key was created, and how often it was put since then.
+    /// Each put tells what came before it: when its key was created, and how often it was put since
+    /// then.
     fn check_versions(&self) -> Result<(), String> {
         let known = self.missed.first().copied().unwrap_or(i64::MAX);
         let mut pairs: BTreeMap<&Bytes, &KeyValue> = BTreeMap::new();

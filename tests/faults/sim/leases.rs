@@ -15,8 +15,8 @@ const TTL: i64 = 40;
 /// The pause before something is asked for again.
 const AGAIN: Duration = Duration::from_millis(100);
 
-/// Waits until every member knows the time that a new lease has left. Then a keep-alive has to give the lease all of its
-/// time back.
+/// Waits until every member knows the time that a new lease has left. Then a keep-alive has to give
+/// the lease all of its time back.
 pub async fn check(world: &World) {
     let user = if world.users.get() { User::Root } else { User::Anyone };
     let id = loop {

@@ -65,7 +65,8 @@ pub struct Options {
     pub kind: Option<Kind>,
     /// How long the faults of [`Kind::Faults`] strike.
     pub life: Duration,
-    /// Instead of all other faults, the first machine loses power at this change of its disk, counted from 0.
+    /// Instead of all other faults, the first machine loses power at this change of its disk,
+    /// counted from 0.
     pub power_lost_at: Option<u64>,
 }
 

@@ -19,8 +19,8 @@ use crate::world::{Failure, World};
 
 /// The pause before something is asked for again.
 const AGAIN: Duration = Duration::from_millis(200);
-/// After this time without new faults, no thread hangs any more, and the members have been in contact for long enough to
-/// let one of them go.
+/// After this time without new faults, no thread hangs any more, and the members have been in
+/// contact for long enough to let one of them go.
 const CALM: Duration = Duration::from_millis(5500);
 /// By when a member leads that is alone.
 const LEADS_WITHIN: Duration = Duration::from_secs(30);
@@ -50,8 +50,9 @@ async fn list(world: &World, without: usize) -> Option<(usize, Vec<pb::Member>)>
     None
 }
 
-/// Replaces members by new ones until `end`. Now and then a single member stays behind for a while. Each step is
-/// repeated until the list of members shows it, because an answer may be lost although its request was not.
+/// Replaces members by new ones until `end`. Now and then a single member stays behind for a while.
+/// Each step is repeated until the list of members shows it, because an answer may be lost although
+/// its request was not.
 pub async fn replace(world: Rc<World>, mut random: fastrand::Rng, end: Instant) {
     let size = world.machines.borrow().len();
     let mut generation = 0;
@@ -106,7 +107,8 @@ pub async fn replace(world: Rc<World>, mut random: fastrand::Rng, end: Instant) 
             let members = add(&world, at, &name, learner).await;
             world.count("member added");
             let mut heir = world.machines.borrow()[at].heir(&name, &members);
-            // With authentication, a promotion needs the certificate of a peer, and pipes have none.
+            // With authentication, a promotion needs the certificate of a peer, and pipes have
+            // none.
             heir.config.extra_mut().auto_promote = !world.users.get() && random.bool();
             world.machines.borrow_mut()[at] = heir;
             while world.process(at).is_none() {
@@ -135,7 +137,8 @@ fn all_know_the_voters(world: &World) -> bool {
     })
 }
 
-/// Ends a member whose last messages are still under way. They arrive when the network releases them.
+/// Ends a member whose last messages are still under way. They arrive when the network releases
+/// them.
 async fn fall_silent(world: &World, at: usize) -> Option<MemberId> {
     let id = world.process(at)?.access.member.id();
     world.network.hold(id);
@@ -156,10 +159,11 @@ async fn hand_over(world: &World) {
     }
 }
 
-/// Removes one of the last two members. Often the other one loses power right after, and then has to lead alone.
+/// Removes one of the last two members. Often the other one loses power right after, and then has
+/// to lead alone.
 ///
-/// Until the removal is answered there are no other faults. With raft, a member that does not learn that the other one
-/// has left for good waits for its vote for ever.
+/// Until the removal is answered there are no other faults. With raft, a member that does not learn
+/// that the other one has left for good waits for its vote for ever.
 async fn leave_alone(world: &World, at: usize, random: &mut fastrand::Rng) {
     let size = world.machines.borrow().len();
     let stays = |other: &usize| *other != at && !world.changing.borrow().contains(other);
@@ -224,8 +228,8 @@ fn peer_url_of(name: &str) -> String {
     Machine::new(name, &[], true).peer_url()
 }
 
-/// The names of all members, by somebody who knows the member at `url`. There may be no quorum before this member runs,
-/// so nobody else is asked.
+/// The names of all members, by somebody who knows the member at `url`. There may be no quorum
+/// before this member runs, so nobody else is asked.
 fn members_with(world: &World, url: &str) -> Option<Vec<String>> {
     world.running().into_iter().find_map(|at| {
         let now = world.process(at)?.access.member.now();
@@ -238,8 +242,8 @@ fn members_with(world: &World, url: &str) -> Option<Vec<String>> {
     })
 }
 
-/// Removes the member at `url`. An unhealthy cluster refuses this, and then the member stays. Without `end`, the
-/// removal is repeated until it succeeds.
+/// Removes the member at `url`. An unhealthy cluster refuses this, and then the member stays.
+/// Without `end`, the removal is repeated until it succeeds.
 pub(crate) async fn remove(world: &World, at: usize, url: &str, end: Option<Instant>) -> bool {
     let mut asked = false;
     while asked || end.is_none_or(|end| Instant::now() < end) {

@@ -73,7 +73,8 @@ struct Flight {
     number: u64,
     /// The member that has sent it, for itself or for another member.
     sender: u64,
-    /// Whether it comes as a request of its own, which the receiver can refuse, and not over a stream.
+    /// Whether it comes as a request of its own, which the receiver can refuse, and not over a
+    /// stream.
     posted: bool,
     message: raftpb::Message,
     /// The database that a snapshot comes with.
@@ -120,7 +121,8 @@ struct State {
     weather: Weather,
     flights: BinaryHeap<Reverse<Flight>>,
     flown: u64,
-    /// When the last message on the usual way from one to another arrives: there they keep their order.
+    /// When the last message on the usual way from one to another arrives: there they keep their
+    /// order.
     last: BTreeMap<(u64, u64), Instant>,
     /// Which machine does not reach which, by their places. A wiped member does not know its ID.
     cut: BTreeSet<(usize, usize)>,
@@ -198,7 +200,8 @@ impl Network {
         self.state.lock().connects(a, b)
     }
 
-    /// Tells the member on machine `at` that its connections to `peer` have closed, be it true or not.
+    /// Tells the member on machine `at` that its connections to `peer` have closed, be it true or
+    /// not.
     pub fn report_link_down(&self, at: usize, peer: MemberId) {
         for port in self.state.lock().ports.values().filter(|port| port.at == at) {
             port.raft.do_send(Link::Down(peer));
@@ -287,8 +290,8 @@ impl Network {
         self.state.lock().held.entry(from.0).or_default();
     }
 
-    /// What `from` has sent since [`Network::hold`] arrives now. Only its proposals are lost: their clients have gone on,
-    /// and may have written the same keys again.
+    /// What `from` has sent since [`Network::hold`] arrives now. Only its proposals are lost: their
+    /// clients have gone on, and may have written the same keys again.
     pub fn release(&self, from: MemberId) {
         let mut state = self.state.lock();
         let mut held = state.held.remove(&from.0).unwrap_or_default();
@@ -373,7 +376,8 @@ impl Network {
         }
     }
 
-    /// Sends a message; one that is lost at once is answered by false. `sender` may pass it on for another member.
+    /// Sends a message; one that is lost at once is answered by false. `sender` may pass it on for
+    /// another member.
     fn send(&self, sender: &Shared, message: raftpb::Message, database: Option<Vec<u8>>) -> bool {
         let claim = sender.claim();
         let (sender, report) = (sender.member_id, sender.report_of(MemberId(message.to)));
@@ -402,8 +406,8 @@ impl Network {
             // Half of the time its sender learns of it; of a snapshot always, which is a call.
             return message.r#type != MSG_SNAP && state.random.bool();
         }
-        // A proposal handed to the leader may arrive once at most: connections do not repeat, and raft
-        // would append it twice.
+        // A proposal handed to the leader may arrive once at most: connections do not repeat, and
+        // raft would append it twice.
         let doubled = if message.r#type == MSG_PROP { 0 } else { state.weather.doubled };
         let copies = 1 + u32::from(roll(&mut state.random, doubled));
         state.counts.add("message doubled", u64::from(copies - 1));
@@ -485,7 +489,8 @@ impl Network {
         }
     }
 
-    /// Connections of the machine `from` to the peer ports of others. They take time, so that faults strike between them.
+    /// Connections of the machine `from` to the peer ports of others. They take time, so that
+    /// faults strike between them.
     pub fn pipes(self: &Arc<Self>, from: usize) -> Pipes {
         let network = self.clone();
         Arc::new(move |url: &Url| {

@@ -32,7 +32,8 @@ const LEASE_ENDS_WITHIN: Duration = Duration::from_secs(20);
 /// By when every engine holds the last write for good, though nothing follows it.
 const DURABLE_WITHIN: Duration = Duration::from_secs(11);
 
-/// The steps at which the power fails, one of them in a life. Each has the name that it is counted by.
+/// The steps at which the power fails, one of them in a life. Each has the name that it is counted
+/// by.
 const STEPS: &[&str] = &[
     "alarm lifted by hand",
     "compaction",
@@ -155,7 +156,8 @@ async fn life(world: Rc<World>, mut random: fastrand::Rng, options: Options) -> 
     }
     let peace = options.power_lost_at.is_some();
     let has_damage = !peace && random.u32(0..if size == 1 { 4 } else { 2 }) == 0;
-    // Damage may strike a majority. The cluster may stop for good then, so no change of its members is begun.
+    // Damage may strike a majority. The cluster may stop for good then, so no change of its members
+    // is begun.
     let is_unlimited = has_damage && (size == 1 || random.u32(0..4) == 0);
     if has_damage {
         damage::prepare(&world);
@@ -352,8 +354,8 @@ pub fn heal(world: &World) {
     }
 }
 
-/// Every member has to serve writes again, and all come to the same state, which is the one that the history makes. The
-/// writes are in the name of `client`.
+/// Every member has to serve writes again, and all come to the same state, which is the one that
+/// the history makes. The writes are in the name of `client`.
 pub(crate) async fn recover(world: &Rc<World>, until: &Cell<i64>, client: usize) {
     let size = world.machines.borrow().len();
     // A disk that failed a moment ago may still end its member.
@@ -361,7 +363,8 @@ pub(crate) async fn recover(world: &Rc<World>, until: &Cell<i64>, client: usize)
     let serve = async {
         for at in 0..size {
             while !client.put_at(at).await {
-                // A leader that is short of space leaves the alarm of a removed member to the operator.
+                // A leader that is short of space leaves the alarm of a removed member to the
+                // operator.
                 let now = world.process(at).map(|process| process.access.member.now());
                 for removed in now.iter().flat_map(|now| now.members.removed()) {
                     disarm(world, at, Some(removed.0)).await;
@@ -565,7 +568,8 @@ fn exceed_quota(world: &Rc<World>, random: &mut fastrand::Rng, at: usize) {
     });
 }
 
-/// Somebody lifts the member's alarm by hand, whether it has space or not. `of` names another member's alarm instead.
+/// Somebody lifts the member's alarm by hand, whether it has space or not. `of` names another
+/// member's alarm instead.
 async fn disarm(world: &World, at: usize, of: Option<u64>) {
     let user = if world.users.get() { User::Root } else { User::Anyone };
     let disarmed = world.call(at, |access| async move {

@@ -86,8 +86,8 @@ pub async fn set_up(world: &Rc<World>) {
                 });
                 match asked.await {
                     Ok(()) => break,
-                    // The answer to an earlier try may have been late. Then the name exists already, or authentication
-                    // is on and requires a user.
+                    // The answer to an earlier try may have been late. Then the name exists
+                    // already, or authentication is on and requires a user.
                     Err(Failure::Status(status))
                         if matches!(
                             status.code(),

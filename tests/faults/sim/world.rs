@@ -122,7 +122,8 @@ impl World {
         }
     }
 
-    /// The power of a machine or of all machines fails if the step for that was made. It waits for the end of a calm.
+    /// The power of a machine or of all machines fails if the step for that was made. It waits for
+    /// the end of a calm.
     fn strike(&self) {
         if self.calm.get() || !self.strikes.take() {
             return;
@@ -252,8 +253,8 @@ impl World {
         }
     }
 
-    /// Begins the start of a member, unless its machine has a process. A start that fails without a reason is a
-    /// violation.
+    /// Begins the start of a member, unless its machine has a process. A start that fails without a
+    /// reason is a violation.
     pub fn start(&self, at: usize) {
         if self.machines.borrow()[at].is_idle() {
             self.execute(at, None);

@@ -22,7 +22,8 @@ use crate::kit::server::{get, op, put_of, revision, span};
 
 const USERS: [User; 1] = [("alice", &[(Type::Readwrite, "a/", "a0")])];
 
-/// Calls each method of the table with an empty request, so a method that is added later is tested too.
+/// Calls each method of the table with an empty request, so a method that is added later is tested
+/// too.
 #[tokio::test]
 async fn every_method_leaves_a_line() {
     needs::require!(Slow);

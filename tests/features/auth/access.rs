@@ -27,7 +27,8 @@ pub enum Need {
     Root,
 }
 
-/// The callers of each row, in this order. Each caller may do everything that the callers before it may.
+/// The callers of each row, in this order. Each caller may do everything that the callers before it
+/// may.
 const CALLERS: [&str; 4] = ["nobody", "plain", "granted", "root"];
 
 impl Need {

@@ -154,8 +154,8 @@ fn told_value(responses: &[pb::ResponseOp]) -> bool {
     })
 }
 
-/// A put within a transaction could tie a key to a lease of keys that the user may not write: when that
-/// lease ends, they all go.
+/// A put within a transaction could tie a key to a lease of keys that the user may not write: when
+/// that lease ends, they all go.
 #[tokio::test]
 async fn a_lease_of_others_in_a_transaction() {
     for kind in subjects_and_the_unsafe() {
@@ -184,7 +184,8 @@ async fn a_lease_of_others_in_a_transaction() {
     }
 }
 
-/// A user who may read a single key could watch from this key to the end of all keys, and saw every later key.
+/// A user who may read a single key could watch from this key to the end of all keys, and saw every
+/// later key.
 #[tokio::test]
 async fn a_watch_of_one_key_tells_of_no_other() {
     needs::require!(Slow);

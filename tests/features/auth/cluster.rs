@@ -53,8 +53,8 @@ async fn secured(options: Options, users: &[User]) -> Cluster {
 async fn secured_by(node: Node, options: Options, users: &[User]) -> Cluster {
     let cluster = Cluster::start(Program::from_env(), 3, options.with(&CHEAP)).await;
     secure(api(&cluster, node), users).await;
-    // A member that does not know yet that authentication is on proposes requests without the user, and these are
-    // refused.
+    // A member that does not know yet that authentication is on proposes requests without the user,
+    // and these are refused.
     join_all(ALL.map(|node| session(&cluster, node, "root"))).await;
     cluster
 }
@@ -63,8 +63,8 @@ fn mixed(programs: [Program; 3]) -> Options {
     Options { own_programs: programs.into(), ..Options::default() }
 }
 
-/// Checks that all members have the same data, and the same users as far as clients can see them. Root logs in on the
-/// member `by`.
+/// Checks that all members have the same data, and the same users as far as clients can see them.
+/// Root logs in on the member `by`.
 async fn agree(cluster: &Cluster, by: Node) {
     let root = session(cluster, by, "root").await;
     let header = root.api.kv.clone().range(root.ask(get("k"))).await.unwrap();
@@ -102,8 +102,8 @@ async fn agree(cluster: &Cluster, by: Node) {
     }
 }
 
-/// A token is good on every member as soon as one member has given it, even if the other member is far behind. In each
-/// round, every member gives a token, and all members are shown it at once.
+/// A token is good on every member as soon as one member has given it, even if the other member is
+/// far behind. In each round, every member gives a token, and all members are shown it at once.
 async fn tokens_are_good_everywhere(cluster: &Cluster, rounds: usize) {
     let apis = &ALL.map(|node| api(cluster, node));
     for round in 0..rounds {
@@ -172,8 +172,8 @@ impl Everywhere {
     }
 }
 
-/// A change made through the member `made` is seen through all members, which are asked at once. Passwords are set
-/// through `hashes`.
+/// A change made through the member `made` is seen through all members, which are asked at once.
+/// Passwords are set through `hashes`.
 async fn changes_are_seen(cluster: &Cluster, hashes: Node, made: Node) {
     let name = format!("u{made}");
     let hashing = session(cluster, hashes, "root").await;
@@ -194,8 +194,8 @@ async fn changes_are_seen(cluster: &Cluster, hashes: Node, made: Node) {
     assert_eq!(user.get().await, done);
     assert_eq!(user.put().await, done);
     root.grant(&name, (Type::Read, "k", "")).await.unwrap();
-    // A member that does not know of the change yet proposes a write with an old auth revision, and the write is
-    // refused for that. After a read, the member knows the change.
+    // A member that does not know of the change yet proposes a write with an old auth revision, and
+    // the write is refused for that. After a read, the member knows the change.
     assert_eq!(user.get().await, done);
     assert_eq!(user.put().await, denied);
     root.revoke(&name, "k", "").await.unwrap();
@@ -336,8 +336,8 @@ fn a_snapshot_brings_users_and_roles() {
     });
 }
 
-/// Puts more entries than members keep, and waits until all members except the absent ones have dropped them. A member
-/// keeps the entries before a snapshot only until it has saved the snapshot.
+/// Puts more entries than members keep, and waits until all members except the absent ones have
+/// dropped them. A member keeps the entries before a snapshot only until it has saved the snapshot.
 async fn outgrow_the_log(cluster: &Cluster, root: &Session, entries: u64) {
     let request = root.ask(pb::StatusRequest {});
     let before = root.api.maintenance.clone().status(request).await.unwrap().into_inner();
@@ -391,10 +391,11 @@ async fn received_a_snapshot(cluster: &Cluster, node: Node) {
     assert!(received, "member {node} caught up without a snapshot:\n{page}");
 }
 
-/// Logs in on one member and uses the token on another, for each combination of programs and leaders.
+/// Logs in on one member and uses the token on another, for each combination of programs and
+/// leaders.
 ///
-/// Passwords are set through a member of the installed etcd. Before 3.5, log entries have them in clear text, and each
-/// member hashes them itself. Such a member cannot use a hash in the entry.
+/// Passwords are set through a member of the installed etcd. Before 3.5, log entries have them in
+/// clear text, and each member hashes them itself. Such a member cannot use a hash in the entry.
 fn together(programs: [Program; 3]) {
     needs::require!(Etcd34);
     let hashes =
@@ -469,7 +470,8 @@ fn two_members_and_one_of_etcd() {
     together([Program::from_env(), Program::Etcd, Program::from_env()]);
 }
 
-/// etcd starts from Quorate's snapshot with the same users, roles and passwords, and requires a user.
+/// etcd starts from Quorate's snapshot with the same users, roles and passwords, and requires a
+/// user.
 #[tokio::test]
 async fn a_snapshot_is_restored_by_etcd() {
     needs::require!(Etcd34);

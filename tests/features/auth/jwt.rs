@@ -132,7 +132,8 @@ const METHODS: [&str; 13] = [
     "HS384", "HS512", "EdDSA",
 ];
 
-/// Each member accepts the tokens that any other member has signed, even if it runs another program.
+/// Each member accepts the tokens that any other member has signed, even if it runs another
+/// program.
 #[tokio::test]
 async fn every_method() {
     needs::require!(Slow, Openssl);

@@ -325,7 +325,8 @@ async fn the_auth_revision() {
     for kind in subjects() {
         let (member, root) = secured(kind, &[]).await;
         let mut last = root.auth_revision().await;
-        // Root was added, its role was added, and the role was granted. Switching authentication on does not count.
+        // Root was added, its role was added, and the role was granted. Switching authentication on
+        // does not count.
         assert_eq!(last, 4, "{kind:?}");
         let changes: Vec<(&str, u64, Result<(), GrpcError>)> = vec![
             ("user add", 1, root.add_user("u", "pw").await),

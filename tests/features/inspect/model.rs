@@ -251,7 +251,8 @@ fn a_namespace_of_the_proxy_hides_all_other_keys() {
     });
 }
 
-/// More keys than a slice has, more directories than a page has, and more revisions than the first watch has.
+/// More keys than a slice has, more directories than a page has, and more revisions than the first
+/// watch has.
 #[test]
 fn scans_go_on_over_slices_and_pages() {
     needs::require!(Slow);

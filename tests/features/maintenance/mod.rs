@@ -24,7 +24,8 @@ use crate::kit::rig::wait_for;
 /// For tests of the steps. Only those of the verdict need the default.
 const BRIEF: &str = "--stable-for=1s";
 
-/// Starts members of `etcd`, or else of Quorate. Each has a peer certificate under its name in `deck`.
+/// Starts members of `etcd`, or else of Quorate. Each has a peer certificate under its name in
+/// `deck`.
 pub async fn with_peer_tls(deck: &Deck, etcd: Option<&Path>, members: usize) -> Cluster {
     let mut cluster = prepare_peer_tls(deck, etcd, members, true);
     cluster.heal();

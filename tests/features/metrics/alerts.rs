@@ -89,8 +89,9 @@ const FAULTS: &[(&str, &[&str])] = &[
         ],
     ),
 ];
-/// Alerts whose faults take longer than a test: hours of growth, 100 MB of free pages, a slow network for minutes.
-/// A disk that fills needs a mount: `faults::cluster::disk` makes one, and `doctor` there has the alert's rule.
+/// Alerts whose faults take longer than a test: hours of growth, 100 MB of free pages, a slow
+/// network for minutes. A disk that fills needs a mount: `faults::cluster::disk` makes one, and
+/// `doctor` there has the alert's rule.
 const NOT_MADE: [&str; 4] = [
     "QuorateDiskNearlyFull",
     "etcdExcessiveDatabaseGrowth",
@@ -143,7 +144,8 @@ fn only_durations_are_hastened() {
     );
 }
 
-/// The rules of Quorate, and those of etcd if they have been rendered: as text, by their file names.
+/// The rules of Quorate, and those of etcd if they have been rendered: as text, by their file
+/// names.
 fn rules() -> BTreeMap<&'static str, String> {
     let own = read(&deploy().join("prometheus/quorate.rules.yml"));
     let own = own.replace("> 10 * 60", "> 10");
@@ -187,8 +189,8 @@ fn prometheus(jobs: &BTreeMap<&str, Vec<u16>>, dir: &Path) -> Prometheus {
     Prometheus::with(&config)
 }
 
-/// Waits until an alert has fired for a job. Some end soon, because they look back for a quarter of an hour, which is
-/// 15 seconds here.
+/// Waits until an alert has fired for a job. Some end soon, because they look back for a quarter of
+/// an hour, which is 15 seconds here.
 async fn fires(prometheus: &Prometheus, job: &str, alert: &str) {
     let alerts = format!("ALERTS{{job=\"{job}\",alertname=\"{alert}\",alertstate=\"firing\"}}");
     let query = format!("count_over_time({alerts}[1h])");
@@ -215,7 +217,8 @@ async fn write(client: Client) {
     }
 }
 
-/// Keeps several times as many bytes of writes under way as the smallest budget admits for a connection.
+/// Keeps several times as many bytes of writes under way as the smallest budget admits for a
+/// connection.
 fn flood(client: &Client) {
     for _ in 0..40 {
         let client = client.clone();
@@ -297,7 +300,8 @@ async fn raise_corrupt(client: &Client) {
     client.maintenance.clone().alarm(request).await.unwrap();
 }
 
-/// A watcher that reads nothing while much changes, and more connections than the member has descriptors for.
+/// A watcher that reads nothing while much changes, and more connections than the member has
+/// descriptors for.
 async fn misbehave(cluster: &Cluster) -> (crate::kit::rig::client::Watching, Vec<TcpStream>) {
     // These large puts share one thread with the clients of all other faults.
     let client = cluster.client_within(0, Duration::from_secs(30));
@@ -324,7 +328,8 @@ async fn spoil(certificate: &Path, client: SocketAddr, metrics: SocketAddr) {
     .await;
 }
 
-/// Two members whose certificate loses its names, and a port with their metrics. All of `deck` expires in a day.
+/// Two members whose certificate loses its names, and a port with their metrics. All of `deck`
+/// expires in a day.
 async fn without_names(deck: &Deck) -> (Cluster, u16) {
     let metrics = free_address();
     let own_args = vec![vec![format!("--listen-metrics-urls=http://{metrics}")]];
@@ -369,8 +374,9 @@ async fn lose_majority(cluster: &mut Cluster, prometheus: &Prometheus, job: &str
     0
 }
 
-/// Writes for ever to a member without a leader, which refuses each write after six seconds. The alerts look back for
-/// five seconds and want failures all the time, so the writers begin one after the other.
+/// Writes for ever to a member without a leader, which refuses each write after six seconds. The
+/// alerts look back for five seconds and want failures all the time, so the writers begin one after
+/// the other.
 fn fail_steadily(cluster: &Cluster, node: Node) {
     for n in 0..100 {
         let client = cluster.client(node);

@@ -212,8 +212,8 @@ fn promtool_reads_the_page_and_only_dislikes_names_of_etcd() {
     promtool.args(["check", "metrics"]);
     let output = launcher::run(promtool, &metrics.render());
     let said = String::from_utf8(output.stderr).expect("promtool writes text");
-    // The exit code is 0 for a perfect page, and 3 for names or helps against Prometheus's conventions. Any other code
-    // means an unreadable page.
+    // The exit code is 0 for a perfect page, and 3 for names or helps against Prometheus's
+    // conventions. Any other code means an unreadable page.
     assert!(matches!(output.status.code(), Some(0 | 3)), "{}: {said}", output.status);
     assert_eq!(output.status.code() == Some(3), !said.is_empty(), "{said}");
     for line in said.lines() {

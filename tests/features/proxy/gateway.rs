@@ -22,7 +22,8 @@ async fn gateway(endpoints: &[SocketAddr], more: &[&str]) -> Front {
     Front::start(&[&["gateway", "start", &endpoints], more].concat()).await
 }
 
-/// The next connection with a message. The look whether the gateway listens makes a connection too, without any.
+/// The next connection with a message. The look whether the gateway listens makes a connection too,
+/// without any.
 async fn accept(listener: &TcpListener) -> TcpStream {
     let accepted = async {
         loop {
@@ -127,7 +128,8 @@ async fn a_broken_connection_is_no_end() {
     assert_eq!(read.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
 }
 
-/// Thousands of idle connections take little memory. `GATEWAY_CONNECTIONS=10000` takes as many files.
+/// Thousands of idle connections take little memory. `GATEWAY_CONNECTIONS=10000` takes as many
+/// files.
 #[tokio::test]
 async fn idle_connections_are_cheap() {
     needs::require!(OpenFiles(2048));

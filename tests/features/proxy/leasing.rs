@@ -24,7 +24,8 @@ fn leased_reads(front: &Front) -> u64 {
     metric(front, "quorate_grpc_proxy_leased_reads_total")
 }
 
-/// Reads `key` until the proxy owns it. It begins without a session, and does not ask again for some time.
+/// Reads `key` until the proxy owns it. It begins without a session, and does not ask again for
+/// some time.
 async fn own(front: &Front, key: &str) {
     let before = leased_reads(front);
     wait_for("the proxy to own a key", || async {

@@ -176,7 +176,8 @@ fn proxies_follow_their_cluster_through_the_replacement_of_every_member() {
         for work in works {
             let proxy = work.proxy;
             let mut failed = work.end().await;
-            // A write that may have been executed is not sent again. Its member has left, or the leader has changed.
+            // A write that may have been executed is not sent again. Its member has left, or the
+            // leader has changed.
             let elections = (term(&cluster).await - before) as usize;
             let is_open = |call: &String| {
                 let ends = ["possibly due to previous leader failure", "server stopped"];

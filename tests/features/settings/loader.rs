@@ -443,8 +443,8 @@ nope: 1
     assert_eq!(told, BTreeSet::from(ends.map(|end| format!("{unknown}{end}"))));
 }
 
-/// What `etcd.conf.yml.sample` of etcd 3.7.1 sets, which people copy and change. Half of its keys are of
-/// releases long gone.
+/// What `etcd.conf.yml.sample` of etcd 3.7.1 sets, which people copy and change. Half of its keys
+/// are of releases long gone.
 const ETCDS_SAMPLE: &str = "
 name: 'default'
 data-dir:
@@ -1057,8 +1057,9 @@ fn the_members_samples_make_one_cluster() {
 fn single_lists_every_supported_key_with_its_default() {
     let (config, listed) = sample("single.yml");
     assert_eq!(config, Config::default());
-    // Without effect on a member that this release can serve; the engine, which a sample must not force upon a
-    // directory that holds another one; and what has another default with a certain kind of discovery, or other listen URLs.
+    // Without effect on a member that this release can serve; the engine, which a sample must not
+    // force upon a directory that holds another one; and what has another default with a certain
+    // kind of discovery, or other listen URLs.
     let idle = |flag: &Flag| {
         matches!(flag.name, "v2-deprecation" | "engine" | "discovery-fallback" | "enable-console")
     };

@@ -20,8 +20,8 @@ use crate::kit::rig::program::Program;
 use crate::kit::rig::{run, wait_for};
 use crate::kit::{Process, peers, ports, sole_member_flags};
 
-/// A client that shows `shown`, even if rustls would refuse it. It speaks TLS 1.2, where the handshake is complete
-/// only after the server's verdict.
+/// A client that shows `shown`, even if rustls would refuse it. It speaks TLS 1.2, where the
+/// handshake is complete only after the server's verdict.
 fn client(deck: &Deck, shown: &Issued) -> TlsConnector {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let mut roots = RootCertStore::empty();

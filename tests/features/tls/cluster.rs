@@ -17,8 +17,8 @@ use crate::kit::rig::{run, wait_for};
 /// Calls that are answered before and after what happens.
 const WARM: usize = 60;
 
-/// Runs a cluster under load through the loss of each member in turn, also of the leader. No acknowledged write may be
-/// lost, and all members must hold the same data in the end.
+/// Runs a cluster under load through the loss of each member in turn, also of the leader. No
+/// acknowledged write may be lost, and all members must hold the same data in the end.
 fn survives(options: Options) {
     run(async {
         let mut cluster = Cluster::start(Program::Quorate, 3, options).await;
@@ -193,8 +193,8 @@ fn a_member_that_speaks_no_tls_is_kept_out() {
     });
 }
 
-/// Certificates that are verified, but are not for where they are shown from: the same words from us
-/// and from etcd.
+/// Certificates that are verified, but are not for where they are shown from: the same words from
+/// us and from etcd.
 #[test]
 fn a_member_that_dials_from_elsewhere_is_kept_out() {
     needs::require!(Slow);

@@ -46,8 +46,8 @@ struct Seen {
     shown: Option<CertificateDer<'static>>,
 }
 
-/// A server like a peer's, with the certificate `issued`. It answers each byte with the next byte, and records its
-/// connections. It offers the same protocols as etcd's.
+/// A server like a peer's, with the certificate `issued`. It answers each byte with the next byte,
+/// and records its connections. It offers the same protocols as etcd's.
 async fn serve(deck: &Deck, issued: &Issued) -> (Url, Arc<Mutex<Vec<Seen>>>) {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let mut roots = rustls::RootCertStore::empty();

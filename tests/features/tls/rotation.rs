@@ -187,11 +187,11 @@ pub async fn all_ports(
     }
 }
 
-/// Breaks every connection between members, one member after the other, so that all connections are made anew. The
-/// clients of the member that is cut off rest, because their requests would be lost.
+/// Breaks every connection between members, one member after the other, so that all connections are
+/// made anew. The clients of the member that is cut off rest, because their requests would be lost.
 async fn reconnect_all(cluster: &mut Cluster, load: &Load) {
-    // The leader's turn is left out: without their leader, the others lose requests whatever the certificates are. The
-    // leader's connections break together with those of the others.
+    // The leader's turn is left out: without their leader, the others lose requests whatever the
+    // certificates are. The leader's connections break together with those of the others.
     let leader = cluster.leader().await;
     for node in MEMBERS.into_iter().filter(|node| *node != leader) {
         let others: Vec<Node> = MEMBERS.into_iter().filter(|other| *other != node).collect();

@@ -127,7 +127,8 @@ fn data_go_from_engine_to_engine() {
     fill(&first);
     let mut setups = vec![first];
     let mut rows = None;
-    // Each engine is the source once and the target once. The last step leads back to the first engine.
+    // Each engine is the source once and the target once. The last step leads back to the first
+    // engine.
     for (round, engine) in engines.iter().cycle().skip(1).take(engines.len()).enumerate() {
         let from = &setups.last().unwrap().data;
         let to = setups[0].temp.path().join(format!("to-{round}"));
@@ -315,8 +316,8 @@ fn large(engine: &BuiltIn) -> Setup {
     setup
 }
 
-/// When a file was last added to the unfinished member in `to`, or removed from it. A conversion that begins removes
-/// the earlier files.
+/// When a file was last added to the unfinished member in `to`, or removed from it. A conversion
+/// that begins removes the earlier files.
 fn changed(to: &Path) -> Option<SystemTime> {
     std::fs::metadata(to.join(CONVERTING)).and_then(|dir| dir.modified()).ok()
 }
@@ -345,7 +346,8 @@ fn an_interrupted_conversion_leaves_the_source_alone_and_is_run_again() {
         std::thread::sleep(Duration::from_millis(random.below(whole)));
         running.signal(signal);
         let status = running.join();
-        // A signal after the last step finds the directory complete, and the next conversion would refuse it.
+        // A signal after the last step finds the directory complete, and the next conversion would
+        // refuse it.
         if to.join("member").exists() {
             std::fs::remove_dir_all(&to).unwrap();
             continue;

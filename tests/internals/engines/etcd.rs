@@ -98,7 +98,8 @@ fn a_directory_of_etcd_is_opened_in_place() {
     let status: Value = serde_json::from_str(&written(&output)).unwrap();
     // 150 puts, a deletion, one more put, and ours.
     assert_eq!(status["revision"], 154, "{status}");
-    // The cluster now has the version of its only member. An older etcd refuses it and changes nothing.
+    // The cluster now has the version of its only member. An older etcd refuses it and changes
+    // nothing.
     let mut etcd = command(&data, free_address(), free_address());
     let mut etcd = Process::capture(etcd.arg("--logger=zap"));
     let ended = etcd.join();
@@ -146,8 +147,8 @@ fn a_directory_of_etcd_is_converted_to_each_engine() {
     assert!(!temp.path().join("never").exists());
 }
 
-/// Without a backup, etcd's guide for disasters uses the database of the dead member. So every write must reach the
-/// file without a later write and without an orderly end.
+/// Without a backup, etcd's guide for disasters uses the database of the dead member. So every
+/// write must reach the file without a later write and without an orderly end.
 #[test]
 fn the_file_of_a_killed_member_is_whole_without_its_log() {
     needs::require!(Etcd34);

@@ -30,7 +30,8 @@ fn check(rows: u64, length: impl Fn(&mut Rng) -> usize) {
     (0..rows / 2).for_each(|n| deletes.delete(Table::Key, key(n)));
     for built_in in persistent() {
         let (name, dir) = (built_in.name(), tempfile::tempdir().unwrap());
-        // bbolt's leaves hold whole values, and the copy leaves old versions of its last leaf as free pages.
+        // bbolt's leaves hold whole values, and the copy leaves old versions of its last leaf as
+        // free pages.
         let longest = puts.ops.iter().map(|op| op.len() as u64).max().unwrap_or(0);
         let spare = if name == "bbolt" { 2 * longest } else { 0 };
         let open = || built_in.open(dir.path(), &Options::defaults(built_in.about)).unwrap();
@@ -43,7 +44,8 @@ fn check(rows: u64, length: impl Fn(&mut Rng) -> usize) {
             engine.reclaim().unwrap();
             let (size, in_use) = sizes(&*engine);
             assert_agree(size, in_use, spare, name);
-            // Beforehand, it promises little space that does not come back, and notices deleted rows.
+            // Beforehand, it promises little space that does not come back, and notices deleted
+            // rows.
             assert!(
                 size <= expected + expected / 10 + SLACK + spare,
                 "{name}: {size}, not {expected}"

@@ -16,7 +16,8 @@ use quorate_proto::membershippb::ClusterVersionSetRequest;
 
 use crate::internals::mvcc::rig::{Rig, machine};
 
-/// The keys that begin with m may be read by user r, written by w, and both by b; n has no password.
+/// The keys that begin with m may be read by user r, written by w, and both by b; n has no
+/// password.
 struct Guarded {
     rig: Rig,
 }

@@ -129,7 +129,8 @@ async fn a_kill_amid_compaction_changes_no_hash() {
         last = server.put(&format!("key-{}", n % 7), &n.to_string()).await;
     }
     assert_eq!(server.compact(last - 50, false).await, Ok(last));
-    // The member remembers a compaction at its own revision, with the keys from before it. A restart forgets this.
+    // The member remembers a compaction at its own revision, with the keys from before it. A
+    // restart forgets this.
     let before = [server.hash(last - 49).await, server.hash(last).await];
     drop(server);
     let server = Server::start(dir.path()).await;

@@ -416,8 +416,8 @@ impl Run {
         }
     }
 
-    /// The history that a watcher replays. Revisions that a transaction has superseded itself may be gone at the
-    /// compact revision.
+    /// The history that a watcher replays. Revisions that a transaction has superseded itself may
+    /// be gone at the compact revision.
     fn compare_history(&self, now: &Snapshot, from: i64, to: i64) {
         let view = self.rig.engine.view().unwrap();
         let mut seen = Vec::new();
@@ -478,8 +478,8 @@ impl Run {
                 .into_iter()
                 .map(|c| ((c.revision, c.tombstone), c.stored.clone()))
                 .collect();
-            // If a transaction deletes and puts a key at the compact revision, the put starts its own generation. The
-            // twin ignores this case.
+            // If a transaction deletes and puts a key at the compact revision, the put starts its
+            // own generation. The twin ignores this case.
             let compacted = self.twin.compacted;
             let extra: Vec<_> =
                 stored.iter().filter(|row| !surviving.contains(row)).cloned().collect();

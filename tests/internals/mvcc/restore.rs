@@ -57,7 +57,8 @@ fn a_key_whose_lease_is_gone_stays_and_is_attached_to_nothing() {
     let mut machine = restored.machine;
     assert_eq!(machine.leases.lease_of(b"k"), None);
 
-    // The put cannot keep the lease of a missing key, so the transaction around it changes nothing either.
+    // The put cannot keep the lease of a missing key, so the transaction around it changes nothing
+    // either.
     let keeps = pb::PutRequest { key: "k".into(), ignore_lease: true, ..Default::default() };
     let op = |put| pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) };
     let other = pb::PutRequest { key: "other".into(), ..Default::default() };

@@ -47,7 +47,8 @@ fn saved(file: &[u8]) -> SavedIndex {
 /// A compaction to do.
 pub struct Due {
     pub compaction: Compaction,
-    /// The hash that must be complete before the first slice, and its progress; `None` if it is complete or impossible.
+    /// The hash that must be complete before the first slice, and its progress; `None` if it is
+    /// complete or impossible.
     hash: Option<(ScheduledCompaction, Option<KvHasher>)>,
 }
 
@@ -60,7 +61,8 @@ pub struct Rig {
     batches: Vec<Batch>,
     /// The batch that the committer has and has not committed yet.
     in_flight: Option<Batch>,
-    /// The compactions whose superseded revisions are not all dropped. The first compaction is under way.
+    /// The compactions whose superseded revisions are not all dropped. The first compaction is
+    /// under way.
     pub compactions: Vec<Due>,
     /// The hashes that the compactions computed before their first slice.
     pub hashes: Vec<KvHash>,
@@ -213,7 +215,8 @@ impl Rig {
         self.restart_with_file(lost, 0);
     }
 
-    /// As [`Rig::restart`]. The start finds the file of a saved index after which `newer` files were written.
+    /// As [`Rig::restart`]. The start finds the file of a saved index after which `newer` files
+    /// were written.
     pub fn restart_with_file(&mut self, lost: usize, newer: usize) {
         self.batches.truncate(self.batches.len().saturating_sub(lost));
         self.in_flight = None;

@@ -120,7 +120,8 @@ fn delete(words: &[&str]) -> pb::DeleteRangeRequest {
     pb::DeleteRangeRequest { key, range_end, prev_kv: words.get(1) == Some(&"prev") }
 }
 
-/// `target key = operand`. The operand `-` means no value, and `member:operand` sets another member of the union.
+/// `target key = operand`. The operand `-` means no value, and `member:operand` sets another member
+/// of the union.
 fn compare(words: &[&str]) -> pb::Compare {
     let [target, key, result, operand] = words else { panic!("no compare: {words:?}") };
     let names = ["version", "create", "mod", "value", "lease"];

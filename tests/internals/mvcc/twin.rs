@@ -421,9 +421,9 @@ impl Twin {
         })
     }
 
-    /// The revisions up to `at` that a compaction at `at` keeps, each with whether it is a tombstone. For each key,
-    /// this is the newest revision up to `at` in the first generation that ends at `at` or later, or else in the last
-    /// generation.
+    /// The revisions up to `at` that a compaction at `at` keeps, each with whether it is a
+    /// tombstone. For each key, this is the newest revision up to `at` in the first generation that
+    /// ends at `at` or later, or else in the last generation.
     pub fn kept(&self, at: i64) -> Vec<(Revision, bool)> {
         let mut generations: BTreeMap<&Bytes, Vec<Vec<(Revision, bool)>>> = BTreeMap::new();
         for change in &self.changes {
@@ -444,8 +444,8 @@ impl Twin {
             .collect()
     }
 
-    /// `HashKV` (docs/etcd/formats.md, "Hash of the keys") under a compaction at `compacted`, as if all superseded
-    /// revisions were gone.
+    /// `HashKV` (docs/etcd/formats.md, "Hash of the keys") under a compaction at `compacted`, as if
+    /// all superseded revisions were gone.
     pub fn hash(&self, at: i64, compacted: i64) -> u32 {
         let kept = self.kept(at).into_iter().filter(|(_, tombstone)| !tombstone);
         self.hash_keeping(kept.map(|(revision, _)| revision).collect(), at, compacted)

@@ -24,7 +24,8 @@ fn a_leader_whose_disk_hangs_hands_over_and_comes_back() {
         assert!(new != old && cluster.node(new).term() == Term(term.0 + 1));
         assert!(cluster.node(old).is_fenced() && !cluster.node(new).is_fenced());
         cluster.put(new, "b");
-        // The old leader stands in no election, not even on request, and its silence does not disturb the others.
+        // The old leader stands in no election, not even on request, and its silence does not
+        // disturb the others.
         cluster.node(old).campaign();
         cluster.tick(50);
         assert_eq!(cluster.node(old).role(), Role::Follower);
@@ -104,8 +105,8 @@ fn a_leader_that_nobody_could_replace_goes_on_without_its_disk() {
     assert_eq!(cluster.applied_data(), ["a"]);
 }
 
-/// A driver whose disk has enough pending writes takes no whole output. Messages that need no disk must not wait for
-/// it.
+/// A driver whose disk has enough pending writes takes no whole output. Messages that need no disk
+/// must not wait for it.
 #[test]
 fn what_needs_no_disk_does_not_wait_for_a_whole_output() {
     let mut cluster = Cluster::new(3, 9);
@@ -121,7 +122,8 @@ fn what_needs_no_disk_does_not_wait_for_a_whole_output() {
     assert!(output.number.is_none() && output.entries.is_empty() && output.leader.is_none());
     assert!(cluster.node(leader).output_beside_disk().is_none());
 
-    // The old leader learns of the new leader. It sends nothing in the new term, which is not on its disk yet.
+    // The old leader learns of the new leader. It sends nothing in the new term, which is not on
+    // its disk yet.
     let (from, term) = (leader % 3 + 1, cluster.node(leader).term().0 + 1);
     let heartbeat =
         Message { r#type: HEARTBEAT, from, to: leader, term, commit: 1, ..Default::default() };

@@ -82,7 +82,8 @@ fn a_second_conf_change_waits_for_the_first() {
 /// the raft log as they are.
 #[test]
 fn a_forwarded_conf_change_keeps_its_bytes() {
-    // Zero fields written out, as etcd up to 3.6 does: type UpdateNode, then AddLearnerNode with an unknown field 9.
+    // Zero fields written out, as etcd up to 3.6 does: type UpdateNode, then AddLearnerNode with an
+    // unknown field 9.
     for data in [&b"\x08\x00\x10\x02\x18\x02\x22\x02{}"[..], b"\x08\x05\x10\x03\x18\x07\x48\x01"] {
         let mut cluster = Cluster::new(3, 10);
         let leader = cluster.elect();

@@ -101,7 +101,8 @@ fn random_number(random: &mut Random, near: u64) -> u64 {
 /// A message that any member could have sent, close enough to the member's state to get far.
 fn random_message(random: &mut Random, node: &Node) -> Message {
     let (term, last, commit) = (node.term().0, node.last_index().0, node.committed().0);
-    // Most terms stay close. Otherwise the term would soon be so high that the member refuses every message.
+    // Most terms stay close. Otherwise the term would soon be so high that the member refuses every
+    // message.
     let near = if random.percent(3) { term + 1 } else { term };
     let term = if random.percent(3) { random_number(random, term) } else { near };
     let kind = random.index(21) as u32;
@@ -162,8 +163,8 @@ fn random_message(random: &mut Random, node: &Node) -> Message {
     }
 }
 
-/// 100,000 messages, invented or mutated, some to a member with a slow disk. The member accepts or refuses each
-/// message, and no message ends the process.
+/// 100,000 messages, invented or mutated, some to a member with a slow disk. The member accepts or
+/// refuses each message, and no message ends the process.
 #[test]
 fn no_message_ends_the_process() {
     let (mut taken, mut led) = (0, 0);
@@ -200,7 +201,8 @@ fn no_message_ends_the_process() {
                 _ => {}
             }
             if random.percent(60) {
-                // Entries that a stranger has made the member commit are applied without any comparison.
+                // Entries that a stranger has made the member commit are applied without any
+                // comparison.
                 while cluster.node(1).has_output() {
                     let output = cluster.node(1).output();
                     let member = cluster.member(1);

@@ -98,8 +98,8 @@ struct Member {
 }
 
 impl Member {
-    /// Whether the member has no pending work, like a member that does not run. Writes for a hanging disk do not count
-    /// as pending.
+    /// Whether the member has no pending work, like a member that does not run. Writes for a
+    /// hanging disk do not count as pending.
     fn idle(&self) -> bool {
         self.node.as_ref().is_none_or(|node| !node.has_output())
             && (self.hangs || self.writes.is_empty())
@@ -123,7 +123,8 @@ struct Cluster {
     /// Percent of messages lost and doubled.
     loss: u64,
     double: u64,
-    /// Whether snapshots are made when they are sent, with the entries that the sender has applied by then.
+    /// Whether snapshots are made when they are sent, with the entries that the sender has applied
+    /// by then.
     made_late: bool,
     /// The committed entries, as the first member that applied them saw them.
     log: BTreeMap<u64, Entry>,
@@ -140,7 +141,8 @@ fn conf_change(kind: ConfChangeType, node_id: u64) -> ConfChange {
     ConfChange { id: 7, r#type: kind as i32, node_id, context }
 }
 
-/// The seed of members that apply nothing ahead of their disks. With lower seeds they do, and higher ones vary.
+/// The seed of members that apply nothing ahead of their disks. With lower seeds they do, and
+/// higher ones vary.
 const WAITS_FOR_DISK: u64 = 21;
 
 fn config(id: u64, seed: u64) -> Config {
@@ -314,7 +316,8 @@ impl Cluster {
             }
             None => {
                 assert!(output.entries.is_empty() && output.snapshot.is_none());
-                // Only the commit index is new. It goes with the next write, or to the disk by itself.
+                // Only the commit index is new. It goes with the next write, or to the disk by
+                // itself.
                 if let Some(state) = output.hard_state {
                     match member.writes.back_mut() {
                         Some(write) => write.hard_state = Some(state),
@@ -529,8 +532,8 @@ impl Cluster {
     }
 }
 
-/// Thousands of steps with all kinds of faults, then a time without faults. All members must agree, and no committed
-/// entry may be lost.
+/// Thousands of steps with all kinds of faults, then a time without faults. All members must agree,
+/// and no committed entry may be lost.
 fn chaos(seed: u64, steps: usize) -> (u64, usize) {
     let mut cluster = Cluster::new(5, seed);
     cluster.add(6, Disk::default());
@@ -731,7 +734,8 @@ fn grow_and_shrink(seed: u64) -> usize {
     alone
 }
 
-/// Such a member answers reads without a question to others. Another member may apply an entry first, and acknowledge it.
+/// Such a member answers reads without a question to others. Another member may apply an entry
+/// first, and acknowledge it.
 #[test]
 fn a_member_that_decides_alone_knows_every_commit() {
     if let Ok(seed) = std::env::var("RAFT_SEED") {

@@ -103,8 +103,8 @@ fn a_read_follows_the_leader() {
     assert!(cluster.answered(follower, read));
 }
 
-/// The answer to a heartbeat comes so late that another member leads: it confirms the reads from that time, but no
-/// later read, whatever the context.
+/// The answer to a heartbeat comes so late that another member leads: it confirms the reads from
+/// that time, but no later read, whatever the context.
 #[test]
 fn a_late_answer_confirms_no_later_read() {
     // Members of etcd up to 3.6 ask again under the same context.
@@ -164,7 +164,8 @@ fn a_late_answer_confirms_no_later_read() {
     }
 }
 
-/// The leader is cut off and gets no ticks, as in a stopped process. Meanwhile, its successor commits a put.
+/// The leader is cut off and gets no ticks, as in a stopped process. Meanwhile, its successor
+/// commits a put.
 #[test]
 fn a_paused_leader_that_was_replaced_answers_no_read() {
     let mut cluster = Cluster::new(3, 11);

@@ -30,7 +30,8 @@ fn a_follower_answers_only_after_its_disk() {
     cluster.node(follower).step(append).expect("in order");
     cluster.drain(follower);
     assert!(cluster.network.is_empty());
-    // Questions and proposals to the leader do not depend on the follower's disk, so they do not wait for it.
+    // Questions and proposals to the leader do not depend on the follower's disk, so they do not
+    // wait for it.
     cluster.node(follower).propose(Bytes::from_static(b"b")).expect("knows the leader");
     cluster.node(follower).read_index(7);
     cluster.drain(follower);
@@ -146,7 +147,8 @@ fn a_lost_acknowledgement_is_asked_for_with_the_next_heartbeat() {
         cluster.network.retain(|message| message.from != deaf);
     }
     cluster.quiet();
-    // The follower has the entry and knows that it is committed, but the leader has no acknowledgement.
+    // The follower has the entry and knows that it is committed, but the leader has no
+    // acknowledgement.
     assert_eq!(cluster.node(deaf).last_applied(), cluster.node(leader).committed());
     let (told, last) = matched(&mut cluster);
     assert!(told < last);
@@ -155,7 +157,8 @@ fn a_lost_acknowledgement_is_asked_for_with_the_next_heartbeat() {
     assert_eq!(told, last);
 }
 
-/// The sole voter elects itself at once; a learner must not hear of it before term and vote are on disk.
+/// The sole voter elects itself at once; a learner must not hear of it before term and vote are on
+/// disk.
 #[test]
 fn a_sole_voter_is_silent_until_its_vote_is_on_disk() {
     let mut cluster = Cluster::new(1, 16);
@@ -209,7 +212,8 @@ fn a_late_rejection_is_ignored() {
     assert!(!cluster.node(leader).has_output());
 }
 
-/// Proposals a second through one voter whose disk answers at once. Run with `--release -- --ignored --nocapture`.
+/// Proposals a second through one voter whose disk answers at once. Run with
+/// `--release -- --ignored --nocapture`.
 #[test]
 #[ignore = "a measurement"]
 fn bench_sole_voter() {

@@ -45,8 +45,8 @@ fn a_disk_that_does_not_fit_together_is_refused() {
     );
 }
 
-/// The crash came after the entries were written but before the hard state, or after the engine had passed the hard
-/// state.
+/// The crash came after the entries were written but before the hard state, or after the engine had
+/// passed the hard state.
 #[test]
 fn commit_and_term_are_raised_to_what_the_disk_shows() {
     let restored = RestoredState {

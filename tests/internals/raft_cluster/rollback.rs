@@ -85,7 +85,8 @@ fn a_member_that_starts_from_a_copy_is_sent_no_snapshot() {
     }
 }
 
-/// A new leader may know less of the commit index than its follower, and needs its responses to send appends again.
+/// A new leader may know less of the commit index than its follower, and needs its responses to
+/// send appends again.
 #[test]
 fn heartbeats_below_the_snapshot_are_answered_within_an_election_timeout() {
     let restored = RestoredState {

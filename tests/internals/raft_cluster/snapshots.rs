@@ -28,7 +28,8 @@ fn a_follower_too_far_behind_gets_a_snapshot() {
     assert_eq!(cluster.members[&follower].applied, cluster.members[&leader].applied);
 }
 
-/// The sent snapshot is newer than the one that raft was offered, so the follower acknowledges more than raft expects.
+/// The sent snapshot is newer than the one that raft was offered, so the follower acknowledges more
+/// than raft expects.
 #[test]
 fn a_snapshot_may_be_newer_than_the_one_on_offer() {
     let mut cluster = Cluster::new(3, 21);
@@ -96,7 +97,8 @@ fn a_member_with_half_a_snapshot_does_not_campaign() {
             }
         }
     }
-    // A conf change from before the snapshot comes too late to be applied: its members know of it already.
+    // A conf change from before the snapshot comes too late to be applied: its members know of it
+    // already.
     let remove = conf_change(ConfChangeType::RemoveNode, 3);
     let state = cluster.node(1).apply_conf_change(Index(49), Some(&remove)).expect("sound");
     assert_eq!(state.voters, [1, 2, 3]);

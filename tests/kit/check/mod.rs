@@ -37,8 +37,8 @@ pub type Revision = i64;
 pub enum Guard {
     /// The key has this value.
     Value(Key, Value),
-    /// The key was last changed at this revision, 0 if it does not exist; the client knows from a read
-    /// that this means `value`.
+    /// The key was last changed at this revision, 0 if it does not exist; the client knows from a
+    /// read that this means `value`.
     Revision { key: Key, revision: Revision, value: Option<Value> },
 }
 
@@ -65,8 +65,8 @@ impl Step {
     }
 }
 
-/// A request: a transaction, of which a put, a get and a delete are the plain cases. No branch names a
-/// key in two steps.
+/// A request: a transaction, of which a put, a get and a delete are the plain cases. No branch
+/// names a key in two steps.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Call {
     pub when: Vec<Guard>,
@@ -207,7 +207,8 @@ impl History {
         self.revisions.len() as Revision + 1
     }
 
-    /// The changes of a revision; none for the empty store's revision and for revisions beyond the end.
+    /// The changes of a revision; none for the empty store's revision and for revisions beyond the
+    /// end.
     pub fn at(&self, revision: Revision) -> &[Change] {
         let changes =
             usize::try_from(revision - Self::FIRST).ok().and_then(|n| self.revisions.get(n));
@@ -234,7 +235,8 @@ pub enum Violation {
     Lost { operation: String, found: String },
     /// A revision was acknowledged to two writers, or a write is in the history twice.
     Twice { revision: Revision, operations: [String; 2] },
-    /// No client asked for the changes of this revision, or the client that did was told that they failed.
+    /// No client asked for the changes of this revision, or the client that did was told that they
+    /// failed.
     Invented { revision: Revision, changes: String, why: String },
     /// A reply does not show the state at its revision.
     Wrong { operation: String, expected: String },
@@ -307,8 +309,8 @@ pub struct Summary {
     pub steps: u64,
 }
 
-/// Asks all three judges about the operations of the clients, and about the events of each member's watch up to the
-/// final revision. `parts` are watches that were broken off.
+/// Asks all three judges about the operations of the clients, and about the events of each member's
+/// watch up to the final revision. `parts` are watches that were broken off.
 ///
 /// # Errors
 /// The violations, at least one.

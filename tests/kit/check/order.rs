@@ -20,7 +20,8 @@ use super::{
 /// The places of operations in the order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Placed {
-    /// The place at which the search tries each operation: its revision, with writers before readers.
+    /// The place at which the search tries each operation: its revision, with writers before
+    /// readers.
     pub hints: Vec<u64>,
     /// The number of unknown operations that have happened.
     pub happened: usize,
@@ -159,8 +160,8 @@ fn acknowledged(
         return Err(Violation::Lost { operation: operation.to_string(), found });
     }
     if !reply.wrote() {
-        // The operation saw everything up to its revision. So it is checked as if it stood at the next revision, which
-        // it does not make.
+        // The operation saw everything up to its revision. So it is checked as if it stood at the
+        // next revision, which it does not make.
         let (mut expected, changes) = states.run(&operation.call, revision + 1);
         expected.revision = revision;
         if *reply != expected || !changes.is_empty() {
@@ -181,7 +182,8 @@ fn acknowledged(
     Ok(())
 }
 
-/// The time from which on a revision was known to be complete: a client had an answer at this revision or a later one.
+/// The time from which on a revision was known to be complete: a client had an answer at this
+/// revision or a later one.
 struct Known(Vec<(Time, Revision)>);
 
 impl Known {
@@ -313,7 +315,8 @@ fn unacknowledged(
     if violations.is_empty() { Ok(placed) } else { Err(violations) }
 }
 
-/// Whether an operation without an answer can have made this revision; the error is the reason against it.
+/// Whether an operation without an answer can have made this revision; the error is the reason
+/// against it.
 fn could_be(
     operation: &Operation,
     revision: Revision,

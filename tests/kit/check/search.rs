@@ -32,8 +32,8 @@ pub fn check(operations: &[Operation], hints: &[u64]) -> Result<u64, Vec<Violati
     if violations.is_empty() { Ok(steps) } else { Err(violations) }
 }
 
-/// Keys that some call joins, with the operations on them. Operations that never happened are left out, and so are
-/// reads that may be old or have no answer, because they prove nothing.
+/// Keys that some call joins, with the operations on them. Operations that never happened are left
+/// out, and so are reads that may be old or have no answer, because they prove nothing.
 fn groups(operations: &[Operation]) -> Vec<(Vec<Key>, Vec<usize>)> {
     let mut root: BTreeMap<Key, Key> = BTreeMap::new();
     fn find(root: &BTreeMap<Key, Key>, mut key: Key) -> Key {
@@ -80,8 +80,8 @@ struct Search<'a> {
     operations: Vec<&'a Operation>,
     hints: Vec<u64>,
     keys: &'a [Key],
-    /// Operations not placed, as a list in the order of their calls: the next of each, by place + 1;
-    /// 0 is the head.
+    /// Operations not placed, as a list in the order of their calls: the next of each, by place +
+    /// 1; 0 is the head.
     next: Vec<usize>,
     previous: Vec<usize>,
     /// The number of answered operations that are not placed yet.
@@ -130,7 +130,8 @@ impl<'a> Search<'a> {
         self.previous[after] = place;
     }
 
-    /// The operations that may come next: those that began before any other remaining operation was over.
+    /// The operations that may come next: those that began before any other remaining operation was
+    /// over.
     fn candidates(&self) -> Vec<usize> {
         let mut found = Vec::new();
         let mut over = Time::MAX;
@@ -212,8 +213,8 @@ impl<'a> Search<'a> {
     }
 }
 
-/// A set of operations is named by the exclusive or of 128 random bits for each: that two sets share a
-/// name is no likelier than a broken memory, and could only hide an order, never feign one.
+/// A set of operations is named by the exclusive or of 128 random bits for each: that two sets
+/// share a name is no likelier than a broken memory, and could only hide an order, never feign one.
 fn mark(place: usize) -> u128 {
     let mix = |seed: u64| {
         let mut z = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);

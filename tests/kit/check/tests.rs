@@ -98,12 +98,13 @@ fn delete(key: Key) -> Call {
     Call::plain(Step::Delete(key))
 }
 
-/// A history of `n` calls at a time by ten clients: each happens at some moment of its span, a tenth
-/// of the answers get lost, and half of those calls get lost as well.
+/// A history of `n` calls at a time by ten clients: each happens at some moment of its span, a
+/// tenth of the answers get lost, and half of those calls get lost as well.
 fn random_history(seed: u64, n: usize) -> Twin {
     let mut random = Random::new(seed);
     let mut twin = Twin::new();
-    // Each call lasts for a span. Its effect happens at a moment in the span, and these moments order the calls.
+    // Each call lasts for a span. Its effect happens at a moment in the span, and these moments
+    // order the calls.
     let mut spans: Vec<(Time, Time, Time)> = Vec::new();
     let mut free = [0; 10];
     for _ in 0..n {

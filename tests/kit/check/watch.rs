@@ -13,8 +13,8 @@ pub struct Told {
     pub events: Vec<(Revision, Change)>,
 }
 
-/// All events that a member has sent to a watcher of all keys from revision 1 on. After a broken connection, the
-/// watcher continued behind the last revision that it had seen.
+/// All events that a member has sent to a watcher of all keys from revision 1 on. After a broken
+/// connection, the watcher continued behind the last revision that it had seen.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Log {
     pub member: usize,
@@ -29,8 +29,8 @@ impl Log {
     }
 }
 
-/// The history that all watches agree on, up to `last`; `parts` are watches that were broken off, which may have ended
-/// earlier.
+/// The history that all watches agree on, up to `last`; `parts` are watches that were broken off,
+/// which may have ended earlier.
 ///
 /// # Errors
 /// The faults of a watch, or the differences between two watches.

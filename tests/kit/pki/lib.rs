@@ -16,8 +16,8 @@ use rcgen::{
     PKCS_ECDSA_P256_SHA256, RevokedCertParams, SanType, SerialNumber, SignatureAlgorithm,
 };
 
-/// How long before now certificates begin to be valid, and how long after now they are unless a test
-/// says otherwise.
+/// How long before now certificates begin to be valid, and how long after now they are unless a
+/// test says otherwise.
 const SINCE: Duration = Duration::from_secs(3600);
 const VALID: Duration = Duration::from_secs(24 * 3600);
 
@@ -31,7 +31,8 @@ pub struct Authority {
     next_serial: Cell<u64>,
 }
 
-/// The content of a certificate. By default it is good for a server and a client on the loopback device.
+/// The content of a certificate. By default it is good for a server and a client on the loopback
+/// device.
 #[derive(Clone, Debug)]
 pub struct Leaf {
     pub common_name: Option<String>,
@@ -138,7 +139,8 @@ impl Authority {
     /// Signs a certificate for a new key.
     pub fn issue(&self, leaf: &Leaf) -> Issued {
         let number = self.next_serial.replace(self.next_serial.get() + 1);
-        // A serial number that differs from those of other CAs. The first bit is 0, so the number is positive.
+        // A serial number that differs from those of other CAs. The first bit is 0, so the number
+        // is positive.
         let mut serial = vec![0x51];
         serial.extend(self.pem.as_bytes().iter().rev().skip(40).take(3));
         serial.extend(&number.to_be_bytes()[4..]);
@@ -203,7 +205,8 @@ fn ca_params(name: &str) -> CertificateParams {
 }
 
 impl Issued {
-    /// Writes both files as `NAME.crt` and `NAME.key` into `dir`, in the place of any that are there.
+    /// Writes both files as `NAME.crt` and `NAME.key` into `dir`, in the place of any that are
+    /// there.
     pub fn write(&self, dir: &Path, name: &str) -> Files {
         let files =
             Files { cert: dir.join(format!("{name}.crt")), key: dir.join(format!("{name}.key")) };

@@ -39,8 +39,8 @@ pub struct Watching {
 }
 
 impl Client {
-    /// Creates a client that connects on its first use, with TLS if there is a `connector`. Must be called inside of a
-    /// runtime.
+    /// Creates a client that connects on its first use, with TLS if there is a `connector`. Must be
+    /// called inside of a runtime.
     pub fn new(port: u16, deadline: Duration, connector: Option<Connector>) -> Client {
         // The connector decides about TLS, not the URL.
         let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{port}")).unwrap();
@@ -61,7 +61,8 @@ impl Client {
         }
     }
 
-    /// Marks its gets and puts as etcd's Go client does, so that a member that cannot serve refuses them.
+    /// Marks its gets and puts as etcd's Go client does, so that a member that cannot serve refuses
+    /// them.
     pub fn moving_on(self) -> Client {
         Client { moves_on: true, ..self }
     }
@@ -183,7 +184,8 @@ impl Client {
     }
 
     pub async fn members(&self) -> Result<Vec<pb::Member>, Status> {
-        // The field that asks for a linearizable answer is unknown to older servers, which answer alike.
+        // The field that asks for a linearizable answer is unknown to older servers, which answer
+        // alike.
         let request = pb::MemberListRequest { linearizable: true };
         Ok(self.within(self.cluster.clone().member_list(request)).await?.members)
     }
@@ -237,8 +239,9 @@ pub fn revision(header: &Option<pb::ResponseHeader>) -> i64 {
     header.as_ref().expect("a response has a header").revision
 }
 
-/// Whether an error proves that the request had no effect and never will have one. After all other errors the request
-/// may have happened, or may still happen: a lost answer, a deadline, a fallen leader, a stopped member.
+/// Whether an error proves that the request had no effect and never will have one. After all other
+/// errors the request may have happened, or may still happen: a lost answer, a deadline, a fallen
+/// leader, a stopped member.
 pub fn certainly_failed(status: &Status) -> bool {
     // Without a connection, the request was not sent.
     let mut cause = status.source();

@@ -35,7 +35,8 @@ pub struct Options {
     pub seed: u64,
     /// The ports with TLS; `None` without TLS.
     pub secure: Option<Secure>,
-    /// Whether members dial each other without proxies. No link can be cut then, but a dial costs the test no CPU.
+    /// Whether members dial each other without proxies. No link can be cut then, but a dial costs
+    /// the test no CPU.
     pub is_direct: bool,
     /// Whether the members' files have to be on a real disk.
     pub is_on_disk: bool,
@@ -449,7 +450,8 @@ impl Cluster {
         self.leader_among(&self.running()).await
     }
 
-    /// Makes `node` the leader. If another member becomes the leader meanwhile, this member is asked next.
+    /// Makes `node` the leader. If another member becomes the leader meanwhile, this member is
+    /// asked next.
     pub async fn let_lead(&self, node: Node) {
         let id = self.id(node).await;
         wait_for("the wanted leader", || async {
@@ -495,8 +497,9 @@ impl Cluster {
         .await
     }
 
-    /// The time from `since` until a write through one of `nodes` is acknowledged. A new write is tried every 25 ms,
-    /// because a write to a lost leader may never be answered. Pauses of the machine do not count.
+    /// The time from `since` until a write through one of `nodes` is acknowledged. A new write is
+    /// tried every 25 ms, because a write to a lost leader may never be answered. Pauses of the
+    /// machine do not count.
     pub async fn writable_after(&self, nodes: &[Node], since: Instant) -> Duration {
         let pauses = Pauses::watch();
         let mut attempts = tokio::task::JoinSet::new();

@@ -44,8 +44,8 @@ where
     }
 }
 
-/// Adds up the time in which the machine lets nobody run. Members cannot act then, so tests take this time off what they
-/// measure.
+/// Adds up the time in which the machine lets nobody run. Members cannot act then, so tests take
+/// this time off what they measure.
 pub struct Pauses(Arc<Mutex<Looks>>);
 
 /// What a thread sees that looks at the clock all the time.

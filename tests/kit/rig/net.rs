@@ -1,5 +1,5 @@
-//! The network between members: a proxy in front of each member's peer port, and a rule for each ordered pair of
-//! members.
+//! The network between members: a proxy in front of each member's peer port, and a rule for each
+//! ordered pair of members.
 //!
 //! A connection carries bytes both ways, and a raft stream's data flows from the dialled member to
 //! the dialler. The rule for (a, b) therefore applies to all bytes from a to b, whichever of the
@@ -53,7 +53,8 @@ pub struct Rule {
 /// A member, by its number in the cluster.
 pub type Node = usize;
 
-/// Stands for all processes that are no members and may reach peer URLs. No rule holds for them, unless a test sets one.
+/// Stands for all processes that are no members and may reach peer URLs. No rule holds for them,
+/// unless a test sets one.
 pub const GUEST: Node = Node::MAX;
 
 #[derive(Default, Debug)]
@@ -114,8 +115,8 @@ impl Net {
         address
     }
 
-    /// Starts the process of member `node`. New connections wait meanwhile: the process may dial before its ID is known
-    /// here, and would be taken for a stranger.
+    /// Starts the process of member `node`. New connections wait meanwhile: the process may dial
+    /// before its ID is known here, and would be taken for a stranger.
     pub fn starts<P>(&self, node: Node, start: impl FnOnce() -> P, id: fn(&P) -> u32) -> P {
         let mut processes = self.state.processes.write().unwrap();
         let process = start();
@@ -205,7 +206,8 @@ impl State {
         held
     }
 
-    /// The member, or the guest, whose process has the socket that is connected from `from` to `to`.
+    /// The member, or the guest, whose process has the socket that is connected from `from` to
+    /// `to`.
     fn dialler(&self, from: SocketAddr, to: SocketAddr) -> Option<Node> {
         let processes = self.processes.read().unwrap().clone();
         let (SocketAddr::V4(from), SocketAddr::V4(to)) = (from, to) else { return None };
@@ -215,7 +217,8 @@ impl State {
     }
 }
 
-/// The inode of this machine's TCP socket at `local` that is connected to `remote`, by sock_diag(7).
+/// The inode of this machine's TCP socket at `local` that is connected to `remote`, by
+/// sock_diag(7).
 fn inode_of(local: SocketAddrV4, remote: SocketAddrV4) -> nix::Result<u32> {
     const SOCK_DIAG_BY_FAMILY: u16 = 20;
     const ANY: u32 = u32::MAX;
@@ -244,7 +247,8 @@ fn inode_of(local: SocketAddrV4, remote: SocketAddrV4) -> nix::Result<u32> {
     send(socket.as_raw_fd(), &ask, MsgFlags::empty())?;
     let mut answer = [0; 512];
     let length = recv(socket.as_raw_fd(), &mut answer, MsgFlags::empty())?;
-    // Anything else is an error: there is no such socket, or the kernel does not answer such questions.
+    // Anything else is an error: there is no such socket, or the kernel does not answer such
+    // questions.
     if length < 88 || answer[4..6] != SOCK_DIAG_BY_FAMILY.to_ne_bytes() {
         return Err(Errno::ENOENT);
     }
@@ -262,7 +266,8 @@ fn inode_in_table(local: SocketAddrV4, remote: SocketAddrV4) -> Option<u32> {
     table.lines().find_map(|line| {
         let mut fields = line.split_ascii_whitespace();
         let found = fields.nth(1)? == local && fields.next()? == remote;
-        // Before the inode: state, queues, timer, retransmits, user, timeout. Without an owner it is 0.
+        // Before the inode: state, queues, timer, retransmits, user, timeout. Without an owner it
+        // is 0.
         let inode = fields.nth(6)?;
         (found && inode != "0").then(|| inode.parse().ok())?
     })
@@ -301,10 +306,12 @@ async fn serve(
     let (member_reads, member_writes) = member.split();
     let there = carry(&state, (peer, node), dialler_reads, member_writes);
     let back = carry(&state, (node, peer), member_reads, dialler_writes);
-    // An error of one direction ends both. After an orderly end of one direction, the other may go on.
+    // An error of one direction ends both. After an orderly end of one direction, the other may go
+    // on.
     let ended = tokio::try_join!(there, back);
     if ended.is_err_and(|error| error.kind() == WAS_CUT) {
-        // These connections end with a reset, not in order. This call fails only if the socket is gone.
+        // These connections end with a reset, not in order. This call fails only if the socket is
+        // gone.
         dialler.set_zero_linger().ok();
         member.set_zero_linger().ok();
         state.resets.fetch_add(1, Ordering::Relaxed);
@@ -375,7 +382,8 @@ async fn deliver(
     mut pieces: mpsc::Receiver<(Instant, Vec<u8>)>,
 ) -> io::Result<()> {
     while let Some((due, piece)) = pieces.recv().await {
-        // A timer takes a millisecond even if it is due, and each message between members would pay for it.
+        // A timer takes a millisecond even if it is due, and each message between members would pay
+        // for it.
         if due > Instant::now() {
             tokio::time::sleep_until(due).await;
         }

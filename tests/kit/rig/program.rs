@@ -26,8 +26,8 @@ impl Program {
         programs
     }
 
-    /// The other side of a comparison: etcd, or else Quorate. The comparison then counts as skipped, but the test still
-    /// checks the values that it spells out.
+    /// The other side of a comparison: etcd, or else Quorate. The comparison then counts as
+    /// skipped, but the test still checks the values that it spells out.
     pub fn judge() -> Program {
         if needs::Need::Etcd34.is_met() { Program::Etcd } else { Program::Quorate }
     }

@@ -36,7 +36,8 @@ fn read(root: &Path, folder: &str, texts: &mut Texts) {
     }
 }
 
-/// A text as a single line: without line ends, and without the signs that begin a line of a comment.
+/// A text as a single line: without line ends, and without the signs that begin a line of a
+/// comment.
 struct Joined {
     text: String,
     /// The position of each line's first byte.
@@ -55,7 +56,8 @@ impl Joined {
         joined
     }
 
-    /// Every place of `word` that is no part of a longer word or path: its line, and the text behind it.
+    /// Every place of `word` that is no part of a longer word or path: its line, and the text
+    /// behind it.
     fn places<'a>(&'a self, word: &'a str) -> impl Iterator<Item = (usize, &'a str)> {
         self.text.match_indices(word).filter_map(move |(at, _)| {
             let before = self.text[..at].chars().next_back().unwrap_or(' ');

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The modules of `src/server/lib.rs` and `src/quorate/lib.rs`, from the lowest layer to the highest. ARCHITECTURE.md draws them.
+/// The modules of `src/server/lib.rs` and `src/quorate/lib.rs`, from the lowest layer to the
+/// highest. ARCHITECTURE.md draws them.
 const LAYERS: [&str; 22] = [
     "scheduler",
     "audit",
@@ -126,7 +127,8 @@ fn named(module: &[String], text: &str) -> Vec<(usize, Vec<String>)> {
     named
 }
 
-/// The imports within the crate whose sources are in `src`. Its integration tests and examples are crates of their own.
+/// The imports within the crate whose sources are in `src`. Its integration tests and examples are
+/// crates of their own.
 fn imports(root: &Path, src: &Path) -> Vec<Import> {
     let mut files = Vec::new();
     sources(src, &mut files);
@@ -167,8 +169,8 @@ fn no_import_points_upward() {
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 }
 
-/// The folders of the source `src` in which two paths part, if both go on into a folder there. The file `a.rs` belongs
-/// to the folder `a`.
+/// The folders of the source `src` in which two paths part, if both go on into a folder there. The
+/// file `a.rs` belongs to the folder `a`.
 fn part(src: &Path, one: &[String], other: &[String]) -> Option<(PathBuf, PathBuf)> {
     let common = one.iter().zip(other).take_while(|(a, b)| a == b).count();
     let folder = |path: &[String]| {
@@ -189,7 +191,8 @@ fn no_two_folders_import_each_other() {
         // The folders that import another folder, with a place.
         let mut folders: BTreeMap<(PathBuf, PathBuf), String> = BTreeMap::new();
         for Import { module, path, place } in imports(root, &src) {
-            // An actor's file declares the messages that it takes. So two actors that talk import each other.
+            // An actor's file declares the messages that it takes. So two actors that talk import
+            // each other.
             if let Some((from, to)) = part(&src, &module, &path)
                 && !from.starts_with("actors")
             {

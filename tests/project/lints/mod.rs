@@ -1,6 +1,7 @@
 //! Lints for the source tree and the documentation.
 
 mod citations;
+mod comments;
 mod kubeadm;
 mod layers;
 mod modules;

@@ -256,8 +256,8 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// Overwrites rows while a compaction drops the superseded rows in the same batches, as in the server. Then the
-    /// rest of the compaction runs alone.
+    /// Overwrites rows while a compaction drops the superseded rows in the same batches, as in the
+    /// server. Then the rest of the compaction runs alone.
     fn churn(&mut self) -> Result<(), WorkloadError> {
         self.commits(&Commits {
             name: "churn",

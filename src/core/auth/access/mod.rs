@@ -1,11 +1,13 @@
-//! Decides which requests a user may make (docs/etcd/api.md, "Permissions"). No other file decides it.
+//! Decides which requests a user may make (docs/etcd/api.md, "Permissions"). No other file decides
+//! it.
 //!
 //! [`need`] returns the permission that a call needs, and [`need_of_entry`] the permission that a
 //! log entry needs. [`AuthStore::check`] decides whether a caller has it. A transaction is
 //! flattened into one list of operations, nested transactions included, so every key is checked in
 //! the same way and none is missed.
 //!
-//! While authentication is off, no permission is needed: callers check [`AuthStore::enabled`] first.
+//! While authentication is off, no permission is needed: callers check [`AuthStore::enabled`]
+//! first.
 //!
 //! **Invariant**: every `match` over requests here is exhaustive, so a new request type does not
 //! compile until it has a required permission. An unknown request is refused.

@@ -454,7 +454,8 @@ fn make(change: Change, store: &mut AuthStore, leases: &mut LeaseTable, model: &
     model.store = store.clone();
 }
 
-/// Takes the permissions of a role from the store, because the store has its own rule for replacing permissions.
+/// Takes the permissions of a role from the store, because the store has its own rule for replacing
+/// permissions.
 fn read_permissions(store: &AuthStore, role: &'static str, model: &mut Model) {
     let held = store.roles[role].key_permission.iter();
     let plain = held.map(|held| (held.perm_type(), held.key.to_vec(), held.range_end.to_vec()));

@@ -67,7 +67,8 @@ impl Contacts {
         2 * (heard + 1) > self.silent.len() + 1
     }
 
-    /// Whether there has been no leader for an election timeout, and there is no quorum to elect one.
+    /// Whether there has been no leader for an election timeout, and there is no quorum to elect
+    /// one.
     pub fn is_isolated(&self) -> bool {
         self.leaderless >= Some(self.election_ticks) && !self.has_quorum()
     }

@@ -161,7 +161,8 @@ impl Node {
             return;
         }
         let (followers, log) = (self.followers(), &self.raw.raft.raft_log);
-        // A slow disk costs the clients nothing while the leader applies ahead of it, but a transfer would.
+        // A slow disk costs the clients nothing while the leader applies ahead of it, but a
+        // transfer would.
         let reached = log.persisted.max(self.window.applied());
         let decision = self.failover.placement.tick(log.committed, reached, &followers);
         if let Some((to, cause)) = decision {

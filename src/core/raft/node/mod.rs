@@ -73,7 +73,8 @@ pub struct Node {
     /// For this many more ticks under a leader, a heartbeat with a commit index below `start_index`
     /// is answered with an append response.
     announce_ticks: usize,
-    /// A term, and the last index that this member has acknowledged in it, as far as heartbeats show.
+    /// A term, and the last index that this member has acknowledged in it, as far as heartbeats
+    /// show.
     acknowledged: (u64, u64),
     removed: bool,
     quarantined: bool,
@@ -367,9 +368,10 @@ impl Node {
         }
     }
 
-    /// Applies the conf change committed at `index`, and returns the members after it. Call it for each conf change, in
-    /// order, before [`Node::applied`]. `None` stands for a change that the membership refused, which changes nothing.
-    /// A change that a received snapshot covers changes nothing either: the members are already the snapshot's.
+    /// Applies the conf change committed at `index`, and returns the members after it. Call it for
+    /// each conf change, in order, before [`Node::applied`]. `None` stands for a change that the
+    /// membership refused, which changes nothing. A change that a received snapshot covers changes
+    /// nothing either: the members are already the snapshot's.
     ///
     /// A leader that is no longer a voter steps down.
     ///
@@ -416,8 +418,8 @@ impl Node {
         self.settle();
     }
 
-    /// Hands leadership to the voter `to`. Has no effect if this member does not lead. The transfer ends with the next
-    /// [`LeaderChange`], or after an election timeout without success.
+    /// Hands leadership to the voter `to`. Has no effect if this member does not lead. The transfer
+    /// ends with the next [`LeaderChange`], or after an election timeout without success.
     pub fn transfer_leader(&mut self, to: MemberId) {
         if self.is_leader() {
             self.raw.transfer_leader(to.0);
@@ -455,7 +457,8 @@ impl Node {
         Index(self.raw.store().within(bytes)).min(self.last_settled())
     }
 
-    /// As [`Node::compact_to_bytes`], but a leader keeps every entry that a member has not acknowledged.
+    /// As [`Node::compact_to_bytes`], but a leader keeps every entry that a member has not
+    /// acknowledged.
     pub fn compact_replicated(&mut self, bytes: usize) {
         let members = self.raw.raft.prs().iter().filter(|_| self.is_leader());
         let matched = members.map(|(_, progress)| progress.matched);
@@ -474,8 +477,8 @@ impl Node {
         self.disk.lags()
     }
 
-    /// Whether a stalled disk keeps this follower from serving: it cannot apply what is committed, may send
-    /// nothing until its term is on disk, or hears no leader and cannot help to elect one.
+    /// Whether a stalled disk keeps this follower from serving: it cannot apply what is committed,
+    /// may send nothing until its term is on disk, or hears no leader and cannot help to elect one.
     pub fn is_fenced(&self) -> bool {
         self.disk.is_stalled()
             && !self.is_leader()

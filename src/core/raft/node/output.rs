@@ -42,8 +42,8 @@ impl Node {
             || self.next_early().is_some()
     }
 
-    /// The work to do now. Persist and apply outputs in the order in which they are returned. The next output may be
-    /// taken before the last is persisted.
+    /// The work to do now. Persist and apply outputs in the order in which they are returned. The
+    /// next output may be taken before the last is persisted.
     pub fn output(&mut self) -> Output {
         let mut output = self.next_output();
         self.hand_out_early(&mut output.committed);
@@ -123,7 +123,8 @@ impl Node {
         output
     }
 
-    /// The next entry to apply, if it is committed and may be applied before this member has persisted it.
+    /// The next entry to apply, if it is committed and may be applied before this member has
+    /// persisted it.
     fn next_early(&self) -> Option<&eraftpb::Entry> {
         let (log, index) = (&self.raw.raft.raft_log, self.window.next());
         if index > log.committed {
@@ -224,7 +225,8 @@ impl Node {
         self.backlog_bytes_max = bytes;
     }
 
-    /// The bytes of the entries that wait for the disk or the applier, and on a leader for a quorum.
+    /// The bytes of the entries that wait for the disk or the applier, and on a leader for a
+    /// quorum.
     pub fn backlog_bytes(&self) -> usize {
         let log = &self.raw.raft.raft_log;
         // A follower that has applied all it can must accept entries, however long its raft log is,

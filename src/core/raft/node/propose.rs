@@ -19,8 +19,8 @@ impl Node {
         self.propose_entries(vec![eraftpb::Entry { data, ..Default::default() }])
     }
 
-    /// Proposes consecutive entries, all or none. This is cheaper than single proposals, because each proposal is a
-    /// message to each follower.
+    /// Proposes consecutive entries, all or none. This is cheaper than single proposals, because
+    /// each proposal is a message to each follower.
     ///
     /// Returns the only term that the entries can get, or `None` if the leader does not accept
     /// stamped proposals.

@@ -38,7 +38,7 @@ impl Node {
 
     pub(super) fn ask_read(&mut self, context: u64) {
         if self.is_leader() && !self.committed_in_term() {
-            return; // asked at the first commit of the term
+            return; // The read is requested at the first commit of the term.
         }
         let data = self.question(&context.to_be_bytes());
         let entry = eraftpb::Entry { data, ..Default::default() };

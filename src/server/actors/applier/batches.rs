@@ -15,8 +15,8 @@
 //! - always with the `bbolt` engine, because other tools read its file
 //!
 //! Until a value is in the engine, reads find it in the MVCC snapshot's overlay. From 16 MiB there,
-//! the applier slows down to the speed of the engine (`src/core/policy/write_throttle.rs`). At 64 MiB it
-//! pauses. A small memory budget lowers both limits.
+//! the applier slows down to the speed of the engine (`src/core/policy/write_throttle.rs`). At 64
+//! MiB it pauses. A small memory budget lowers both limits.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

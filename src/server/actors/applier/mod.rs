@@ -207,7 +207,8 @@ impl Applier {
         }
     }
 
-    /// Applies entries in memory, and replies before the engine has them: a majority has synced them.
+    /// Applies entries in memory, and replies before the engine has them: a majority has synced
+    /// them.
     fn apply(&mut self, apply: Apply, ctx: &mut Context<Self>) {
         let last = apply.last_index();
         self.batches.last_entry = last;

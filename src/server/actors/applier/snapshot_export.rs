@@ -22,8 +22,8 @@ use crate::state::shared::{PublishedState, Shared};
 /// Exports a snapshot for a peer, with at least all entries that were applied before this call. Its
 /// temporary file goes into `dir`, and is removed on failure.
 ///
-/// The engine is not synced, because this member's WAL has all its entries, and the receiver syncs the
-/// file.
+/// The engine is not synced, because this member's WAL has all its entries, and the receiver syncs
+/// the file.
 pub async fn export(
     shared: &Arc<Shared>,
     applier: &Addr<Applier>,

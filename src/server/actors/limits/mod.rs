@@ -1,8 +1,8 @@
 //! The rule keeper: decides which rules are in force (docs/limits.md).
 //!
 //! - in: `AddRule`, `RemoveRule`, `BeginTrial` and `EndTrial` from member/limits.rs
-//! - out: the policy to the shared limiter; `RulesChanged` to the watch hub; `CatchUp` to the prefix
-//!   counter (`counter.rs`)
+//! - out: the policy to the shared limiter; `RulesChanged` to the watch hub; `CatchUp` to the
+//!   prefix counter (`counter.rs`)
 //!
 //! Rules are not stored as keys, because they must be changeable under NOSPACE and without a
 //! quorum. A change takes effect before it is saved, and this actor never blocks on the disk.

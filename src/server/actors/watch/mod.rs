@@ -1,7 +1,7 @@
 //! The watch hub actor: receives events, and sends responses to the matching streams.
 //!
-//! - in: `Events` from the applier; `StreamRequest`, `Close`
-//!   from member/watch.rs; `Open`, `Delivered` from `outbox.rs`; `RulesChanged` from the rule keeper
+//! - in: `Events` from the applier; `StreamRequest`, `Close` from member/watch.rs; `Open`,
+//!   `Delivered` from `outbox.rs`; `RulesChanged` from the rule keeper
 //! - out: responses to each stream's [`Outbox`]; history scans and large encodings to the reader
 //!   threads (`jobs.rs`)
 //!

@@ -4,8 +4,8 @@
 //! looks at the published state before it handles any message. So no event that was applied after a
 //! right has ended reaches its watcher.
 //!
-//! Such a watcher is paused. An operator who changes a role often revokes and grants again, so it is
-//! cancelled only after [`GRACE`]. A block pauses for as long as it lasts, because many programs
+//! Such a watcher is paused. An operator who changes a role often revokes and grants again, so it
+//! is cancelled only after [`GRACE`]. A block pauses for as long as it lasts, because many programs
 //! never open a cancelled watch again.
 
 use std::sync::Arc;
@@ -37,7 +37,8 @@ pub struct Permit {
     holder: Arc<Holder>,
     /// Whether it needs its user's right to read. It does not if authentication was off.
     is_checked: bool,
-    /// Whether a block pauses it. The watcher of a waiting lock has to go on, or all behind it would wait.
+    /// Whether a block pauses it. The watcher of a waiting lock has to go on, or all behind it
+    /// would wait.
     is_limited: bool,
     /// When it is cancelled, unless that right returns.
     deadline: Option<Uptime>,

@@ -48,7 +48,8 @@ pub struct Account {
     pub(crate) progress: Arc<Progress>,
     pub(crate) send_turns: SendTurns,
     pub(super) calls: BatchedCounter<CALLS_GRAIN>,
-    /// When the connection was opened or its last call ended, in milliseconds of the budget's clock.
+    /// When the connection was opened or its last call ended, in milliseconds of the budget's
+    /// clock.
     pub(super) used_at: AtomicU64,
     pub(super) has_called: AtomicBool,
     has_long_request: AtomicBool,

@@ -43,7 +43,8 @@ impl Buf for ChargedChunk {
     }
 }
 
-/// The charge for a response that is not encoded yet. It travels in the response's extensions to its [`MeteredResponse`].
+/// The charge for a response that is not encoded yet. It travels in the response's extensions to
+/// its [`MeteredResponse`].
 #[derive(Clone)]
 pub struct ResponseCharge(#[allow(dead_code, reason = "held, not read")] Arc<Charge>);
 

@@ -1,4 +1,5 @@
-//! The web console at `/console/` of a client port. The crate `quorate-console` has the page and its API.
+//! The web console at `/console/` of a client port. The crate `quorate-console` has the page and
+//! its API.
 //!
 //! The console calls this member's gRPC services in-process, with the identity of the visitor's own
 //! connection. It never uses the member's certificates.

@@ -1,4 +1,5 @@
-//! Spells the headers of a WebSocket handshake as RFC 6455 and etcd do. Title case would give `Sec-Websocket-Accept`.
+//! Spells the headers of a WebSocket handshake as RFC 6455 and etcd do. Title case would give
+//! `Sec-Websocket-Accept`.
 
 use std::convert::Infallible;
 use std::future::ready;

@@ -75,8 +75,8 @@ impl Gateway {
                 {
                     body.never_reserve();
                 }
-                // Only the account is passed on. The other extensions hold the client's certificate, which gives a
-                // JSON call no permissions.
+                // Only the account is passed on. The other extensions hold the client's
+                // certificate, which gives a JSON call no permissions.
                 let mut extensions = Extensions::default();
                 if let Some(account) = account {
                     extensions.insert(account.clone());

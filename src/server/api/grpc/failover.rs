@@ -36,8 +36,8 @@ pub fn moves_on(member: &Member, origin: RequestContext<'_>) -> bool {
         && origin.extensions.get::<InternalCall>().is_none()
 }
 
-/// Handles one request of a stream. If the client [`moves_on`], a refusal is delayed, because the Go
-/// client opens its next stream at once, and does so without a limit.
+/// Handles one request of a stream. If the client [`moves_on`], a refusal is delayed, because the
+/// Go client opens its next stream at once, and does so without a limit.
 pub async fn in_stream<T>(
     member: &Member,
     moves_on: bool,

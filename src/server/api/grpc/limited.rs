@@ -1,7 +1,8 @@
 //! Submits v3 calls to the blocks, the rates and `max-watches`.
 //!
-//! Only the requests that [`operations`] lists are limited. All others have to work in an emergency:
-//! keep-alives, revokes, unlocks, logins, compaction, health, and the calls of operators.
+//! Only the requests that [`operations`] lists are limited. All others have to work in an
+//! emergency: keep-alives, revokes, unlocks, logins, compaction, health, and the calls of
+//! operators.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -54,7 +55,8 @@ async fn judge(
     let of_lock;
     match &queued {
         Some((key, value)) => {
-            // Locks and elections leave it to their inner calls to identify the caller, and to fail.
+            // Locks and elections leave it to their inner calls to identify the caller, and to
+            // fail.
             let Ok(found) = access.principal(origin.credentials()).await else {
                 return Ok(Turn::default());
             };

@@ -408,7 +408,8 @@ impl Watch {
                         let permission =
                             failover::in_stream(&access.member, moves_on, permission).await;
                         if permission.as_ref().is_err_and(status::is_not_serving) {
-                            // A cancelled watcher would be gone for good, but a stream is opened again.
+                            // A cancelled watcher would be gone for good, but a stream is opened
+                            // again.
                             fail.send(status::no_connection()).ok();
                             return;
                         }

@@ -76,7 +76,8 @@ async fn health(State(subject): State<Subject>, request: Request) -> Response {
 /// Returns why `/health` is false, or `None` if the member is healthy.
 async fn ill(member: &dyn PageSource, excluded: &[String], serializable: bool) -> Option<String> {
     if member.is_damaged() {
-        // Older kubeadm and RKE2 probe liveness with `serializable=true`, and a restart would only interrupt the repair.
+        // Older kubeadm and RKE2 probe liveness with `serializable=true`, and a restart would only
+        // interrupt the repair.
         return (!serializable).then(|| "MEMBER DAMAGED".into());
     }
     let alarms = member.alarms();

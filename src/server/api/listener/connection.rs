@@ -1,6 +1,7 @@
 //! Runs hyper on one connection, with its protocol settings and its shutdown.
 //!
-//! The layers from the socket up: TLS, write coalescing, the [`ReceiveWindow`], the [`Guard`], hyper, the [`Dispatcher`].
+//! The layers from the socket up: TLS, write coalescing, the [`ReceiveWindow`], the [`Guard`],
+//! hyper, the [`Dispatcher`].
 
 use std::error::Error;
 use std::future::poll_fn;

@@ -71,7 +71,8 @@ impl Dispatcher {
         Rc::new(Dispatcher { served, account, tls, extensions, kept })
     }
 
-    /// Admits a request, charges it to its connection, and calls its service. The body has not been read yet.
+    /// Admits a request, charges it to its connection, and calls its service. The body has not been
+    /// read yet.
     pub fn dispatch(self: Rc<Self>, mut request: Request<Incoming>) -> ResponseFuture {
         let account = self.account.clone();
         let for_grpc = self.is_for_grpc(&request);

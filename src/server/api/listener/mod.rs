@@ -1,8 +1,8 @@
 //! The client port. Serves gRPC over HTTP/2 and plain HTTP/1.1, with or without TLS. A connection's
 //! first bytes determine its protocol.
 //!
-//! `bind.rs` binds sockets, `connection.rs` runs hyper on a connection, `dispatch.rs` is the entry point of every request,
-//! `services.rs` finds the service of a gRPC request.
+//! `bind.rs` binds sockets, `connection.rs` runs hyper on a connection, `dispatch.rs` is the entry
+//! point of every request, `services.rs` finds the service of a gRPC request.
 //!
 //! Connections are accepted on a single thread and assigned round-robin to the transport threads.
 //! Each transport thread is a single-threaded runtime that keeps its connections until they close,

@@ -185,7 +185,8 @@ impl Tokens {
             self.forget_ended(token, &known);
             return None;
         }
-        // Each thread keeps its own copy of the name: the reference count of a shared name would be contended.
+        // Each thread keeps its own copy of the name: the reference count of a shared name would be
+        // contended.
         let bearer = match &known {
             TokenKind::Simple(stored) => {
                 Bearer { user: Arc::from(&*stored.user), revision: None, stamp: None }

@@ -33,12 +33,14 @@ const FIRST_AFTER: Duration = Duration::from_secs(5);
 /// The maximum interval while members differ. A difference rules out maintenance, so its resolution
 /// must be noticed soon.
 const AFTER_DIFFERENCE: Duration = Duration::from_secs(300);
-/// The first comparison leaves out the keys of a larger store, so that a rolling restart stays cheap.
+/// The first comparison leaves out the keys of a larger store, so that a rolling restart stays
+/// cheap.
 const FIRST_BYTES_MAX: u64 = 64 << 20;
 /// The speed of the scrub after a difference.
 const SCRUB_BYTES_PER_S: f64 = (64 << 20) as f64;
 
-/// Compares a member with its peers, and reports differences. It raises no alarm and overwrites nothing.
+/// Compares a member with its peers, and reports differences. It raises no alarm and overwrites
+/// nothing.
 pub struct Comparison {
     pub member: Arc<Member>,
     pub shared: Arc<Shared>,

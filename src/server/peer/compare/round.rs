@@ -17,7 +17,8 @@ use crate::runtime::spawn::blocking;
 
 /// The maximum number of attempts to find a digest request that all members can serve.
 const TRIES: usize = 8;
-/// The pause before a slice is `PAUSE_FACTOR` times as long as the last slice took, within these bounds.
+/// The pause before a slice is `PAUSE_FACTOR` times as long as the last slice took, within these
+/// bounds.
 const PAUSE_MIN: Duration = Duration::from_millis(30);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 const PAUSE_FACTOR: u32 = 4;

@@ -63,7 +63,8 @@ pub struct Witness {
     /// Whether fsync is enabled. Without it, a member may lose applied entries, so it sends no
     /// reports.
     syncs: bool,
-    /// Whether this member has applied an entry in this run. Until then its position may be that of a backup.
+    /// Whether this member has applied an entry in this run. Until then its position may be that of
+    /// a backup.
     published: AtomicBool,
 }
 

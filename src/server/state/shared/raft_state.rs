@@ -93,7 +93,8 @@ impl Shared {
         (changed, led)
     }
 
-    /// The last entry that is committed and in this member's WAL. The member may have applied later ones.
+    /// The last entry that is committed and in this member's WAL. The member may have applied later
+    /// ones.
     pub fn synced(&self) -> Position {
         *self.raft.synced.lock()
     }

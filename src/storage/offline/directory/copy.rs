@@ -44,7 +44,8 @@ pub struct Tree {
 }
 
 impl Tree {
-    /// Adds all files below `from`. With `takes`, adds only the files directly in `from` whose names `takes` accepts.
+    /// Adds all files below `from`. With `takes`, adds only the files directly in `from` whose
+    /// names `takes` accepts.
     ///
     /// # Errors
     /// Errors of the system. `Refused` if an entry is neither a file nor a directory.

@@ -99,7 +99,8 @@ macro_rules! enumerations {
     )* };
 }
 
-/// gRPC services: every call of the client, and an implementation of the trait, which a new method breaks.
+/// gRPC services: every call of the client, and an implementation of the trait, which a new method
+/// breaks.
 macro_rules! services {
     ($($client:path, $server:path, $service:path {
         $(type $stream:ident = $item:ty;)*

@@ -22,8 +22,8 @@ pub fn membership() -> Membership {
     Membership::new(ClusterId(1), MemberId(7), 1)
 }
 
-/// Applies entries. A byte before each says whether it is a change of members, and what happens after it. The rows in
-/// the engine at the end must stand for the same state.
+/// Applies entries. A byte before each says whether it is a change of members, and what happens
+/// after it. The rows in the engine at the end must stand for the same state.
 pub fn apply(data: &[u8]) {
     bounded(data, 4096, || {
         let mut input = Input(data);
@@ -79,8 +79,8 @@ pub fn apply(data: &[u8]) {
     });
 }
 
-/// Whether the entry can be applied many times a second. An entry with a password in clear text cannot, because hashing
-/// is slow.
+/// Whether the entry can be applied many times a second. An entry with a password in clear text
+/// cannot, because hashing is slow.
 fn bearable(data: &Bytes) -> bool {
     let Ok(logged) = LoggedCommand::decode(data.clone()) else { return true };
     let again = LoggedCommand::decode(logged.encode()).expect("it was just written");

@@ -10,7 +10,8 @@ use quorate_core::backup::layout::{HistoryId, LogName, Name};
 
 use super::heap::bounded;
 
-/// Reads the bytes as a name, as an object, and as a header and a payload with a line break between them.
+/// Reads the bytes as a name, as an object, and as a header and a payload with a line break between
+/// them.
 pub fn backup_frames(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     if let Some(name) = Name::parse(&text) {

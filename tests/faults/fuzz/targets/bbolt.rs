@@ -65,8 +65,8 @@ impl ReadAt for Counted<'_> {
     }
 }
 
-/// A file from a snapshot. Reading a bucket may cost no more than the file's size, and a sound file can be written
-/// again.
+/// A file from a snapshot. Reading a bucket may cost no more than the file's size, and a sound file
+/// can be written again.
 pub fn bbolt(data: &[u8]) {
     let file = sound_metas(data);
     // Whatever it returns: the digest of a file that was changed is wrong.
@@ -86,7 +86,8 @@ pub fn bbolt(data: &[u8]) {
     assert_eq!(self::content(&again, &read).expect("it was just written"), content);
 }
 
-/// All buckets with their rows; at most a few rows of each, because several buckets can share pages.
+/// All buckets with their rows; at most a few rows of each, because several buckets can share
+/// pages.
 fn content(file: &Counted<'_>, read: &Cell<u64>) -> Result<BTreeMap<Vec<u8>, Rows>, BboltError> {
     const BUCKETS_MAX: usize = 12;
     let costs = |work: &mut dyn FnMut() -> Result<(), BboltError>| {
@@ -120,7 +121,8 @@ fn content(file: &Counted<'_>, read: &Cell<u64>) -> Result<BTreeMap<Vec<u8>, Row
     Ok(content)
 }
 
-/// A file for the engine. Damage must be an error, and the engine must be able to go on with any file that it accepts.
+/// A file for the engine. Damage must be an error, and the engine must be able to go on with any
+/// file that it accepts.
 pub fn bbolt_engine(data: &[u8]) {
     let dir = scratch::directory();
     fs::write(dir.path().join(DATA), sound_metas(data)).unwrap();
@@ -182,7 +184,8 @@ fn rows(view: &dyn View, table: Table) -> Option<Rows> {
     Some(rows)
 }
 
-/// A file from a leader that takes the place of the engine. The members come from the snapshot, whatever the file says.
+/// A file from a leader that takes the place of the engine. The members come from the snapshot,
+/// whatever the file says.
 pub fn install(data: &[u8]) {
     let snaps = SnapDir::open(Arc::new(MemDisk::new()), Path::new("/snap")).unwrap();
     let mut receiver = snaps.receive_db(1).unwrap();

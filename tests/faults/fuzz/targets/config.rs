@@ -32,7 +32,8 @@ pub fn config_file(data: &[u8]) {
     });
 }
 
-/// A limits file. Each rule has to come back from its settings, as it does in a message and after a restart.
+/// A limits file. Each rule has to come back from its settings, as it does in a message and after a
+/// restart.
 pub fn limits_file(data: &[u8]) {
     const QUOTA: Option<u64> = Some(2 << 30);
     bounded(data, 4096, || {

@@ -19,7 +19,8 @@ use super::heap::bounded;
 use super::input::Input;
 use super::scratch::block_on;
 
-/// Length-prefixed messages. The first byte says how they are cut. Server and client find the same messages.
+/// Length-prefixed messages. The first byte says how they are cut. Server and client find the same
+/// messages.
 pub fn grpc_frames(data: &[u8]) {
     let mut input = Input(data);
     let step = usize::from(input.byte()) + 1;

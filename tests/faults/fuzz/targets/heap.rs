@@ -49,7 +49,8 @@ unsafe impl GlobalAlloc for Counting {
 /// The memory that any decoder may use, for buffers of a fixed size.
 const FREE_BYTES: usize = 4 << 20;
 
-/// Does `work` with `input`, which may take `times` as much memory as the input has bytes, and 4 MiB.
+/// Does `work` with `input`, which may take `times` as much memory as the input has bytes, and 4
+/// MiB.
 ///
 /// A message of many empty parts is the worst: a part of 2 bytes becomes a value of 60 to 100.
 pub fn bounded<T>(input: &[u8], times: usize, work: impl FnOnce() -> T) -> T {

@@ -41,8 +41,9 @@ impl AsyncRead for Parts<'_> {
     }
 }
 
-/// The bytes of a client after the preface. The first byte says how they are cut. hyper must get all of
-/// them, in whichever pieces they come. Only clients that break the rules for pings or SETTINGS are cut off.
+/// The bytes of a client after the preface. The first byte says how they are cut. hyper must get
+/// all of them, in whichever pieces they come. Only clients that break the rules for pings or
+/// SETTINGS are cut off.
 pub fn http2(data: &[u8]) {
     let mut input = Input(data);
     let step = usize::from(input.byte()) + 1;
@@ -96,7 +97,8 @@ async fn through_wide_window(bytes: &[u8], step: usize) -> Vec<u8> {
     let client = tokio::io::join((&start[..]).chain(Parts { bytes, step }), tokio::io::sink());
     let (mut layer, mut all) = (ReceiveWindow::new(client, 1024, Plenty), Vec::new());
     {
-        // Trailers behind deferred data wait without end here. Any other poll takes a byte at least.
+        // Trailers behind deferred data wait without end here. Any other poll takes a byte at
+        // least.
         let mut reading = std::pin::pin!(layer.read_to_end(&mut all));
         let mut cx = Context::from_waker(std::task::Waker::noop());
         for _ in 0..=bytes.len() {

@@ -36,7 +36,8 @@ pub fn json(data: &[u8]) {
     });
 }
 
-/// A message that can be read can be sent to other members, and comes back unchanged from its own JSON.
+/// A message that can be read can be sent to other members, and comes back unchanged from its own
+/// JSON.
 fn message<T: Json + Message + PartialEq + Debug>(text: &[u8]) {
     let Ok(read) = json::decode::<T>(text) else { return };
     let sent = T::decode(&read.encode_to_vec()[..]).expect("a message that any member can read");

@@ -23,8 +23,8 @@ fn with_file<T>(name: &str, data: &[u8], read: impl FnOnce(&Path) -> T) -> T {
     })
 }
 
-/// The head of LMDB's files. The data that it names is never there, so that no damage of it gets as far
-/// as LMDB.
+/// The head of LMDB's files. The data that it names is never there, so that no damage of it gets as
+/// far as LMDB.
 pub fn lmdb_head(data: &[u8]) {
     let options = Options::defaults(&engine_lmdb::ABOUT);
     let opened = with_file("head", data, |dir| engine_lmdb::Lmdb::open(dir, &options).err());
@@ -58,7 +58,8 @@ pub fn redb_pointer(data: &[u8]) {
     assert_eq!(engine.view().unwrap().get(Table::Key, b"key").unwrap().as_deref(), Some(data));
 }
 
-/// A node or the root of the row checksums. Each of the 64 keys of a node may repeat the key before it.
+/// A node or the root of the row checksums. Each of the 64 keys of a node may repeat the key before
+/// it.
 pub fn row_checksums(data: &[u8]) {
     bounded(data, 512, || engine_checked::fuzz(data));
 }

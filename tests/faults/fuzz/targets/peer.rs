@@ -104,8 +104,8 @@ fn unchunked(body: &[u8], step: usize) -> Vec<u8> {
     data
 }
 
-/// The body of a snapshot's POST, of which the message in front is read; behind a byte that says how it is
-/// cut.
+/// The body of a snapshot's POST, of which the message in front is read; behind a byte that says
+/// how it is cut.
 pub fn peer_snapshot(data: &[u8]) {
     let mut input = Input(data);
     let step = usize::from(input.byte()) + 1;
@@ -120,7 +120,8 @@ pub fn peer_snapshot(data: &[u8]) {
     assert_eq!(message(step), whole, "it depends on the cuts");
 }
 
-/// The report of a member, and the file that keeps reports. Its fields are read before its checksum.
+/// The report of a member, and the file that keeps reports. Its fields are read before its
+/// checksum.
 pub fn witness(data: &[u8]) {
     if let Ok(report) = String::from_utf8_lossy(data).parse::<Report>() {
         assert_eq!(report.to_string().parse(), Ok(report));

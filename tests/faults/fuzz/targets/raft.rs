@@ -27,8 +27,8 @@ struct Member {
 /// Why a member stops: its actor ends it in order.
 struct Stopped;
 
-/// A row of what happens to a member: ticks, proposals, its disk and its applier at their own pace, and
-/// messages, either any bytes or such as fit its state almost.
+/// A row of what happens to a member: ticks, proposals, its disk and its applier at their own pace,
+/// and messages, either any bytes or such as fit its state almost.
 pub fn raft(data: &[u8]) {
     bounded(data, 4096, || {
         let mut input = Input(data);

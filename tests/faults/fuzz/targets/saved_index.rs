@@ -9,7 +9,8 @@ use quorate_proto::etcdserverpb::RangeRequest;
 use super::heap::bounded;
 use super::input::Input;
 
-/// The bytes behind the file's header, and then as records with valid checksums. An accepted index can be searched.
+/// The bytes behind the file's header, and then as records with valid checksums. An accepted index
+/// can be searched.
 pub fn saved_index(data: &[u8]) {
     const HEADER: &[u8] = b"qrtindex\x01\0\0\0";
     let (mut input, mut valid, mut crc) = (Input(data), HEADER.to_vec(), 0);

@@ -43,7 +43,8 @@ pub fn ctl_line(data: &[u8]) {
     );
 }
 
-/// A key and a value, which `utl dump-db` shows as a row of each table, and `utl dump-logs` as an entry.
+/// A key and a value, which `utl dump-db` shows as a row of each table, and `utl dump-logs` as an
+/// entry.
 pub fn dump(data: &[u8]) {
     let mut input = Input(data);
     let (key, value) = (input.part(), input.0);
@@ -57,7 +58,8 @@ pub fn dump(data: &[u8]) {
     });
 }
 
-/// An HTTP request that sets a failpoint, and the same bytes as its body. Release builds have no such endpoint.
+/// An HTTP request that sets a failpoint, and the same bytes as its body. Release builds have no
+/// such endpoint.
 #[cfg_attr(not(debug_assertions), allow(unused_variables))]
 pub fn failpoint_request(data: &[u8]) {
     #[cfg(debug_assertions)]

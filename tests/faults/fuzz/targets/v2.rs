@@ -8,7 +8,8 @@ use quorate_server::api::v2::fuzzing::{Call, Form};
 
 use super::heap::bounded;
 
-/// `key?query`. The parameters are those that `form_urlencoded` finds, and a cleaned path stays as it is.
+/// `key?query`. The parameters are those that `form_urlencoded` finds, and a cleaned path stays as
+/// it is.
 pub fn v2_request(data: &[u8]) {
     let mut parts = data.splitn(2, |byte| *byte == b'?');
     let (key, query) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());

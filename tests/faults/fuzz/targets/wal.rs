@@ -30,8 +30,8 @@ pub fn wal(data: &[u8]) {
     bounded(data, 256, || open(&segments));
 }
 
-/// Records of any kind and content, with the checksums that they need. Between two of them a segment may
-/// end.
+/// Records of any kind and content, with the checksums that they need. Between two of them a
+/// segment may end.
 pub fn wal_records(data: &[u8]) {
     let mut input = Input(data);
     let mut crc = 0;
@@ -60,8 +60,8 @@ pub fn wal_records(data: &[u8]) {
     bounded(data, 256, || open(&segments));
 }
 
-/// Writes a log, crashes and reads it back. No synced record may be lost, and the result must be a beginning of the
-/// written log.
+/// Writes a log, crashes and reads it back. No synced record may be lost, and the result must be a
+/// beginning of the written log.
 pub fn wal_crash(data: &[u8]) {
     let mut input = Input(data);
     let disk = MemDisk::new();

@@ -37,7 +37,8 @@ type Verdict = Result<(), Box<dyn Error>>;
 const JOB: Job<'static> =
     Job { progress: &Silent, interrupted: &|| false, lock_timeout: Duration::ZERO };
 
-/// Judges the store at the end of a life. If the cluster `serves`, the backup has to catch up with it.
+/// Judges the store at the end of a life. If the cluster `serves`, the backup has to catch up with
+/// it.
 pub async fn judge(bucket: &Bucket, serves: bool) {
     let judged = async {
         let now = if serves { Some(caught_up(bucket).await?) } else { None };
@@ -88,8 +89,8 @@ async fn caught_up(bucket: &Bucket) -> Result<Arc<PublishedState>, String> {
     }
 }
 
-/// Restores a moment that `holder` has. The reader has to find a history by itself, unless it cannot know that the
-/// histories are those of one cluster.
+/// Restores a moment that `holder` has. The reader has to find a history by itself, unless it
+/// cannot know that the histories are those of one cluster.
 fn restore(
     bucket: &Bucket,
     backup: &Backup,

@@ -17,7 +17,8 @@ pub(super) struct Ledger {
     /// For each history, its start and the ends of its segments.
     ends: BTreeMap<HistoryId, BTreeSet<u64>>,
     pub foundings: usize,
-    /// Manifests that arrived behind a later snapshot. Retention may have taken their parts and their log.
+    /// Manifests that arrived behind a later snapshot. Retention may have taken their parts and
+    /// their log.
     pub overtaken: BTreeSet<String>,
     /// Whether a fault has given a member a reason to begin again.
     may_have_gaps: bool,
@@ -64,7 +65,8 @@ pub(super) fn restorable(store: &MemoryStore) -> BTreeMap<HistoryId, u64> {
     reached
 }
 
-/// Whether the members' dates may be years apart. Retention and the choice among unrelated histories go by dates.
+/// Whether the members' dates may be years apart. Retention and the choice among unrelated
+/// histories go by dates.
 pub(super) fn has_wrong_dates(world: &World) -> bool {
     let counts = world.counts.borrow();
     ["fault: clock jumps", "fault: clocks begin anew"].iter().any(|it| counts.0.contains_key(it))
@@ -129,7 +131,8 @@ impl Ledger {
                 }
             }
             Content::Rows { .. } | Content::Clock(_) => {}
-            // Nothing here damages an object. Only the retention of another history can take one away.
+            // Nothing here damages an object. Only the retention of another history can take one
+            // away.
             Content::Check(check) if check.flaws > 0 && self.histories() == 1 => {
                 return Err(format!("{name} reports a flaw in a sound backup"));
             }
@@ -149,7 +152,8 @@ impl Ledger {
         if self.ends.contains_key(&id) {
             return Ok(());
         }
-        // A member has no entries from before its WAL, or from before a snapshot that it has received.
+        // A member has no entries from before its WAL, or from before a snapshot that it has
+        // received.
         self.may_have_gaps |=
             from.has_restarted || world.network.summary().0.0.contains_key("snapshot sent");
         // A member cannot see an origin that is still on its way.

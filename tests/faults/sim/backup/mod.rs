@@ -27,7 +27,8 @@ use crate::world::World;
 const LARGE_BACKLOG: u64 = 1 << 30;
 const SMALL_BACKLOG: u64 = 16 << 10;
 
-/// The settings of all members. They are small, so that a short life has snapshots, merges and retention.
+/// The settings of all members. They are small, so that a short life has snapshots, merges and
+/// retention.
 struct Settings {
     interval: Duration,
     retention: Option<Duration>,
@@ -39,7 +40,8 @@ struct Settings {
 
 /// Gives a third of the clusters a backup, whose store has faults for `life`. No member runs yet.
 pub fn prepare(world: &Rc<World>, seed: u64, life: Duration) -> Option<Rc<Bucket>> {
-    // Apart from the others' random numbers, so that the lives without a backup do not depend on this module.
+    // Apart from the others' random numbers, so that the lives without a backup do not depend on
+    // this module.
     let mut random = Rng::with_seed(!seed);
     if random.u32(0..3) > 0 {
         return None;

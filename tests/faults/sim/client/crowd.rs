@@ -13,7 +13,8 @@ use tokio::time::Instant;
 use super::Client;
 use crate::world::World;
 
-/// The names of the clients. A third of them goes to each member, and that is a large group already.
+/// The names of the clients. A third of them goes to each member, and that is a large group
+/// already.
 const NAMES: Range<usize> = 100..170;
 /// The calls of each client in a rush. The later ones come while the first group is on its way.
 const CALLS: usize = 3;

@@ -348,8 +348,8 @@ impl Client {
             Kv(access).compact(user.asks(request)).await.map(tonic::Response::into_inner)
         });
         let compact = compact.await;
-        // Not judged, because only the asked member checks the permission, and a member that is behind may not know of
-        // users yet (as in etcd).
+        // Not judged, because only the asked member checks the permission, and a member that is
+        // behind may not know of users yet (as in etcd).
         match compact {
             Ok(_) => self.world.count("compaction"),
             Err(failure) => self.failed("compaction failed", &failure, &[]),
@@ -408,8 +408,8 @@ impl Client {
     }
 }
 
-/// Watches on one member after the other, and goes on where the last one ended. Ends once it has all events up to the
-/// revision in `until`.
+/// Watches on one member after the other, and goes on where the last one ended. Ends once it has
+/// all events up to the revision in `until`.
 pub async fn watch(world: Rc<World>, mut random: fastrand::Rng, until: Rc<std::cell::Cell<i64>>) {
     let (key, range_end) = match random.u32(0..4) {
         0 => (Bytes::from("k1"), Bytes::new()),

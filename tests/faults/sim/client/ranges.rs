@@ -21,8 +21,8 @@ const FIRST: usize = 120;
 const LATER: usize = 40;
 /// The keys in a revision.
 const TOGETHER: usize = 20;
-/// The families of later keys, each below the one before. The first family is above them, and the other clients' keys are
-/// above all of these.
+/// The families of later keys, each below the one before. The first family is above them, and the
+/// other clients' keys are above all of these.
 const FAMILIES: &str = "9876543210";
 const FIRST_FAMILY: char = 'A';
 
@@ -49,7 +49,8 @@ impl Client {
             if Instant::now() >= end {
                 return;
             }
-            // A branch of the index has 45 keys of the first family. It goes here, and the next branch stays quite full.
+            // A branch of the index has 45 keys of the first family. It goes here, and the next
+            // branch stays quite full.
             let (family_above, n) = match self.random.bool() {
                 true => (FIRST_FAMILY, self.random.usize(45..60)),
                 false => (lowest.0, self.random.usize(0..lowest.1)),

@@ -101,7 +101,8 @@ pub fn wal(world: &World, random: &mut Rng, at: usize) {
     }
 }
 
-/// Damages the newest snapshot, its copy, a received database or the saved index: one of them, or all.
+/// Damages the newest snapshot, its copy, a received database or the saved index: one of them, or
+/// all.
 pub fn snapshot(world: &World, random: &mut Rng, at: usize) {
     use FileFault::{Cut, Flipped, Missing, Unreadable, Zeroed};
     let (disk, dir) = (disk(world, at), Path::new(SNAP_DIR));

@@ -14,7 +14,8 @@ use quorate_storage::wal;
 use crate::machine::{DATA_DIR, Machine, Process, Record, Standing, WAL_DIR};
 use crate::world::World;
 
-/// All members of a history start with the same lineage. A former member that has got it counts as one of them.
+/// All members of a history start with the same lineage. A former member that has got it counts as
+/// one of them.
 pub(crate) fn lineage(
     world: &World,
     machine: &mut Machine,
@@ -111,8 +112,8 @@ pub(crate) fn refusal(world: &World, at: usize, error: &RepairError) -> Result<(
     }
 }
 
-/// A member that serves and has passed a whole scrub counts as sound. So damage that the scrub has missed ends as a finding
-/// that no fault explains.
+/// A member that serves and has passed a whole scrub counts as sound. So damage that the scrub has
+/// missed ends as a finding that no fault explains.
 pub(super) fn scrubs(world: &World, at: usize) {
     let machine = &mut world.machines.borrow_mut()[at];
     let scrubbed = read_time(&machine.disk, Path::new(DATA_DIR));
@@ -135,7 +136,8 @@ pub(super) fn scrubs(world: &World, at: usize) {
     world.count("member sound again");
 }
 
-/// Whether the members without a finding are no quorum, and none of them has an engine that another could go on with.
+/// Whether the members without a finding are no quorum, and none of them has an engine that another
+/// could go on with.
 pub(super) fn is_beyond_repair(world: &World) -> bool {
     let machines = world.machines.borrow();
     let (out, others): (Vec<_>, Vec<_>) =

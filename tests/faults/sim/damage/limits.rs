@@ -29,16 +29,16 @@ pub fn checked_rows(world: &World, at: usize) -> Option<Arc<Rows>> {
     world.machines.borrow()[at].rows().filter(Rows::has_checksums)
 }
 
-/// The recorded end of the synced WAL. Damage behind it looks like a torn write. The mark is written back, because a
-/// loss of power could otherwise leave an older one.
+/// The recorded end of the synced WAL. Damage behind it looks like a torn write. The mark is
+/// written back, because a loss of power could otherwise leave an older one.
 pub fn synced(disk: &MemDisk) -> Option<SyncMark> {
     let path = Path::new(WAL_DIR).join(SYNC_MARK);
     disk.write_back(&path);
     SyncMark::decode(&<[u8; SyncMark::BYTES]>::try_from(read_file(disk, &path).ok()?).ok()?)
 }
 
-/// Wiped members have to stay a minority, or they would found the cluster again. The command line has to name a peer that
-/// is still there and knows better.
+/// Wiped members have to stay a minority, or they would found the cluster again. The command line
+/// has to name a peer that is still there and knows better.
 pub fn may_wipe(world: &World, at: usize) -> bool {
     let machines = world.machines.borrow();
     let own = &machines[at];
@@ -52,7 +52,8 @@ pub fn may_wipe(world: &World, at: usize) -> bool {
         && is_witnessed(world, at, Position::default())
 }
 
-/// A member that has lost its directory is no witness. A backup from before a change of the members may not know any.
+/// A member that has lost its directory is no witness. A backup from before a change of the members
+/// may not know any.
 pub fn may_roll_back(world: &World, at: usize, backup: &Backup) -> bool {
     let machines = world.machines.borrow();
     machines.len() > 1
@@ -61,8 +62,8 @@ pub fn may_roll_back(world: &World, at: usize, backup: &Backup) -> bool {
         && is_witnessed(world, at, backup.log_end)
 }
 
-/// A new member has witnessed nothing, so none comes while a rollback is unrepaired. A wiped founder can do without one of
-/// the peers on its command line.
+/// A new member has witnessed nothing, so none comes while a rollback is unrepaired. A wiped
+/// founder can do without one of the peers on its command line.
 pub fn may_replace(world: &World, at: usize) -> bool {
     let allows = |machine: &Machine| match machine.damage.loss {
         Some(loss) => loss == Loss::Wiped && world.replacements.get() == 0,
@@ -71,8 +72,8 @@ pub fn may_replace(world: &World, at: usize) -> bool {
     can_spare(world, at) && world.machines.borrow().iter().all(allows)
 }
 
-/// Whether each peer knows for good that the member's log went beyond `log_end`. A single witness is not enough: the member
-/// might vote for a peer that is none before it hears from this witness.
+/// Whether each peer knows for good that the member's log went beyond `log_end`. A single witness
+/// is not enough: the member might vote for a peer that is none before it hears from this witness.
 pub(crate) fn is_witnessed(world: &World, at: usize, log_end: Position) -> bool {
     let machines = world.machines.borrow();
     let Some(id) = machines[at].id else { return false };

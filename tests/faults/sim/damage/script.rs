@@ -18,7 +18,8 @@ pub const A: usize = 0;
 pub const B: usize = 1;
 pub const C: usize = 2;
 
-/// Whether members remember the progress of their peers. Without witnesses, the other checks are on their own.
+/// Whether members remember the progress of their peers. Without witnesses, the other checks are on
+/// their own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Witnesses {
     With,
@@ -31,7 +32,8 @@ pub struct Script {
     pub client: Client,
 }
 
-/// Runs `steps` in a cluster that has some keys. Then the faults end, and all members have to serve again.
+/// Runs `steps` in a cluster that has some keys. Then the faults end, and all members have to serve
+/// again.
 pub fn run(
     seed: u64,
     witnesses: Witnesses,

@@ -20,7 +20,8 @@ thread_local! {
     static SUSPENDED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Lets `read` see the rows as they were written. The simulator's own reads must not find the damage for a member.
+/// Lets `read` see the rows as they were written. The simulator's own reads must not find the
+/// damage for a member.
 pub fn without_faults<T>(read: impl FnOnce() -> T) -> T {
     let before = SUSPENDED.replace(true);
     let result = read();
@@ -94,13 +95,15 @@ impl Rows {
         past
     }
 
-    /// Damages a row. All commits reach the disk first, so that no crash goes back behind its checksum.
+    /// Damages a row. All commits reach the disk first, so that no crash goes back behind its
+    /// checksum.
     pub fn damage(&self, table: Table, key: Bytes, fault: RowFault) {
         self.commit(&Batch::default(), Durability::Durable).expect(INFALLIBLE);
         Arc::make_mut(&mut self.faults.lock().rows).insert((table, key), fault);
     }
 
-    /// A row that is still damaged. A surplus row among the checksums does not count, because nothing leads to it.
+    /// A row that is still damaged. A surplus row among the checksums does not count, because
+    /// nothing leads to it.
     pub fn damaged(&self) -> Option<(Table, Bytes)> {
         let view = self.live.view().expect(INFALLIBLE);
         let counts = |(table, key): &&(Table, Bytes)| {

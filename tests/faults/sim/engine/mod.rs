@@ -153,15 +153,16 @@ impl Shelf {
         self.ballast.store(bytes, Ordering::Relaxed);
     }
 
-    /// If the engine that was opened last would lose anything in a crash: its number of durable commits.
+    /// If the engine that was opened last would lose anything in a crash: its number of durable
+    /// commits.
     pub fn buffered_since(&self) -> Option<u64> {
         let rows = self.rows.lock().get(&self.open.load(Ordering::Relaxed))?.clone();
         let is_buffered = !rows.buffered.lock().is_empty();
         is_buffered.then(|| rows.durable_commits.load(Ordering::Relaxed))
     }
 
-    /// The engines after a crash. For each engine, `pick` gets the number of buffered commits and chooses how many
-    /// survive.
+    /// The engines after a crash. For each engine, `pick` gets the number of buffered commits and
+    /// chooses how many survive.
     ///
     /// # Errors
     /// The errors of an engine in memory, which never occur.

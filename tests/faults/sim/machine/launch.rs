@@ -174,7 +174,8 @@ impl Start {
         Arc::new(shared)
     }
 
-    /// The simulator has no streams, but a single founder learns from their dials that its cluster has grown.
+    /// The simulator has no streams, but a single founder learns from their dials that its cluster
+    /// has grown.
     fn note_unknown_dialers(&self, shared: &Shared, net: &PeerContext, witness: &Witness) {
         for peer in self.network.peers_of(&self.url) {
             let id = peer.shared.member_id;

@@ -149,12 +149,15 @@ pub struct Machine {
     pub segment_bytes: u64,
     /// Its first process writes an engine without checksums, as an earlier release does.
     pub begins_unchecked: bool,
-    /// Whether its member tells its progress to its peers. Peers of etcd or of an earlier release do not keep it.
+    /// Whether its member tells its progress to its peers. Peers of etcd or of an earlier release
+    /// do not keep it.
     pub has_witnesses: bool,
-    /// Whether its member has learned of its removal from the cluster. Such a member does not run any more.
+    /// Whether its member has learned of its removal from the cluster. Such a member does not run
+    /// any more.
     pub removed: bool,
     calendar: Calendar,
-    /// Whether the machine has no battery for its clock, which then shows the same date at each start.
+    /// Whether the machine has no battery for its clock, which then shows the same date at each
+    /// start.
     pub forgets_date: bool,
     /// Where its member ships a backup.
     pub backup: Option<Target>,
@@ -217,7 +220,8 @@ impl Machine {
         }
     }
 
-    /// A machine with an empty disk in the place of this one. Its member joins the running cluster of `members`.
+    /// A machine with an empty disk in the place of this one. Its member joins the running cluster
+    /// of `members`.
     pub fn heir(&self, name: &str, members: &[String]) -> Machine {
         let mut heir = Machine::new(name, members, true);
         heir.config.gates = self.config.gates;
@@ -312,7 +316,8 @@ impl Machine {
         self.process.iter().flat_map(|process| &process.threads).chain(&self.starting)
     }
 
-    /// Begins a start on the files of the disk. `finding` comes from a process that has executed itself again.
+    /// Begins a start on the files of the disk. `finding` comes from a process that has executed
+    /// itself again.
     pub fn start(
         &mut self,
         at: usize,
@@ -329,8 +334,8 @@ impl Machine {
         self.starting = Some(thread);
     }
 
-    /// Ends the process abruptly. `random` decides which unsynced writes survive. After a mere kill of the process, all
-    /// writes survive. Afterwards the disk can be written.
+    /// Ends the process abruptly. `random` decides which unsynced writes survive. After a mere kill
+    /// of the process, all writes survive. Afterwards the disk can be written.
     ///
     /// # Errors
     /// Never expected.

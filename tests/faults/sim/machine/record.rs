@@ -10,7 +10,8 @@ use quorate_core::repair::DamageKind;
 pub struct Record {
     /// The worst finding that its faults justify. `None` again once it has passed a scrub.
     pub worst: Option<DamageKind>,
-    /// Its directory was replaced, which only its peers can tell. `None` again once it has a new WAL.
+    /// Its directory was replaced, which only its peers can tell. `None` again once it has a new
+    /// WAL.
     pub loss: Option<Loss>,
     /// The last finding, until a repair.
     pub finding: Option<String>,
@@ -20,7 +21,8 @@ pub struct Record {
     /// The end of its last scrub, and how many have ended since its last fault or start.
     pub scrubbed: Option<Duration>,
     pub scrubs: usize,
-    /// A part of the error with which a script expects its process to end. `None` again once it has.
+    /// A part of the error with which a script expects its process to end. `None` again once it
+    /// has.
     pub expected_error: Option<&'static str>,
     /// The error with which the last process of a member that is [`Standing::Apart`] has ended.
     pub last_error: Option<String>,
@@ -32,7 +34,8 @@ pub struct Record {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Standing {
     Current,
-    /// It has a history that a restore or a rollback has given up. Clients do not call its member, which may fail.
+    /// It has a history that a restore or a rollback has given up. Clients do not call its member,
+    /// which may fail.
     Former,
     /// The same, but its member may only start with the accepted copy.
     Awaiting,

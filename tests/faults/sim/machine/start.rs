@@ -274,7 +274,8 @@ fn address_of(host: &str) -> std::io::Result<IpAddr> {
     Ok(Ipv6Addr::from(u128::from(FxBuildHasher.hash_one(host))).into())
 }
 
-/// The simulator has no streams, but a damaged member learns of its peers from their attempts to open one.
+/// The simulator has no streams, but a damaged member learns of its peers from their attempts to
+/// open one.
 async fn dial_streams(network: Arc<Network>, url: Url) {
     loop {
         tokio::time::sleep(REDIAL).await;

@@ -127,7 +127,8 @@ async fn mount_late(operator: &Operator, at: usize, repairs: bool, random: &mut 
     operator.await_serving([at]).await;
 }
 
-/// A restore keeps the old IDs, and former members keep running or return. In a second round, they have a restore too.
+/// A restore keeps the old IDs, and former members keep running or return. In a second round, they
+/// have a restore too.
 pub(crate) fn restores(seed: u64) -> Result<Report, Violation> {
     let mut random = Rng::with_seed(seed);
     let layout = match random.u32(0..5) {
@@ -210,8 +211,8 @@ async fn restore(
     }
 }
 
-/// All members are put back to different moments, and the cluster goes on from any of the copies. A second round may
-/// use the same images again.
+/// All members are put back to different moments, and the cluster goes on from any of the copies. A
+/// second round may use the same images again.
 pub(crate) fn rollbacks(seed: u64) -> Result<Report, Violation> {
     let mut random = Rng::with_seed(seed);
     super::run(

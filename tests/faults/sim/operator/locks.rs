@@ -51,7 +51,8 @@ impl Operator {
         .id
     }
 
-    /// Releases a lock by revoking its lease, which a late repetition cannot turn against a later lock.
+    /// Releases a lock by revoking its lease, which a late repetition cannot turn against a later
+    /// lock.
     pub async fn release_lock(&self, id: i64) {
         self.until_answered(async |at| {
             let revoke = async move |access| match Lease(access)

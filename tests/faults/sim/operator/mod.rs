@@ -52,7 +52,8 @@ pub struct Operator {
     clients: Cell<usize>,
 }
 
-/// Runs `steps` in a cluster that has some keys. `prepare` gets each machine before its first start.
+/// Runs `steps` in a cluster that has some keys. `prepare` gets each machine before its first
+/// start.
 ///
 /// # Errors
 /// The first violation.
@@ -193,7 +194,8 @@ impl Operator {
         }
     }
 
-    /// Stops a member, and gives the machine an empty volume, with which it belongs to the present cluster.
+    /// Stops a member, and gives the machine an empty volume, with which it belongs to the present
+    /// cluster.
     pub fn clear(&self, at: usize) {
         self.stop([at]);
         let mut machine = self.machine(at);
@@ -249,7 +251,8 @@ impl Operator {
         }
     }
 
-    /// Ends the faults and starts all machines. All have to serve, with the state that the history implies.
+    /// Ends the faults and starts all machines. All have to serve, with the state that the history
+    /// implies.
     pub async fn finish(&self) {
         self.start(self.all());
         heal(&self.world);

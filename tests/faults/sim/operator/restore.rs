@@ -40,7 +40,8 @@ impl Operator {
         Snapshot { rows, puts: self.world.history.borrow().puts(revision) }
     }
 
-    /// Decides that the cluster goes on from `snapshot`. Members are former members until they are restored.
+    /// Decides that the cluster goes on from `snapshot`. Members are former members until they are
+    /// restored.
     pub fn go_back_to(&self, snapshot: &Snapshot) {
         self.rewind(&snapshot.puts);
     }

@@ -52,7 +52,8 @@ impl Operator {
         )
     }
 
-    /// Runs the command on machine `at`, with `--from` the member of `source`. The history is not told.
+    /// Runs the command on machine `at`, with `--from` the member of `source`. The history is not
+    /// told.
     pub async fn run_accept_rollback(&self, at: usize, source: usize) -> Result<(), AcceptError> {
         // Decisions are ordered by the clock, to within a second.
         sleep(Duration::from_secs(1)).await;

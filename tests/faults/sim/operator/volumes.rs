@@ -41,7 +41,8 @@ impl Operator {
         inject::note(&self.world, at, DamageKind::Wal, what, ());
     }
 
-    /// Brings back a directory that has all that its member has acknowledged. No finding may follow.
+    /// Brings back a directory that has all that its member has acknowledged. No finding may
+    /// follow.
     pub async fn return_directory(&self, at: usize) {
         self.toggle_mount(at).await;
         self.machine(at).damage = Record::default();

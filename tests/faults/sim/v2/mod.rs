@@ -33,10 +33,11 @@ const WATCHER_WAITS: Duration = Duration::from_millis(500);
 /// What the writer knows of its keys.
 #[derive(Default)]
 pub struct Known {
-    /// Values, and `None` for keys that are gone, each with the index of its write. A key is not here while nobody knows
-    /// what became of its last write.
+    /// Values, and `None` for keys that are gone, each with the index of its write. A key is not
+    /// here while nobody knows what became of its last write.
     acknowledged: BTreeMap<String, (Option<String>, u64)>,
-    /// The values of puts without an answer. Such a put may still be under way, and take effect after a later one.
+    /// The values of puts without an answer. Such a put may still be under way, and take effect
+    /// after a later one.
     unanswered: Vec<String>,
     /// The keys of deletes without an answer, for which the same holds.
     unanswered_deletes: Vec<String>,
@@ -207,7 +208,8 @@ impl Client<'_> {
     }
 }
 
-/// Whether the member's history shows that the write at `index` lasted until a later change of `key`.
+/// Whether the member's history shows that the write at `index` lasted until a later change of
+/// `key`.
 async fn was_replaced(process: &Process, key: &str, index: u64) -> bool {
     let watch = Watch { path: Path::new(key), recursive: false, stream: false, since: index + 1 };
     let next = process.access.member.watch_v2(watch).await.map(|watching| watching.events);
@@ -215,8 +217,8 @@ async fn was_replaced(process: &Process, key: &str, index: u64) -> bool {
     event.prev_node.as_ref().is_some_and(|node| node.modified == index)
 }
 
-/// Whether every member shows what is known, and nothing whose time is up by all clocks. Each machine may have a time of
-/// its own, and only the leader's counts.
+/// Whether every member shows what is known, and nothing whose time is up by all clocks. Each
+/// machine may have a time of its own, and only the leader's counts.
 pub async fn is_right(world: &World, known: &Known) -> Result<(), String> {
     let machines = world.machines.borrow().len();
     let processes: Vec<_> = (0..machines).filter_map(|at| world.process(at)).collect();

@@ -95,9 +95,9 @@ const fn user(name: &'static str) -> Who {
 }
 
 impl Way {
-    /// All users. Root comes first, because later commands follow from its commands. Some users may do a part, some may
-    /// do nothing, and some are unknown. `access.rs` tests the meaning of each permission without a process for each
-    /// call.
+    /// All users. Root comes first, because later commands follow from its commands. Some users may
+    /// do a part, some may do nothing, and some are unknown. `access.rs` tests the meaning of each
+    /// permission without a process for each call.
     fn everyone(self) -> &'static [Who] {
         match self {
             Way::Clear => {
@@ -218,7 +218,8 @@ impl Pair {
         assert_eq!(ours, theirs, "{what}");
     }
 
-    /// The text with which a command of [`NEEDS`] is refused. `reader` and `each` may read the key of the lease 7b.
+    /// The text with which a command of [`NEEDS`] is refused. `reader` and `each` may read the key
+    /// of the lease 7b.
     fn refusal(&self, who: Who, args: &[&str]) -> Option<&'static str> {
         let (_, need) = NEEDS.iter().find(|(start, ..)| args.starts_with(start))?;
         let name = match who {

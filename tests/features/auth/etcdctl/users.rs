@@ -7,12 +7,14 @@ use crate::kit::ctl::Printed;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum By {
     Everyone,
-    /// Only root runs the command: it is another form of a command that the others are refused already.
+    /// Only root runs the command: it is another form of a command that the others are refused
+    /// already.
     Root,
 }
 use By::{Everyone, Root};
 
-/// Every command for users and roles, with its possible errors. The list deletes everything that it creates.
+/// Every command for users and roles, with its possible errors. The list deletes everything that it
+/// creates.
 const COMMANDS: &[(By, &[&str], &str)] = &[
     (Everyone, &["user", "list"], ""),
     (Everyone, &["user", "get", "reader"], ""),

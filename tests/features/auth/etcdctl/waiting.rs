@@ -88,8 +88,8 @@ pub async fn locks_and_elections(way: Way) {
     }
 }
 
-/// The leases of the keys below a name, once there are `count` of them: the lease of the holder or leader, and those of
-/// the waiting callers.
+/// The leases of the keys below a name, once there are `count` of them: the lease of the holder or
+/// leader, and those of the waiting callers.
 async fn queue(root: &Session, name: &str, count: usize) -> Vec<i64> {
     let request = || root.ask(span(&format!("{name}/"), &format!("{name}0")));
     wait_for(&format!("{count} below {name}"), || async {

@@ -104,7 +104,8 @@ fn followers_pass_leases_of_certificates_users_on_to_the_leader() {
                     assert_eq!(time_to_live(&other, id).await, Err(denied()), "{what}: {name}");
                 }
                 let nobody = user(&cluster, asked, &deck, &Leaf::nameless());
-                // The certificate counts as a credential, but its owner may not touch the lease's keys.
+                // The certificate counts as a credential, but its owner may not touch the lease's
+                // keys.
                 assert_eq!(keep_alive(&nobody, id).await, Err(denied()), "{what}");
                 assert_eq!(time_to_live(&nobody, id).await, Err(denied()), "{what}");
                 let root = user(&cluster, asked, &deck, &Leaf::client("root"));
@@ -163,8 +164,8 @@ async fn watch(api: &Api) -> Watching {
     watching
 }
 
-/// Puts through every member with `connector`, each time on a new connection. Every watch has to see all puts, in order
-/// and once.
+/// Puts through every member with `connector`, each time on a new connection. Every watch has to
+/// see all puts, in order and once.
 async fn puts_are_seen(
     cluster: &Cluster,
     connector: &Connector,

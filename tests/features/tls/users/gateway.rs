@@ -18,7 +18,8 @@ use crate::kit::rig::run;
 
 const VERSIONS: [(&str, &str); 2] = [("--http1.1", "1.1"), ("--http2", "2")];
 
-/// etcd's exact text. A client that shows a certificate with a name might think that the name counts.
+/// etcd's exact text. A client that shows a certificate with a name might think that the name
+/// counts.
 const IGNORED: &str = "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
 
 /// A client of a member, with its way to connect.
@@ -296,7 +297,8 @@ fn a_token_opens_the_gateway_without_a_certificate() {
     flows(&deck, &args, None);
 }
 
-/// The certificate is verified, but it names no user, so the gateway does not refuse the client for it.
+/// The certificate is verified, but it names no user, so the gateway does not refuse the client for
+/// it.
 #[test]
 fn a_token_opens_the_gateway_behind_a_certificate_that_names_no_user() {
     needs::require!(Slow, Curl);

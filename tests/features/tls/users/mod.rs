@@ -337,7 +337,8 @@ fn without_client_cert_auth_no_certificate_names_a_user_as_with_etcd() {
     });
 }
 
-/// A client that resumes a session shows no certificate, and keeps the user from its first handshake.
+/// A client that resumes a session shows no certificate, and keeps the user from its first
+/// handshake.
 #[test]
 fn a_session_that_is_resumed_has_its_user() {
     needs::require!(Slow);

@@ -165,9 +165,9 @@ impl Contender {
         Ok(Attempt::Found(contender))
     }
 
-    /// Takes the key over from other calls, with a new `value` if there is one. Returns the response
-    /// header, or `None` if the key was deleted or written since this call has read it. So a claim
-    /// that is delayed takes nothing from a later call.
+    /// Takes the key over from other calls, with a new `value` if there is one. Returns the
+    /// response header, or `None` if the key was deleted or written since this call has read it. So
+    /// a claim that is delayed takes nothing from a later call.
     async fn claim(&mut self, value: Option<Bytes>) -> Result<Option<Header>, Status> {
         let put = pb::PutRequest {
             key: self.key.clone(),

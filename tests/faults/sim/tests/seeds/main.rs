@@ -279,10 +279,12 @@ fn simulated_procedures_lose_nothing() {
     }
 }
 
-/// Changes of a disk at which power is lost, each in a life of its own. The first ones belong to the first start.
+/// Changes of a disk at which power is lost, each in a life of its own. The first ones belong to
+/// the first start.
 const CRASH_POINTS: u64 = 300;
 
-/// The first changes are all tried, and every fifth of the others. An even step could miss one of two that alternate.
+/// The first changes are all tried, and every fifth of the others. An even step could miss one of
+/// two that alternate.
 const ALL_TRIED: u64 = 60;
 
 /// Also in the middle of making the WAL, of a snapshot and of a new segment. `SIM_CRASH_POINTS`

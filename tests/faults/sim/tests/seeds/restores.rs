@@ -16,8 +16,8 @@ const D: usize = 3;
 const E: usize = 4;
 const GROWN: Layout = Layout::Grown { spares: 0 };
 
-/// Goes back to a snapshot. The former members have higher terms and longer logs than the restored ones will, and have
-/// witnessed each other.
+/// Goes back to a snapshot. The former members have higher terms and longer logs than the restored
+/// ones will, and have witnessed each other.
 async fn go_back(operator: &Operator) -> Snapshot {
     let snapshot = operator.save(A).await;
     for at in [A, B, C, A, B, C] {

@@ -11,7 +11,8 @@ use tokio::time::sleep;
 
 use super::{A_WHILE, operate_three};
 
-/// Puts all members back. B and C have a later term than A, and have witnessed writes of A that its copy lacks.
+/// Puts all members back. B and C have a later term than A, and have witnessed writes of A that its
+/// copy lacks.
 async fn put_back(operator: &Operator) -> [Image; 3] {
     let oldest = operator.take_image(A);
     for at in [B, C] {
@@ -149,7 +150,8 @@ fn a_second_rollback_to_the_same_copy_outranks_the_first() {
     });
 }
 
-/// Lets B and C go on from the copy of A, which does not learn of that. Stops all, and returns an image of C from before.
+/// Lets B and C go on from the copy of A, which does not learn of that. Stops all, and returns an
+/// image of C from before.
 async fn go_on_without_a(operator: &Operator) -> Image {
     put_back(operator).await;
     operator.accept(A).await;
