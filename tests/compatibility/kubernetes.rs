@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use crate::kit::apiserver::{ApiServer, Watch, version};
 use crate::kit::deck::{Deck, shows};
+use crate::kit::manual;
 use crate::kit::process::BINARY;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
@@ -14,6 +15,24 @@ use crate::kit::scenario::with_own_cluster;
 
 const MAPS: &str = "/api/v1/namespaces/test/configmaps";
 const FIRST: &str = "/api/v1/namespaces/test/configmaps/m000";
+const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+const WIDGETS: &str = "/apis/example.com/v1/widgets";
+
+/// Defines a custom resource, and returns its first object.
+async fn create_widget(api: &ApiServer) -> Value {
+    let schema = json!({"openAPIV3Schema": {"type": "object"}});
+    let crd = json!({"metadata": {"name": "widgets.example.com"}, "spec": {
+        "group": "example.com",
+        "scope": "Cluster",
+        "names": {"plural": "widgets", "kind": "Widget"},
+        "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
+    }});
+    api.ok("POST", CRDS, Some(&crd)).await;
+    api.wait_for_status(WIDGETS, 200).await;
+    let widget =
+        json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "w"}});
+    api.ok("POST", WIDGETS, Some(&widget)).await
+}
 
 /// Changes the first map, and expects exactly this change as the next event.
 async fn update(api: &ApiServer, map: &mut Value, watch: &mut Watch, step: &str) {
@@ -103,10 +122,8 @@ fn an_api_server_without_a_watch_cache_outlives_the_leader() {
 /// Follows the steps of docs/inspect.md.
 #[test]
 fn a_deleted_crd_comes_back_with_its_objects() {
-    const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     const KEY: &str =
         "/registry/apiextensions.k8s.io/customresourcedefinitions/widgets.example.com";
-    const WIDGETS: &str = "/apis/example.com/v1/widgets";
     needs::require!(KubeApiserver);
     with_own_cluster(async {
         let deck = Deck::new();
@@ -128,18 +145,7 @@ fn a_deleted_crd_comes_back_with_its_objects() {
             assert!(output.status.success(), "{line}: {output:?}");
             serde_json::from_slice(&output.stdout).unwrap()
         };
-        let schema = json!({"openAPIV3Schema": {"type": "object"}});
-        let crd = json!({"metadata": {"name": "widgets.example.com"}, "spec": {
-            "group": "example.com",
-            "scope": "Cluster",
-            "names": {"plural": "widgets", "kind": "Widget"},
-            "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
-        }});
-        api.ok("POST", CRDS, Some(&crd)).await;
-        api.wait_for_status(WIDGETS, 200).await;
-        let widget =
-            json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "w"}});
-        let widget = api.ok("POST", WIDGETS, Some(&widget)).await;
+        let widget = create_widget(&api).await;
         let path = format!("{CRDS}/widgets.example.com");
         api.ok("DELETE", &path, None).await;
         api.wait_for_status(&path, 404).await;
@@ -157,5 +163,48 @@ fn a_deleted_crd_comes_back_with_its_objects() {
         let restored = api.wait_for_status(&format!("{WIDGETS}/w"), 200).await;
         assert_eq!(restored["metadata"]["uid"], widget["metadata"]["uid"]);
         assert_eq!(api.ok("GET", &path, None).await["metadata"]["deletionTimestamp"], Value::Null);
+    });
+}
+
+/// Follows docs/operations/scaling.md.
+#[test]
+fn events_and_leases_move_to_a_second_cluster_and_custom_resources_do_not() {
+    needs::require!(KubeApiserver);
+    with_own_cluster(async {
+        let deck = Deck::new();
+        let start = || {
+            let Options { args, secure, .. } = deck.options();
+            let options = Options { args, secure, is_direct: true, ..Options::default() };
+            Cluster::start(Program::from_env(), 1, options)
+        };
+        let (first, second) = tokio::join!(start(), start());
+        let example = "https://10.0.1.1:2379;https://10.0.1.2:2379;https://10.0.1.3:2379";
+        let url = second.client_url(0);
+        let changes = [(example, url.as_str()), ("'", "")];
+        let flag = manual::command("Kubernetes on two clusters", "overrides", &changes);
+        let flag = format!("{flag},example.com/widgets#{url}");
+        let api = ApiServer::start(&first, &deck, &[&flag]).await;
+
+        api.ok("POST", "/api/v1/namespaces", Some(&json!({"metadata": {"name": "test"}}))).await;
+        let named = json!({"metadata": {"name": "a"}});
+        api.ok("POST", MAPS, Some(&named)).await;
+        let leases = "/apis/coordination.k8s.io/v1/namespaces/test/leases";
+        let lease = api.ok("POST", leases, Some(&named)).await;
+        let event = json!({"metadata": {"name": "a"}, "involvedObject": {"namespace": "test"}});
+        api.ok("POST", "/api/v1/namespaces/test/events", Some(&event)).await;
+        create_widget(&api).await;
+        for (key, is_moved) in [
+            ("/registry/configmaps/test/a", false),
+            ("/registry/leases/test/a", true),
+            ("/registry/events/test/a", true),
+            ("/registry/example.com/widgets/w", false),
+        ] {
+            assert_eq!(first.client(0).get(key).await.unwrap().is_some(), !is_moved, "{key}");
+            assert_eq!(second.client(0).get(key).await.unwrap().is_some(), is_moved, "{key}");
+        }
+
+        let mut watch = api.watch(leases, version(&lease)).await;
+        api.ok("DELETE", &format!("{leases}/a"), None).await;
+        assert_eq!(watch.event().await.unwrap()["type"], "DELETED");
     });
 }

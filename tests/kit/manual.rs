@@ -5,12 +5,13 @@
 
 const MARK: &str = "<!-- tested -->";
 
-const PAGES: [&str; 10] = [
+const PAGES: [&str; 11] = [
     include_str!("../../docs/backup.md"),
     include_str!("../../docs/operations/members.md"),
     include_str!("../../docs/operations/migration.md"),
     include_str!("../../docs/operations/network.md"),
     include_str!("../../docs/operations/recovery.md"),
+    include_str!("../../docs/operations/scaling.md"),
     include_str!("../../docs/operations/second-site.md"),
     include_str!("../../docs/operations/setup.md"),
     include_str!("../../docs/operations/snapshots.md"),
@@ -26,7 +27,11 @@ fn marked(text: &str) -> Vec<String> {
         Some(before) => before.rsplit('`').next().expect("a code span"),
         None => text[at..].split("```").nth(1).expect("a code block follows the mark"),
     });
-    let without_comment = |line: &str| line.split('#').next().unwrap_or(line).trim().to_owned();
+    // As in a shell, a comment begins only at the start of a word.
+    let without_comment = |line: &str| {
+        let line = format!(" {line}");
+        line.split(" #").next().unwrap_or(&line).trim().to_owned()
+    };
     code.flat_map(str::lines).map(without_comment).collect()
 }
 
