@@ -7,7 +7,7 @@
 //! a call ── Propose, Read, Renew ──► transport ── Requests ──► raft
 //! raft ── Append, SyncCommit ──► wal ── Persisted ──► raft
 //! raft ── Send ──► peer ── Step, Link, Unreachable, SnapshotDone ──► raft
-//! raft ── Apply ──► applier ── ConfChanged, VersionLowered, Applied, AwaitSynced ──► raft
+//! raft ── Apply, Acknowledge ──► applier ── ConfChanged, VersionLowered, Applied, AwaitSynced ──► raft
 //! applier ── Replies ──► transport
 //! applier ── Commit ──► committer ── BatchCommitted ──► applier
 //! ```

@@ -78,6 +78,14 @@ impl Handler<Hang> for WalWriter {
     }
 }
 
+impl Handler<Hang> for Applier {
+    type Result = ();
+
+    fn handle(&mut self, Hang(until): Hang, ctx: &mut Self::Context) {
+        ctx.wait(async { drop(until.await) }.into_actor(self));
+    }
+}
+
 impl Handler<Hang> for BatchCommitter {
     type Result = ();
 

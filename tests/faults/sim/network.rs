@@ -386,6 +386,7 @@ impl Network {
         if !state.unaudited.contains(&state.places[&sender.0]) {
             state.audit.sent(&message);
         }
+        state.counts.add("message sent", 1);
         state.counts.add("snapshot sent", u64::from(message.r#type == MSG_SNAP));
         if is_stamped_proposal(&message)
             && let Some(port) = state.ports.get(&message.to)

@@ -53,7 +53,7 @@ use crate::actors::compactor::{Compacted, StoreReplaced};
 use crate::actors::lease::{LeaseChanges, LeasesReplaced, Promoted};
 use crate::actors::monitor::QuotaExceeded;
 use crate::actors::peer_messages::Members;
-use crate::actors::raft::{DropWaiters, RaftActor};
+use crate::actors::raft::{Applied, DropWaiters, RaftActor};
 use crate::actors::snapshotter::{Installed, TakeSnapshot};
 use crate::actors::transport::Waiter;
 use crate::actors::watch::Events;
@@ -81,7 +81,14 @@ pub struct Apply {
     pub entries: Vec<raftpb::Entry>,
     /// The callers, each with the ID of its request, and what a retry needs.
     pub waiters: Vec<(u64, Waiter, Option<Attempt>)>,
+    /// Whether raft gets `Applied` for this message.
+    pub wants_ack: bool,
 }
+
+/// Asks for the `Applied` that the latest `Apply`, which ends at this index, did not ask for.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct Acknowledge(pub Index);
 
 impl Apply {
     /// The applied index after this message; 0 for an empty one, which raft never sends.
@@ -240,7 +247,8 @@ impl Applier {
         self.notify_actors(applied.effects, applied.new_term);
         self.notify_callers(applied.results);
         self.retry_lost(&apply.entries);
-        self.notify_raft(applied.conf_changes, last, ctx);
+        self.notify_raft(applied.conf_changes, apply.wants_ack.then_some(last), ctx);
+        self.metrics.proposals_applied.set(last.0 as f64);
 
         // Frees the replaced nodes of the key index, which no caller should wait for.
         drop(previous);
@@ -284,6 +292,18 @@ impl Handler<Apply> for Applier {
     fn handle(&mut self, apply: Apply, ctx: &mut Self::Context) {
         self.backlog.held.push_back(apply);
         self.apply_held(ctx);
+    }
+}
+
+impl Handler<Acknowledge> for Applier {
+    type Result = ();
+
+    fn handle(&mut self, Acknowledge(index): Acknowledge, _: &mut Self::Context) {
+        match self.backlog.held.back_mut() {
+            Some(held) => held.wants_ack = true,
+            None if self.deps.exit.failed() => {}
+            None => self.deps.raft.do_send(Applied(index)),
+        }
     }
 }
 

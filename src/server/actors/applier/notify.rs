@@ -27,12 +27,14 @@ impl Applier {
             shared.limiter.note_written(written);
             let store = self.machine.store.now();
             self.applier_metrics.store(store, put_bytes);
-            self.deps.watch.do_send(shared.hub_backlog.pack(
-                shared.scheduler.plan(),
-                store.revision(),
-                effects.events,
-                effects.compactions.last().map(|last| (last.at, shared.pins.pin())),
-            ));
+            if shared.hub_backlog.has_streams() {
+                self.deps.watch.do_send(shared.hub_backlog.pack(
+                    shared.scheduler.plan(),
+                    store.revision(),
+                    effects.events,
+                    effects.compactions.last().map(|last| (last.at, shared.pins.pin())),
+                ));
+            }
         }
         for scheduled in effects.compactions {
             failpoint!("compactBeforeCommitScheduledCompact");
@@ -84,7 +86,7 @@ impl Applier {
     pub(super) fn notify_raft(
         &mut self,
         conf_changes: Vec<ConfChanged>,
-        last: Index,
+        ack: Option<Index>,
         ctx: &mut Context<Self>,
     ) {
         for changed in conf_changes {
@@ -97,7 +99,8 @@ impl Applier {
             }
             self.deps.raft.do_send(changed);
         }
-        self.deps.raft.do_send(Applied(last));
-        self.metrics.proposals_applied.set(last.0 as f64);
+        if let Some(index) = ack {
+            self.deps.raft.do_send(Applied(index));
+        }
     }
 }

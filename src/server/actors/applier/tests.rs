@@ -275,7 +275,7 @@ fn an_answer_comes_when_its_write_can_be_read() {
         let mut context = std::task::Context::from_waker(&waker);
         assert!(Pin::new(&mut answered).poll(&mut context).is_pending());
         let waiters = vec![(100, reply.into(), None)];
-        rig.applier.do_send(Apply { snapshot: None, entries, waiters });
+        rig.applier.do_send(Apply { snapshot: None, entries, waiters, wants_ack: true });
         let started = Instant::now();
         while look.1.load(Ordering::Acquire) == 0 {
             assert!(started.elapsed() < TIMEOUT, "no answer");
@@ -302,7 +302,7 @@ fn a_new_leader_lets_leases_run_as_the_entries_before_have_left_them() {
             raftpb::Entry { r#type: 0, term, index, data },
             raftpb::Entry { term, index: index + 1, ..Default::default() },
         ];
-        rig.applier.do_send(Apply { snapshot: None, entries, waiters: vec![] });
+        rig.applier.do_send(Apply { snapshot: None, entries, waiters: vec![], wants_ack: true });
         // The WAL lacks these entries, so a flush would wait. Any reply follows the `Apply`.
         rig.applier.send(super::SetDiverged(None)).await.unwrap();
         assert_eq!(rig.shared.published.load().applied, Index(index + 1));
@@ -453,7 +453,7 @@ fn an_entry_that_fails_halfway_leaves_nothing_in_the_engine() {
         // `prev_kv` is read only if a local caller waits.
         let (reply, answered) = oneshot::channel();
         let waiters = vec![(100, reply.into(), None)];
-        rig.applier.do_send(Apply { snapshot: None, entries, waiters });
+        rig.applier.do_send(Apply { snapshot: None, entries, waiters, wants_ack: true });
         let (reply, flushed) = oneshot::channel();
         rig.applier.do_send(Flush(reply));
         assert!(answered.await.is_err() && flushed.await.is_err());

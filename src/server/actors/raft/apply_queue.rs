@@ -1,4 +1,8 @@
 //! Hands committed entries to the applier, in order and with backpressure.
+//!
+//! `Applied` would wake raft once more for each write, and as a rule nothing waits for it. So raft
+//! asks for no acknowledgement of an `Apply` that is the only one in flight, and reads the published
+//! applied index when it next runs. If something begins to wait meanwhile, it sends `Acknowledge`.
 
 use std::collections::VecDeque;
 
@@ -8,7 +12,7 @@ use quorate_core::types::Index;
 use quorate_proto::raftpb;
 
 use super::{Applied, ConfChanged, RaftActor};
-use crate::actors::applier::Apply;
+use crate::actors::applier::{Acknowledge, Apply};
 use crate::actors::wal_writer::SyncCommit;
 
 /// At most this many `Apply` messages are unacknowledged. Further entries queue up here, so a slow
@@ -19,6 +23,9 @@ const APPLIES_IN_FLIGHT: usize = 4;
 const APPLY_BYTES: usize = 16 << 20;
 /// A smaller entry counts as this many bytes, which bounds the number of entries too.
 const ENTRY_BYTES_MIN: usize = 1 << 10;
+/// With this many bytes of unapplied entries, raft always wants acknowledgements. This is far below
+/// every limit at which a backlog delays proposals or appends.
+const BACKLOG_BYTES_UNWATCHED: usize = 1 << 20;
 
 /// What is committed, but not applied yet.
 #[derive(Default)]
@@ -29,6 +36,8 @@ pub(super) struct ApplyQueue {
     entries: VecDeque<raftpb::Entry>,
     /// The last index of each unacknowledged `Apply`.
     in_flight: VecDeque<Index>,
+    /// The last index of the only `Apply` in flight, if the applier will not acknowledge it.
+    silent: Option<Index>,
 }
 
 impl ApplyQueue {
@@ -56,7 +65,8 @@ impl ApplyQueue {
         if snapshot.is_none() && self.entries.is_empty() {
             return None;
         }
-        let apply = Apply { snapshot, entries: take_part(&mut self.entries), waiters: Vec::new() };
+        let entries = take_part(&mut self.entries);
+        let apply = Apply { snapshot, entries, waiters: Vec::new(), wants_ack: true };
         self.in_flight.push_back(apply.last_index());
         Some(apply)
     }
@@ -80,9 +90,22 @@ pub(super) fn take_part(entries: &mut VecDeque<raftpb::Entry>) -> Vec<raftpb::En
 impl RaftActor {
     /// Sends `Apply` messages until the queue is empty or too many are in flight.
     pub(super) fn send_applies(&mut self) {
+        let is_awaited = self.waits_for_applier();
+        if is_awaited {
+            self.request_ack();
+        }
         while let Some(mut apply) = self.applies.pop(self.wal.persisted) {
+            self.request_ack();
             let normal = raftpb::EntryType::EntryNormal as i32;
-            if apply.entries.iter().any(|entry| entry.r#type != normal) {
+            let has_conf_change = apply.entries.iter().any(|entry| entry.r#type != normal);
+            // The node has to get `ConfChanged` before it learns that the entry is applied, and only
+            // the mailbox keeps that order.
+            let is_plain = !has_conf_change && apply.snapshot.is_none();
+            if is_plain && !is_awaited && self.applies.in_flight.len() == 1 {
+                apply.wants_ack = false;
+                self.applies.silent = Some(apply.last_index());
+            }
+            if has_conf_change {
                 // After a restart, raft follows a membership change only if the WAL marks it as
                 // committed. Without this, a last member could wait for a removed member's vote.
                 self.sync_commit();
@@ -101,12 +124,32 @@ impl RaftActor {
             }
         }
     }
-}
 
-impl Handler<Applied> for RaftActor {
-    type Result = ();
+    /// Whether anything in this actor can continue only once the applier has.
+    fn waits_for_applier(&self) -> bool {
+        self.reads.wait_for_applier()
+            || self.proposals.has_conf_changes()
+            || self.retention.is_snapshot_wanted
+            // A sole voter campaigns once it has applied all committed entries.
+            || self.deps.shared.leader().is_none()
+            || self.node.backlog_bytes() >= BACKLOG_BYTES_UNWATCHED
+    }
 
-    fn handle(&mut self, Applied(index): Applied, ctx: &mut Self::Context) {
+    fn request_ack(&mut self) {
+        if let Some(index) = self.applies.silent.take() {
+            self.deps.applier.do_send(Acknowledge(index));
+        }
+    }
+
+    /// Completes an `Apply` that gets no acknowledgement, if the applier has published it.
+    pub(super) fn observe_applier(&mut self) {
+        let published = &self.deps.shared.published;
+        if let Some(index) = self.applies.silent.take_if(|it| *it <= published.load().applied) {
+            self.finish_apply(index);
+        }
+    }
+
+    fn finish_apply(&mut self, index: Index) {
         if self.applies.in_flight.pop_front_if(|last| *last == index).is_none() {
             return;
         }
@@ -115,6 +158,14 @@ impl Handler<Applied> for RaftActor {
         self.reads.applied(index);
         self.offer_wanted_snapshot();
         self.trim_log();
+    }
+}
+
+impl Handler<Applied> for RaftActor {
+    type Result = ();
+
+    fn handle(&mut self, Applied(index): Applied, ctx: &mut Self::Context) {
+        self.finish_apply(index);
         self.drive_soon(ctx);
     }
 }

@@ -156,6 +156,7 @@ impl RaftActor {
         if self.deps.exit.halted() {
             return;
         }
+        self.observe_applier();
         if !self.delay_for_backlog() && !self.is_waiting_for_wal() {
             self.propose_all();
         }
@@ -223,6 +224,7 @@ impl RaftActor {
 
     fn tick(&mut self, ctx: &mut Context<Self>) {
         let elapsed = self.measure_tick();
+        self.observe_applier();
         self.node.tick();
         self.check_disk();
         self.tick_failover(elapsed);
@@ -261,7 +263,9 @@ impl Handler<Drive> for RaftActor {
 impl Handler<GetStatus> for RaftActor {
     type Result = MessageResult<GetStatus>;
 
-    fn handle(&mut self, _: GetStatus, _: &mut Self::Context) -> Self::Result {
+    fn handle(&mut self, _: GetStatus, ctx: &mut Self::Context) -> Self::Result {
+        self.observe_applier();
+        self.drive_soon(ctx);
         MessageResult(self.node.status())
     }
 }

@@ -71,6 +71,10 @@ impl Proposals {
         std::mem::take(&mut self.forwarded)
     }
 
+    pub(super) fn has_conf_changes(&self) -> bool {
+        !self.changes.is_empty()
+    }
+
     pub(super) fn take_waiters(&mut self) -> Vec<(u64, Waiter, Option<Attempt>)> {
         std::mem::take(&mut self.waiters)
     }

@@ -43,6 +43,10 @@ pub(super) struct Reads {
 }
 
 impl Reads {
+    pub(super) fn wait_for_applier(&self) -> bool {
+        !self.unapplied.is_empty()
+    }
+
     /// Releases the reads whose read index is `index` or lower.
     pub(super) fn applied(&mut self, index: Index) {
         while let Some((_, waiters)) = self.unapplied.pop_front_if(|(needed, _)| *needed <= index) {

@@ -57,7 +57,7 @@ pub(super) struct Retention {
     /// Whether even the raised limit was exceeded. That is logged once for each hold.
     has_overflowed: bool,
     /// Whether a follower needs a newer snapshot than the node offers.
-    is_snapshot_wanted: bool,
+    pub(super) is_snapshot_wanted: bool,
     /// The index of the last `VersionLowered`, or 0.
     version_lowered: Index,
 }

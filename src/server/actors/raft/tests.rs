@@ -97,6 +97,32 @@ fn what_is_not_in_the_log_is_applied_but_neither_acknowledged_nor_written() {
     });
 }
 
+/// The rig never ticks, so only the applier's acknowledgement can release the waiter.
+#[test]
+fn a_wait_that_begins_during_an_unacknowledged_apply_ends_with_it() {
+    actix::System::new().block_on(async {
+        let dir = tempfile::tempdir().unwrap();
+        let mut rig = follower(dir.path()).await;
+        for applies in 1..=3 {
+            rig.acted().await;
+            let resume = hang(&rig.applier);
+            for _ in 0..applies {
+                let index = rig.last().0 + 1;
+                rig.append(vec![raftpb::Entry { term: 1, index, ..Default::default() }]);
+                rig.acted().await;
+            }
+            let (waiter, mut released) = oneshot::channel();
+            rig.raft.do_send(AwaitApplied(waiter));
+            rig.acted().await;
+            assert!(released.try_recv().is_err(), "released before the entry was applied");
+            drop(resume);
+            tokio::time::timeout(TIMEOUT, released).await.expect("released in time").unwrap();
+            assert_eq!(rig.shared.published.load().applied, rig.last());
+        }
+        rig.stop().await;
+    });
+}
+
 /// The leader has committed an entry that this member has not received yet.
 #[test]
 fn a_read_waits_until_the_index_that_it_was_told_is_applied() {

@@ -401,6 +401,7 @@ impl Handler<Open> for WatchHub {
 
     fn handle(&mut self, Open { stream, responses }: Open, _: &mut Self::Context) {
         if self.streams.is_empty() {
+            self.shared.hub_backlog.set_has_streams(true);
             let revision = self.shared.published.load().store.revision();
             self.hub.restored(revision);
             let compacted = self.shared.published.load().store.compact_revision();
@@ -461,6 +462,7 @@ impl Handler<Close> for WatchHub {
 
     fn handle(&mut self, Close(stream): Close, ctx: &mut Self::Context) {
         if self.streams.remove(&stream).is_some() {
+            self.shared.hub_backlog.set_has_streams(!self.streams.is_empty());
             self.hub.close(stream);
             self.run_effects(ctx);
         }

@@ -154,6 +154,7 @@ impl WatchHub {
             if self.streams.get(&stream).is_some_and(|open| open.permits.is_empty())
                 && let Some(ended) = self.streams.remove(&stream)
             {
+                self.shared.hub_backlog.set_has_streams(!self.streams.is_empty());
                 ended.responses.end_with(crate::status::permission_denied());
                 self.hub.close(stream);
             }

@@ -40,13 +40,21 @@ pub struct Loop {
     ready: Arc<Ready>,
     /// The thread does no work before this time.
     pub stopped_until: Cell<Option<Instant>>,
+    /// How often the thread has run out of work. A real thread would sleep then, and need a wake-up.
+    pub sleeps: Cell<u64>,
 }
 
 impl Loop {
     pub(super) fn new(name: &'static str) -> Self {
         // The thread starts as ready, because a set that was never polled wakes no task.
         let ready = Arc::new(Ready { now: AtomicBool::new(true), ..Ready::default() });
-        Loop { name, tasks: LocalSet::new(), ready, stopped_until: Cell::new(None) }
+        Loop {
+            name,
+            tasks: LocalSet::new(),
+            ready,
+            stopped_until: Cell::new(None),
+            sleeps: Cell::new(0),
+        }
     }
 
     /// Polls the ready tasks of this thread. Most threads are idle most of the time.
@@ -59,6 +67,7 @@ impl Loop {
         // The set runs its tasks when something in it is polled, which here never ends.
         let nothing = pin!(self.tasks.run_until(pending::<()>()));
         let _ = nothing.poll(&mut Context::from_waker(&self.ready.clone().into()));
+        self.sleeps.update(|sleeps| sleeps + u64::from(!self.ready.now.load(Ordering::Relaxed)));
     }
 }
 

@@ -7,6 +7,7 @@ mod failover;
 mod founders;
 mod idle;
 mod locks;
+mod lone_write;
 mod mounts;
 mod priorities;
 mod repair;
