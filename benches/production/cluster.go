@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -91,7 +92,7 @@ func (r *run) startCluster() {
 	r.addMembers(r.settings["members"])
 	r.mountVolumes()
 	for _, m := range r.members {
-		m.ownFlags = append(r.churnFlags(), r.soakFlags(m)...)
+		m.ownFlags = slices.Concat(r.churnFlags(), r.soakFlags(m), r.limitFlags(m))
 		r.start(m, "new")
 	}
 	if r.settings["relay"] > 0 {

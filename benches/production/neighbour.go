@@ -204,7 +204,8 @@ func largePuts(r *run) {
 	})
 }
 
-func logins(r *run) {
+// enableAuth adds the user app, with the password "password" and all rights.
+func (r *run) enableAuth() {
 	admin := r.admin(0) // its certificate names root, as the probe's does
 	must(admin.RoleAdd(r.ctx, "root"))
 	for _, user := range []string{"root", "app"} {
@@ -212,6 +213,10 @@ func logins(r *run) {
 		must(admin.UserGrantRole(r.ctx, user, "root"))
 	}
 	must(admin.AuthEnable(r.ctx))
+}
+
+func logins(r *run) {
+	r.enableAuth()
 	r.neighbour(func(ctx context.Context, _ *clientv3.Client, _ int) error {
 		config := r.config(0)
 		config.Context, config.Username, config.Password = ctx, "app", "password"

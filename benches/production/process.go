@@ -16,11 +16,11 @@ import (
 var ownSession = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
 
 type process struct {
-	cmd     *exec.Cmd
-	log     string
-	ended   chan struct{}
-	mayEnd  atomic.Bool // otherwise its end fails the run
-	peakKiB atomic.Int64
+	cmd                      *exec.Cmd
+	log                      string
+	ended                    chan struct{}
+	mayEnd                   atomic.Bool // otherwise its end fails the run
+	peakKiB, peakResidentKiB atomic.Int64
 }
 
 // spawn starts a process that ends with the run at the latest.

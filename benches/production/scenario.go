@@ -44,6 +44,7 @@ var scenarios = []scenario{
 	{"neighbour-delete", "n=1,keys=500000,bytes=256,deadline=25", deletePrefix, "keys"},
 	{"neighbour-expiry", "leases=50000,ttl=20", expiry, "leases"},
 	{"neighbour-login", "n=20,deadline=25", logins, "n"},
+	{"limited-flood", "limit=200,rate=2000,bytes=1000,seconds=20,deadline=25", limitedFlood, ""},
 	{"history", "keys=100000,rounds=20,n=8", history, ""},
 	{"history-lists", "n=8", listCosts, ""},
 	{"large", "mb=2000,seconds=20,nodes=5000,percent=100,scrub=1800", large, ""},

@@ -28,6 +28,7 @@ func (r *run) monitor(p *process) {
 	for ; !p.hasEnded(); time.Sleep(25 * time.Millisecond) {
 		now := p.proc("status", "RssAnon:")
 		p.peakKiB.Store(max(p.peakKiB.Load(), now))
+		p.peakResidentKiB.Store(max(p.peakResidentKiB.Load(), p.proc("status", "VmRSS:")))
 		switch {
 		case now > serverMaxKiB:
 			r.cancel(errors.New("killed a server that passed 8 GB"))
@@ -114,21 +115,22 @@ func (r *run) measure(load func()) float64 {
 	term := r.get(admin, "term").Header.RaftTerm
 	for _, m := range r.members {
 		m.peakKiB.Store(0)
+		m.peakResidentKiB.Store(0)
 	}
 	cpu0, written0 := r.usage()
 	own0, busy0 := cpuOf(os.Getpid()), machineCPU()
 	load()
 	cpu, written := r.usage()
 	own, busy := cpuOf(os.Getpid())-own0, machineCPU()-busy0
-	var peak, mapped int64
+	var peak, resident int64
 	var directories float64
 	for _, m := range r.members {
-		peak, mapped = max(peak, m.peakKiB.Load()), max(mapped, m.proc("status", "RssFile:"))
+		peak, resident = max(peak, m.peakKiB.Load()), max(resident, m.peakResidentKiB.Load())
 		directories += directoryMiB(m.dir)
 	}
 	r.report(peakMemory, float64(peak)/1024)
 	check(r.ctx.Err())
-	r.report("mapped files MiB, largest member", float64(mapped)/1024)
+	r.report("peak resident MiB, largest member", float64(resident)/1024)
 	r.report("server CPU s, all members", cpu-cpu0)
 	r.report("client CPU s", own)
 	r.report("other CPU s (probe, noise, steal)", max(0, busy-own-(cpu-cpu0)))
@@ -142,19 +144,23 @@ func (r *run) measure(load func()) float64 {
 
 // step is a phase that is timed as a whole. Processes may start and end in it.
 func (r *run) step(name string, work func()) {
-	began, cpu, peak := time.Now(), 0.0, int64(0)
+	began, cpu := time.Now(), 0.0
+	var peak, resident int64
 	for _, p := range r.processes {
 		cpu -= p.cpu()
 		p.peakKiB.Store(p.proc("status", "RssAnon:"))
+		p.peakResidentKiB.Store(p.proc("status", "VmRSS:"))
 	}
 	r.phase(name, func() {
 		work()
 		for _, p := range r.processes {
 			cpu, peak = cpu+p.cpu(), max(peak, p.peakKiB.Load())
+			resident = max(resident, p.peakResidentKiB.Load())
 		}
 		r.report("s", time.Since(began).Seconds())
 		r.report("server CPU s", cpu)
 		r.report("peak anonymous MiB", float64(peak)/1024)
+		r.report("peak resident MiB", float64(resident)/1024)
 	})
 }
 
