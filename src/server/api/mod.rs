@@ -6,6 +6,5 @@ pub mod gateway;
 pub mod grpc;
 pub mod http;
 pub mod listener;
-mod poll_if_woken;
 pub mod standby;
 pub mod v2;

@@ -33,7 +33,6 @@ use super::response_stream::{MeteredStream, Responses, stopped_or_leaderless};
 use super::unary::GrpcBody;
 use crate::access::{self, Access};
 use crate::admission::labels_of;
-use crate::api::poll_if_woken::PollIfWoken;
 use crate::auth::identity::{Credentials, Principal};
 use crate::status;
 
@@ -197,7 +196,7 @@ struct KeepAlives<S> {
     /// The renewals in progress. Their responses are sent in request order.
     renewals: FuturesOrdered<Renewal>,
     received: ReceivedCounter,
-    end: PollIfWoken<BoxFuture<'static, Status>>,
+    end: BoxFuture<'static, Status>,
     /// Whether the client has closed its sending side.
     closed: bool,
     ended: bool,
@@ -276,8 +275,7 @@ impl Lease {
             labels: labels_of(origin.account(), b""),
             trace,
             received: call.receiver(),
-            // Poll `end` only when it has been woken, instead of once for every keep-alive.
-            end: PollIfWoken::new(end),
+            end,
             requests,
             renewals: FuturesOrdered::new(),
             closed: false,
@@ -299,29 +297,8 @@ impl Lease {
     }
 }
 
-/// The entry points for the fast path in `unary.rs`.
+/// The entry points for `unary.rs`, which encodes a large response in slices.
 impl Lease {
-    /// Serves `LeaseGrant`.
-    pub async fn serve_grant(
-        &self,
-        origin: RequestContext<'_>,
-        request: pb::LeaseGrantRequest,
-    ) -> Result<ChargedResponse<pb::LeaseGrantResponse>, Status> {
-        let run = |r, principal| self.grant(r, principal, origin);
-        run_unary(&self.0, Method::LeaseGrant, |_| false, origin, request, run).await
-    }
-
-    /// Serves `LeaseRevoke`.
-    pub async fn serve_revoke(
-        &self,
-        origin: RequestContext<'_>,
-        request: pb::LeaseRevokeRequest,
-    ) -> Result<ChargedResponse<pb::LeaseRevokeResponse>, Status> {
-        let run = |r, principal| self.revoke(r, principal, origin);
-        let done = run_unary(&self.0, Method::LeaseRevoke, |_| false, origin, request, run).await;
-        done.map(|(revoked, charge)| (revoked.response, charge))
-    }
-
     /// Serves `LeaseTimeToLive`.
     pub async fn serve_time_to_live(
         &self,
@@ -351,7 +328,8 @@ impl pb::lease_server::Lease for Lease {
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
         let origin = RequestContext { metadata: &metadata, extensions: &extensions };
-        self.serve_grant(origin, request).await.map(response)
+        let run = |r, principal| self.grant(r, principal, origin);
+        run_unary(&self.0, Method::LeaseGrant, |_| false, origin, request, run).await.map(response)
     }
 
     async fn lease_revoke(
@@ -360,7 +338,9 @@ impl pb::lease_server::Lease for Lease {
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
         let origin = RequestContext { metadata: &metadata, extensions: &extensions };
-        self.serve_revoke(origin, request).await.map(response)
+        let run = |r, principal| self.revoke(r, principal, origin);
+        let done = run_unary(&self.0, Method::LeaseRevoke, |_| false, origin, request, run).await;
+        done.map(|(revoked, charge)| response((revoked.response, charge)))
     }
 
     type LeaseKeepAliveStream = Responses<pb::LeaseKeepAliveResponse>;

@@ -13,7 +13,7 @@ use quorate_proto::v3lockpb::{
 use quorate_telemetry::metrics::Method;
 use tonic::{Request, Response, Status};
 
-use super::call::{ChargedResponse, RequestContext, response, run_unary};
+use super::call::{RequestContext, unary};
 use super::concurrency::{Caller, Queue, WaitOutcome, to_unknown_status};
 use crate::access::Access;
 
@@ -38,45 +38,21 @@ async fn unlock(caller: Caller, request: UnlockRequest) -> Result<UnlockResponse
     Ok(UnlockResponse { header: reply.header })
 }
 
-/// The entry points for the fast path in `unary.rs`.
-impl Lock {
-    /// Serves `Lock`. Dropping the future removes the client from the lock's queue.
-    pub async fn serve_lock(
-        &self,
-        origin: RequestContext<'_>,
-        request: LockRequest,
-    ) -> Result<ChargedResponse<LockResponse>, Status> {
-        let caller = Caller::of(&self.0, origin);
-        let run = |request, _| async { lock(caller, request).await.map_err(to_unknown_status) };
-        run_unary(&self.0, Method::Lock, |_| false, origin, request, run).await
-    }
-
-    /// Serves `Unlock`.
-    pub async fn serve_unlock(
-        &self,
-        origin: RequestContext<'_>,
-        request: UnlockRequest,
-    ) -> Result<ChargedResponse<UnlockResponse>, Status> {
-        let caller = Caller::of(&self.0, origin);
-        let run = |request, _| async { unlock(caller, request).await.map_err(to_unknown_status) };
-        run_unary(&self.0, Method::Unlock, |_| false, origin, request, run).await
-    }
-}
-
 #[async_trait::async_trait]
 impl lock_server::Lock for Lock {
+    /// Dropping the future removes the client from the lock's queue.
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
-        let (metadata, extensions, request) = request.into_parts();
-        let origin = RequestContext { metadata: &metadata, extensions: &extensions };
-        self.serve_lock(origin, request).await.map(response)
+        let caller = Caller::of(&self.0, RequestContext::of(&request));
+        let run = |request, _| async { lock(caller, request).await.map_err(to_unknown_status) };
+        unary(&self.0, Method::Lock, |_| false, request, run).await
     }
 
     async fn unlock(
         &self,
         request: Request<UnlockRequest>,
     ) -> Result<Response<UnlockResponse>, Status> {
-        let (metadata, extensions, request) = request.into_parts();
-        let origin = RequestContext { metadata: &metadata, extensions: &extensions };
-        self.serve_unlock(origin, request).await.map(response)
+        let caller = Caller::of(&self.0, RequestContext::of(&request));
+        let run = |request, _| async { unlock(caller, request).await.map_err(to_unknown_status) };
+        unary(&self.0, Method::Unlock, |_| false, request, run).await
     }
 }

@@ -24,7 +24,6 @@ use tonic::Status;
 use super::call::{ChargedResponse, RequestContext};
 use super::kv::Kv;
 use super::lease::Lease;
-use super::lock::Lock;
 use super::read::{Answer, Encoded, Encoding};
 use super::request_message::length_of;
 use super::tonic_routes::decompressed;
@@ -47,7 +46,6 @@ static STATUS: HeaderName = HeaderName::from_static("grpc-status");
 pub struct UnaryServices {
     pub kv: Kv,
     pub lease: Lease,
-    pub lock: Lock,
     /// The maximum size of a request in bytes.
     pub receive_max: usize,
 }
@@ -77,12 +75,8 @@ impl UnaryServices {
                 | Method::Put
                 | Method::DeleteRange
                 | Method::Txn
-                | Method::LeaseGrant
-                | Method::LeaseRevoke
                 | Method::LeaseTimeToLive
                 | Method::LeaseLeases
-                | Method::Lock
-                | Method::Unlock
         );
         encoding_of(headers).filter(|_| is_handled)
     }
@@ -97,7 +91,7 @@ impl UnaryServices {
         mut message: Bytes,
         encoding: Encoding,
     ) -> Result<http::Response<GrpcBody>, Status> {
-        let UnaryServices { kv, lease, lock, receive_max } = self;
+        let UnaryServices { kv, lease, receive_max } = self;
         // Rare branches are boxed, so that they do not enlarge the future of every call.
         if encoding == Encoding::GrpcGzip {
             message = Box::pin(decompressed(message, *receive_max)).await?;
@@ -120,22 +114,12 @@ impl UnaryServices {
             Method::Put => respond!(kv.serve_put(origin, decoded(message)?, memory).map_ok(whole)),
             Method::DeleteRange => respond!(kv.serve_delete(origin, decoded(message)?)),
             Method::Txn => respond!(kv.serve_txn(origin, decoded(message)?)),
-            Method::LeaseGrant => {
-                respond!(lease.serve_grant(origin, decoded(message)?).map_ok(whole))
-            }
-            Method::LeaseRevoke => {
-                respond!(lease.serve_revoke(origin, decoded(message)?).map_ok(whole))
-            }
             Method::LeaseTimeToLive => {
                 respond!(Box::pin(lease.serve_time_to_live(origin, decoded(message)?)))
             }
             Method::LeaseLeases => {
                 respond!(Box::pin(lease.serve_leases(origin, decoded(message)?)))
             }
-            Method::Lock => {
-                respond!(Box::pin(lock.serve_lock(origin, decoded(message)?)).map_ok(whole))
-            }
-            Method::Unlock => respond!(lock.serve_unlock(origin, decoded(message)?).map_ok(whole)),
             _ => unreachable!("the caller has asked whether this method is answered here"),
         };
         if encoding == Encoding::GrpcGzip {

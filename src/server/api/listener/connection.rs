@@ -22,7 +22,6 @@ use super::{ListenerServices, Options};
 use crate::admission::memory_budget::{Account, Charge, CloseMode};
 use crate::admission::request_charge::{CONNECTION_WINDOW, STREAM_WINDOW};
 use crate::admission::window_memory::WindowMemory;
-use crate::api::poll_if_woken::PollIfWoken;
 use crate::socket::{AcceptedConnection, ConnectionScoped, Stream};
 use quorate_net::connection_guard::{
     Guard, IDLE_PING_INTERVAL, PING_INTERVAL_DEFAULT, PingInterval, Rules,
@@ -180,12 +179,11 @@ pub async fn serve(
         TokioIo::new(Guard::new(stream, &rules).reporting_to(account.progress.sending.clone()));
     let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));
     let mut unsent = account.hold(0);
-    let ending = pin!(end_is_due(&options, &account, &mut stop));
     let time_left = tokio::select! {
         // Poll hyper first, or a shutdown could drop a request that has started to arrive.
         biased;
         ended = drive(connection.as_mut(), &flush_handle, &mut unsent) => return log_end(&account, ended),
-        time_left = PollIfWoken::new(ending) => time_left,
+        time_left = end_is_due(&options, &account, &mut stop) => time_left,
     };
     let Some(time_left) = time_left else { return };
     connection.as_mut().graceful_shutdown();

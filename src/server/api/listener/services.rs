@@ -26,12 +26,8 @@ pub struct Services {
 impl Services {
     /// Wraps the services in `all`, and adds server reflection.
     pub fn new(all: grpc::TonicRoutes) -> Self {
-        let grpc::TonicRoutes { kv, lease, lock, receive_max, .. } = all.clone();
-        Services {
-            direct: UnaryServices { kv, lease, lock, receive_max },
-            all,
-            reflection: reflection(),
-        }
+        let grpc::TonicRoutes { kv, lease, receive_max, .. } = all.clone();
+        Services { direct: UnaryServices { kv, lease, receive_max }, all, reflection: reflection() }
     }
 
     /// Returns the services for the JSON gateway. It uses the same instances, so that limits apply
