@@ -1,15 +1,16 @@
 //! Frees the space of a deleted file gradually.
 //!
 //! When the last handle of an unlinked file is closed, the file system frees all its blocks in one
-//! journal transaction. Every sync of any file waits for that, especially on ext4 with discards.
-//! This stalls the WAL, and with it every write of the member. So the file is first truncated piece
-//! by piece.
+//! journal transaction. Every fsync of any file waits for that transaction, especially on ext4 with
+//! discards. The wait stalls the WAL, and so every write of the member. To avoid this, the file is
+//! truncated piece by piece before it is closed.
 //!
 //! A WAL purge deletes several files at once. One thread per process truncates them in turn, so a
 //! sync waits for one piece, not for one piece per file.
 //!
-//! A piece is 1 MiB, plus 1 MiB for every two queued files. Files are freed at once if more than
-//! 100 are queued, or if they occupy more space than their disk had free when they were deleted.
+//! A piece is 1 MiB, plus 1 MiB for every two queued files. Files are closed without truncation if
+//! more than 100 are queued, or if the queued files occupy more space than was free on their disk
+//! when they were deleted.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -22,31 +23,33 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// The smallest piece to truncate at a time. It blocks other syncs for less than a millisecond.
+/// The smallest piece to truncate at a time. Truncating this much blocks the syncs of other files
+/// for less than a millisecond.
 const PIECE_BYTES: u64 = 1 << 20;
 
-/// The piece grows by [`PIECE_BYTES`] each time this many more files are queued. On a busy disk,
-/// each truncation waits behind large writes, so fixed pieces would free space more slowly than the
-/// WAL uses it.
+/// The piece size grows by [`PIECE_BYTES`] for every this many queued files. On a busy disk, each
+/// truncation waits behind large writes, so pieces of a fixed size would free space more slowly
+/// than the WAL uses it.
 const WAITING_PER_PIECE: usize = 2;
 
 /// The maximum number of queued files. Each holds a file descriptor.
 const FILES_MAX: usize = 100;
 
-/// How long to wait for other handles of the file, which this process may be about to close.
+/// How long to wait for the file's other handles to close, since this process may be about to close
+/// them.
 const OTHERS_END_WITHIN: Duration = Duration::from_secs(1);
 
 static REMOVED: Queue = Queue::new(free_bytes);
 
 /// A file handle that must be the last one to be closed in this process.
 ///
-/// If the file is unlinked when this is dropped, a background thread truncates it gradually, unless
-/// another process still has it open.
+/// If the file has been unlinked by the time this handle is dropped, a background thread truncates
+/// the file gradually, unless another process still has it open.
 #[derive(Debug)]
 pub struct DeferredDelete(Option<File>);
 
 impl DeferredDelete {
-    /// `file` must be open for writing.
+    /// Wraps `file`, which must be open for writing.
     pub fn new(file: File) -> Self {
         DeferredDelete(Some(file))
     }
@@ -89,15 +92,15 @@ fn free_bytes(file: &File) -> u64 {
 struct UnlinkedFile {
     file: File,
     bytes: u64,
-    /// The free space on its disk when it was queued.
+    /// The free space on the file's disk when the file was queued.
     free_bytes: u64,
-    /// When to stop waiting for its other handles to close.
+    /// When to stop waiting for the file's other handles to close.
     deadline: Instant,
 }
 
 /// The files that are to be freed, oldest first.
 struct Queue {
-    /// `None` while no background thread is running.
+    /// The queued files, or `None` while no background thread is running.
     waiting: Mutex<Option<VecDeque<UnlinkedFile>>>,
     free_bytes: fn(&File) -> u64,
 }
@@ -108,8 +111,8 @@ impl Queue {
     }
 
     fn free(&'static self, file: File) {
-        // Sleep as long as the truncation took, to leave others at least half of the file system
-        // journal's time.
+        // Sleep as long as the truncation took, so that the file system's journal is free for other
+        // writers at least half of the time.
         let work = || self.work(|took| thread::sleep(took.max(Duration::from_millis(1))));
         if self.push(file) && thread::Builder::new().name("freeing".into()).spawn(work).is_err() {
             // Without a thread, close the files and let the kernel free them at once, as it does at
@@ -132,7 +135,8 @@ impl Queue {
         is_idle
     }
 
-    /// Returns the next file. On `None`, the background thread must exit.
+    /// Removes and returns the oldest file. If the result is `None`, the background thread must
+    /// exit.
     fn pop(&self) -> Option<UnlinkedFile> {
         let mut waiting = self.waiting.lock();
         waiting.take_if(|files| files.is_empty());
@@ -163,7 +167,7 @@ impl Queue {
                 continue;
             }
             while bytes > 0 {
-                // Closing a file frees it.
+                // Drop the urgent files: closing them frees all their space at once.
                 while self.pop_urgent().is_some() {}
                 let began = Instant::now();
                 bytes = bytes.next_multiple_of(PIECE_BYTES).saturating_sub(self.piece_bytes());
@@ -187,8 +191,8 @@ fn is_alone_by(file: &File, deadline: Instant) -> bool {
     true
 }
 
-/// Whether nobody else has the file open. Linux grants a write lease (`F_SETLEASE`) only in that
-/// case.
+/// Whether nobody else has the file open. The test is whether Linux grants a write lease
+/// (`F_SETLEASE`), which requires exclusive access.
 fn is_alone(file: &File) -> bool {
     use std::os::fd::AsRawFd;
 
@@ -217,7 +221,8 @@ mod tests {
         (dir, file)
     }
 
-    /// Truncates `file`. A duplicated descriptor does not count as another user of it.
+    /// Runs `file` through a queue, which truncates it. A duplicated descriptor does not count as a
+    /// second open handle.
     fn release(file: &File) {
         let queue = roomy();
         queue.push(file.try_clone().unwrap());
@@ -246,7 +251,8 @@ mod tests {
         files
     }
 
-    /// The positions of the files that are closed at once instead of being truncated.
+    /// Queues files of these lengths, and returns the positions of those that are closed at once
+    /// instead of being truncated.
     fn closed_at_once(queue: &Queue, lengths: &[u64]) -> Vec<usize> {
         let (files, mut waiting) = (queued(queue, lengths), None);
         queue.work(|_| waiting = waiting.or(queue.waiting.lock().as_ref().map(VecDeque::len)));

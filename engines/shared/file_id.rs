@@ -1,4 +1,5 @@
-//! Detects that an open file was deleted or replaced, which reads through its handle do not notice.
+//! Detects that an open file was deleted or replaced. Reads through the open handle still succeed,
+//! so they do not reveal this.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -9,7 +10,7 @@ use engine_api::EngineError;
 
 use crate::files::failed;
 
-/// The device and the inode of a file. No other file has them while it is open.
+/// The device and inode numbers of a file. They are unique for as long as the file is open.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FileId(u64, u64);
 

@@ -23,7 +23,7 @@ pub fn failed(doing: &str, path: &Path, source: io::Error) -> EngineError {
     EngineError::Io { what: format!("{doing} {}", path.display()), source }
 }
 
-/// Open options that create a file with owner-only permissions.
+/// Returns open options that create a file with owner-only permissions.
 pub fn private_file() -> OpenOptions {
     let mut options = File::options();
     options.mode(0o600);
@@ -38,7 +38,7 @@ pub fn create_dir(dir: &Path) -> Result<(), EngineError> {
 }
 
 /// Recursively removes all group and other permissions from `dir`. Files of other users keep their
-/// modes, even when run as root: the member may depend on group access to them.
+/// modes, even if this process runs as root, because the member may depend on group access to them.
 pub fn restrict(dir: &Path) -> Result<(), EngineError> {
     let mut dirs = vec![dir.to_path_buf()];
     while let Some(dir) = dirs.pop() {
@@ -87,18 +87,19 @@ fn if_ours<T>(done: io::Result<T>, doing: &str, path: &Path) -> Result<Option<T>
 pub struct Lock(File);
 
 impl Drop for Lock {
-    /// Unlocks explicitly, because a child process forked just now shares the descriptor until its
-    /// `exec`, so closing is not enough. If this fails, the last close releases the lock.
+    /// Unlocks explicitly. Closing the file is not enough, because a child process that has just
+    /// been forked shares the descriptor until its `exec`. If unlocking fails, the last close
+    /// releases the lock.
     fn drop(&mut self) {
         let _ = self.0.unlock();
     }
 }
 
-/// Takes the lock that keeps other processes out of `dir`, and keeps this process from opening it
-/// twice. The engine's own files cannot carry the lock, because a reclaim replaces them.
+/// Locks `dir`, so that neither another process nor this one can open it a second time. The lock is
+/// on a separate file, because a reclaim (defragmentation) replaces the engine's own files.
 ///
 /// # Errors
-/// `Unusable` if the lock is taken; `Io`.
+/// `Unusable` if the lock is already held, or `Io` if a system call fails.
 pub fn lock(dir: &Path) -> Result<Lock, EngineError> {
     let path = dir.join(LOCK);
     let file = private_file()

@@ -2,15 +2,15 @@
 //!
 //! - [`files`] locks directories, restricts their permissions, and syncs them.
 //! - [`file_id`] detects that an open file was deleted or replaced.
-//! - [`reclaim`] defragments by copying, while commits continue.
-//! - [`refresh`] makes a scrub read the disk, not the page cache.
+//! - [`reclaim`] defragments an engine by copying its rows to a new file, while commits continue.
+//! - [`refresh`] makes a scrub (an integrity scan) read from the disk, not from the page cache.
 //! - [`replace`] preserves the owner, mode and symlinks of a file that is replaced.
 //! - [`long_keys`] stores keys that exceed an engine's key size limit.
 //! - [`scope`] tells whether a crash happened inside an engine.
 //! - [`sigbus`] prints an explanation when a mapped file cannot be read.
-//! - [`poison`] stops an engine after a failure.
+//! - [`poison`] makes an engine reject commits after a failure.
 //! - [`write_back`] and [`deferred_delete`] keep the sync or deletion of one file from stalling the
-//!   syncs of others.
+//!   syncs of other files.
 
 #[cfg(not(target_os = "linux"))]
 compile_error!(

@@ -4,19 +4,19 @@
 //! put a name of any length into the raft log.
 //!
 //! # Format
-//! The file allows keys of at most `max` bytes. A shorter key is stored unchanged. All keys with
-//! the same first `max` bytes form a *group*, and share one row under that prefix, which preserves
-//! key order. The row's value holds, for each key in order:
+//! The engine's file allows keys of at most `max` bytes. A key shorter than `max` is stored
+//! unchanged. The other keys form *groups*: all keys with the same first `max` bytes share one row
+//! under that prefix, which preserves key order. The row's value holds, for each key in order:
 //!
 //! ```text
 //! tag (5)   length of what follows (5)   suffix length (4)   key suffix   value
 //! ```
 //!
-//! This is a protobuf field whose number no etcd message uses. So a program that expects an etcd
-//! message sees an empty one, not a corrupt one.
+//! Each such entry is a protobuf field whose number no etcd message uses. So a program that expects
+//! an etcd message sees an empty message, not a corrupt one.
 //!
-//! A group with a single key of exactly `max` bytes is stored as a plain row, as in files that
-//! predate groups, unless its value starts with the tag.
+//! A group whose only key has exactly `max` bytes is stored as a plain row, unless the key's value
+//! starts with the tag. Files that predate groups store such a key in the same way.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -33,7 +33,7 @@ const TAG: [u8; 5] = [0xfa, 0xff, 0xff, 0xff, 0x0f];
 /// Called with a key and its value. Returns whether to continue.
 pub type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'v;
 
-/// Translates between an engine's keys and the keys of its file.
+/// Translates between full keys, as the engine's callers see them, and the keys stored in its file.
 #[derive(Clone, Copy, Debug)]
 pub struct LongKeys {
     max: usize,
@@ -106,7 +106,8 @@ impl LongKeys {
         }
     }
 
-    /// Calls `visit` with each full key and value stored in one row of the file, until it breaks.
+    /// Calls `visit` with each full key and value stored in one row of the file, until `visit`
+    /// breaks.
     ///
     /// # Errors
     /// `Corrupt` if a group is damaged.
@@ -127,8 +128,8 @@ impl LongKeys {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Scans a table of `view`, which has full keys, and calls `visit` with its rows as the file
-    /// would store them, until it breaks.
+    /// Scans a table of `view`, which has full keys. Calls `visit` with each row as the file would
+    /// store it, until `visit` breaks.
     ///
     /// # Errors
     /// `Unusable` if a long key and its value exceed 4 GiB.
@@ -341,8 +342,8 @@ mod tests {
         rows
     }
 
-    /// Two engines get the same batches: an engine that takes any key, and a file that takes keys
-    /// of three bytes.
+    /// Commits the same batches to a model that accepts any key, and to a file whose keys are
+    /// limited to three bytes.
     #[test]
     fn a_file_of_short_keys_holds_long_ones() {
         let (model, file) = (Model::default(), Model::default());
@@ -413,8 +414,8 @@ mod tests {
         let row = encode(&group).unwrap();
         assert_eq!(super::group(&row).unwrap(), group);
         let whole = |length: usize| rows(&row[..length]).is_ok();
-        // Only a cut between two keys is valid. Skip lengths below the tag's, which parse as plain
-        // values.
+        // A truncated row is valid only if it ends between two keys. Rows shorter than the tag are
+        // skipped, because they parse as plain values.
         let sound: Vec<usize> = (TAG.len()..=row.len()).filter(|length| whole(*length)).collect();
         assert_eq!(sound, [14, row.len()]);
     }

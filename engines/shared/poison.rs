@@ -1,4 +1,5 @@
-//! Stops an engine after a failed write, because the content of its file is then unknown.
+//! Makes an engine reject commits after a failed write, because the content of its file is then
+//! unknown.
 
 use std::sync::OnceLock;
 

@@ -1,4 +1,5 @@
-//! Replaces the cached pages of a file with what the disk has, so that a scrub verifies the disk.
+//! Reloads a file's cached pages from the disk, so that a scrub verifies the disk and not the page
+//! cache.
 
 use std::fs::File;
 use std::num::NonZeroU64;
@@ -7,15 +8,16 @@ use std::path::Path;
 
 use rustix::fs::{Advice, SeekFrom, fadvise, seek};
 
-/// The size of the largest page. Linux evicts only whole pages.
+/// The bytes refreshed at a time. This is the largest page size, because Linux evicts only complete
+/// pages.
 const SLICE_BYTES: u64 = 2 << 20;
 
-/// On some disks, Linux truncates a larger read-ahead request.
+/// The size of one read-ahead request. On some disks, Linux truncates a larger request.
 const READ_AHEAD_BYTES: u64 = 128 << 10;
 
-/// Evicts the file from the page cache a slice at a time, and has each slice read again at once.
-/// Dirty and mapped pages stay. It ignores errors: a page that cannot be read fails its next
-/// reader.
+/// Evicts the file from the page cache a slice at a time, and immediately starts read-ahead of each
+/// slice. Dirty and mapped pages stay cached. Errors are ignored, because an unreadable page causes
+/// an error when it is next read.
 pub fn refresh(path: &Path, pace: &mut dyn FnMut(u64) -> ControlFlow<()>) -> ControlFlow<()> {
     let (mut at, end) = (0, path.metadata().map_or(0, |metadata| metadata.len()));
     while at < end {
@@ -26,8 +28,8 @@ pub fn refresh(path: &Path, pace: &mut dyn FnMut(u64) -> ControlFlow<()>) -> Con
     ControlFlow::Continue(())
 }
 
-/// Refreshes the first slice with data from `from` on, and returns its offset. The file is closed
-/// between slices, because a reclaim may remove it.
+/// Refreshes the first slice that has data at or after offset `from`, and returns the slice's
+/// offset. The file is reopened for each slice, because a reclaim may remove it.
 fn refresh_slice(path: &Path, from: u64) -> Option<u64> {
     let file = File::open(path).ok()?;
     let start = seek(&file, SeekFrom::Data(from)).ok()? / SLICE_BYTES * SLICE_BYTES;

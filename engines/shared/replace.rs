@@ -12,8 +12,8 @@ use crate::files::parent;
 /// exist.
 ///
 /// # Errors
-/// If the kernel would not follow the link: a loop, or another user's link in a directory such as
-/// `/tmp`.
+/// Fails if the kernel would not follow the link: the links form a loop, or one belongs to another
+/// user and is in a directory such as `/tmp`.
 pub fn follow_links(path: &Path) -> io::Result<PathBuf> {
     let mut path = path.to_path_buf();
     while path.is_symlink() {
@@ -37,8 +37,8 @@ pub fn dir_of(path: &Path) -> &Path {
     parent(path).unwrap_or(Path::new("."))
 }
 
-/// Gives a new file the owner, group and mode of `other`, if that exists (best effort). Otherwise a
-/// tool run as root would leave a file that the original owner cannot open.
+/// Gives `file` the owner, group and mode of the file at `other`, if there is one (best effort).
+/// Otherwise a tool run as root would leave a file that the original owner cannot open.
 pub fn own_like(file: &File, other: &Path) {
     let Ok(old) = fs::metadata(other) else { return };
     if may_be_planted(other, &old) {

@@ -1,9 +1,11 @@
-//! Tracks whether a thread runs code of an engine.
+//! Tracks whether the current thread is running a storage engine's code.
 //!
-//! Engines trust their own files, so damage can make them panic or follow a bad pointer. A panic
-//! hook or a signal handler asks [`Scope::current`] to tell this from a bug elsewhere.
+//! Engines trust their own files, so a corrupt file can make them panic or follow a bad pointer. A
+//! panic hook or a signal handler calls [`Scope::current`] to distinguish such a crash from a bug
+//! elsewhere.
 //!
-//! The wrapper that sets the scope has to forward each method of the engine trait.
+//! The scope is set by a wrapper around the engine, which has to forward every method of the engine
+//! trait.
 
 use std::cell::Cell;
 use std::ops::{Bound, ControlFlow};
@@ -13,12 +15,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use engine_api::{About, Batch, Durability, Engine, EngineError, Reclaimed, Table, View};
 
-/// Whose code a thread runs.
+/// Which code a thread is running.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scope {
     Outside,
     Engine,
-    /// The visitor of a scan. Its rows may lie in a file that the engine has mapped.
+    /// The callback of a scan. The rows that it reads may lie in the engine's memory-mapped file.
     Visitor,
 }
 
@@ -30,7 +32,7 @@ impl Scope {
     /// The scope of this thread. Async-signal-safe.
     pub fn current() -> Scope {
         CURRENT.get().unwrap_or_else(|| {
-            // Recognize fjall's background threads by name, since the library starts one of them
+            // Recognise fjall's background threads by name, since the library starts one of them
             // itself. No other engine reads on its own threads.
             let mut name = [0_u8; 16];
             // SAFETY: the call writes at most 16 bytes.
@@ -50,14 +52,16 @@ impl Scope {
     }
 }
 
-/// Opens an engine in [`Scope::Engine`]. All its calls and its drop run in this scope too.
+/// Opens an engine in [`Scope::Engine`], and wraps it so that all its methods and its drop run in
+/// that scope too.
 pub fn open_scoped(
     open: impl FnOnce() -> Result<Arc<dyn Engine>, EngineError>,
 ) -> Result<Arc<dyn Engine>, EngineError> {
     Ok(Arc::new(Scoped(Some(Scope::Engine.run(open)?))))
 }
 
-/// An engine or a view. `None` only during the drop.
+/// Wraps an engine or a view, and sets the scope around each call. The field is `None` only during
+/// the drop.
 struct Scoped<T>(Option<T>);
 
 impl<T> Scoped<T> {

@@ -1,18 +1,18 @@
 //! Flushes an engine's dirty pages gradually, so that its syncs do not stall the WAL.
 //!
-//! A sync submits all dirty pages at once. A B-tree's pages are scattered, so that is hundreds of
-//! I/O requests, and WAL syncs on the same disk queue behind them. [`WriteBack`] therefore tracks
-//! the dirty *extents* (contiguous byte ranges), and flushes them before the sync in *chunks* of a
-//! few requests, waiting for each. This takes barely longer, and keeps the disk's queue short. A
-//! sync also waits for the disk's whole write cache, whichever files filled it, so that cache is
-//! flushed after each chunk's worth of bytes.
+//! A sync submits all dirty pages at once. A B-tree's pages are scattered, so a sync issues
+//! hundreds of I/O requests, and WAL syncs on the same disk queue behind them. [`WriteBack`]
+//! therefore tracks the dirty *extents* (contiguous byte ranges), and flushes them before the sync
+//! in *chunks* of a few requests, waiting for each chunk. This takes barely longer, and keeps the
+//! disk's queue short. A sync also waits for the disk to flush its entire write cache, including
+//! the data of other files. So the write cache is flushed after each chunk's worth of bytes too.
 //!
 //! All of this affects only latency. Durability and error reporting come from the sync.
 //!
 //! | when | method | how it flushes |
 //! | --- | --- | --- |
 //! | before a sync | `flush` | in chunks of 1 MiB |
-//! | before a sync of the live database | `flush_low_latency` | in chunks from 128 KiB |
+//! | before a sync of the live database | `flush_low_latency` | in chunks as small as 128 KiB |
 //! | between syncs | `start_write_back` | early, so that no sync takes seconds |
 //! | during a defragmentation | `with_background_flush` | on a second thread |
 //! | during a bulk load | `start_bulk_load` | every 64 MiB, without waiting |
@@ -37,35 +37,35 @@ const CHUNK_EXTENTS_MAX: usize = 8;
 /// defragmentation waits for the disk too often to finish in time on a busy machine.
 const CHUNK_BYTES: u64 = 1 << 20;
 
-/// A low-latency flush aims for this many chunks. Under steady puts, a few percent of WAL syncs
-/// wait behind a chunk, so the chunk size shows in their p99.
+/// A low-latency flush is split into about this many chunks. Under a steady load of puts, a few
+/// percent of WAL syncs wait behind a chunk, so the chunk size affects their p99 latency.
 const SMALL_CHUNKS_PER_SYNC: u64 = 32;
 
-/// Syncs count as rare if the idle time since the last flush exceeds its duration by this factor.
-/// Normal chunks then delay under 1% of a steady load. Small chunks would delay more puts, because
-/// a sequential client runs into every chunk.
+/// Syncs count as rare if `idle time > RARE_SYNC_IDLE_RATIO * duration of the last flush`. Chunks
+/// of the normal size then delay under 1% of the puts of a steady load. Small chunks would delay
+/// more puts, because every chunk delays one put of a sequential client.
 const RARE_SYNC_IDLE_RATIO: u32 = 100;
 
-/// The smallest chunk size. A disk is barely faster for less.
+/// The smallest chunk size. A disk writes a smaller chunk hardly any faster.
 const SMALL_CHUNK_BYTES_MIN: u64 = 128 << 10;
 
 /// Between syncs, flush once this many bytes are dirty.
 const EARLY_FLUSH_BYTES: u64 = 16 << 20;
 
-/// Extents count as large from this average size on. They need few I/O requests, even if they are
-/// scattered.
+/// Extents count as large if their average size is at least this. Large extents need few I/O
+/// requests, even if they are scattered.
 const LARGE_EXTENT_BYTES: u64 = 32 << 10;
 
-/// The chunk size for large extents. A batch of large values has about 4 MiB, and so does each WAL
-/// sync under that load. Every chunk waits behind such a sync, so chunks must be large too.
+/// The chunk size for large extents. Under a load of large values, each batch and each WAL sync
+/// writes about 4 MiB. Every chunk waits behind such a WAL sync, so the chunks must be large too.
 const ASYNC_CHUNK_BYTES: u64 = 8 << 20;
 
-/// Wake the background thread once this many bytes are dirty. With fewer, the pages would be more
-/// scattered.
+/// Wake the background thread once this many bytes are dirty. With a lower threshold, the pages of
+/// each flush would be more scattered.
 const BACKGROUND_FLUSH_BYTES: u64 = 8 << 20;
 
-/// Track at most this many extents, which take 1 MiB of memory. Further writes are left to the
-/// sync.
+/// Track at most this many extents, which take 1 MiB of memory. Further writes are not tracked, so
+/// only the sync flushes them.
 const TRACKED_EXTENTS_MAX: usize = 64 << 10;
 
 /// In a bulk load, start write-back each time this many bytes are written. Pages arrive out of
@@ -84,15 +84,16 @@ pub struct WriteBack {
     in_flight: Mutex<Range<u64>>,
     /// Held by `flush_in_chunks`, so that two threads do not submit chunks at once.
     flushing: Mutex<()>,
-    /// The start and end of the last low-latency flush that exceeded the smallest chunk size.
+    /// The start and end time of the last low-latency flush that wrote more than the smallest chunk
+    /// size.
     last_flush: Mutex<Option<Range<Instant>>>,
-    /// Set in bulk-load mode: the bytes written since write-back was last started.
+    /// The bytes written since write-back was last started. Set only in bulk-load mode.
     bulk_load: OnceLock<AtomicU64>,
 }
 
 impl WriteBack {
     /// Opens a separate handle to the file at `path`. Linux reports a write error once per open
-    /// handle, and flushing must not consume the report that the sync needs.
+    /// handle, so a flush through the engine's handle could hide the error from the engine's sync.
     pub fn open(path: &Path) -> io::Result<Self> {
         let file = DeferredDelete::new(File::options().read(true).write(true).open(path)?);
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
@@ -108,8 +109,8 @@ impl WriteBack {
         })
     }
 
-    /// Switches to bulk-load mode for good. Use it when no WAL competes for the disk: write-back
-    /// then runs alongside the load, and only the sync waits for it.
+    /// Switches to bulk-load mode permanently. Use this mode when no WAL competes for the disk:
+    /// write-back then runs concurrently with the load, and only the sync waits for it.
     pub fn start_bulk_load(&self) {
         self.bulk_load.get_or_init(AtomicU64::default);
     }
@@ -147,9 +148,9 @@ impl WriteBack {
         self.written.lock().iter().map(|range| range.end - range.start).sum()
     }
 
-    /// Flushes early if the next sync would otherwise be slow. Large extents are written while the
-    /// engine prepares its next commit, and are waited for in the next call. Call it between syncs,
-    /// on a thread that may block.
+    /// Starts flushing early if the next sync would otherwise be slow. Large extents are written
+    /// asynchronously while the engine prepares its next commit, and the next call waits for them.
+    /// Call this between syncs, on a thread that may block.
     pub fn start_write_back(&self) {
         self.wait_for_in_flight();
         if self.has_large_extents() {
@@ -159,7 +160,7 @@ impl WriteBack {
         }
     }
 
-    /// Whether at least a chunk is dirty, in extents that are large on average.
+    /// Whether at least `CHUNK_BYTES` are dirty, and the extents are large on average.
     fn has_large_extents(&self) -> bool {
         let dirty_bytes = self.dirty_bytes();
         let extents = self.written.lock().len() as u64;
@@ -186,8 +187,8 @@ impl WriteBack {
         }
     }
 
-    /// Flushes the disk's write cache (best effort). The directory has almost nothing to write, so
-    /// syncing it does only that, at least on ext4.
+    /// Flushes the disk's write cache (best effort) by syncing the directory. The directory has
+    /// almost nothing to write, so the sync has no other effect, at least on ext4.
     fn flush_disk_cache(&self) {
         let _ = self.dir.sync_data();
     }
@@ -200,7 +201,8 @@ impl WriteBack {
     }
 
     /// Runs `work` while a second thread flushes, so that `work` need not wait for each chunk.
-    /// `work` must call its argument periodically, which wakes the thread if enough is dirty.
+    /// `work` must periodically call the closure that it is passed, which wakes the thread if
+    /// enough bytes are dirty.
     pub fn with_background_flush<T>(&self, work: impl FnOnce(&dyn Fn()) -> T) -> T {
         let (wake, wakeups) = mpsc::sync_channel(1);
         thread::scope(|scope| {
@@ -224,9 +226,9 @@ impl WriteBack {
         self.flush_in_chunks(CHUNK_BYTES);
     }
 
-    /// Like [`WriteBack::flush`], for the database that a member serves from. A small flush uses
-    /// smaller chunks, unless syncs are rare. Large extents use large chunks if the previous commit
-    /// had them too.
+    /// Like [`WriteBack::flush`], but for the live database, from which a member serves requests. A
+    /// small flush uses smaller chunks, unless syncs are rare. Large extents are flushed in large
+    /// chunks if the previous commit had large extents too.
     pub fn flush_low_latency(&self) {
         let had_large_extents = !self.in_flight.lock().is_empty();
         if had_large_extents && self.has_large_extents() {
@@ -285,7 +287,7 @@ fn chunks(written: &[Range<u64>], bytes_max: u64, extents_max: usize) -> Vec<Chu
     let mut chunks: Vec<Chunk> = Vec::new();
     let mut extents = extents_max;
     for range in written {
-        // Skip bytes that a chunk already covers.
+        // Extents may overlap, so skip the bytes that the last chunk already covers.
         let mut start = chunks.last().map_or(range.start, |last| last.range.end.max(range.start));
         while start < range.end {
             let adjoins = chunks.last().is_some_and(|last| last.range.end == start);
@@ -327,8 +329,8 @@ fn write_and_wait(file: &File, chunk: Range<u64>) {
     sync_range(file, chunk.start, chunk.end - chunk.start, WRITE_AND_WAIT);
 }
 
-/// Best effort: the file system may not support this call, and the next sync reports any write
-/// error.
+/// Calls `sync_file_range`, and ignores errors: the file system may not support the call, and the
+/// next sync reports any write error.
 fn sync_range(file: &File, offset: u64, bytes: u64, flags: libc::c_uint) {
     use std::os::fd::AsRawFd;
 
@@ -376,7 +378,7 @@ mod tests {
             [0, 3000, 5000, 20_000, 1 << 20]
                 .map(|total| low_latency_chunk_bytes(total << 10, took, pause) >> 10)
         };
-        // The first sync, a high load, and a slow disk.
+        // The cases are the first sync, a high load, and a slow disk.
         for (took, pause) in [(0, 0), (20, 250), (50, 3500)] {
             assert_eq!(kib(took, pause), [128, 128, 256, 640, 1024]);
         }
@@ -431,8 +433,8 @@ mod tests {
         let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
         let write_back = WriteBack::open(&path).unwrap();
         let in_flight = || write_back.in_flight.lock().clone();
-        // The length of a page, the number of pages, and the first page that the disk is still
-        // writing afterwards.
+        // Each case has the size of a page, the number of pages written, and the first page that is
+        // still in flight afterwards.
         for (bytes, count, first) in [
             (LARGE, 10, None),
             (LARGE, 20, Some(1)),

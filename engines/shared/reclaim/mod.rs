@@ -1,17 +1,17 @@
 //! Online defragmentation: copies an engine's rows into a new file while commits continue.
 //!
-//! Rows are copied in small slices, table by table (`ORDER`) and in key order. Each slice reads the
-//! newest view available without waiting, because a long-lived view would prevent page reuse and
-//! make the old file grow. Commits record the keys that they change ([`Changes`]). On each new
-//! view, changed keys at or before the copy's position are copied again. Later ones are ignored,
-//! since the copy will reach them. So after each slice:
+//! Rows are copied in small slices, table by table (`ORDER`) and in key order. A long-lived view
+//! would prevent page reuse and make the old file grow, so each slice uses the newest view that it
+//! can get without waiting. Commits record the keys that they change ([`Changes`]). On each new
+//! view, changed keys at or before the copy's position are copied again. Changed keys after that
+//! position are ignored, since the copy will reach them. So this invariant holds after each slice:
 //!
-//! > up to the position, the new file equals the slice's view.
+//! > up to the copy's position, the new file equals the slice's view.
 //!
 //! Slices are small and their pages are written back gradually, so the copy stalls neither commits
-//! nor the WAL on the same disk for long. While there are commits, it is also throttled to the
-//! slowest pace that finishes before the caller times out, which etcd's tools do after a few
-//! seconds.
+//! nor the WAL on the same disk for long. While there are commits, the copy is also throttled to
+//! the slowest rate at which it finishes before the client times out. etcd's tools time out after a
+//! few seconds.
 //!
 //! An engine calls [`Copier::copy_all`] and then [`Copier::catch_up`], both while commits continue.
 //! Then it blocks commits and calls [`Copier::complete`] for the small remainder. The engine must
@@ -32,8 +32,8 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use crate::ONE_AT_A_TIME;
 use crate::files::{failed, free_bytes};
 
-/// The order in which tables are copied. The largest comes last: it grows at its end, so the copy
-/// reaches its new rows without copying anything twice.
+/// The order in which tables are copied. The largest, the key table, comes last. Its new rows are
+/// appended at the end, so the copy reaches them without copying anything twice.
 const ORDER: [Table; Table::ALL.len()] = [
     Table::Alarm,
     Table::Auth,
@@ -57,34 +57,33 @@ const SLICE_ROW_BYTES: u64 = 100;
 /// The approximate overhead of a row in a file.
 const ROW_BYTES: u64 = 8;
 
-/// The bytes copied between syncs in the first pass, so that no sync occupies the disk for long.
-/// Also, redb reuses the pages freed by earlier slices only after a sync. No view stays open across
-/// a sync.
+/// The bytes copied between syncs in the first pass. Regular syncs keep each sync short, and let
+/// redb reuse the pages that earlier slices freed. No view stays open across a sync.
 const SYNC_BYTES: u64 = 32 << 20;
 
 /// The copy has caught up with the commits when a round copies fewer bytes than this.
 const CAUGHT_UP_BYTES: u64 = 256 << 10;
 
-/// The bytes copied between syncs while catching up. It is small because commits are blocked during
-/// the final sync.
+/// The bytes copied between syncs while catching up. The value is small, to leave little for the
+/// final sync, during which commits are blocked.
 const CATCH_UP_SYNC_BYTES: u64 = 4 << 20;
 
-/// Give up after this many catch-up rounds. Each round is shorter than the previous one, unless
-/// commits outpace the copy.
+/// The number of catch-up rounds after which the copy fails. Each round is shorter than the
+/// previous one, unless commits outpace the copy.
 const CATCH_UPS_MAX: usize = 16;
 
-/// Below this much free space, a disk counts as nearly full. A reclaim must leave half of this
-/// amount, or half of the free space if that is less.
+/// Below this much free space, a disk counts as nearly full. A reclaim must leave
+/// `min(free, LOW_SPACE_BYTES) / 2` bytes free.
 const LOW_SPACE_BYTES: u64 = 64 << 20;
 
 /// The bytes copied between checks of the free disk space.
 const SPACE_CHECK_BYTES: u64 = 8 << 20;
 
-/// The memory limit for tracking changed keys. Above it, commits have outpaced the copy, which
-/// gives up.
+/// The memory limit for tracking changed keys. Exceeding it means that commits have outpaced the
+/// copy, so the copy fails.
 const NOTED_BYTES_MAX: usize = 64 << 20;
 
-/// The option that sets the rate of an engine that reclaims by copying.
+/// The option that sets the copy rate, for engines that reclaim space by copying.
 pub const RECLAIM_RATE: OptionSpec = OptionSpec {
     name: "reclaim-mib-per-second",
     kind: OptionKind::Number { min: 0, max: 1 << 20, unit: "MiB/s" },
@@ -93,11 +92,12 @@ pub const RECLAIM_RATE: OptionSpec = OptionSpec {
            few seconds",
 };
 
-/// The rate for a copy of an engine that nothing else uses. The copy is unthrottled, and may use
-/// all free disk space.
+/// A special rate for an engine that nothing else is using. The copy is then unthrottled, and may
+/// use all free disk space.
 pub const ALONE: u64 = u64::MAX;
 
-/// The value of [`RECLAIM_RATE`] in bytes per second. 0 means automatic.
+/// Returns the value of [`RECLAIM_RATE`] in bytes per second. 0 means that the rate is chosen
+/// automatically.
 ///
 /// # Panics
 /// If the engine has no such option.
@@ -106,7 +106,8 @@ pub fn reclaim_rate(options: &Options) -> u64 {
 }
 
 /// Fails if writing `left` more bytes would nearly fill the disk of `path`, which has `free` bytes
-/// available. Commits continue during a reclaim, and one that runs out of space stops the member.
+/// available. Commits continue during a reclaim, and a commit that finds the disk full stops the
+/// member.
 pub fn check_space(path: &Path, free: u64, left: u64) -> Result<(), EngineError> {
     if free.saturating_sub(left) >= free.min(LOW_SPACE_BYTES) / 2 {
         return Ok(());
@@ -120,8 +121,8 @@ pub fn check_space(path: &Path, free: u64, left: u64) -> Result<(), EngineError>
 }
 
 thread_local! {
-    /// What a copy on this thread calls after each slice. A test steps its commits with it, so that
-    /// its result does not depend on which thread gets a CPU.
+    /// A hook that a copy on this thread calls after each slice. A test uses the hook to interleave
+    /// commits with slices, so that its result does not depend on thread scheduling.
     pub static BETWEEN_SLICES: RefCell<Option<Box<dyn FnMut()>>> = const { RefCell::new(None) };
 }
 
@@ -134,7 +135,8 @@ pub struct ReclaimLock {
 }
 
 impl ReclaimLock {
-    /// Waits for the running reclaim, and begins the next, which runs until the guard is dropped.
+    /// Waits for any running reclaim to finish, then starts a new one, which lasts until the guard
+    /// is dropped.
     pub fn begin(&self) -> MutexGuard<'_, ()> {
         let running = self.running.lock();
         // Any earlier cancellation was meant for a previous reclaim.
@@ -164,8 +166,8 @@ impl ReclaimLock {
     }
 }
 
-/// Tracks the keys that commits change during a reclaim. The engine protects it with its commit
-/// lock.
+/// Tracks the keys that commits change during a reclaim. The engine must hold its commit lock to
+/// access this struct.
 #[derive(Default)]
 pub struct Changes(Option<DirtyKeys>);
 
@@ -212,14 +214,14 @@ impl Changes {
 }
 
 /// A view of all committed rows, and the keys changed since the previous view. No commit may run
-/// between taking the two.
+/// between opening the view and taking the keys.
 pub struct CommittedView<'v> {
     pub view: Box<dyn View + 'v>,
     pub changed: DirtyKeys,
 }
 
-/// The progress of the copy: all tables before `ORDER[table]`, and the keys up to `key` of that
-/// table.
+/// How far the copy has got. It covers all tables before `ORDER[table]`, and the keys of
+/// `ORDER[table]` up to and including `key`.
 #[derive(Default)]
 struct Position {
     table: usize,
@@ -237,33 +239,35 @@ impl Position {
 /// A configured rate is divided by this while there are commits.
 const BUSY_RATE_DIVISOR: u64 = 4;
 
-/// The engine counts as busy for this long after a commit, since many slices fit between two
-/// commits.
+/// The engine counts as busy for this long after a commit. One slice without a commit does not show
+/// that it is idle, since many slices fit between two commits.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 
-/// The target duration of a copy on a busy engine, if no rate is set. A slower copy disturbs
-/// requests less, but clients time out after five seconds, a loaded machine takes twice as long,
-/// and catching up takes time too.
+/// The target duration of a copy on a busy engine, if no rate is set. A slower copy would disturb
+/// requests less. But clients time out after five seconds, the copy takes twice as long on a loaded
+/// machine, and the catch-up needs time too.
 const TARGET_DURATION: Duration = Duration::from_millis(1500);
 
-/// The highest automatic pace on a busy engine, in bytes per second. With too much data for
-/// [`TARGET_DURATION`], the copy takes longer.
+/// The highest automatic rate on a busy engine, in bytes per second. If this rate is too low to
+/// finish within [`TARGET_DURATION`], the copy takes longer.
 const RATE_MAX: u64 = 256 << 20;
 
-/// Automatic throttling ends after this time. The rest is copied at full speed, because the client
-/// will soon time out.
+/// Automatic throttling ends this long after the start of the copy. The remaining rows are copied
+/// at full speed, because the client will soon time out.
 const PACED_MAX: Duration = Duration::from_secs(2);
 
-/// The pace of a copy: decides when the next slice may begin.
+/// Throttles a copy by deciding when the next slice may begin.
 struct CopyThrottle {
-    /// Bytes per second while there are no commits; 0 if no rate is set.
+    /// The configured rate in bytes per second, which applies while there are no commits. 0 if no
+    /// rate is set.
     rate: u64,
     began: Instant,
-    /// The expected bytes to copy. Copying more means that commits outpace the reduced rate, so the
-    /// full rate applies. Beyond twice as much, throttling ends.
+    /// The expected number of bytes to copy. If `copied` exceeds it, commits are outpacing the
+    /// copy, so `BUSY_RATE_DIVISOR` no longer applies. Above `2 * live`, the copy is not throttled
+    /// at all.
     live: u64,
     copied: u64,
-    /// When a slice last saw a new commit.
+    /// The start time of the last slice that saw a new commit.
     disturbed: Option<Instant>,
     due: Instant,
 }
@@ -273,7 +277,8 @@ impl CopyThrottle {
         CopyThrottle { rate, began: now, live, copied: 0, disturbed: None, due: now }
     }
 
-    /// The time at which the next slice may begin, after a slice that began at `began`.
+    /// Accounts for `slice`, which began at `began`, and returns the time at which the next slice
+    /// may begin.
     fn next(&mut self, slice: &Slice, began: Instant) -> Instant {
         self.copied += slice.bytes;
         if slice.met_commits {
@@ -300,7 +305,7 @@ impl CopyThrottle {
 struct Slice {
     /// Bytes of rows written to the new file.
     bytes: u64,
-    /// There were commits since the slice before.
+    /// Whether there were commits since the previous slice.
     met_commits: bool,
     at_end: bool,
 }
@@ -313,21 +318,21 @@ pub type TryNextView<'a, 'v> =
     &'a mut dyn FnMut() -> Result<Option<CommittedView<'v>>, EngineError>;
 
 /// Commits a batch to the new file, like [`Engine::commit`](engine_api::Engine::commit). Readers do
-/// not see it yet.
+/// not see the new file yet.
 pub type Commit<'a> = &'a mut dyn FnMut(&Batch, Durability) -> Result<(), EngineError>;
 
-/// Copies an engine's rows into a new file; see the module.
+/// Copies an engine's rows into a new file, as the module documentation describes.
 pub struct Copier<'t> {
     turn: &'t ReclaimLock,
-    /// The old file, for messages.
+    /// The path of the old file, for error messages.
     path: PathBuf,
     position: Position,
     pace: CopyThrottle,
-    /// The bytes of the rows at the start.
+    /// The total size of the rows when the copy started.
     live: u64,
-    /// Give up after copying this many bytes: commits are outpacing the copy.
+    /// The copy fails after this many bytes, because commits are then outpacing it.
     bytes_max: u64,
-    /// Returns the free disk space, or `None` if it is unknown or no other writer needs it.
+    /// Returns the free disk space, or `None` if it is unknown or the copy may use all of it.
     free: Box<dyn Fn() -> Option<u64> + 't>,
 }
 
@@ -340,7 +345,7 @@ impl<'t> Copier<'t> {
             turn,
             path,
             position: Position::default(),
-            // Add a margin for rows that change during a short copy.
+            // Add a fixed margin to the expected size, for rows that change during a short copy.
             pace: CopyThrottle::new(rate, live.saturating_add(32 << 20), Instant::now()),
             live,
             bytes_max: live.saturating_mul(4).saturating_add(1 << 30),
@@ -354,7 +359,8 @@ impl<'t> Copier<'t> {
     /// Copies all rows while commits continue. The copied rows are durable when this returns.
     ///
     /// # Errors
-    /// `Cancelled`, or `Io` if commits outpace the copy or the disk has too little space for both.
+    /// `Cancelled`, or `Io` if commits outpace the copy or the copy would leave too little disk
+    /// space for commits.
     pub fn copy_all<'v>(
         &mut self,
         next: NextView<'_, 'v>,
@@ -400,8 +406,8 @@ impl<'t> Copier<'t> {
         }
     }
 
-    /// Copies the changes committed in the meantime, until the remainder is small enough to copy
-    /// with commits blocked.
+    /// Copies the changes committed since the first pass, until the remainder is small enough to
+    /// copy with commits blocked.
     ///
     /// # Errors
     /// `Cancelled`, or `Io` if commits outpace the copy.
@@ -414,7 +420,7 @@ impl<'t> Copier<'t> {
         for _ in 0..CATCH_UPS_MAX {
             let bytes = self.round(next, commit)?;
             unsynced += bytes;
-            // Many commits may arrive during a sync, so only a round without one can be the last.
+            // Many commits may arrive during a sync, so a round that syncs is never the last.
             if unsynced >= CATCH_UP_SYNC_BYTES {
                 commit(&Batch::default(), Durability::Durable)?;
                 unsynced = 0;
@@ -425,8 +431,8 @@ impl<'t> Copier<'t> {
         Err(self.outrun())
     }
 
-    /// Copies the changes since the last slice, slice by slice up to the end, without a sync.
-    /// Returns the number of bytes.
+    /// Runs one catch-up round: copies slices until the end of the last table, without a sync.
+    /// Returns the number of bytes copied.
     fn round(&mut self, next: NextView<'_, '_>, commit: Commit<'_>) -> Result<u64, EngineError> {
         let mut bytes = 0;
         loop {
@@ -464,7 +470,7 @@ impl<'t> Copier<'t> {
     }
 
     /// Copies one slice, without a sync: first the `changed` keys, then up to [`SLICE_BYTES`] of
-    /// further rows. It holds at most twice that in memory, plus one row.
+    /// further rows. It holds at most `2 * SLICE_BYTES` in memory, plus one row.
     fn copy_slice(
         &mut self,
         view: &dyn View,
@@ -533,7 +539,7 @@ impl<'t> Copier<'t> {
     fn check_space(&self) -> Result<(), EngineError> {
         let left = self.live.saturating_sub(self.pace.copied);
         match (self.free)() {
-            // The copy may be much smaller than the estimate, so give up only once the disk is
+            // The new file may be much smaller than `live` suggests, so fail only once the disk is
             // nearly full.
             Some(free) if free < LOW_SPACE_BYTES => check_space(&self.path, free, left),
             _ => Ok(()),

@@ -6,12 +6,12 @@ use engine_conformance::{Model, Rng};
 
 use super::*;
 
-/// An engine that tracks its changes, and the target of its copy.
+/// A source engine that tracks its changes, and the target engine that it is copied to.
 struct Copied {
     source: Model,
     changes: RefCell<Changes>,
     target: Model,
-    /// The size of the largest batch that the target got.
+    /// The size of the largest batch committed to `target`.
     batch_bytes: Cell<u64>,
     durable: Cell<bool>,
     rng: RefCell<Rng>,
@@ -130,7 +130,7 @@ fn a_copy_is_equal_whatever_is_committed_meanwhile() {
         copier.complete(&mut || copied.committed(), &mut write).unwrap();
         assert!(copied.durable.get(), "{context}");
         copied.assert_equal(&context);
-        // The limit is two slices plus one row.
+        // A batch holds at most two slices plus one row.
         assert!(copied.batch_bytes.get() < 2 * SLICE_BYTES + 50_000, "{context}");
     }
     assert!(slices.get() > 100, "only {} slices in all", slices.get());
@@ -164,7 +164,7 @@ fn commits_that_are_faster_than_the_copy_end_it() {
     expect_outrun(copier.copy_all(&mut || copied.committed(), &mut || copied.newer(), &mut write));
 }
 
-/// A commit can take as long as a sync, and clients wait for the copy.
+/// A commit can take as long as a sync, and a client is waiting for the copy to finish.
 #[test]
 fn a_copy_does_not_wait_for_commits() {
     let turn = ReclaimLock::default();
@@ -190,7 +190,7 @@ fn a_copy_does_not_wait_for_commits() {
     copied.assert_equal("in the end");
 }
 
-/// Commits continue during the copy, and one that runs out of space stops the member.
+/// Commits continue during the copy, and a commit that finds the disk full stops the member.
 #[test]
 fn a_copy_leaves_space_for_commits() {
     let turn = ReclaimLock::default();
@@ -216,7 +216,8 @@ fn a_copy_leaves_space_for_commits() {
                 left, which writes need";
     assert_eq!(copy(60), (0, Err(full.to_owned())));
     assert_eq!(copy(80), (40, Ok(())));
-    // The copy would fit but leave too little, which only the second check detects.
+    // The copy would fit, but would leave too little free space. Only the second space check, after
+    // 8 MiB, detects this.
     let (written, done) = copy(70);
     assert_eq!(written, 8);
     assert!(done.unwrap_err().contains("the disk has 61 MiB left"));
@@ -278,7 +279,8 @@ fn the_rate_holds_until_commits_are_faster_and_is_lower_while_they_come() {
     // The engine still counts as busy shortly after a commit.
     assert_eq!(pace.next(&mib(1, false), after(2099)), after(5100));
     assert_eq!(pace.next(&mib(1, false), after(5100)), after(5600));
-    // Beyond the expected size, the full rate applies. Beyond twice that, no limit does.
+    // Beyond the expected size, commits no longer reduce the rate. Beyond twice that size, the copy
+    // is not throttled.
     assert_eq!(pace.next(&mib(1, true), after(5600)), after(6100));
     assert_eq!(pace.next(&mib(5, true), after(6100)), after(6100));
 }

@@ -1,4 +1,4 @@
-//! An arena for small keys and values. Several share one allocation, so most changes do not
+//! An arena for small keys and values. Several of them share one allocation, so most changes do not
 //! allocate.
 
 use bytes::{Bytes, BytesMut};
@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 /// The size of a shared allocation. It is freed with its last slice, so one slice can pin this many
 /// bytes.
 const SHARED: usize = 4096;
-/// Anything larger gets its own allocation.
+/// A key or value larger than this gets its own allocation.
 const SHORT: usize = SHARED / 4;
 
 /// The unused part of the newest allocation.
@@ -14,7 +14,8 @@ const SHORT: usize = SHARED / 4;
 pub(super) struct Arena(BytesMut);
 
 impl Arena {
-    /// Returns the bytes that `write` appends. It must append exactly `length` bytes.
+    /// Returns the bytes that `write` appends to a buffer. `write` must append exactly `length`
+    /// bytes.
     pub fn fill(&mut self, length: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
         if length > SHORT {
             let mut own = BytesMut::with_capacity(length);

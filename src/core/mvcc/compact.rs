@@ -5,15 +5,17 @@
 //! ([`Compaction::slice`]):
 //!
 //! 1. **Gather** the oldest superseded revisions from the key index.
-//! 2. **Delete** their rows in revision order. That is their order in the engine, so each page is
-//!    rewritten once. If not all revisions fitted into memory, go back to step 1.
+//! 2. **Delete** their rows in revision order. The engine stores the rows in this order, so each
+//!    page is rewritten only once. If not all superseded revisions fitted into memory, go back to
+//!    step 1.
 //! 3. **Trim** the key index, and record that the compaction is finished.
 //!
 //! Which revisions of a key are dropped depends only on its changes up to R. So writes can continue
 //! between slices, and after a crash the compaction simply starts over. That is safe because:
 //!
 //! - each key loses its oldest rows first, so the remaining rows are a valid history
-//! - a revision leaves the index only after its row, so a saved index knows every remaining row
+//! - a revision leaves the index only after its row is deleted, so a saved index covers every
+//!   remaining row
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -25,15 +27,15 @@ use super::index::{History, Index};
 use super::{Key, ReadError, Store};
 use crate::types::Revision;
 
-/// The key in `meta` that records the compact revision before anything is deleted.
+/// The key in `meta` that records the compact revision. It is written before any row is deleted.
 pub const SCHEDULED: &[u8] = b"scheduledCompactRev";
 /// The key in `meta` that is set when all superseded revisions are gone.
 pub const FINISHED: &[u8] = b"finishedCompactRev";
 
-/// The most revisions that are gathered at a time. They take 25 to 40 MiB.
+/// The maximum number of revisions gathered at a time. That many take 25 to 40 MiB of memory.
 const GATHERED_MAX: usize = 1 << 20;
 
-/// A compaction that has taken effect.
+/// A compaction that readers already observe, although its rows may not be deleted yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ScheduledCompaction {
     pub at: i64,
@@ -76,7 +78,7 @@ enum Stage {
     Finish,
 }
 
-/// Where a scan of the index continues.
+/// The position at which a scan of the index resumes.
 #[derive(Clone, Default, Debug)]
 struct Position {
     key: Key,
@@ -87,11 +89,11 @@ struct Position {
 /// The oldest superseded revisions whose rows are not deleted yet.
 #[derive(Clone, Default, Debug)]
 struct Window {
-    /// Each revision, and whether it is a tombstone. Sorting a vector instead would block the
-    /// applier for too long.
+    /// Maps each revision to whether it is a tombstone. A vector would have to be sorted, which
+    /// would block the applier for too long.
     revisions: BTreeMap<Revision, bool>,
     capacity: usize,
-    /// The oldest revision that did not fit.
+    /// The oldest revision that did not fit within `capacity`.
     overflow: Option<Revision>,
     last_deleted: Option<Revision>,
 }
@@ -111,19 +113,20 @@ impl Compaction {
         Compaction::with_capacity(at, GATHERED_MAX)
     }
 
-    /// Like [`Compaction::new`], but gathers at most this many revisions (at least 1) at a time.
+    /// Like [`Compaction::new`], but gathers at most `capacity` revisions (at least 1) at a time.
     pub fn with_capacity(at: i64, capacity: usize) -> Self {
         let window = Window { capacity: capacity.max(1), ..Window::default() };
         Compaction { at, stage: Stage::Gather(Position::default()), window }
     }
 
-    /// The revision compacted at.
+    /// The compact revision.
     pub fn at(&self) -> i64 {
         self.at
     }
 
-    /// Continues the compaction, and adds its deletes to `batch`. Each step that the slice reaches
-    /// visits up to `keys` keys, and handles up to `limit` revisions (at least 1).
+    /// Runs the next slice of the compaction, and adds its deletes to `batch`. A slice may run
+    /// several stages. Each stage visits up to `keys` keys, and handles up to `limit` revisions (at
+    /// least 1).
     pub fn slice(
         &mut self,
         store: &mut Store,
@@ -178,7 +181,8 @@ impl Window {
     ) -> Option<Position> {
         let (mut resumed, mut next) = (from.after, None);
         index.visit(Bound::Included(&from.key), None, |key, history| {
-            // The first key is `from.key`, because only a trim removes keys from the index.
+            // The first key visited is `from.key` itself, because only the trim stage removes keys
+            // from the index.
             let mut after = resumed.take().or(self.last_deleted);
             if keys == 0 {
                 next = Some(Position { key: key.into(), after });
@@ -231,7 +235,8 @@ impl IndexTrim {
         IndexTrim { at, next: Key::default() }
     }
 
-    /// Removes up to `limit` revisions from up to `keys` keys. Returns whether none is left.
+    /// Removes up to `limit` revisions from up to `keys` keys. Returns whether the trim is
+    /// complete.
     pub(super) fn slice(&mut self, index: &mut Index, keys: usize, limit: usize) -> bool {
         let mut due: Vec<(Key, usize)> = Vec::new();
         let mut looked = 0;

@@ -1,4 +1,4 @@
-//! The compares of a transaction.
+//! Evaluates the compares of a transaction.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
@@ -8,7 +8,7 @@ use quorate_proto::mvccpb::KeyValue;
 use super::cursor::{Cursor, Keys, Meter};
 use super::{ReadError, Snapshot, ValueReader};
 
-/// Whether the comparison holds now for its key, or for every key of its range.
+/// Whether `compare` holds at the current revision for its key, or for every key of its range.
 pub(super) fn holds(
     now: &Snapshot,
     values: &ValueReader<'_>,
@@ -22,7 +22,7 @@ pub(super) fn holds(
 #[derive(Default)]
 pub(super) struct CompareScan {
     cursor: Cursor,
-    /// `None` before the first key.
+    /// Whether the comparison has held for all keys so far. `None` before the first key.
     holds: Option<bool>,
 }
 

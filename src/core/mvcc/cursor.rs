@@ -6,11 +6,11 @@ use super::key_index::KeyRevision;
 use super::{KeyRange, ReadError, Snapshot};
 use crate::admission::Cost;
 
-/// The approximate memory overhead of a row. Charging it keeps a step over many tiny values as
-/// short as any other.
+/// The approximate memory overhead of a row. It is charged to the work budget, so that a scan step
+/// over many tiny values takes no longer than other steps.
 pub const ROW_OVERHEAD: usize = 64;
 
-/// The work budget of one scan step. A step may exceed it by one value.
+/// The work budget of one scan step. A step may exceed the budget by the size of one value.
 pub(super) struct Meter {
     limit: Cost,
     pub spent: Cost,
@@ -67,8 +67,8 @@ impl Cursor {
         }
     }
 
-    /// Calls `visit` with the next keys until it returns false. The result is false if the budget
-    /// in `meter` ran out first.
+    /// Calls `visit` with each remaining key until `visit` returns false. Returns false if the
+    /// budget in `meter` ran out first.
     pub fn visit(
         &mut self,
         Keys { store, key, range_end, at }: Keys<'_>,

@@ -10,7 +10,7 @@ use quorate_proto::KeyValueBytes;
 use super::arena::Arena;
 use crate::types::Revision;
 
-/// Bytes of a revision key: main, `_`, sub.
+/// The length of a revision key, which consists of the main revision, `_`, and the sub revision.
 pub const REVISION_BYTES: usize = 17;
 /// The byte that follows a revision key to mark a tombstone.
 pub const TOMBSTONE_MARK: u8 = b't';
@@ -64,8 +64,8 @@ pub struct KeyValueRef<'a> {
 }
 
 impl KeyValueRef<'_> {
-    /// Encodes the same bytes as `KeyValue` does, but avoids its clones of `Bytes`, which cost more
-    /// than the encoding itself.
+    /// Produces the same bytes as encoding a `KeyValue`. Building a `KeyValue` would need clones of
+    /// `Bytes`, which cost more than the encoding itself.
     pub fn encode(&self) -> KeyValueBytes {
         let mut bytes = Vec::with_capacity(self.encoded_len());
         self.write(&mut bytes);
@@ -113,7 +113,7 @@ fn put_number(tag: u32, field: i64, to: &mut impl BufMut) {
     }
 }
 
-/// Reads the fields of a stored value.
+/// Decodes a stored `KeyValue` without copying. Returns `None` if it is malformed.
 pub fn peek(mut value: &[u8]) -> Option<KeyValueRef<'_>> {
     let mut stored = KeyValueRef::default();
     while !value.is_empty() {
@@ -146,7 +146,8 @@ pub fn peek(mut value: &[u8]) -> Option<KeyValueRef<'_>> {
     Some(stored)
 }
 
-/// The encoded forms of a deletion. Each field is a slice of the next, so they share one buffer.
+/// The encoded forms of a deletion. They share one buffer: `key` is a slice of `stored`, which is a
+/// slice of `event`.
 pub(super) struct Tombstone {
     pub key: Bytes,
     /// The value under the revision key: a `KeyValue` with only the key.
@@ -168,7 +169,7 @@ impl Tombstone {
     }
 }
 
-/// The `KeyValue` in a watcher's event for a tombstone: key and `mod_revision`.
+/// Encodes the `KeyValue` of a delete event, which has only the key and `mod_revision`.
 pub fn tombstone_event(key: &[u8], main: i64) -> KeyValueBytes {
     KeyValueRef { key, mod_revision: main, ..KeyValueRef::default() }.encode()
 }

@@ -14,7 +14,8 @@ use crate::types::Revision;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KvHash {
     pub hash: u32,
-    /// The logical compact revision at the time of the hash; -1 for none.
+    /// The compact revision when the hash was computed, even if that compaction was unfinished. -1
+    /// if there was none.
     pub compact_revision: i64,
     /// The revision that was hashed.
     pub revision: i64,
@@ -23,7 +24,7 @@ pub struct KvHash {
 /// Selects which revision of a key counts as surviving a compaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Keep {
-    /// The revisions that `HashKV` keeps: a tombstone that closes a generation is not kept.
+    /// The revisions that `HashKV` keeps. They exclude tombstones.
     Alive,
     /// The revisions that physical compaction leaves in the engine, which may be tombstones.
     Physical,
@@ -36,7 +37,8 @@ enum Keep {
 pub struct KvHasher {
     at: i64,
     compacted: i64,
-    /// The first phase, which fills `kept`. `None` once it is complete.
+    /// The state of the first phase, which scans the index to fill `kept`. `None` once that phase
+    /// is complete.
     gathering: Option<KeepScan>,
     kept: KeptRevisions,
     /// The main revision that the next slice begins with.
@@ -52,7 +54,7 @@ struct KeepScan {
     at: i64,
     /// The last key that was looked at.
     after: Option<Key>,
-    /// Whether any key had such a revision.
+    /// Whether the scan has found a kept revision for any key.
     any: bool,
 }
 
@@ -60,18 +62,18 @@ struct KeepScan {
 /// much cheaper.
 const KEYS_PER_ENTRY: usize = 8;
 
-/// Revisions that are not superseded. They are found in key order but needed in revision order.
-/// They are sorted one bucket ("part") at a time, since a single sort would block the thread for
-/// too long.
+/// The set of revisions that compaction has not superseded. The index scan finds them in key order,
+/// but hashing needs them in revision order. They are sorted one bucket ("part") at a time, since a
+/// single sort would block the thread for too long.
 #[derive(Default, Debug)]
 struct KeptRevisions {
-    /// The revisions by [`KeptRevisions::part_of`] of their main revision, in no order.
+    /// The unsorted buckets, keyed by [`KeptRevisions::part_of`].
     parts: BTreeMap<i64, Vec<Revision>>,
     /// The bucket of the last lookup.
     part: Option<i64>,
-    /// The revisions of that bucket, in ascending order.
+    /// The revisions of bucket `part`, in ascending order.
     current: Vec<Revision>,
-    /// How many revisions in `current` are below that of the last lookup.
+    /// The number of revisions in `current` that are below the revision last looked up.
     passed: usize,
 }
 
@@ -111,9 +113,9 @@ impl KvHasher {
         }
     }
 
-    /// The hash after a compaction at `at`. `previous` is the compact revision before it (-1 if
-    /// there is none). Each slice needs a snapshot without the revisions that the previous
-    /// compaction superseded, and with all revisions that this compaction supersedes.
+    /// Starts the hash for a compaction at `at`. `previous` is the preceding compact revision, or
+    /// -1 if there is none. In the snapshot passed to each slice, the previous compaction must be
+    /// finished, and this compaction must not have dropped any revision yet.
     pub fn of_compaction(at: i64, previous: i64) -> Self {
         KvHasher::new(at, previous, Keep::Physical)
     }
@@ -145,9 +147,9 @@ impl KvHasher {
                 *after = last;
                 return false;
             }
-            // If no key keeps a revision at `at`, etcd hashes all stored revisions, so its result
-            // changes as a compaction's deletions reach the disk. Scan again to get the hash that
-            // etcd ends up with.
+            // If no key keeps a revision at `at`, etcd hashes all stored revisions, so etcd's hash
+            // changes while a compaction's deletions reach the disk. Scan again, to match the hash
+            // that etcd returns once the compaction is finished.
             let stored = (Keep::Physical, self.compacted);
             self.gathering = (!*any && (*keep, *at) != stored).then_some(KeepScan {
                 keep: stored.0,
@@ -204,8 +206,8 @@ impl KvHasher {
 }
 
 impl Snapshot {
-    /// `HashKV` at main revision `at`, where 0 means the current one. As in etcd, a negative
-    /// revision returns the hash of an empty history.
+    /// Computes `HashKV` at main revision `at`, where 0 means the current revision. As in etcd, a
+    /// negative revision gives the hash of an empty history.
     ///
     /// # Errors
     /// `Compacted` or `Future` if `at` is not readable.
@@ -225,11 +227,12 @@ impl Snapshot {
     }
 }
 
-/// How many compaction hashes are kept: as many as etcd's leader compares.
+/// The number of compaction hashes to keep, which is the number that etcd's leader compares.
 const COMPACTION_HASHES_MAX: usize = 10;
 
-/// The hashes of the latest compactions. A request for exactly such a revision is served from here,
-/// so that members which compact at different times can still be compared.
+/// The hashes of the latest compactions. A hash request for exactly the revision of such a
+/// compaction is served from this list, so that members which compact at different times can still
+/// be compared.
 #[derive(Clone, Default, Debug)]
 pub struct CompactionHashes {
     /// The hashes by ascending revision.
@@ -308,7 +311,7 @@ mod tests {
         let revisions = (0..2000).map(|n| Revision { main: n * n / 100, sub: n % 2 });
         let (some, others): (Vec<_>, Vec<_>) =
             revisions.partition(|revision| revision.main % 3 == 0);
-        // The scan adds them in key order, which is unrelated to revision order.
+        // The index scan adds revisions in key order, which is unrelated to revision order.
         some.iter().rev().for_each(|revision| kept.add(*revision));
         let mut asked: Vec<_> = others.iter().chain(&some).copied().collect();
         asked.sort_unstable();

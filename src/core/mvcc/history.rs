@@ -13,11 +13,12 @@ use crate::event::{Event, EventKind};
 use crate::types::Revision;
 
 impl Snapshot {
-    /// Calls `visit` with every stored change of main revisions `from..=to` in order, until it
-    /// breaks: first the changes in the engine, then those that the engine does not hold yet.
+    /// Calls `visit` with every change of main revisions `from..=to` in order, until `visit`
+    /// breaks. The changes in the engine come first, followed by those that are only in the
+    /// overlays.
     ///
     /// # Errors
-    /// `Storage`, or `Damaged` if a key of the table is not a revision key.
+    /// `Storage`, or `Damaged` if the key table has a row whose key is not a revision key.
     pub fn changes(
         &self,
         view: &dyn View,
@@ -57,7 +58,8 @@ impl Snapshot {
         if broke {
             return Ok(());
         }
-        // The view may be newer than the snapshot. Skip overlay changes that it already returned.
+        // The view may be newer than the snapshot, so skip the overlay changes that the view has
+        // already returned.
         let start = match last {
             Some(last) => Revision { sub: last.sub.saturating_add(1), ..last },
             None => from,

@@ -10,16 +10,16 @@
 //!
 //! As in etcd, a generation is the changes from a creation to a tombstone. Each put stores its
 //! version, which counts the puts of its generation and so also locates the generation's start. A
-//! change therefore costs the same after any number of generations. This matters for a lock that is
-//! acquired repeatedly.
+//! change therefore costs the same however many generations the key has had. This matters for a
+//! lock key, which is created and deleted repeatedly.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 
 use crate::types::Revision;
 
-/// This many of the newest changes are searched linearly before a binary search, since most reads
-/// want one of them.
+/// The number of newest changes that are searched linearly before falling back to a binary search.
+/// Most reads want one of the newest changes.
 const NEAR: usize = 8;
 
 /// One change. Its fields are atomic because the writer fills slots of an array that readers share.
@@ -27,7 +27,7 @@ const NEAR: usize = 8;
 struct RevisionSlot {
     main: AtomicI64,
     sub: AtomicI64,
-    /// 1 for a creation, 0 for a tombstone.
+    /// The key's version after this change: 1 for a creation, and 0 for a tombstone.
     version: AtomicI64,
 }
 
@@ -121,20 +121,20 @@ impl From<SingleRevision> for KeyIndex {
 /// The uncompacted history of a key. A clone shares the slot array but has its own length, so it
 /// never sees later changes.
 ///
-/// Changes can also be appended in place (`append`). Readers of the same `KeyIndex` do see those,
-/// so they must query only revisions up to that of their snapshot.
+/// Changes can also be appended in place (`append`). Readers that share the same `KeyIndex`, rather
+/// than a clone, do see those changes, so they must query only up to their snapshot's revision.
 ///
 /// **Invariant**: only the newest clone is appended to.
 #[derive(Debug)]
 pub struct KeyIndex {
-    /// The changes, ascending.
+    /// The slot array, which holds the changes in ascending order.
     places: Arc<[RevisionSlot]>,
     /// The number of leading slots whose changes are compacted away.
     dropped: usize,
     /// The number of slots in use, including the dropped ones.
     used: AtomicUsize,
-    /// The create revision of the oldest generation, whose first put may be compacted. Later
-    /// generations have theirs among the changes.
+    /// The create revision of the oldest generation, whose first put may have been compacted. For a
+    /// later generation, the create revision is read from the slot of its first put.
     created: i64,
     /// A copy of the newest change's version. It saves a put the likely cache miss of reading that
     /// slot.
@@ -167,7 +167,8 @@ impl KeyIndex {
         }
     }
 
-    /// A key whose oldest stored change is a tombstone: its puts are compacted away.
+    /// Creates the history of a key whose oldest stored change is a tombstone, because its puts
+    /// were compacted.
     pub fn restored_tombstone(revision: Revision) -> Self {
         KeyIndex::beginning(revision, 0, revision.main)
     }
@@ -196,8 +197,8 @@ impl KeyIndex {
         if version <= 0 {
             return None;
         }
-        // Versions within a generation are consecutive, which gives the position of its first put.
-        // That is 0 or negative for the oldest generation.
+        // Versions within a generation are consecutive, so `version` gives the position of the
+        // generation's first put. For the oldest generation, that position is 0 or negative.
         let creation = place as i64 + 1 - version;
         let oldest = creation <= 0;
         let created = if oldest { self.created } else { self.all()[creation as usize].main() };
@@ -296,14 +297,15 @@ impl KeyIndex {
         self.newest_version() > 0
     }
 
-    /// The main revision since which [`KeyIndex::get`] either always or never finds the key. Only
-    /// the writer may call this.
+    /// The main revision since which the key has been continuously live or continuously deleted, as
+    /// [`KeyIndex::get`] reports it. Only the writer may call this.
     pub(super) fn stable_since(&self) -> i64 {
         let (all, changes) = (self.all(), self.newest_version().max(1) as usize);
         all.get(all.len().saturating_sub(changes)).map_or(0, RevisionSlot::main)
     }
 
-    /// The change that a reader at main revision `at` sees; `None` if the key does not exist then.
+    /// The change that a reader at main revision `at` sees, or `None` if the key does not exist at
+    /// that revision.
     #[inline]
     pub fn get(&self, at: i64) -> Option<KeyRevision> {
         let newest = newest(self.all(), at)?;
@@ -317,18 +319,19 @@ impl KeyIndex {
         newest(all, at).map(|place| (all[place].revision(), all[place].is_tombstone()))
     }
 
-    /// Prefetches the newest change into the CPU cache. It may span two cache lines.
+    /// Prefetches the newest change into the CPU cache. Two fields are read, because the slot may
+    /// span two cache lines.
     pub(super) fn fetch_newest(&self) {
         std::hint::black_box(self.all().last().map(|newest| newest.main() ^ newest.version()));
     }
 
-    /// The number of changes that a compaction at `at` drops, and the change up to `at` that it
-    /// keeps for readers.
+    /// Returns the number of changes that a compaction at `at` drops, and the change at or below
+    /// `at` that the compaction keeps, if any.
     fn kept_at(&self, at: i64) -> (usize, Option<&RevisionSlot>) {
         let all = self.all();
         let Some(newest) = newest(all, at) else { return (0, None) };
-        // A transaction at `at` may have deleted the key and put it again. As in etcd, its first
-        // tombstone is then the change that is kept.
+        // The transaction at `at` may have deleted the key and put it again. As in etcd, the change
+        // that is kept is then the transaction's first tombstone.
         let at_once = all[..=newest].iter().rev().take_while(|place| place.main() == at);
         let tombstones = at_once.enumerate().filter(|(_, place)| place.is_tombstone());
         let kept = newest - tombstones.last().map_or(0, |(back, _)| back);
@@ -338,12 +341,12 @@ impl KeyIndex {
         (kept, Some(&all[kept]))
     }
 
-    /// The only revision up to `at` that hashing keeps. A tombstone is not kept.
+    /// Like `kept`, but returns `None` for a tombstone, as `HashKV` requires.
     pub fn kept_for_hash(&self, at: i64) -> Option<Revision> {
         self.kept_at(at).1.filter(|place| !place.is_tombstone()).map(RevisionSlot::revision)
     }
 
-    /// The only revision up to `at` that a compaction at `at` keeps.
+    /// The revision at or below `at` that a compaction at `at` keeps, if any.
     pub fn kept(&self, at: i64) -> Option<Revision> {
         self.kept_at(at).1.map(RevisionSlot::revision)
     }
@@ -384,8 +387,8 @@ impl KeyIndex {
             self.created = oldest.created;
         }
         self.dropped += count;
-        // Amortized O(1): copy the remainder only if it is short, or no longer than the dropped
-        // part.
+        // Copy the remaining changes to a new array only if they are few, or no more than the
+        // dropped ones. This keeps the cost amortised O(1).
         if count > 0 && self.all().len() <= self.dropped.max(32) {
             self.relocate(0);
         }
@@ -424,7 +427,7 @@ mod tests {
         (dropped, left)
     }
 
-    /// A history of generations of different lengths, and the revision after it.
+    /// Returns a history with generations of different lengths, and the next unused main revision.
     fn long_lived() -> (KeyIndex, i64) {
         let mut index = created(1);
         let mut main = 2;

@@ -51,7 +51,7 @@ use crate::types::Revision;
 /// memory.
 pub type Key = Arc<[u8]>;
 
-/// Keys `from <= key < to`; `to` is `None` for "to the end".
+/// The keys with `from <= key < to`. If `to` is `None`, the range has no upper bound.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KeyRange<'a> {
     pub from: &'a [u8],
@@ -59,8 +59,8 @@ pub struct KeyRange<'a> {
 }
 
 impl<'a> KeyRange<'a> {
-    /// Reads the key and the range end of a request (docs/etcd/api.md, "Key ranges"); `None` for
-    /// one key.
+    /// Interprets the `key` and `range_end` of a request (docs/etcd/api.md, "Key ranges"). Returns
+    /// `None` if they select a single key.
     pub fn of(key: &'a [u8], range_end: &'a [u8]) -> Option<Self> {
         match range_end {
             [] => None,
@@ -70,15 +70,15 @@ impl<'a> KeyRange<'a> {
     }
 }
 
-/// The store at one moment, complete and immutable.
+/// A complete, immutable snapshot of the store.
 #[derive(Clone)]
 pub struct Snapshot {
-    /// Query it only up to `revision`: it may contain later changes.
+    /// The key index. It may contain changes after `revision`, so query it only up to `revision`.
     index: Index,
     pending: Overlay,
-    /// The changes of each batch that the engine may not hold yet. The oldest batch comes first.
+    /// The overlays of the batches that the engine may not have committed yet, oldest first.
     committing: Arc<Vec<Overlay>>,
-    /// `pending` and `committing` hold no change up to this revision.
+    /// All changes up to this revision are in the engine, and not in `pending` or `committing`.
     stored: Revision,
     revision: i64,
     compact_revision: i64,
@@ -96,7 +96,7 @@ pub enum ReadError {
     Superseded(Revision),
     #[error("the value stored at revision {0} does not decode")]
     Damaged(Revision),
-    /// Only with [`ReadMode::MemoryOnly`].
+    /// The value would have to be read from the engine, which [`ReadMode::MemoryOnly`] forbids.
     #[error("a value is only in the engine")]
     NotInMemory,
     #[error(transparent)]
@@ -105,7 +105,7 @@ pub enum ReadError {
 
 /// Reads values from an engine, through a view that is opened on first use.
 ///
-/// **Invariant**: it is created after the snapshot that it is used with.
+/// **Invariant**: a reader is created after the snapshot that it is used with.
 pub struct ValueReader<'a> {
     engine: &'a dyn Engine,
     view: OnceCell<Box<dyn View + 'a>>,
@@ -116,11 +116,11 @@ pub struct ValueReader<'a> {
 /// What happens to a value that is neither in the snapshot nor in the cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadMode {
-    /// It is read from the engine, and offered to the cache.
+    /// The value is read from the engine, and offered to the cache.
     FillCache,
-    /// It is read from the engine but not cached, so that a scan evicts nothing.
+    /// The value is read from the engine but not cached, so that a scan evicts nothing.
     KeepCache,
-    /// The read fails, for a thread that must not wait for the disk.
+    /// The read fails. This mode is for threads that must not wait for the disk.
     MemoryOnly,
 }
 
@@ -139,19 +139,21 @@ impl<'a> ValueReader<'a> {
         ValueReader { engine, view: OnceCell::new(), read_cache: None, mode: ReadMode::FillCache }
     }
 
-    /// Looks in `read_cache` before the engine. The cache must belong to the same store.
+    /// Makes the reader consult `read_cache` before the engine. The cache must belong to the same
+    /// store.
     #[must_use]
     pub fn with_cache(self, read_cache: &'a dyn ReadCache) -> Self {
         ValueReader { read_cache: Some(read_cache), ..self }
     }
 
-    /// A reader of the same engine and cache, with a view of its own.
+    /// Returns a reader in `mode` that shares this reader's engine and cache, but opens its own
+    /// view.
     #[must_use]
     pub fn in_mode(&self, mode: ReadMode) -> Self {
         ValueReader { view: OnceCell::new(), mode, ..*self }
     }
 
-    /// The view, opened on first use.
+    /// Returns the engine view, and opens it on first use.
     pub fn view(&self) -> Result<&(dyn View + 'a), EngineError> {
         if let Some(view) = self.view.get() {
             return Ok(&**view);
@@ -162,12 +164,12 @@ impl<'a> ValueReader<'a> {
 }
 
 impl Snapshot {
-    /// The last main revision.
+    /// The store's current main revision.
     pub fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// Revisions below it cannot be read; -1 before the first compaction.
+    /// The compact revision, below which revisions cannot be read. -1 before the first compaction.
     pub fn compact_revision(&self) -> i64 {
         self.compact_revision
     }
@@ -194,8 +196,8 @@ impl Snapshot {
         self.index.get(key)?.get(at.min(self.revision))
     }
 
-    /// The newest change of `key` up to main revision `at`, and whether it is a tombstone. It may
-    /// be one that a compaction has yet to remove.
+    /// The newest change of `key` up to main revision `at`, and whether it is a tombstone. The
+    /// result may be a compacted change that has not been removed yet.
     pub fn last_change(&self, key: &[u8], at: i64) -> Option<(Revision, bool)> {
         let at = at.min(self.revision);
         match self.index.get(key)? {
@@ -204,7 +206,8 @@ impl Snapshot {
         }
     }
 
-    /// The key index, for scans that limit their work. Query it only at readable revisions.
+    /// The key index, for callers that scan it with a work limit. Query it only at readable
+    /// revisions.
     pub fn index(&self) -> &Index {
         &self.index
     }
@@ -212,7 +215,7 @@ impl Snapshot {
     /// The stored `KeyValue` at a revision returned by [`Snapshot::find`] or a scan.
     ///
     /// # Errors
-    /// `Superseded` if it is compacted away, or `Storage`.
+    /// `Superseded` if a compaction has deleted the value, or `Storage` if the engine fails.
     pub fn value(
         &self,
         values: &ValueReader<'_>,
@@ -280,7 +283,7 @@ impl Default for Store {
 }
 
 impl Store {
-    /// The state with everything applied so far; clone it to publish it.
+    /// The snapshot that includes every change applied so far. Clone it to publish it to readers.
     pub fn now(&self) -> &Snapshot {
         &self.now
     }
@@ -328,7 +331,7 @@ impl Store {
     }
 
     /// Rolls back to `before`, an earlier snapshot of this store. `changed` must list every key
-    /// changed since.
+    /// that was changed after `before`.
     fn undo(&mut self, before: Snapshot, changed: impl Iterator<Item = Bytes>) {
         self.now = before;
         // Restoring the snapshot does not undo what was appended in place to shared memory.

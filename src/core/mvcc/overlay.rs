@@ -14,7 +14,7 @@ use crate::types::Revision;
 pub(super) struct Change {
     pub revision: Revision,
     pub tombstone: bool,
-    /// The value under the revision key.
+    /// The value that the engine will store under the change's revision key.
     pub value: KeyValueBytes,
 }
 
@@ -39,12 +39,12 @@ impl Overlay {
         self.len
     }
 
-    /// The bytes of all values.
+    /// The total size of all values.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Adds a change that comes after all others.
+    /// Appends a change, whose revision must be higher than all others.
     pub fn push(&mut self, change: Change) {
         let (part, place) = (self.len / PART, self.len % PART);
         if place == 0 {
@@ -66,11 +66,12 @@ impl Overlay {
         self.len.checked_sub(1).map(|last| self.at(last))
     }
 
-    /// The changes from `revision` on.
+    /// The changes at or after `revision`.
     pub fn since(&self, revision: Revision) -> impl Iterator<Item = &Change> {
         let is_before = |at: usize| at < self.len && self.at(at).revision < revision;
-        // Each main revision has at least one change, so the distance from the first is a lower
-        // bound on the position. Most have exactly one, so it is usually exact.
+        // Each main revision has at least one change, so `revision.main - first` is a lower bound
+        // on the position. Most main revisions have exactly one change, so the bound is usually
+        // exact.
         let first = if self.len > 0 { self.at(0).revision.main } else { 0 };
         let ahead = usize::try_from(revision.main.saturating_sub(first)).unwrap_or(0);
         let (mut low, mut high) = (ahead.min(self.len), self.len);

@@ -21,7 +21,7 @@ use crate::header::header;
 #[derive(Clone, Debug)]
 pub enum Query {
     Range(pb::RangeRequest, Cutoff),
-    /// All its operations are ranges.
+    /// A transaction whose operations are all ranges.
     Txn(pb::TxnRequest),
 }
 
@@ -33,7 +33,8 @@ impl Query {
         }
     }
 
-    /// The range at `index` in the branch for `succeeded`.
+    /// The range request at position `index` of the success or failure branch, as `succeeded`
+    /// selects.
     fn range(&self, succeeded: bool, index: usize) -> Option<(&pb::RangeRequest, Cutoff)> {
         match self {
             Query::Range(range, cutoff) => (index == 0).then_some((range, *cutoff)),
@@ -60,13 +61,14 @@ pub struct QuerySummary {
 }
 
 impl QuerySummary {
-    /// The response to a complete [`Query::Range`].
+    /// Builds the response to a complete [`Query::Range`].
     pub fn range_response(&self, kvs: Vec<KeyValueBytes>) -> pb::RangeResponse {
         let RangeSummary { more, count, .. } = self.ranges[0];
         pb::RangeResponse { header: self.header, kvs, more, count: count as i64 }
     }
 
-    /// The response to a complete [`Query::Txn`]. `rows` has the rows of all its ranges, or none.
+    /// Builds the response to a complete [`Query::Txn`]. `rows` holds the rows of all its ranges in
+    /// order, or is empty.
     pub fn txn_response(&self, rows: Vec<KeyValueBytes>) -> pb::TxnResponse {
         let mut rows = rows.into_iter();
         let responses = self.ranges.iter().map(|range| pb::ResponseOp {
@@ -82,7 +84,7 @@ impl QuerySummary {
     }
 }
 
-/// The progress of a query. Every call must pass the same query.
+/// The progress of a query. Every call of a method must be passed the same query.
 pub struct QueryScan {
     /// The compact revision when the query began.
     compacted: i64,
@@ -91,7 +93,7 @@ pub struct QueryScan {
     range: RangeScan,
     /// The result so far. It includes only completed ranges.
     pub summary: QuerySummary,
-    /// The work of all steps.
+    /// The total cost of all steps so far.
     pub cost: Cost,
 }
 
@@ -112,7 +114,7 @@ impl QueryScan {
         }
     }
 
-    /// Begins again, at the same revision.
+    /// Restarts the query at the same revision.
     pub fn rewind(&mut self) {
         *self = Self::at(self.summary.revision, self.compacted, self.summary.header);
     }
@@ -124,7 +126,7 @@ impl QueryScan {
         asked.filter(|at| *at >= self.compacted.max(1)).fold(self.summary.revision, i64::min)
     }
 
-    /// The memory that a sort holds between steps.
+    /// The bytes of memory that the current range's sort holds between steps.
     pub fn sort_bytes(&self) -> usize {
         self.range.sort.bytes()
     }
@@ -134,8 +136,8 @@ impl QueryScan {
         self.summary.ranges.iter().chain([&self.range.summary]).map(|range| range.bytes).sum()
     }
 
-    /// Runs one step, which exceeds `limit` by at most one value, and appends the next rows of the
-    /// response. Returns whether the query is complete.
+    /// Runs one step, and appends the next rows of the response to `rows`. The step exceeds `limit`
+    /// by at most the size of one value. Returns whether the query is complete.
     ///
     /// The scan cannot be resumed after an error.
     pub fn step(
@@ -184,7 +186,8 @@ impl QueryScan {
         let QuerySummary { revision, succeeded, ref mut ranges, .. } = self.summary;
         while let Some((request, cutoff)) = query.range(succeeded, ranges.len()) {
             let asked = request.revision;
-            // As in etcd, only a transaction checks a negative revision.
+            // As in etcd, a negative revision is validated only in a transaction. A plain range
+            // treats it as the current revision.
             if asked > 0 || (asked < 0 && matches!(query, Query::Txn(_))) {
                 check_readable(asked, self.compacted, revision)?;
             }

@@ -16,11 +16,12 @@ use super::{KeyRange, ReadError, Snapshot, ValueReader};
 /// The result of a range read.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct RangeResult {
-    /// The encoded pairs, in the requested order.
+    /// The encoded key-value pairs, in the requested order.
     pub kvs: Vec<KeyValueBytes>,
     /// Whether more keys than the limit remained after filtering.
     pub more: bool,
-    /// Keys in the range at that revision, ignoring limit and filters.
+    /// The number of keys in the range at the requested revision, ignoring the limit and the
+    /// filters.
     pub count: i64,
 }
 
@@ -60,8 +61,8 @@ impl Snapshot {
 /// When to end a read that returns only one chunk of a larger range.
 #[derive(Clone, Copy, Debug)]
 pub struct Cutoff {
-    /// A range in key order stops, as if it had reached its limit, once its rows total this many
-    /// bytes.
+    /// A read in key order stops once its rows total this many bytes, as if it had reached the
+    /// request's limit.
     pub bytes: usize,
     /// Whether to count the keys after the chunk. If not, the count is complete only when `more` is
     /// false.
@@ -76,7 +77,7 @@ impl Cutoff {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct RangeSummary {
     pub rows: usize,
-    /// The length of the rows as fields of a protobuf message.
+    /// The encoded length of the rows as fields of a protobuf message.
     pub bytes: usize,
     pub more: bool,
     pub count: usize,
@@ -90,7 +91,7 @@ impl RangeSummary {
     }
 }
 
-/// A request, and the state that its next step reads from.
+/// A range request, with the snapshot and the value reader for its next step.
 pub(super) struct RangeRead<'a, 'e> {
     pub store: &'a Snapshot,
     pub values: &'a ValueReader<'e>,
@@ -169,12 +170,12 @@ impl RangeRead<'_, '_> {
     }
 }
 
-/// The progress of a range read. It selects rows, counts the remaining keys, and finally, if it had
-/// to sort, reads the selected rows.
+/// The progress of a range read. The read first selects rows, and then counts the remaining keys.
+/// If the rows have to be sorted, their values are read in a final phase.
 #[derive(Default)]
 pub(super) struct RangeScan {
     cursor: Cursor,
-    /// Keys that have passed the filters.
+    /// The number of keys that have passed the filters.
     matched: usize,
     has_selected: bool,
     pub sort: TopRows,
@@ -220,7 +221,7 @@ impl RangeScan {
         let limit = usize::try_from(read.request.limit).ok().filter(|limit| *limit > 0);
         let limit = limit.unwrap_or(usize::MAX);
         let in_key_order = target == SortTarget::Key && order != SortOrder::Descend;
-        // With a target but no order, etcd sorts only the first `limit + 1` keys.
+        // With a sort target but no sort order, etcd sorts only the first `limit + 1` keys.
         let sorts_all = order != SortOrder::None || read.is_filtered();
         cursor.visit(keys, meter, |key, found, meter| {
             summary.count += 1;

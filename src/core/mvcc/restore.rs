@@ -12,12 +12,12 @@ use super::saved_index::{LeasedKeys, SavedIndex};
 use super::{Key, Store};
 use crate::types::{LeaseId, Revision};
 
-/// A restored store, and the other results of the walk through the engine.
+/// A restored store, and the other results of scanning the engine.
 pub struct RestoredStore {
     pub store: Store,
-    /// Live keys that are attached to a lease, ascending.
+    /// The live keys that are attached to a lease, in ascending order.
     pub attached: Vec<(Key, LeaseId)>,
-    /// A compaction whose superseded revisions may still be stored.
+    /// The revision of an unfinished compaction, whose superseded revisions may still be stored.
     pub unfinished: Option<i64>,
 }
 
@@ -38,7 +38,7 @@ pub enum ResumeError {
 struct Compactions {
     /// The compact revision; -1 if there is none.
     at: i64,
-    /// The latest compaction, if its superseded revisions may still be stored.
+    /// The revision of the latest compaction, if its superseded revisions may still be stored.
     unfinished: Option<i64>,
 }
 
@@ -88,7 +88,7 @@ impl Store {
         Store::restore_by(view, in_turn)
     }
 
-    /// Like [`Store::restore`], but `run_pipeline` runs the work.
+    /// Like [`Store::restore`], but `run_pipeline` runs the two stages, possibly in parallel.
     pub fn restore_by(
         view: &dyn View,
         run_pipeline: PipelineRunner,
@@ -108,7 +108,7 @@ impl Store {
         Store::resume_by(view, saved, in_turn)
     }
 
-    /// Like [`Store::resume`], but `run_pipeline` runs the work.
+    /// Like [`Store::resume`], but `run_pipeline` runs the two stages, possibly in parallel.
     pub fn resume_by(
         view: &dyn View,
         saved: SavedIndex,
@@ -119,7 +119,8 @@ impl Store {
         }
         let SavedIndex { revision, compact_revision, index, attached, .. } = saved;
         let compactions = Compactions::read(view)?;
-        // A key may have been deleted after the index was saved, and its tombstone compacted away.
+        // Reject an index that is older than the last compaction: a key may have been deleted after
+        // the save, and its tombstone compacted away.
         if compactions.at > revision {
             return Err(ResumeError::Compacted { compacted: compactions.at, revision });
         }
@@ -146,11 +147,11 @@ impl Store {
 /// The limit on keys visited and revisions dropped per slice when compacting a loaded index.
 const SLICE: usize = 100_000;
 
-/// Up to this many changes are sorted by key and inserted together. In revision order, each would
-/// hit a different leaf and miss the CPU cache.
+/// The maximum number of changes in a batch. A batch is sorted by key before it is inserted,
+/// because in revision order each change would hit a different leaf and miss the CPU cache.
 const BATCH_CHANGES: usize = 1 << 18;
-/// The first batches are this small, because the inserting stage is idle until they arrive. Later
-/// batches grow.
+/// The size of the first batches. They are small because the inserting stage is idle until they
+/// arrive. Later batches grow.
 const FIRST_BATCH_CHANGES: usize = 1 << 14;
 /// A batch also ends when its keys total this many bytes, since each change has a copy of its key.
 const BATCH_BYTES: usize = 32 << 20;
@@ -176,7 +177,7 @@ fn read_all(
 /// Reads stored changes.
 #[derive(Default)]
 struct Reader {
-    /// The greatest main revision.
+    /// The highest main revision read so far.
     revision: i64,
     attached: LeasedKeys,
     /// The batch being filled.
@@ -195,7 +196,8 @@ pub struct ChangeBatch {
 struct BatchedChange {
     /// The key's location in the batch's `keys`.
     key: Range<usize>,
-    /// The [`head`] of the key after the batch's common prefix. Set when the batch is sorted.
+    /// The [`head`] of the key, after stripping the prefix common to the batch. Set when the batch
+    /// is sorted.
     head: u64,
     revision: Revision,
     /// `None` for a tombstone.
@@ -271,7 +273,8 @@ impl Reader {
 }
 
 impl ChangeBatch {
-    /// `before` is the number of changes in all earlier batches.
+    /// Whether the batch is ready to be passed on. `before` is the number of changes in all earlier
+    /// batches.
     fn is_full(&self, before: usize) -> bool {
         self.changes.len() >= (before / 2).clamp(FIRST_BATCH_CHANGES, BATCH_CHANGES)
             || self.keys.len() >= BATCH_BYTES

@@ -1,9 +1,9 @@
 //! Decides when to save the key index to a file.
 //!
 //! A saved index shortens startup, which then reads only the *backlog* from the engine: the changes
-//! made since the save. But each save writes the whole index, so it is followed by a pause in
-//! proportion to the file's size. Once the backlog is worth a save at all
-//! ([`Schedule::is_worth_it`]), the first matching row applies:
+//! made since the save. But each save writes the entire index, so a *pause* proportional to the
+//! file's size follows each save. Once the backlog is large enough to justify a save
+//! ([`Schedule::is_worth_it`]), the first matching row of this table applies:
 //!
 //! | backlog | save |
 //! | --- | --- |
@@ -20,48 +20,50 @@ use crate::types::Uptime;
 /// Tracks the last saved index, and when the next save is due.
 #[derive(Clone, Copy, Debug)]
 pub struct Schedule {
-    /// A smaller backlog is not worth a save, unless its values are large.
+    /// The smallest backlog, in changes, that is worth a save. Fewer changes are enough if their
+    /// values are large.
     changes_min: u64,
-    /// The newest complete file.
+    /// The state saved in the newest complete index file.
     last: Option<SavePoint>,
     /// The end of the pause after the last save or failure.
     pause_until: Uptime,
     /// The end of the longer pause that applies to a small backlog.
     long_pause_until: Uptime,
-    /// Save a large backlog at once after this many changes.
+    /// A large backlog of at least this many changes is saved without waiting for the pause.
     save_at_once_after: u64,
-    /// The size of the engine's rows.
+    /// The total size of the engine's rows.
     live_bytes: u64,
 }
 
 /// The default `changes_min`. Startup reads this many changes in about 50 ms.
 pub const CHANGES_MIN: u64 = 50_000;
-/// A backlog of this many bytes is worth a save, however few changes it has. Its size is estimated
-/// from the mean size of a revision.
+/// A backlog of this many bytes is worth a save, however few changes it has. The backlog's size is
+/// estimated from the mean size of a revision.
 const BYTES_MIN: u64 = 256 << 20;
 
-/// The average disk bandwidth that saves may use. It determines the pause.
+/// The average disk bandwidth that saves may use. The pause after a save is the file's size divided
+/// by this rate.
 const BUDGET_BYTES_PER_SECOND: u64 = 1 << 20;
-/// A small backlog waits this many times longer. Otherwise a large store with steady puts would
-/// write nearly as much for its index files as for the puts.
+/// The pause is this many times longer for a small backlog. Otherwise a large store with steady
+/// puts would write nearly as much for its index files as for the puts.
 const LONG_PAUSE_FACTOR: u64 = 8;
 
-/// A save may skip the pause if it costs at most this many bytes per change. The WAL and the engine
-/// write several hundred anyway. Without this rule, a restart after loading millions of keys would
-/// read most of them from the engine.
+/// A save may skip the pause if it writes at most this many bytes per change in the backlog. The
+/// WAL and the engine write several hundred bytes per change anyway. Without this rule, a restart
+/// after loading millions of keys would read most of them from the engine.
 const BUDGET_BYTES_PER_CHANGE: u64 = 64;
 
-/// A backlog is large from 1/4 of all revisions on. At that spacing, all saves of a growing store
-/// add up to four times the size of the last.
+/// A backlog is large if it has at least 1/4 of all revisions. If a growing store is saved at these
+/// intervals, the sizes of all its saves add up to four times the size of the last save.
 const LARGE_BACKLOG_DIVISOR: u64 = 4;
-/// A backlog of 1/16 of all revisions is enough after the long pause.
+/// A backlog of at least 1/16 of all revisions is saved after the long pause.
 const SMALL_BACKLOG_DIVISOR: u64 = 16;
 
 /// The pause after a failed save, which usually means a full disk.
 const RETRY_MS: u64 = 60_000;
 
 impl Schedule {
-    /// `last` is the file that was loaded at startup, if any.
+    /// Creates a schedule. `last` describes the index file that was loaded at startup, if any.
     pub fn new(changes_min: u64, last: Option<SavePoint>) -> Self {
         Schedule {
             changes_min,
@@ -79,12 +81,13 @@ impl Schedule {
         self.live_bytes = live_bytes;
     }
 
-    /// The newest complete file.
+    /// The state saved in the newest complete index file.
     pub fn last(&self) -> Option<SavePoint> {
         self.last
     }
 
-    /// The number of changes since the last file, or `None` if startup could not use that file.
+    /// The number of changes since the last save, or `None` if there is no index file that startup
+    /// could use.
     fn changes_since_save(&self, now: &Snapshot) -> Option<u64> {
         // A compaction beyond the file's revision may have dropped changes that the file lacks.
         let usable = self.last.filter(|last| now.compact_revision <= last.revision)?;
@@ -189,8 +192,8 @@ mod tests {
         let last = Some(SavePoint { mark, revision: 1001, changes: 1000 });
         let last_of_few = Some(SavePoint { mark, revision: 11, changes: 1000 });
         let last_of_many = Some(SavePoint { mark, revision: 9501, changes: 9500 });
-        // The last file, the store, whether a save is due, and whether one is worthwhile at
-        // shutdown.
+        // Each case has the last file, the store, whether a save is due, and whether a save is
+        // worthwhile at shutdown.
         for (last, store, due, of_use) in [
             (None, store(1, 0, 1, None), false, false),
             (None, store(30, 30, 1, None), false, false),
@@ -219,7 +222,8 @@ mod tests {
         schedule.saved(SavePoint { mark, revision: 1001, changes: 1000 }, 10 << 20, Uptime(500));
         assert!(!schedule.is_due(store.now(), Uptime(10_499)));
         assert!(schedule.is_due(store.now(), Uptime(10_500)));
-        // 300 changes, and 1300 revisions of few keys.
+        // The backlog is 300 changes out of 1300 revisions, which is under 1/4, so the long pause
+        // applies.
         let few = self::store(100, 1300, 1, None);
         assert!(!schedule.is_due(few.now(), Uptime(80_499)), "the files would take too much");
         assert!(schedule.is_due(few.now(), Uptime(80_500)));

@@ -2,11 +2,13 @@
 //! (docs/formats.md, "Saved index").
 //!
 //! A file holds the index as of one engine batch, and that batch also writes a [`Mark`] to the
-//! engine's `meta` table. So an engine with the file's mark has passed through exactly the saved
-//! state, and its later changes have higher main revisions. Another member's engine, an older copy
-//! of this engine, or a replacement does not have the mark.
+//! engine's `meta` table. So an engine that has the file's mark was once in exactly the saved
+//! state, and its later changes have higher main revisions. The mark is absent from another
+//! member's engine, from an older copy of this engine, and from an engine that has replaced this
+//! one.
 //!
-//! The file is only a cache. If there is any doubt about it, startup scans the whole engine.
+//! The file is only a cache. If startup cannot validate the file, it scans the whole engine
+//! instead.
 
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
@@ -24,8 +26,8 @@ use super::{Key, Snapshot};
 use crate::lease::LeaseTable;
 use crate::types::{Index as LogIndex, LeaseId};
 
-/// The key in `meta` with the marks of the latest index files, newest first. It is local to this
-/// engine, and never copied into etcd's files.
+/// The key in `meta` that holds the marks of the latest index files, newest first. The row is local
+/// to this engine, and is never copied into etcd's files.
 pub const MARKS: &[u8] = b"quorateIndex";
 
 const MAGIC: [u8; 8] = *b"qrtindex";
@@ -56,14 +58,14 @@ impl Mark {
         (u128::from(self.id) << 64 | u128::from(self.applied)).to_be_bytes()
     }
 
-    /// Adds this mark to a batch. It keeps the mark `before`, so that the previous file stays
-    /// usable until the new one is complete.
+    /// Adds a put of this mark to `batch`. The previous mark, `before`, is stored with it, so that
+    /// the previous index file stays usable until the new file is complete.
     pub fn put(self, before: Option<Mark>, batch: &mut Batch) {
         let marks = [Some(self), before].into_iter().flatten().flat_map(Mark::to_bytes);
         batch.put(Table::Meta, MARKS, marks.collect::<Bytes>());
     }
 
-    /// Whether the engine has this mark, and so has passed through the saved state.
+    /// Whether the engine has this mark, and so was once in the saved state.
     pub fn is_in(self, view: &dyn View) -> Result<bool, EngineError> {
         let marks = view.get(Table::Meta, MARKS)?.unwrap_or_default();
         Ok(marks.chunks(Self::BYTES).any(|mark| mark == self.to_bytes()))
@@ -100,7 +102,7 @@ pub struct Encoder {
     head: Option<Head>,
     leaves: Leaves,
     leases: LeaseTable,
-    /// The last key whose lease is written.
+    /// The last leased key that has been written to the file.
     attached: Option<Bytes>,
     stage: Stage,
     crc: u32,
@@ -115,7 +117,7 @@ enum Stage {
 }
 
 impl Encoder {
-    /// Starts to encode the index of `now`. `leases` must be from the same moment.
+    /// Starts to encode the index of `now`. `leases` must be the lease table as of that snapshot.
     pub fn new(mark: Mark, now: &Snapshot, leases: &LeaseTable) -> Self {
         let (revision, compact_revision) = (now.revision, now.compact_revision);
         Encoder {
@@ -231,7 +233,7 @@ impl SavedIndex {
     /// Reads a file.
     ///
     /// # Errors
-    /// [`SavedIndexError`]; a torn file is `Damaged` or `Read`.
+    /// Returns a [`SavedIndexError`]. A truncated file gives `Damaged` or `Read`.
     pub fn read(input: &mut dyn Read) -> Result<Self, SavedIndexError> {
         let mut start = [0; 12];
         input.read_exact(&mut start)?;
@@ -308,7 +310,7 @@ mod tests {
 
     const MARK: Mark = Mark { id: 7, applied: 9 };
 
-    /// The file of a store with keys of every kind.
+    /// Returns the index file of a store with both deleted and leased keys.
     fn file(keys: i64) -> Vec<u8> {
         let mut store = Store::default();
         let mut leases = LeaseTable::new(1);
@@ -342,8 +344,8 @@ mod tests {
         }
     }
 
-    /// Chunks must stay small: each is held in memory, and WAL syncs need the disk between two
-    /// chunks.
+    /// Chunks must stay small, because each is held in memory, and WAL syncs get to use the disk
+    /// between two chunks.
     #[test]
     fn long_histories_and_long_keys_make_no_long_pieces() {
         needs::require!(Slow);

@@ -1,4 +1,4 @@
-//! Sorts the rows of a range, and keeps only those within its limit.
+//! Sorts the rows of a range, and keeps only as many as the request's limit allows.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
@@ -18,7 +18,7 @@ pub(super) struct Row {
     /// The row's position in key order. It breaks ties, in both sort directions.
     pub position: usize,
     pub found: KeyRevision,
-    /// Empty unless the reply is made from the index alone.
+    /// The user key if the reply is built from the index alone, and otherwise empty.
     pub key: Box<[u8]>,
 }
 
@@ -51,12 +51,12 @@ impl PartialEq for Row {
 
 impl Eq for Row {}
 
-/// A top-k sort: all rows are offered, then the best are taken in order.
+/// A top-k sort. The caller first offers all rows, and then pops the best k in order.
 #[derive(Default)]
 pub(super) struct TopRows {
-    /// The worst row is on top.
+    /// The best rows offered so far, with the worst of them on top of the heap.
     offered: BinaryHeap<Row>,
-    /// The best row is last.
+    /// The rows that remain to be popped, with the best one last.
     sorted: Vec<Row>,
     allocated: usize,
 }
@@ -86,7 +86,7 @@ impl TopRows {
         self.sorted.pop().inspect(|row| self.allocated -= row.allocated())
     }
 
-    /// The memory of all rows.
+    /// The bytes of memory that the rows occupy.
     pub fn bytes(&self) -> usize {
         (self.offered.capacity() + self.sorted.capacity()) * size_of::<Row>() + self.allocated
     }

@@ -81,7 +81,7 @@ impl<'a, 'e> Txn<'a, 'e> {
         }
         let keeps = request.ignore_value || request.ignore_lease;
         // Look the key up only if its old value is needed. `Index::put` returns the previous
-        // version, so a plain put searches the index once.
+        // version, so a plain put searches the index only once.
         let asks = keeps || (request.prev_kv && self.has_waiter);
         let found = if asks { self.current(&request.key) } else { None };
         let mut previous = None;
@@ -164,7 +164,7 @@ impl<'a, 'e> Txn<'a, 'e> {
             first.get_or_insert(revision);
             true
         });
-        // Drop the clone first, or the edits would copy every node that it shares.
+        // Drop the clone of the index first, or the edits would copy every node that it shares.
         drop(index);
         if let Some(first) = first {
             self.store.now.index.tombstone_range(from, to, first);
@@ -189,7 +189,7 @@ impl<'a, 'e> Txn<'a, 'e> {
         revision
     }
 
-    /// Reads inside the transaction, and sees its earlier operations.
+    /// Executes a range request inside the transaction. It sees the transaction's earlier writes.
     fn range(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, TxnError> {
         let ranged = self.now().range(self.values, request)?;
         Ok(pb::RangeResponse {
@@ -204,12 +204,12 @@ impl<'a, 'e> Txn<'a, 'e> {
     /// operations.
     ///
     /// # Errors
-    /// If one of those operations is rejected. The transaction then changes nothing.
+    /// Fails if one of the chosen operations is rejected. The transaction then changes nothing.
     pub fn txn(&mut self, request: &pb::TxnRequest) -> Result<pb::TxnResponse, TxnError> {
         let chosen = choose(self.now(), self.values, request)?;
         check(self.now(), self.leases, &chosen)?;
-        // A put with `ignore_value` or `ignore_lease` can still fail, if an earlier operation
-        // deletes its key. Prepare to roll back.
+        // Keep the current state for a rollback: a put with `ignore_value` or `ignore_lease` can
+        // still fail after the check, if an earlier operation deletes its key.
         let undo = chosen.keeps().then(|| (self.now().clone(), self.leases.clone()));
         let put_bytes = self.store.put_bytes;
         let events = self.events.len();
@@ -267,7 +267,7 @@ enum BranchOp<'r> {
 }
 
 impl TxnBranch<'_> {
-    /// Whether some put keeps the key's value or lease.
+    /// Whether any put has `ignore_value` or `ignore_lease`.
     fn keeps(&self) -> bool {
         self.ops.iter().any(|op| match op {
             BranchOp::Put(put) => put.ignore_value || put.ignore_lease,

@@ -10,8 +10,8 @@ use super::query::Query;
 use crate::admission::Cost;
 use crate::command::Command;
 
-/// The size of a reply with at most this many rows is not measured in advance. That covers
-/// compare-and-swap and locks.
+/// A reply with at most this many rows is not measured in advance. The limit is high enough for
+/// compare-and-swap and lock transactions.
 const UNMEASURED_ROWS_MAX: usize = 4;
 
 /// The cost of a put, delete or transaction if it were applied to `store`. A transaction is charged
@@ -41,8 +41,8 @@ fn txn_keys(txn: &pb::TxnRequest, store: &Snapshot) -> usize {
     compared.sum::<usize>() + branch(&txn.success).max(branch(&txn.failure))
 }
 
-/// Returns a query for all rows that a write's reply may contain, in either branch, or `None` if
-/// they are too few to measure.
+/// Returns a query for all rows that a write's reply may contain, in either branch of a
+/// transaction. Returns `None` if there are too few rows to be worth measuring.
 pub fn reply_query(command: &Command, store: &Snapshot) -> Option<Query> {
     let mut rows = 0;
     returned_ranges(command, &mut |range| {
@@ -65,7 +65,7 @@ pub fn reply_query(command: &Command, store: &Snapshot) -> Option<Query> {
     Some(Query::Txn(pb::TxnRequest { success, ..Default::default() }))
 }
 
-/// Calls `visit` with each range whose rows the reply to `command` may have.
+/// Calls `visit` with each range whose rows may appear in the reply to `command`.
 fn returned_ranges(command: &Command, visit: &mut dyn FnMut(&pb::RangeRequest)) {
     fn previous(key: &Bytes, range_end: &Bytes) -> pb::RangeRequest {
         pb::RangeRequest { key: key.clone(), range_end: range_end.clone(), ..Default::default() }

@@ -1,4 +1,4 @@
-//! Admission control for writes. Under overload they wait instead of failing, because etcd's Go
+//! Admission control for writes. Under overload, writes wait instead of failing, because etcd's Go
 //! client does not retry a rejected write.
 
 use std::pin::pin;
@@ -21,8 +21,8 @@ impl Member {
     /// Waits until a write may be proposed. Keep the reservation until the write has its result.
     ///
     /// # Errors
-    /// The wait fails if the member fails, sends the caller elsewhere, or applies nothing for a
-    /// whole request timeout.
+    /// Fails if the member fails, refuses the call so that the client tries another member, or
+    /// applies no entry for the duration of a request timeout.
     pub async fn admit_write(&self, flow: Flow, cost: Cost) -> Result<Reservation, RequestError> {
         let pool = self.scheduler().writes(cost.lane());
         if self.shared.apply_lag() <= APPLY_LAG_DELAY
@@ -61,8 +61,8 @@ impl Member {
                     false => self.timeout_cause(since),
                 });
             }
-            // A new term resets the pool. Proposals that were lost in the leader change would
-            // otherwise fill it until they time out.
+            // Reset the pool when the term changes. Proposals that were lost in the leader change
+            // would otherwise fill the pool until they time out.
             pool.begin_epoch(self.published().term.0);
             if let Ok(reservation) = timeout(self.limits.heartbeat, &mut admitted).await {
                 return Ok(reservation);

@@ -1,4 +1,5 @@
-//! Defragments when `core/policy/auto_defrag.rs` says so, and no other member does.
+//! Defragments automatically when the policy in `core/policy/auto_defrag.rs` finds it due, and no
+//! other member is defragmenting.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,14 +13,16 @@ use quorate_proto::etcdserverpb as pb;
 use super::Member;
 
 impl Member {
-    /// Runs until the member stops. It ends at once unless the engine defragments online.
+    /// Defragments whenever the policy requires it, until the member stops. Returns at once if the
+    /// engine cannot defragment online.
     pub async fn defragment_when_due(self: Arc<Self>, reserve: Reserve) {
         if self.published().engine.about().reclaim != Reclaim::Online {
             return;
         }
         let shared = &self.shared;
         let mut rule = AutoDefrag::new(shared.now());
-        // The rule has to see how the file grows before the first turn.
+        // Take a sample now, so that the policy sees any growth of the file before this member's
+        // first turn to defragment.
         if let Some(first) = self.sample_space(reserve) {
             rule.is_due(first);
         }
@@ -35,7 +38,8 @@ impl Member {
                     "db-size-in-use-bytes" = sample.used,
                     "defragmenting, because much of the file is free (--auto-defrag)"
                 );
-                // A failure is logged, and counts as no gain.
+                // `defragment` logs a failure, and the policy treats it as a run that freed no
+                // space.
                 self.defragment().await.ok();
                 rule.finished(shared.now(), sample.file, shared.sizes().physical);
             }
@@ -45,8 +49,8 @@ impl Member {
     fn sample_space(&self, reserve: Reserve) -> Option<Sample> {
         let (shared, now) = (&self.shared, self.now());
         let is_disk_short = shared.disk.notice().is_short;
-        // The copy must not make the member short. One that is short already may use half of the
-        // rest.
+        // The defragmentation's copy of the file must not make the member short of disk space. If
+        // the member is already short, the copy may use half of the free space.
         let copy_bytes_max = |usage: Usage| match is_disk_short {
             true => usage.data.free / 2,
             false => reserve.room(Usage { reusable: 0, ..usage }),
@@ -62,7 +66,8 @@ impl Member {
         })
     }
 
-    /// Whether no member defragments, and this one sends no snapshot or repair copy.
+    /// Whether no member is defragmenting, and this member is not sending a snapshot or a copy of
+    /// its data for a peer's repair.
     fn is_quiet(&self) -> bool {
         let shared = &self.shared;
         let is_busy = |id| shared.disk_of(MemberId(id)).is_defragmenting(shared.now());

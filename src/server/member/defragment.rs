@@ -1,8 +1,9 @@
 //! Online defragmentation: the member keeps serving requests.
 //!
-//! The engine is copied concurrently with commits, which wait only while the files are swapped. In
-//! fjall it is an LSM compaction. The copy is throttled in favour of requests, but speeds up over
-//! time to finish before etcdctl times out. A shutdown or a snapshot install cancels it.
+//! The engine's file is copied concurrently with commits, which wait only while the old and new
+//! files are swapped. The fjall engine runs an LSM compaction instead. The copy is throttled in
+//! favour of requests, but speeds up over time to finish before etcdctl times out. A shutdown or a
+//! snapshot install cancels it.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -18,7 +19,7 @@ use super::Member;
 use crate::runtime::spawn::task;
 use crate::status;
 
-/// `None` until the defragmentation has finished.
+/// The result of a defragmentation, or `None` until it has finished.
 type DefragResult = Option<Result<(), Status>>;
 
 /// The state of a member's last defragmentation.
@@ -31,7 +32,7 @@ pub(super) struct Defragmentation {
 impl Member {
     /// Returns the engine's free space to the file system.
     ///
-    /// Concurrent calls share one defragmentation, which continues even if all of them are
+    /// Concurrent calls share one defragmentation, which continues even if all the calls are
     /// cancelled.
     ///
     /// # Errors
@@ -53,7 +54,7 @@ impl Member {
         self.shared.disk.notice().is_defragmenting
     }
 
-    /// Does nothing if no defragmentation is running.
+    /// Cancels the running defragmentation, if there is one.
     pub fn cancel_defragmentation(&self) {
         self.published().engine.cancel_reclaim();
     }
@@ -74,7 +75,8 @@ fn running(member: &Arc<Member>) -> watch::Receiver<DefragResult> {
     running
 }
 
-/// Tells this member and its peers that it defragments, until it is dropped.
+/// A guard that marks this member as defragmenting, both locally and in the disk status that it
+/// sends to its peers.
 struct Running(Arc<Member>);
 
 impl Running {
@@ -92,14 +94,14 @@ impl Drop for Running {
 
 async fn begin(member: Arc<Member>, end: watch::Sender<DefragResult>) {
     let running = Running::new(member.clone());
-    // Deletions free space only after they are in the engine.
+    // Checkpoint first, because deletions free space only once they are committed to the engine.
     if member.checkpoint().await.is_err() {
         return;
     }
     let failed = end.clone();
     let spawned = std::thread::Builder::new().name("defragment".into()).spawn(move || {
-        // Normal priority, since the copy throttles itself. With less than an equal share of a busy
-        // CPU, its clients would time out.
+        // Keep the normal CPU priority, since the copy throttles itself. With less than an equal
+        // share of a busy CPU, the copy would not finish before its clients time out.
         quorate_priority::lower_priority(0);
         let ended = run(&member);
         drop(running);
@@ -110,7 +112,8 @@ async fn begin(member: Arc<Member>, end: watch::Sender<DefragResult>) {
     }
 }
 
-/// Logs a hint if it is dropped before `answered`, which means that the client gave up.
+/// A guard for a waiting client. If it is dropped before `answered` is called, the client has given
+/// up, and the guard logs a hint.
 struct Caller {
     waits: bool,
 }
@@ -142,7 +145,8 @@ fn run(member: &Member) -> Result<(), Status> {
     let result = {
         let _alone = shared.reclaiming.lock();
         let engine = shared.published.load_full().engine.clone();
-        // Shutdown cancels a running defragmentation, but would miss one that starts later.
+        // Check for a shutdown here, because a shutdown cancels only a defragmentation that is
+        // already running.
         if member.is_stopping() {
             Err(engine_api::EngineError::Cancelled)
         } else {

@@ -1,4 +1,5 @@
-//! Computes digests of this member's data, which `peer/compare` compares with those of its peers.
+//! Computes digests of this member's data. `peer/compare` compares them with the digests of the
+//! other members.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use super::Member;
 use crate::actors::applier::StateAt;
 use crate::runtime::spawn::blocking;
 
-/// How long a request waits for its index to be applied.
+/// How long a digest request waits for this member to apply the requested raft index.
 const APPLY_WAIT: Duration = Duration::from_secs(1);
 const APPLY_POLL: Duration = Duration::from_millis(10);
 
@@ -22,15 +23,15 @@ const APPLY_POLL: Duration = Duration::from_millis(10);
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NoDigest {
-    /// It has not applied the entry in time.
+    /// The member has not applied the requested entry in time.
     Behind,
-    /// It has applied later entries.
+    /// The member has already applied entries after the requested one.
     Passed {
         applied: u64,
     },
-    /// It has compacted above the floor of the slice.
+    /// The member's compact revision is above the slice's `floor`.
     Compacted,
-    /// The slice has too many rows. It would hash them only up to revision `to`.
+    /// The slice has too many rows. The member can hash them only up to revision `to`.
     TooLong {
         to: i64,
     },
@@ -74,8 +75,8 @@ impl Member {
             let _turn = ONE_AT_A_TIME.lock();
             this.read(|now, values| {
                 let view = values.view()?;
-                // Checked after opening the view: a compaction is published before it deletes
-                // anything.
+                // Check the compact revision after opening the view. A compaction is published
+                // before it deletes anything, so no deletion that the view reflects is missed.
                 if this.published().store.compact_revision() > slice.floor {
                     return Ok(None);
                 }

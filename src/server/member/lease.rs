@@ -24,7 +24,8 @@ use crate::status;
 #[derive(Clone, Copy, Debug)]
 pub struct NotPrimary;
 
-/// The leadership is changing. Both calls are idempotent, so they are repeated until the deadline.
+/// Pauses before a retry during a leader change, or fails if `deadline` would pass first.
+/// Keep-alives and TTL queries are idempotent, so retrying them is safe.
 async fn pause_before_retry(deadline: Instant) -> Result<(), Status> {
     if Instant::now() + RETRY >= deadline {
         return Err(status::no_leader());
@@ -49,8 +50,9 @@ impl Member {
         }
     }
 
-    /// Renews a follower's batch of leases, and returns their TTLs. `None` means that a lease could
-    /// not be renewed immediately; the follower then retries that keep-alive individually.
+    /// Renews a batch of leases that a follower has forwarded, and returns their TTLs. An entry is
+    /// `None` if its lease could not be renewed immediately. The follower then retries that
+    /// keep-alive individually.
     pub async fn try_keep_alive(&self, ids: Vec<LeaseId>) -> Vec<Option<i64>> {
         let (count, term) = (ids.len(), self.shared.term());
         let is_ready = self.limits.fast_keep_alive || self.shared.apply_lag() == 0;
@@ -65,8 +67,9 @@ impl Member {
         vec![None; count]
     }
 
-    /// Checked after a renewal: the process may have been paused, and another leader elected,
-    /// while the keep-alive was in the lease manager's mailbox.
+    /// Whether this member is the leader and raft has ticked recently. Check this after a renewal:
+    /// the process may have been paused, and another leader elected, while the keep-alive was in
+    /// the lease manager's mailbox.
     pub(super) fn still_leads(&self) -> bool {
         self.is_leading() && self.shared.ticks(self.limits.heartbeat)
     }
@@ -91,7 +94,8 @@ impl Member {
         }
     }
 
-    /// Waits for the leader's answer. A stalled disk does not matter here, only being cut off.
+    /// Waits for the leader's response. A refusable call fails early if this member is cut off from
+    /// a quorum, but not if its disk is stalled.
     async fn unless_isolated<T>(&self, answer: LeaderFuture<'_, T>) -> Result<Option<T>, Status> {
         Ok(self.unless(|| self.shared.is_isolated(), answer).await??)
     }
@@ -106,15 +110,16 @@ impl Member {
         let (reply, renewed) = oneshot::channel();
         self.transports.send(Renew(id, reply));
         match renewed.await.map_err(|_| RequestError::Stopped)? {
-            // The process may have been paused, and another leader elected, since the caller's
-            // check. Unlike `still_leads`, this asks a quorum if in doubt.
+            // Check the leadership again: the process may have been paused, and another leader
+            // elected, since the caller's check. Unlike `still_leads`, `leads` confirms with a
+            // quorum if in doubt.
             RenewResult::Ttl(_) if !self.leads().await => Ok(RenewResult::NotPrimary),
             renewed => Ok(renewed),
         }
     }
 
     /// Returns a lease's remaining TTL, locally or from the leader, without a response header.
-    /// `None` if the lease does not exist.
+    /// Returns `None` if the lease does not exist.
     pub async fn time_to_live(
         self: &Arc<Self>,
         request: pb::LeaseTimeToLiveRequest,
@@ -156,14 +161,16 @@ impl Member {
         };
         let mut keys = Vec::new();
         if request.keys {
-            // A forwarded request does not identify its client, so all share one admission flow.
+            // A forwarded request does not identify its client, so all TTL queries share one flow
+            // in admission control.
             let flow = Flow { user: 0, connection: 0 };
             keys = self.read_attached(now, id, flow, |keys| keys.cloned().collect()).await;
         }
         Ok(Ok(Some(pb::LeaseTimeToLiveResponse { header: None, id: id.0, ttl, granted_ttl, keys })))
     }
 
-    /// Passes a lease's keys to `read`. With many keys, it runs on a bulk reader thread.
+    /// Calls `read` with the keys attached to a lease. If there are many keys, `read` runs on a
+    /// bulk reader thread.
     pub async fn read_attached<T: Send + 'static>(
         &self,
         now: Arc<PublishedState>,

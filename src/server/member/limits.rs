@@ -1,4 +1,5 @@
-//! Applies the limits by prefix, user and address to a call, and changes them (docs/limits.md).
+//! Enforces the limits per prefix, user and client address on a call, and gives access to the actor
+//! that changes them (docs/limits.md).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,14 +23,17 @@ use crate::state::limiter::{Limiter, Policy, Receipt, StorageReservation, Turn};
 use crate::state::shared::Shared;
 use crate::status;
 
-/// The pause before a block or a rate refuses a call. It slows a client that retries at once.
+/// The pause before a block rule or a rate limit refuses a call. It slows down a client that
+/// retries immediately.
 const REFUSAL_PAUSE: Duration = Duration::from_millis(250);
-/// How long a write near a limit waits for the ledger, before it is judged by the older counts.
+/// How long a write near a storage limit waits for the usage ledger to catch up. After that, the
+/// write is checked against the stale counts.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(250);
-/// The time between two looks at the bytes in flight under a limit, while they are too many.
+/// The polling interval of a write that waits because too many bytes are in flight under a storage
+/// limit.
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
-/// The actors of the limits. A simulated member has none.
+/// The actors that keep the limit rules and count storage usage. A simulated member has none.
 pub struct LimitActors {
     pub keeper: Addr<RuleKeeper>,
     pub counter: Addr<PrefixCounter>,
@@ -38,7 +42,7 @@ pub struct LimitActors {
 type Puts<'a> = SmallVec<[Put<'a>; 1]>;
 
 impl Member {
-    /// Called once, before a port accepts.
+    /// Sets the limit actors. Call this once, before any listener accepts connections.
     pub fn set_limit_actors(&self, actors: LimitActors) {
         self.limit_actors.get_or_init(|| actors);
     }
@@ -51,8 +55,9 @@ impl Member {
         &self.shared.limiter
     }
 
-    /// Waits until blocks and rates let a request go on. `deadline` is the time that it has, and
-    /// `is_permitted` says whether its client may make it.
+    /// Applies the block rules and rate limits to a request: delays it as needed, or refuses it.
+    /// `deadline` is the time left until the request's deadline, and `is_permitted` returns whether
+    /// the client is authorised to make the request.
     pub async fn take_turn(
         &self,
         client: Client<'_>,
@@ -68,22 +73,24 @@ impl Member {
                 sleep(turn.wait).await;
                 limiter.policy().check_blocks(client, operations)?;
             }
-            // A large request holds memory that others wait for.
+            // Refuse a large request without a pause, because it holds memory that other requests
+            // are waiting for.
             Err(_) if operations.iter().map(|op| op.bytes).sum::<u64>() > Cost::SMALL.bytes => {}
             Err(_) => sleep(REFUSAL_PAUSE.min(patience / 2)).await,
         }
         turn
     }
 
-    /// Charges the bytes of a response to the rules that have let its request go on.
+    /// Charges the size of a response to the rate limits that admitted its request.
     pub fn charge_response(&self, receipt: &Receipt, bytes: usize) {
         if !receipt.is_empty() {
             receipt.charge(self.uptime(), bytes as u64);
         }
     }
 
-    /// Reserves room for a write under the storage limits, or refuses it. Keep the reservation
-    /// until the write has its result. A write that is not permitted is left to fail as that.
+    /// Reserves space for a write under the storage limits, or refuses the write. Keep the
+    /// reservation until the write has its result. An unauthorised write is let through without a
+    /// reservation, so that it fails with a permission error later.
     pub async fn reserve_storage(
         &self,
         command: &Command,
@@ -106,7 +113,8 @@ impl Member {
         near.await
     }
 
-    /// The puts of both branches that a limit counts. The old values count as empty for now.
+    /// Returns the puts that count towards a storage limit, from both branches of a transaction.
+    /// The sizes of the old values are not read yet, and count as 0.
     fn limited_puts<'a>(&self, policy: &Policy, command: &'a Command) -> Puts<'a> {
         let mut puts = Puts::new();
         let mut add = |put: &'a pb::PutRequest| {
@@ -125,7 +133,7 @@ impl Member {
             Command::Txn(txn) => visit_puts(txn, &mut add),
             _ => {}
         }
-        // Of the puts of one key in several branches, the largest stays.
+        // If several branches put the same key, keep only the largest put.
         puts.sort_by_key(|put| (put.key, std::cmp::Reverse(put.bytes)));
         puts.dedup_by_key(|put| put.key);
         puts
@@ -165,7 +173,8 @@ impl Member {
         self.limiter().reserve_near(&policy, &puts, is_txn)
     }
 
-    /// Waits a short while until the ledger has all that is applied now.
+    /// Waits, for at most `CATCH_UP_TIMEOUT`, until the usage ledger includes all changes applied
+    /// so far.
     pub async fn await_ledger(&self, policy: &Policy) {
         let revision = self.published().store.revision();
         let Some(actors) = self.limit_actors.get() else { return };
@@ -188,7 +197,7 @@ fn visit_puts<'a>(txn: &'a pb::TxnRequest, visit: &mut impl FnMut(&'a pb::PutReq
     }
 }
 
-/// The bytes that each key has now, with its value.
+/// Returns the current size of each key plus its value, or `None` for a key that does not exist.
 fn current_bytes<'k>(
     shared: &Shared,
     keys: impl Iterator<Item = &'k [u8]> + Clone,

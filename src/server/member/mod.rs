@@ -2,8 +2,8 @@
 //!
 //! `state.rs` reads the published state, `admit.rs` and `propose.rs` submit requests to raft,
 //! `lease.rs` renews leases, `reconfig.rs` changes the membership, `watch.rs` opens watch streams,
-//! `limits.rs` applies the limits, `defragment.rs` releases disk space, and
-//! `refusal.rs` sends clients to other members.
+//! `limits.rs` enforces rate and storage limits, `defragment.rs` releases disk space, and
+//! `refusal.rs` refuses calls so that clients try other members.
 
 mod admit;
 mod auto_defrag;
@@ -74,7 +74,7 @@ pub struct RequestLimits {
     pub request_bytes_max: usize,
     pub txn_ops_max: usize,
     pub quota: Quota,
-    /// The quota as `Status` reports it: negative if it is switched off.
+    /// The quota that `Status` reports. It is negative if the quota is disabled.
     pub quota_reported: i64,
     /// How long a request may wait for the cluster.
     pub request_timeout: Duration,
@@ -82,17 +82,18 @@ pub struct RequestLimits {
     pub heartbeat: Duration,
     /// Whether to reject membership changes that would break the quorum.
     pub strict_reconfig: bool,
-    /// Whether a member that cannot serve refuses the clients that then try another member.
+    /// Whether a member that cannot serve refuses calls early, if their clients are known to retry
+    /// on another member.
     pub fast_failover: bool,
     /// Whether to renew a known lease without waiting for committed entries to be applied.
     pub fast_keep_alive: bool,
     /// Whether lease revokes are still accepted when the apply lag rejects other proposals.
     pub priority_revoke: bool,
-    /// Whether a watch needs its user's permission for as long as it lasts.
+    /// Whether a watch's permissions are rechecked while it is open, not only when it is created.
     pub recheck_watches: bool,
-    /// A unary call that takes longer is logged.
+    /// A unary call that takes longer than this is logged.
     pub warning_unary: Duration,
-    /// A local read that takes longer is logged and counted.
+    /// A local read that takes longer than this is logged and counted.
     pub warning_apply: Duration,
 }
 
@@ -130,14 +131,14 @@ pub struct Member {
     transports: Transports,
     leader: Box<dyn Leader>,
     exit: Exit,
-    /// True when the member stops: see [`Member::stop`].
+    /// Becomes true when [`Member::stop`] is called.
     stopping: tokio::sync::watch::Sender<bool>,
     /// The ID of the next watch stream.
     next_stream: AtomicU64,
     /// The total size of pending proposals.
     proposed_bytes: AtomicUsize,
     refusals: Mutex<Refusals>,
-    /// When linearizable reads last timed out.
+    /// When the last read-index round timed out.
     read_round_failed: Mutex<Option<Instant>>,
     defragmentation: defragment::Defragmentation,
     usage: usage::Sketches,
@@ -216,8 +217,8 @@ impl Member {
         self.answer_unless_damaged(durable).await
     }
 
-    /// Waits for a reply that depends on an engine commit. It gives up if the member is damaged,
-    /// which ends all commits. During a normal shutdown it keeps waiting.
+    /// Waits for a reply that depends on an engine commit. Fails if the member finds corruption,
+    /// because the engine then commits nothing more. During a normal shutdown, it keeps waiting.
     async fn answer_unless_damaged<T>(
         &self,
         answer: oneshot::Receiver<T>,
@@ -233,8 +234,8 @@ impl Member {
         }
     }
 
-    /// Waits for the WAL writes that are in flight now. Returns false if the disk is stalled, or
-    /// takes an election timeout.
+    /// Waits for the WAL writes that are currently in flight. Returns false if the disk is stalled,
+    /// or the writes take longer than an election timeout.
     pub async fn log_is_on_disk(&self) -> bool {
         let raft = &self.shared.raft;
         let appended = raft.appended.load(Ordering::Acquire);
@@ -261,8 +262,9 @@ impl Member {
         monitor::server_versions(&self.shared, peers, server_version()).await
     }
 
-    /// Checks that all peers respond, and can apply a downgrade's raft entries. It skips members
-    /// that have never started, because they may be waiting for the lower cluster version.
+    /// Checks that all peers respond, and can apply a downgrade's raft entries. Members that have
+    /// never started are skipped, because they may be waiting for the downgrade to lower the
+    /// cluster version.
     pub async fn check_downgrade_readers(&self) -> Result<(), DowngradeError> {
         let members = self.shared.published.load().members.clone();
         let others = members.members().filter(|member| member.id != self.id().0);
@@ -278,7 +280,7 @@ impl Member {
     }
 
     /// Whether this member is the leader. If raft has not ticked recently, another leader may have
-    /// been elected, so it confirms with a read-index round.
+    /// been elected, so the leadership is then confirmed with a read-index round.
     pub async fn leads(self: &Arc<Self>) -> bool {
         self.still_leads()
             || (self.is_leading() && self.read_index().await.is_ok() && self.is_leading())
@@ -296,7 +298,8 @@ impl Member {
         self.stop();
         self.actors.raft.do_send(DropWaiters);
         if !self.exit.halted() {
-            // Long enough to try a second transferee. Beyond that, an election is quicker.
+            // Two election timeouts are enough to try a second transferee. After that, an election
+            // is quicker than further transfers.
             tokio::time::timeout(2 * self.limits.election, self.hand_over()).await.ok();
         }
         self.exit.halt();

@@ -26,7 +26,8 @@ pub trait Leader: Send + Sync {
     /// Renews a lease. Returns its TTL, or 0 if it does not exist.
     fn renew(&self, id: LeaseId, deadline: Instant) -> LeaderFuture<'_, i64>;
 
-    /// Returns a lease's remaining TTL, without a response header. `None` if it does not exist.
+    /// Returns a lease's remaining TTL, without a response header, or `None` if the lease does not
+    /// exist.
     fn time_to_live(
         &self,
         request: pb::LeaseTimeToLiveRequest,
@@ -41,8 +42,8 @@ pub trait Leader: Send + Sync {
         deadline: Instant,
     ) -> LeaderFuture<'a, Result<Vec<MemberRecord>, ChangeError>>;
 
-    /// Whether `member`, leader or not, can apply a downgrade's raft entries. `None` if it does not
-    /// respond; there is no retry.
+    /// Queries whether `member`, which need not be the leader, can apply a downgrade's raft
+    /// entries. Returns `None` if the member does not respond. The request is not retried.
     fn reads_downgrades<'a>(&'a self, member: &'a MemberRecord) -> BoxFuture<'a, Option<bool>>;
 }
 

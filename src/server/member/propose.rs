@@ -27,10 +27,11 @@ use crate::auth::identity::Principal;
 
 /// Proposals are rejected while more than this many committed entries are unapplied.
 pub(super) const APPLY_LAG_MAX: u64 = 5000;
-/// The higher limit for lease revokes with `priority_revoke`: they relieve an overloaded cluster.
+/// The higher limit on unapplied entries that applies to lease revokes if `priority_revoke` is set.
+/// Revokes relieve an overloaded cluster.
 pub(super) const PRIORITY_LAG_MAX: u64 = 10_000;
-/// Proposals are rejected above this many pending bytes. The apply lag bounds only the number of
-/// entries, and each may be as large as a request.
+/// Proposals are rejected once the pending ones would total more than this many bytes. The limit on
+/// the apply lag bounds only the number of entries, and each entry may be as large as a request.
 const PROPOSED_BYTES_MAX: usize = 256 << 20;
 /// How long a lease call or a promotion waits for committed entries to be applied.
 const APPLIED_WAIT: Duration = Duration::from_secs(1);
@@ -44,7 +45,8 @@ struct PendingGuard<'m> {
 }
 
 impl<'m> PendingGuard<'m> {
-    /// Returns `None` if too many bytes are pending. A lone proposal may have any size.
+    /// Returns `None` if too many bytes are pending. If no other proposal is pending, any size is
+    /// accepted.
     fn new(member: &'m Member, bytes: usize) -> Option<Self> {
         let before = member.proposed_bytes.fetch_add(bytes, Ordering::Relaxed);
         if before > 0 && before + bytes > PROPOSED_BYTES_MAX {
@@ -164,7 +166,7 @@ impl Member {
         Ok(Submitted { pending, result, trace, kind, started })
     }
 
-    /// Returns the error that best explains why a proposal from `started` timed out.
+    /// Returns the error that best explains why a proposal submitted at `started` timed out.
     pub(super) fn timeout_cause(&self, started: Instant) -> RequestError {
         let shared = &self.shared;
         let since = |id| shared.reachable.since(id).map(|at| shared.uptime_at(at).0);
@@ -203,12 +205,13 @@ impl Member {
         Err(RequestError::OverQuota)
     }
 
-    /// Rejects a command that the NOSPACE alarm would reject when it is applied. Its entry would
-    /// take space in every WAL.
+    /// Rejects a command early if the NOSPACE alarm would reject it when it is applied. Proposing
+    /// the command would only waste space in every member's WAL.
     pub async fn check_alarm(self: &Arc<Self>, command: &Command) -> Result<(), RequestError> {
         let is_refused = || {
             let alarms = &self.shared.published.load().alarms;
-            // CORRUPT comes first, and its error has to stay.
+            // The CORRUPT alarm takes precedence at apply, so let the command through to fail with
+            // that error.
             alarms.any(pb::AlarmType::Nospace)
                 && !alarms.any(pb::AlarmType::Corrupt)
                 && quota::cost(command) > 0
@@ -219,13 +222,14 @@ impl Member {
         if !is_refused() {
             return Ok(());
         }
-        // The caller may just have lifted the alarm through another member.
+        // Catch up and check again, because the caller may just have disarmed the alarm through
+        // another member.
         Box::pin(self.read_index()).await?;
         if is_refused() { Err(RequestError::OverQuota) } else { Ok(()) }
     }
 
-    /// Waits until this member has applied all that the cluster committed before this call. A read
-    /// that follows is linearizable.
+    /// Waits until this member has applied every entry that the cluster committed before this call.
+    /// A read that follows is linearizable.
     pub async fn read_index(self: &Arc<Self>) -> Result<(), RequestError> {
         self.check_serving().inspect_err(|_| self.metrics.read_indexes_failed.increment(1))?;
         let _step = spans::step(self.shared.tracer.as_ref(), "read_index");
@@ -245,9 +249,9 @@ impl Member {
         self.unless(|| !self.is_serving(), known).await?.unwrap_or(Err(RequestError::Stopped))
     }
 
-    /// Holds a read from `started`, which has waited a request timeout, for as long as etcd would.
-    /// etcd runs one read-index round at a time, each with that timeout. So a read that arrives
-    /// during a round that fails still has the whole next one.
+    /// Extends the wait of a read that began at `started` and has timed out, so that it waits as
+    /// long as it would on etcd. etcd runs one read-index round at a time, each with the request
+    /// timeout. So a read that arrives during a failing round also waits for all of the next round.
     async fn await_next_round(&self, started: Instant) -> Result<(), RequestError> {
         let failed = self.read_round_failed.lock().filter(|failed| *failed > started);
         let end = failed.map_or_else(Instant::now, |failed| failed + self.limits.request_timeout);
@@ -269,7 +273,7 @@ impl Member {
     }
 
     /// Waits up to a second until this member has applied up to its own commit index. Unlike
-    /// `read_index`, it does not ask the leader.
+    /// `read_index`, it does not contact the leader.
     pub async fn wait_applied(&self) -> Result<(), RequestError> {
         if self.shared.apply_lag() == 0 {
             return Ok(());

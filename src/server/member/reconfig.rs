@@ -34,7 +34,7 @@ pub enum ChangeError {
     NotLearner,
     #[error("learner is not in sync with the leader")]
     NotReady,
-    /// Only the leader knows a learner's progress.
+    /// This member is not the leader, and only the leader knows a learner's progress.
     #[error("this member does not lead")]
     NotLeader,
     /// No leader was found within the request timeout.
@@ -125,7 +125,7 @@ fn change(kind: Type, id: MemberId, context: Option<&ChangeContext>) -> raftpb::
 
 impl Member {
     /// Builds the check for `--strict-reconfig-check`, which rejects a change that would break the
-    /// quorum. Each run of the check uses the then current membership.
+    /// quorum. The check reloads the membership each time it runs.
     fn allowed(
         &self,
         strict: impl Fn(&Membership, &Shared) -> Result<(), ReconfigError> + Send + 'static,
@@ -166,8 +166,9 @@ impl Member {
         Ok(context.member)
     }
 
-    /// A sole voter has to decide the cluster version before it adds a second one. Afterwards it
-    /// needs the new member for a quorum, and no member joins a cluster that has no version.
+    /// Waits until the cluster version is set, if this member is the only voter. Once a second
+    /// voter is added, setting the version needs the new member for a quorum, but no member joins a
+    /// cluster that has no version.
     async fn wait_for_cluster_version(&self) -> Result<(), RequestError> {
         let deadline = self.deadline();
         loop {
@@ -237,7 +238,8 @@ impl Member {
         Ok(self.check_quorum_after_promotion()?)
     }
 
-    /// Proposes this learner's own promotion. The caller must have checked that it has caught up.
+    /// Proposes this learner's own promotion. The caller must have checked that the learner has
+    /// caught up.
     pub async fn propose_own_promotion(&self) -> Result<(), ChangeError> {
         self.check_quorum_after_promotion()?;
         self.propose_promotion(self.id()).await?;
@@ -245,7 +247,8 @@ impl Member {
         Ok(())
     }
 
-    /// The strict reconfiguration check without its warning, for callers that poll.
+    /// Runs the strict reconfiguration check for a promotion without logging a warning, for callers
+    /// that poll.
     fn check_quorum_after_promotion(&self) -> Result<(), ReconfigError> {
         if !self.limits.strict_reconfig {
             return Ok(());
@@ -302,8 +305,8 @@ impl Member {
         Ok(())
     }
 
-    /// Transfers the leadership to voter `to`, and waits until it leads. It has no timeout of its
-    /// own.
+    /// Transfers the leadership to voter `to`, and waits until `to` is the leader. The wait has no
+    /// timeout.
     pub async fn transfer_leader(&self, to: MemberId) -> Result<(), RequestError> {
         let started = tokio::time::Instant::now();
         let local = self.shared.member_id;
@@ -345,7 +348,7 @@ impl Member {
         let deadline = tokio::time::Instant::now() + self.limits.request_timeout;
         let status = tokio::time::timeout_at(deadline, self.raft_status()).await;
         let successors = status.into_iter().flatten().flat_map(|status| status.successors);
-        // Raft aborts a transfer after an election timeout. Then the next voter is tried.
+        // Raft aborts a transfer after an election timeout, so try the next voter after that time.
         for to in successors.filter(|id| shared.reachable.since(*id).is_some()) {
             let until = deadline.min(tokio::time::Instant::now() + self.limits.election);
             tokio::select! {

@@ -1,8 +1,9 @@
-//! Which callers a member refuses while it cannot serve: it is cut off, or its disk hangs.
+//! Decides which calls a member refuses while it cannot serve, because it is cut off from a quorum
+//! or its disk is stalled.
 //!
-//! Only a client that is known to try another member gains from a refusal. Others take it for the
-//! answer of the cluster. So by default a request waits for the member to recover, up to the
-//! request timeout, as on etcd. A call opts in with [`refusable`].
+//! A refusal helps only a client that is known to retry on another member. Other clients treat the
+//! refusal as the cluster's final response. So by default a request waits for the member to
+//! recover, up to the request timeout, as on etcd. A call opts in to refusals with [`refusable`].
 
 use std::cell::Cell;
 
@@ -12,8 +13,8 @@ use super::Member;
 use crate::actors::request::RequestError;
 
 tokio::task_local! {
-    /// It belongs to the task, because a call reaches raft through many layers, such as those that
-    /// check its token.
+    /// Whether the current call may be refused. The flag is task-local because a call reaches raft
+    /// through many layers, such as token validation.
     static IS_REFUSABLE: Cell<bool>;
 }
 
@@ -26,20 +27,20 @@ pub(super) fn is_refusable() -> bool {
     IS_REFUSABLE.try_with(Cell::get).unwrap_or(false)
 }
 
-/// Ends the refusals of a call that may have had an effect, because its client would repeat it.
+/// Makes the current call non-refusable. Use this once the call may have had an effect, because
+/// after a refusal its client would repeat it.
 pub(super) fn mark_executed() {
     IS_REFUSABLE.try_with(|flag| flag.set(false)).ok();
 }
 
 impl Member {
-    /// Fails if the caller is to be sent to another member.
+    /// Fails with `NotServing` if this member cannot serve and the current call is refusable.
     pub(super) fn check_serving(&self) -> Result<(), RequestError> {
         if !self.is_serving() && is_refusable() { Err(RequestError::NotServing) } else { Ok(()) }
     }
 
-    /// Awaits `request`, which must have no effect that a repetition would double. A refusable
-    /// caller stops waiting once `is_hopeless` holds, which is checked when the raft status
-    /// changes.
+    /// Awaits `request`, which must be idempotent. A refusable call stops waiting once
+    /// `is_hopeless` returns true. That condition is checked whenever the raft status changes.
     pub(super) async fn unless<T>(
         &self,
         is_hopeless: impl Fn() -> bool,
@@ -54,8 +55,8 @@ impl Member {
         }
     }
 
-    /// Waits before `call` gets its refusal, so that its client does not run out of attempts. The
-    /// wait ends when the member serves again.
+    /// Delays the refusal of `call`, so that its client does not use up its retries. The delay ends
+    /// early if the member can serve again.
     pub async fn pause_before_refusal(&self, call: Call) {
         let refusal = self.refusals.lock().decide(call, self.uptime());
         tokio::select! {

@@ -26,7 +26,7 @@ impl Member {
         self.shared.founding_revision
     }
 
-    /// What this member tells its peers about its lineage.
+    /// Returns the lineage and term that this member reports to its peers.
     pub fn claim(&self) -> Claim {
         self.shared.claim()
     }
@@ -39,7 +39,7 @@ impl Member {
         self.shared.cluster_id
     }
 
-    /// Whether an etcd is a member, or may become one again.
+    /// Whether any member runs etcd, or may do so again.
     pub fn needs_etcd_compat(&self) -> bool {
         self.shared.needs_etcd_compat()
     }
@@ -49,7 +49,8 @@ impl Member {
         cluster_version::needs_v2(self.published().members.cluster_version, &[])
     }
 
-    /// Whether this member holds the cluster version, or knows a peer that does.
+    /// Whether this member, or a peer as far as this member knows, runs with
+    /// `--hold-cluster-version`.
     pub fn is_version_held(&self) -> bool {
         self.shared.is_version_held()
     }
@@ -67,12 +68,12 @@ impl Member {
         self.metrics
     }
 
-    /// The queues for memory and reader threads.
+    /// The scheduler, which queues requests for memory and for reader threads.
     pub fn scheduler(&self) -> &Arc<Scheduler> {
         &self.shared.scheduler
     }
 
-    /// `None` unless tracing is enabled.
+    /// The tracer, or `None` if tracing is disabled.
     pub fn tracer(&self) -> Option<&Tracer> {
         self.shared.tracer.as_ref()
     }
@@ -90,8 +91,8 @@ impl Member {
         self.shared.published.load_full()
     }
 
-    /// Keeps compactions from deleting the revisions of any state that is loaded after this call,
-    /// for a limited time.
+    /// Pins revisions: for a limited time, compactions do not delete any revision of a state that
+    /// is loaded after this call.
     pub fn pin_revisions(&self) -> RevisionPin {
         self.shared.pins.pin()
     }
@@ -102,19 +103,19 @@ impl Member {
     }
 }
 
-/// Raft, as far as this member knows.
+/// This member's view of the raft state.
 impl Member {
     pub fn leader(&self) -> Option<MemberId> {
         self.shared.leader()
     }
 
-    /// Whether this member believes that it is the leader. [`Member::leads`] also detects a leader
-    /// that was paused.
+    /// Whether this member believes that it is the leader. The belief may be stale if the process
+    /// was paused, which [`Member::leads`] detects.
     pub fn is_leading(&self) -> bool {
         self.shared.is_leading()
     }
 
-    /// Waits until `fits` accepts the leader's ID, which is 0 while there is no leader.
+    /// Waits until `fits` returns true for the leader's ID. The ID is 0 while there is no leader.
     pub fn leader_or_none_that(
         &self,
         fits: impl Fn(MemberId) -> bool,
@@ -129,19 +130,20 @@ impl Member {
         (leadership.leader == MemberId(0)).then(|| self.uptime().saturating_sub(lost))
     }
 
-    /// Keeps what another member has told about its disk.
+    /// Records the disk status that peer `from` has reported.
     pub fn heard_notice(&self, from: MemberId, notice: Notice) {
         self.shared.heard_notice(from, notice);
     }
 
-    /// The last committed entry in the WAL, if a stalled disk keeps later ones from it.
+    /// The index of the last committed entry in the WAL, if the disk is stalled and later committed
+    /// entries are not written yet.
     pub fn stalled_at(&self) -> Option<Index> {
         let synced = self.shared.synced().index;
         let is_stalled = self.shared.raft.disk_stalled.load(Ordering::Acquire);
         (is_stalled && synced < self.committed()).then_some(synced)
     }
 
-    /// Whether this member is a follower that a stalled disk keeps from serving.
+    /// Whether this member is a follower that cannot serve because its disk is stalled.
     pub fn is_fenced(&self) -> bool {
         self.shared.is_fenced()
     }
@@ -158,7 +160,8 @@ impl Member {
     }
 
     /// How much longer a call that requires a leader may wait for one. Every leadership transfer
-    /// leaves a short gap, so a member has one election timeout to find its next leader.
+    /// leaves a short time without a leader, so calls may wait up to one election timeout after the
+    /// leader was lost.
     pub fn leader_grace(&self) -> Duration {
         let grace_ms = self.limits.election.as_millis() as u64;
         let until = self.shared.leadership().lost_ms.map_or(0, |lost| lost + grace_ms);

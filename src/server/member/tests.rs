@@ -20,7 +20,7 @@ use crate::runtime::spawn::Mailbox;
 pub struct Silent {
     pub member: Arc<Member>,
     pub raft: Mailbox<RaftActor>,
-    /// Gets what the transport actors send to raft.
+    /// Receives the requests that the transport actors send to raft.
     pub requests: FakeRaft,
     pub leases: Mailbox<LeaseManager>,
     _mailboxes: (Mailbox<Applier>, Mailbox<WatchHub>, Mailbox<Compactor>),
@@ -214,7 +214,7 @@ fn a_read_that_arrives_during_a_failing_round_waits_for_the_next_one() {
     });
 }
 
-/// The client would repeat the whole call.
+/// After a refusal, the client would repeat the entire call, including the proposal.
 #[test]
 fn a_call_is_not_refused_after_its_first_proposal() {
     actix::System::new().block_on(refusable(true, async {
@@ -248,7 +248,7 @@ fn a_proposal_is_pending_until_its_caller_has_gone() {
 fn a_second_voter_is_not_proposed_before_the_cluster_has_a_version() {
     actix::System::new().block_on(async {
         tokio::time::pause();
-        // Without raft's mailbox, whatever is proposed fails with `Stopped`.
+        // Raft's mailbox is dropped here, so any proposal fails with `Stopped`.
         let mut member = silent(Duration::from_secs(7)).member;
         Arc::get_mut(&mut member).unwrap().limits.strict_reconfig = false;
         let add = || member.add_member(vec!["http://b:2380".to_owned()], false);

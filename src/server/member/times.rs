@@ -9,11 +9,13 @@ use super::Member;
 use crate::actors::request::RequestError;
 use crate::actors::timekeeper::{FoundTimes, GetTimes, SampleTimes, SaveTimes};
 
-/// How long a start or a stop waits for the timekeeper. After that, only some times are unknown.
+/// How long startup or shutdown waits for the timekeeper. A timeout only leaves the times of some
+/// revisions unknown.
 const TIMEKEEPER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Member {
-    /// Looks up times and revisions, linearizably.
+    /// Returns the time at which each of `revisions` was applied, and the store's revision at each
+    /// of `times`. The lookup is linearizable.
     pub async fn revision_times(
         self: &Arc<Self>,
         revisions: Vec<i64>,
@@ -24,12 +26,14 @@ impl Member {
         found.await.map_err(|_| RequestError::Stopped)
     }
 
-    /// Separates the catch-up of a start from the first writes of clients, so that they have times.
+    /// Makes the timekeeper take a sample at startup, before clients can write. Otherwise their
+    /// first writes would share an interval with the startup's catch-up, and their times would be
+    /// unknown.
     pub async fn sample_times(&self) {
         timeout(TIMEKEEPER_TIMEOUT, self.actors.timekeeper.send(SampleTimes)).await.ok();
     }
 
-    /// Saves the times of the last writes before a stop.
+    /// Saves the times of the latest revisions to disk before a shutdown.
     pub async fn save_times(&self) {
         timeout(TIMEKEEPER_TIMEOUT, self.actors.timekeeper.send(SaveTimes)).await.ok();
     }

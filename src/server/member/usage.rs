@@ -6,7 +6,8 @@ use thread_local::ThreadLocal;
 
 use super::Member;
 
-/// One sketch of the heaviest clients for each thread. Only a report takes another thread's lock.
+/// Per-thread sketches of the heaviest clients. A thread locks another thread's sketch only to
+/// build a report.
 #[derive(Default)]
 pub(super) struct Sketches(ThreadLocal<Padded>);
 
@@ -15,7 +16,7 @@ pub(super) struct Sketches(ThreadLocal<Padded>);
 #[repr(align(128))]
 struct Padded(Mutex<Top>);
 
-/// Records its usage on drop, so that cancelled calls count too.
+/// Records `usage` on drop, so that cancelled calls count too.
 pub struct UsageGuard<'m> {
     pub member: &'m Member,
     pub labels: Labels,
@@ -31,14 +32,15 @@ impl Drop for UsageGuard<'_> {
 }
 
 impl Member {
-    /// Attributes work to a user, an address and a prefix. Only a thread's first call allocates.
+    /// Attributes work to a user, an address and a key prefix. Only the first call on each thread
+    /// allocates.
     pub fn record_usage(&self, labels: &Labels, usage: Usage) {
         self.usage.0.get_or_default().0.lock().record(self.uptime(), labels, usage);
     }
 
-    /// The highest recent costs, with at most `limit` rows in each list.
+    /// Returns a report of the highest recent usage, with at most `limit` rows in each list.
     pub fn top(&self, limit: usize) -> Report {
-        // Copied, so that no thread waits for the merge.
+        // Copy the sketches, so that no thread's lock is held during the merge.
         let threads: Vec<Top> = self.usage.0.iter().map(|top| top.0.lock().clone()).collect();
         Report::of(&threads, self.uptime(), limit)
     }

@@ -18,7 +18,8 @@ use crate::state::replication_stats::AppendStats;
 /// The estimated size of a v2 node without its path and value.
 const NODE_OVERHEAD: u64 = 256;
 
-/// The gets that transport threads have served since the last `GetStats`, which reports them.
+/// The number of v2 gets that transport threads have served since the last `GetStats`. The next
+/// `GetStats` passes the counts to the applier.
 #[derive(Default)]
 pub(super) struct GetCounts {
     succeeded: AtomicU64,
@@ -48,9 +49,9 @@ impl Member {
         }
     }
 
-    /// Rejects a write if the v2 tree would no longer fit in a snapshot or, together with the
-    /// engine, in the space quota, or if the disks are full. The NOSPACE alarm does not apply to
-    /// v2.
+    /// Rejects a v2 write if the v2 tree would no longer fit in a snapshot, if the tree and the
+    /// engine together would exceed the space quota, or if the disks are full. The NOSPACE alarm
+    /// does not apply to v2.
     fn check_v2_quota(&self, cost: u64) -> Result<(), RequestError> {
         let held = self.shared.published.load().v2.text_bytes();
         let Sizes { live, physical } = self.shared.sizes();

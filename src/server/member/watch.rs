@@ -19,8 +19,8 @@ pub struct WatchStream {
 }
 
 impl Member {
-    /// Opens a stream, and returns its handle and its responses, whose headers have only the
-    /// revision set. The caller has to [close](WatchStream::close) the stream.
+    /// Opens a watch stream, and returns its handle and its queue of responses. In the response
+    /// headers, only the revision is set. The caller has to [close](WatchStream::close) the stream.
     pub fn open_watch(&self) -> (WatchStream, Outbox) {
         let id = StreamId(self.next_stream.fetch_add(1, Ordering::Relaxed));
         let responses = Outbox::open(&self.actors.watch, &self.shared, id);
@@ -29,9 +29,9 @@ impl Member {
 }
 
 impl WatchStream {
-    /// Sends a client's request to the hub, and waits until the stream has capacity for the next.
-    /// `permission` is the result of authorizing a create request, and `flow` identifies the client
-    /// for admission control. Returns false if the stream is closed.
+    /// Sends a client's request to the hub, and waits until the stream has capacity for another
+    /// request. `permission` is the result of authorising a create request, and `flow` identifies
+    /// the client for admission control. Returns false if the stream is closed.
     pub async fn ask(
         &self,
         request: WatchRequest,

@@ -1,5 +1,5 @@
-//! Sorted keys in a single allocation, each with a small record. Their common prefix is stored
-//! once.
+//! A block: sorted keys in a single allocation, each with a small record. The keys' common prefix
+//! is stored once.
 //!
 //! ```text
 //! number of keys: u16 │ prefix length: u32 │ end of each entry: u32 … │ prefix │ entries
@@ -80,7 +80,8 @@ impl<'a> Parts<'a> {
         let (length, rest) = self.entries.get(self.start(at)..)?.split_first()?;
         let head = u64::from_be_bytes(*rest.first_chunk()?);
         match *length {
-            // Mask out the bytes that were read past the end of a short key.
+            // If the suffix is shorter than 8 bytes, mask out the bytes that were read past its
+            // end.
             length @ 0..8 => Some(head & !(u64::MAX >> (8 * length))),
             8..0x80 => Some(head),
             _ => None,
@@ -109,13 +110,13 @@ impl<'a> Parts<'a> {
         Err(low)
     }
 
-    /// The whole key of entry `at`.
+    /// The full key of entry `at`, including the block's prefix.
     pub(super) fn key(&self, at: usize) -> Vec<u8> {
         [self.prefix, self.entry(at).0].concat()
     }
 }
 
-/// The length of the common prefix.
+/// The length of the common prefix of `a` and `b`.
 pub(super) fn shared(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
@@ -123,9 +124,9 @@ pub(super) fn shared(a: &[u8], b: &[u8]) -> usize {
 /// Writes the bytes of a block.
 struct Writer {
     bytes: Vec<u8>,
-    /// Where the first entry begins.
+    /// The offset of the first entry in `bytes`.
     entries: usize,
-    /// Entries written.
+    /// The number of entries written so far.
     written: usize,
 }
 
@@ -167,8 +168,8 @@ impl Writer {
         self.bytes.extend(&from.entries[start..stop]);
         let last = self.bytes.len() - self.entries;
         assert!(u32::try_from(last).is_ok(), "a block is below 4 GiB");
-        // The largest offset was checked above. Without further overflow checks, this loop can be
-        // vectorized.
+        // The largest offset was checked above, so use wrapping arithmetic, which lets the compiler
+        // vectorise this loop.
         let moved = (place as u32).wrapping_sub(start as u32);
         let ends = 6 + 4 * self.written..6 + 4 * (self.written + range.len());
         let (ends, _) = self.bytes[ends].as_chunks_mut::<4>();
@@ -204,10 +205,11 @@ impl Block {
         &self.0
     }
 
-    /// Prefetches the block into the CPU cache. The cache misses overlap here, while a binary
-    /// search would take them one at a time.
+    /// Prefetches the block into the CPU cache. Prefetching overlaps the cache misses, whereas a
+    /// binary search would wait for each in turn.
     pub(super) fn fetch(&self) {
-        // A block is larger only if its keys are long, and a search reads little of those.
+        // Prefetch at most 4 KiB. A block is larger only if its keys are long, and a search reads
+        // only a small part of a long key.
         let lines = self.0[..self.0.len().min(4096)].iter().step_by(64);
         std::hint::black_box(lines.fold(0, |sum, byte| sum ^ byte));
     }
@@ -259,14 +261,14 @@ impl Block {
         new.done()
     }
 
-    /// Writes a record of the same length over that of entry `at`.
+    /// Replaces the record of entry `at` with `record`, which must have the same length.
     pub(super) fn overwrite(&mut self, at: usize, record: &[u8]) {
         let parts = self.parts();
         let end = self.0.len() - parts.entries.len() + parts.start(at + 1);
         Arc::make_mut(&mut self.0)[end - record.len()..end].copy_from_slice(record);
     }
 
-    /// A block of ascending keys without records.
+    /// Builds a block with empty records from `keys`, which must be in ascending order.
     pub(super) fn of_keys(keys: &[Vec<u8>]) -> Block {
         let (Some(first), Some(last)) = (keys.first(), keys.last()) else {
             return Block::default();
@@ -297,7 +299,8 @@ impl Block {
         let (parts, range) = filled.expect("some entry is to be gathered");
         let first = parts.key(range.start);
         let keys = from.iter().map(|(_, range)| range.len()).sum();
-        // If the prefix gets shorter, each suffix grows, and its length varint may grow too.
+        // Estimate the size of the entries. If the common prefix gets shorter, each suffix grows,
+        // and its length varint may grow too.
         let of_part = |(parts, range): &(Parts<'_>, Range<usize>)| {
             let back = parts.prefix.len().saturating_sub(length);
             let more = if back > 0 { back + 4 } else { 0 };

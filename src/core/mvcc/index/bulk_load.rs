@@ -114,8 +114,8 @@ impl Iterator for Leaves {
                     self.path.push((child, 0));
                 }
                 Node::Branch(_) => drop(self.path.pop()),
-                // Cloning merges the deltas. Any delta added after this check is newer than the
-                // snapshot, so it can be ignored.
+                // Clone the leaf to merge its deltas. Any delta added after this check is newer
+                // than the snapshot, so it can be ignored.
                 Node::Leaf(leaf) if leaf.has_deltas() => *node = Arc::new(Node::Leaf(leaf.clone())),
                 Node::Leaf(_) => return self.path.pop().map(|(leaf, _)| SharedLeaf(leaf)),
             }
@@ -133,7 +133,7 @@ impl Index {
 /// Builds an index from leaves in key order.
 #[derive(Default)]
 pub struct Builder {
-    /// Each leaf, with a separator key between it and the previous leaf.
+    /// The leaves so far, each with the separator key between it and the previous leaf.
     nodes: Vec<(Vec<u8>, Arc<Node>)>,
     last: Option<Vec<u8>>,
     keys: usize,
@@ -141,7 +141,8 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Adds the next leaf; `None` if it is damaged, or does not come after the leaf before.
+    /// Adds the next leaf. Returns `None` if the leaf is malformed, or its keys do not all come
+    /// after those of the previous leaf.
     pub fn add(&mut self, saved: &SavedLeaf<'_>) -> Option<()> {
         let histories = saved.histories.iter().map(|history| history.read().map(Arc::new));
         let leaf = Leaf::checked(&saved.block, histories.collect::<Option<_>>()?)?;

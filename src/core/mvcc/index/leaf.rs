@@ -23,12 +23,13 @@ use super::{History, NewState, OldState, fetch_counters};
 use crate::mvcc::key_index::{KeyIndex, KeyVersion, SingleRevision};
 use crate::types::Revision;
 
-/// Each history adds this many bytes to its leaf's weight. That limits the histories per leaf,
-/// because copying a leaf costs an atomic increment for each.
+/// Each history adds this many bytes to its leaf's weight, the size that decides when the leaf is
+/// split. This limits the histories per leaf, because copying a leaf costs an atomic increment per
+/// history.
 const HISTORY_BYTES: usize = 64;
 
-/// A longer history gets no delta, because the leaf would keep both copies in memory. Such a
-/// history rarely runs out of capacity anyway.
+/// A history with more changes than this is never copied into a delta, because the leaf would keep
+/// both copies in memory. A long history rarely runs out of spare capacity anyway.
 const DELTA_CHANGES_MAX: usize = 16;
 
 /// A visit of at least this many entries first prefetches all histories of the leaf.
@@ -179,7 +180,8 @@ impl Leaf {
         self.block.bytes().len() + self.histories.len() * HISTORY_BYTES
     }
 
-    /// The history of entry `at`, which has this record.
+    /// The history of entry `at`, whose record is `record`. A delta takes precedence over the
+    /// record.
     fn history(&self, at: usize, record: &[u8]) -> History<'_> {
         self.deltas.of(at).map_or_else(|| self.recorded(record), History::Long)
     }
@@ -223,15 +225,16 @@ impl Leaf {
                         && add_delta(&|| history.clone());
                 is_added.then_some(before)
             }
-            // Converting to a history would turn version 0 into 1, and readers of older snapshots
-            // would see that.
+            // A key with version 0 gets no delta: converting it to a history turns the version into
+            // 1, and readers of older snapshots would see that change.
             History::Single(only @ SingleRevision { created, version, .. }) => (version > 0
                 && add_delta(&|| only.into()))
             .then_some(KeyVersion { created, version }),
         }
     }
 
-    /// Calls `visit` with the entries in `range` until it returns false. `key` is a scratch buffer.
+    /// Calls `visit` with the entries in `range` until `visit` returns false. `key` is a scratch
+    /// buffer.
     pub(super) fn visit<'s>(
         &'s self,
         range: Range<usize>,
@@ -243,8 +246,8 @@ impl Leaf {
         key.extend_from_slice(parts.prefix());
         let deltas = self.deltas.newest();
         if range.len() >= FETCH_FROM {
-            // Histories are scattered in memory. Prefetching overlaps the cache misses, which the
-            // loop below would take one at a time.
+            // Histories are scattered in memory. Prefetching overlaps the cache misses, whereas the
+            // loop below would wait for each in turn.
             self.block.fetch();
             fetch_counters(&self.histories);
             let histories = self.histories.iter().chain(deltas.iter().map(|(_, history)| history));
@@ -273,8 +276,8 @@ impl Leaf {
         }
     }
 
-    /// Adds a tombstone to each live key in `range`. Each gets the revision `next`, whose sub
-    /// revision is then incremented.
+    /// Adds a tombstone to each live key in `range`. Each tombstone gets the revision `next`, and
+    /// `next.sub` is incremented after each.
     pub(super) fn tombstone(&mut self, range: Range<usize>, next: &mut Revision) {
         self.merge_deltas();
         let (parts, mut records) = (self.block.parts(), Vec::new());

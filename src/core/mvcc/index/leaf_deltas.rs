@@ -1,10 +1,10 @@
 //! Deltas: histories that override entries of a leaf until the leaf is next copied.
 //!
 //! Changing a record means copying the leaf and every branch above it, because readers share them.
-//! In a large index, none of these is in the CPU cache. So the writer attaches the key's extended
-//! history to the leaf instead, and one later copy merges several such deltas. Readers of older
-//! snapshots see the deltas too. That is harmless: an extended history returns the same results at
-//! their revisions.
+//! In a large index, none of these nodes is in the CPU cache. So the writer instead attaches the
+//! key's extended history to the leaf as a delta, and one later copy of the leaf merges several
+//! deltas. Readers of older snapshots see the deltas too. That is harmless, because an extended
+//! history returns the same results at older revisions.
 
 use std::sync::{Arc, OnceLock};
 

@@ -5,8 +5,8 @@
 //! (`leaf.rs`), because there may be millions of keys, and most have a single revision.
 //!
 //! Overwriting a live key usually copies nothing. The put is appended to the key's history in
-//! place, or attached to the leaf as a delta (`leaf_deltas.rs`). Older clones see both. So a clone
-//! is a stable snapshot only for revisions up to its own.
+//! place, or attached to the leaf as a delta (`leaf_deltas.rs`). Either way, older clones can see
+//! the put. So a clone is a stable snapshot only up to the revision at which it was made.
 //!
 //! **Invariant**: only the newest clone is written to.
 //!
@@ -63,7 +63,7 @@ enum NewState {
 }
 
 impl NewState {
-    /// `None` for `Same`.
+    /// The summary of the new state, or `None` for `Same`.
     fn summary(&self) -> Option<Summary> {
         match self {
             NewState::Same => None,
@@ -88,7 +88,8 @@ pub struct Index {
 pub struct DoubleTombstone;
 
 impl History<'_> {
-    /// The change that a reader at main revision `at` sees; `None` if the key does not exist then.
+    /// The change that a reader at main revision `at` sees, or `None` if the key does not exist at
+    /// that revision.
     #[inline]
     pub fn get(&self, at: i64) -> Option<KeyRevision> {
         match self {
@@ -122,8 +123,9 @@ impl History<'_> {
     }
 }
 
-/// The first 8 bytes of a key as a big-endian integer, padded with zeros. If two heads differ, they
-/// order like their keys, which saves a search most of its `memcmp` calls.
+/// Returns the *head* of a key: its first 8 bytes as a big-endian integer, padded with zeros. Two
+/// different heads compare in the same order as their keys, which saves a search most of its
+/// `memcmp` calls.
 pub(super) fn head(key: &[u8]) -> u64 {
     if let Some(head) = key.first_chunk() {
         return u64::from_be_bytes(*head);
@@ -133,9 +135,9 @@ pub(super) fn head(key: &[u8]) -> u64 {
     u64::from_be_bytes(head)
 }
 
-/// Prefetches the reference counts of `parts`. Call it before cloning the slice, which increments
-/// each count. The counts are scattered in memory: their cache misses overlap here, while the clone
-/// would take them one at a time.
+/// Prefetches the reference counts of `parts`. Call this before cloning the slice, which increments
+/// each count. The counts are scattered in memory. Prefetching overlaps their cache misses, whereas
+/// the clone would wait for each in turn.
 fn fetch_counters<T>(parts: &[Arc<T>]) {
     std::hint::black_box(parts.iter().map(Arc::strong_count).fold(0, usize::wrapping_add));
 }
@@ -164,8 +166,8 @@ impl Index {
         self.root.summary().live
     }
 
-    /// The number of revisions in all histories. An engine has a row for each, except during a
-    /// compaction.
+    /// The number of revisions in all histories. The engine has one row per revision, except during
+    /// a compaction.
     pub fn revisions(&self) -> usize {
         self.revisions
     }
@@ -181,8 +183,8 @@ impl Index {
         self.root.leaf_of(key).get(key)
     }
 
-    /// Calls `visit` with each key from `from` up to but excluding `to` (`None` is unbounded), in
-    /// order, until it returns false.
+    /// Calls `visit` with each key from `from` up to but excluding `to`, in order, until `visit`
+    /// returns false. If `to` is `None`, there is no upper bound.
     pub fn visit<'s>(
         &'s self,
         from: Bound<&[u8]>,
@@ -244,8 +246,8 @@ impl Index {
         before
     }
 
-    /// Rolls back the changes to `key` after main revision `main`, which a discarded clone appended
-    /// to a shared history.
+    /// Rolls back the changes to `key` after main revision `main`. A clone that has been discarded
+    /// may have appended such changes to a history that this index shares.
     pub(super) fn withdraw(&mut self, key: &[u8], main: i64) {
         if let Some(History::Long(history)) = self.get(key) {
             history.withdraw(main);
@@ -285,8 +287,8 @@ impl Index {
     }
 
     /// Adds the next change to `key` that was read from the engine: a put, or a tombstone if
-    /// `key_version` is `None`. Returns whether it directly continues the key's history in the
-    /// index. It may not, if compaction has dropped changes in between.
+    /// `key_version` is `None`. Returns whether the change continues the key's history in the index
+    /// without a gap. There is a gap if a compaction has dropped the changes in between.
     ///
     /// # Errors
     /// [`DoubleTombstone`] if the key is already deleted. The index is then unchanged.
@@ -300,13 +302,15 @@ impl Index {
             Some(KeyVersion { created, version }) => KeyVersion { created, version: version + 1 },
             None => KeyVersion { created: revision.main, version: 1 },
         };
-        // Version 1 creates its key, so trying the fast path would waste a lookup.
+        // A put with version 1 creates its key, so the fast path for live keys would only waste a
+        // lookup.
         if key_version.is_some_and(|key_version| key_version.version > 1)
             && let Some(before) = self.overwrite(key, revision)
         {
             return Ok(key_version == Some(next(Some(before))));
         }
-        // What a reader of the newest revision sees; `Some(None)` for a dead key.
+        // The key's newest state before this change: `None` if it is not in the index, and
+        // `Some(None)` if it is deleted.
         let mut newest: Option<Option<KeyRevision>> = None;
         self.edit(key, |was| {
             newest = match &was {

@@ -1,9 +1,9 @@
 //! The nodes of the key index's B+ tree. All leaves are at the same depth.
 //!
-//! **Invariant**: `firsts` has a separator key for each child of a branch except the first. A
+//! **Invariant**: a branch's `firsts` has a separator key for each child except the first. A
 //! separator is at most its child's smallest key, and greater than all keys in earlier children.
-//! The first child has none, because it may receive smaller keys after the children before it were
-//! removed.
+//! The first child has no separator, because it may receive smaller keys once the children before
+//! it have been removed.
 
 use std::ops::{Bound, Range};
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use super::leaf::Leaf;
 use super::summary::Summary;
 use super::{History, fetch_counters};
 
-/// A leaf is split above this weight in bytes, which bounds what a write copies and a read
-/// searches.
+/// A leaf is split when its weight exceeds this many bytes. The limit bounds how much a write
+/// copies and a read searches.
 const LEAF_BYTES: usize = 2048;
 /// A branch is split above this many children. A write copies one branch per level, at the cost of
 /// an atomic increment per child.
@@ -134,7 +134,8 @@ impl Node {
         }
     }
 
-    /// Lets `change` edit the leaf of `key`. Nodes that a reader shares are copied.
+    /// Calls `change` on the leaf in which `key` belongs. Nodes on the path that are shared with a
+    /// reader are copied first.
     pub(super) fn edit(self: &mut Arc<Self>, key: &[u8], change: impl FnOnce(&mut Leaf)) {
         match Arc::make_mut(self) {
             Node::Leaf(leaf) => change(leaf),
@@ -149,7 +150,8 @@ impl Node {
         }
     }
 
-    /// Splits an overfull root, or replaces a root by its only child. Call it after each edit.
+    /// Splits the root if it is overfull, or replaces it with its child if it has only one. Call
+    /// this after each edit.
     pub(super) fn grow_or_shrink(self: &mut Arc<Self>, key: &[u8]) {
         if self.is_heavy() {
             let mut left = std::mem::take(self);
@@ -201,7 +203,8 @@ impl Node {
             }
             Node::Branch(branch) => {
                 let (parts, children) = (branch.firsts.parts(), branch.children.len());
-                // `+ 2`, because the child with `key` has just been split in two.
+                // The child with `key` has just been split in two, so the insert was at the end if
+                // `key` is in one of the last two children.
                 let at = place_of_cut(children, branch.child_of(key) + 2 >= children);
                 let first = parts.key(at - 1);
                 let firsts = Block::joined(&[(parts, at..children - 1)]);
@@ -233,8 +236,8 @@ impl Node {
     }
 }
 
-/// Where to split a node with this many entries. Keys are often inserted in ascending order, so
-/// after an insert at the end, the left half stays almost full.
+/// Returns the position at which to split a node with `entries` entries. Keys are often inserted in
+/// ascending order, so after an insert at the end, the left node stays almost full.
 fn place_of_cut(entries: usize, at_end: bool) -> usize {
     let at = if at_end { entries - entries / 16 - 1 } else { entries / 2 };
     at.max(1)

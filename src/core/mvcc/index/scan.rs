@@ -1,8 +1,9 @@
 //! Counts and visits the keys that exist at a revision, with a limit on the work.
 //!
-//! A count uses a subtree's summary, unless the subtree contains an end of the range or a later
-//! creation or deletion. So counting is logarithmic at the current revision. For an older one, each
-//! creation or deletion since then adds at most one path and one leaf.
+//! A count takes the number of keys in a subtree from its summary, unless the subtree contains an
+//! end of the range, or a key created or deleted after the requested revision. So counting is
+//! logarithmic at the current revision. At an older revision, each later creation or deletion adds
+//! at most one root-to-leaf path and one leaf scan.
 
 use std::ops::Bound;
 
@@ -13,10 +14,10 @@ use crate::mvcc::key_index::KeyRevision;
 /// The result of a count or a visit.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Scan {
-    /// The keys that were counted or visited.
+    /// The number of keys that were counted or visited.
     pub live: usize,
-    /// The work done: keys that were looked at, and subtrees that were counted or skipped as a
-    /// whole.
+    /// The work done: one unit per key examined, and one per subtree that was counted or skipped
+    /// using its summary.
     pub examined: usize,
     /// The key to resume at (inclusive), if the scan hit its work limit.
     pub resume: Option<Vec<u8>>,

@@ -2,14 +2,15 @@
 
 use super::History;
 
-/// The live keys of a subtree, a leaf or a single history. An overwrite does not change it.
+/// Summarises the live keys of a subtree, a leaf or a single history. Overwriting a live key does
+/// not change the summary.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) struct Summary {
     /// The number of keys that exist now.
     pub(super) live: usize,
-    /// The set of live keys is unchanged since this main revision. It is an upper bound on the last
-    /// creation or deletion: compaction raises it to the change that it keeps, and both halves of a
-    /// split leaf inherit it.
+    /// The set of live keys has not changed after this main revision. The value may be later than
+    /// the last creation or deletion, because compaction raises it to the revision of the change
+    /// that it keeps, and both halves of a split leaf inherit it.
     pub(super) stable_since: i64,
 }
 
@@ -24,7 +25,8 @@ impl Summary {
         }
     }
 
-    /// The number of keys that exist at main revision `at`, if it is known.
+    /// The number of keys that exist at main revision `at`, or `None` if the set of live keys may
+    /// have changed since.
     pub(super) fn live_at(self, at: i64) -> Option<usize> {
         (self.stable_since <= at).then_some(self.live)
     }

@@ -29,7 +29,7 @@ impl Model {
         dropped
     }
 
-    /// The key and what can be seen of it, for each key within the bounds.
+    /// Returns each key within the bounds, with the results of querying its history at `at`.
     fn seen(&self, from: Bound<&[u8]>, to: Option<&[u8]>, at: i64) -> Vec<(Vec<u8>, Seen)> {
         let within = |key: &[u8]| {
             to.is_none_or(|to| key < to)
@@ -62,7 +62,7 @@ impl Seen {
     }
 }
 
-/// What `Index::put` returns if this was the key's previous change.
+/// The result that `Index::put` should return for a key whose previous change is the argument.
 fn key_version(KeyRevision { created, version, .. }: KeyRevision) -> KeyVersion {
     KeyVersion { created, version }
 }
@@ -190,8 +190,8 @@ fn an_index_answers_as_a_map_of_histories_does() {
 }
 
 /// Ascending inserts leave branches full. So when the smallest keys are removed, the first branch
-/// is not merged but dropped, and the next becomes the first. It must then accept keys smaller than
-/// any it has held.
+/// is dropped rather than merged, and the second branch becomes the first. That branch must then
+/// accept keys smaller than any it has held.
 #[test]
 fn keys_are_found_that_are_lower_than_all_that_are_left() {
     needs::require!(Slow);
@@ -287,7 +287,7 @@ fn ordered_key(n: i64) -> Vec<u8> {
     key
 }
 
-/// The number of the first key, chosen so that keys can be added on both sides.
+/// The number of the first key that a test inserts. It leaves room for keys on both sides.
 const MIDDLE: i64 = 1_000_000;
 
 /// Where a run of consecutive keys lies among all keys.
@@ -298,8 +298,8 @@ enum Place {
     Highest,
 }
 
-/// An index, and a plain map with the same keys. The map has the changes of each key, and a
-/// tombstone has version 0.
+/// An index, and a plain map with the same keys as its model. The map holds the changes of each
+/// key, with version 0 for a tombstone.
 #[derive(Clone, Default)]
 struct Twins {
     index: Index,
@@ -351,7 +351,7 @@ impl Twins {
     fn compact(&mut self, n: i64, at: i64, limit: usize) {
         let changes = self.plain.get_mut(&n).expect("a key of the map");
         let until = changes.partition_point(|change| change.modified.main <= at);
-        // The newest change is kept, unless it is a tombstone before `at`.
+        // The newest change up to `at` is kept, unless it is a tombstone before `at`.
         let is_gone = |newest: &KeyRevision| newest.version == 0 && newest.modified.main < at;
         let stays = changes[..until].last().is_some_and(|newest| !is_gone(newest));
         let superseded = until - usize::from(stays);
@@ -452,7 +452,7 @@ impl Twins {
         }
     }
 
-    /// Compares everything that a reader can ask, and checks the tree.
+    /// Checks the tree's invariants, and compares the results of all kinds of read with the map.
     fn check(&self, rng: &mut fastrand::Rng) {
         check_tree(&self.index);
         let at = if rng.bool() { self.now } else { rng.i64(0..=self.now) };
@@ -496,9 +496,9 @@ impl Twins {
     }
 }
 
-/// Clients create and delete consecutive keys: a prefix, a day, a queue. So whole branches fill up
-/// and disappear, at either end of the tree or inside it, which random keys never cause. Set
-/// `INDEX_SEEDS` to try more seeds.
+/// Clients create and delete runs of consecutive keys, such as a prefix, one day's keys, or a
+/// queue. Entire branches then fill up and disappear, at either end of the tree or inside it, which
+/// never happens with random keys. Set `INDEX_SEEDS` to try more seeds.
 #[test]
 fn runs_of_keys_come_and_go_anywhere() {
     needs::require!(Slow);
@@ -545,7 +545,8 @@ fn a_key_that_was_often_deleted_changes_as_fast_as_any_other() {
 fn counts_and_pages_examine_few_of_many_keys_with_history() {
     needs::require!(Slow);
     const KEYS: usize = 100_000;
-    /// The cost of the range's two ends: two leaves, and the siblings along their paths.
+    /// The work allowed for the two ends of the range: two leaves, and the siblings along their
+    /// paths from the root.
     const EDGES: usize = 200;
     let key = |n: usize| format!("/registry/pods/{n:06}").into_bytes();
     let put_all = |index: &mut Index, main| {
