@@ -2,8 +2,8 @@
 //! the object store.
 //!
 //! - in: applied entries through the [`Tap`]; `ShipRest` from the daemon
-//! - out: `Flush` to the applier, for a snapshot; a read index request, before a new backup history
-//!   begins
+//! - out: `Flush` to the applier, to take a snapshot; a read index request, before a new backup
+//!   history begins
 
 use std::cell::Cell;
 use std::os::unix::fs::MetadataExt;
@@ -54,7 +54,7 @@ impl Destination {
     /// not be reachable.
     ///
     /// # Errors
-    /// A message that names the invalid setting.
+    /// Returns a message that names the invalid setting.
     pub fn of(config: &Config) -> Result<Option<Self>, String> {
         let Some(backup) = config.backup() else { return Ok(None) };
         let refused = |what| format!("invalid --backup-to: {what}");
@@ -100,7 +100,7 @@ fn warn_of_shared_disk(store: PathBuf, data_dir: PathBuf) {
     std::thread::Builder::new().name("backup-mount".to_owned()).spawn(look).ok();
 }
 
-/// The parts that the shipper is connected to.
+/// The parts of the member that the shipper uses.
 pub struct Dependencies {
     pub shared: Arc<Shared>,
     pub applier: Addr<Applier>,

@@ -6,8 +6,9 @@
 //! The committer has its own thread, because an engine commit blocks. Between commits, it adds
 //! checksums to an engine that lacks them.
 //!
-//! Its thread keeps the normal priority, because under overload writes are throttled to its speed.
-//! So on busy CPUs, a WAL sync may wait for the committer's time slice.
+//! The thread keeps its normal priority, because under overload client writes are throttled to the
+//! committer's speed. The cost is that on busy CPUs, a WAL sync may have to wait for the
+//! committer's time slice to end.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -23,8 +24,8 @@ use crate::runtime::exit::Exit;
 use crate::runtime::spawn::blocks_here;
 use crate::state::shared::Shared;
 
-/// The bytes of rows per step of the checksum migration, and the pause between steps. A commit may
-/// have to wait for one step.
+/// The checksum migration processes this many bytes of rows per step, and pauses for
+/// `CHECKSUM_PAUSE` between steps. A commit may have to wait for one step.
 const CHECKSUM_STEP_BYTES: u64 = 1 << 20;
 const CHECKSUM_PAUSE: Duration = Duration::from_millis(20);
 
@@ -34,7 +35,7 @@ const CHECKSUM_PAUSE: Duration = Duration::from_millis(20);
 pub struct Commit {
     pub engine: Arc<dyn Engine>,
     pub batch: Batch,
-    /// The applied index that the batch brings the engine to.
+    /// The engine's applied index after this batch.
     pub index: Index,
     pub durability: Durability,
 }
@@ -53,12 +54,13 @@ pub struct BatchCommitter {
     shared: Arc<Shared>,
     exit: Exit,
     metrics: &'static Metrics,
-    /// While checksums are added: the bytes committed since the last step.
+    /// The bytes committed since the last step of the checksum migration. `None` if no migration is
+    /// running.
     migration: Option<u64>,
 }
 
 impl BatchCommitter {
-    /// A committer that reports to `applier`.
+    /// Creates a committer that reports to `applier`.
     pub fn new(applier: Recipient<BatchCommitted>, shared: Arc<Shared>, exit: Exit) -> Self {
         shared.published.load().value_cache.set_budget(shared.scheduler.plan().value_cache);
         BatchCommitter { applier, shared, exit, metrics: Metrics::global(), migration: None }
@@ -106,8 +108,9 @@ impl Actor for BatchCommitter {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        // Keep the nice value: under overload, writes are throttled to this thread's speed. In the
-        // simulator, the thread is shared, so leave it alone.
+        // Use the default time slice, but do not lower the priority: under overload, writes are
+        // throttled to this thread's speed. The simulator shares its thread between actors, so
+        // change nothing there.
         if !blocks_here() {
             quorate_priority::patient();
         }
@@ -178,7 +181,8 @@ mod tests {
         thread.join().unwrap();
     }
 
-    /// This matters because the WAL up to a durable commit may be deleted.
+    /// A commit must not be reported as durable unless it is, because the WAL up to a durable
+    /// commit may be deleted.
     #[test]
     fn only_what_the_engine_has_taken_is_told_and_as_durable_as_it_is() {
         actix::System::new().block_on(async {

@@ -8,9 +8,10 @@
 //! is large. Those revisions cannot change meanwhile: they are in the past, and compactions run one
 //! at a time. So the hash is computed concurrently with writes, in slices on a blocking thread.
 //!
-//! A slice deletes at most `compaction-batch-limit` revisions, takes about 0.2 ms of the applier's
-//! time, and is followed by a proportional pause. While another compaction waits, slices are longer
-//! and pauses shorter. Waiting compactions that need no hash are done as one.
+//! A slice deletes at most `compaction-batch-limit` revisions, and takes about 0.2 ms of the
+//! applier's time. The pause after a slice is proportional to its deletes. While another compaction
+//! is queued, slices are longer and pauses shorter. Queued compactions that need no hash are merged
+//! into one.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -43,8 +44,9 @@ use crate::state::shared::Shared;
 #[rtype(result = "()")]
 pub struct Compacted(pub ScheduledCompaction);
 
-/// A snapshot from the leader has replaced the store. `compacted` is its compact revision, and
-/// `unfinished` a compaction that the sender had not completed.
+/// A snapshot from the leader has replaced the store. `compacted` is the new store's compact
+/// revision. `unfinished` is the revision of a compaction that the leader had not completed, if
+/// any.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct StoreReplaced {
@@ -52,8 +54,8 @@ pub struct StoreReplaced {
     pub unfinished: Option<i64>,
 }
 
-/// Waits until the compaction at this revision is physically complete in the engine. If there was
-/// no such compaction, it waits for the one in progress.
+/// Waits until the compaction at revision `at` is physically complete in the engine. If no
+/// compaction at `at` was scheduled, waits for the compaction in progress.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct AwaitCompaction {
@@ -68,18 +70,18 @@ pub struct Options {
     pub batch_limit: usize,
     /// Pause between slices.
     pub sleep: Duration,
-    /// How long an automatic compaction may wait for the cluster.
+    /// The timeout for proposing an automatic compaction.
     pub request_timeout: Duration,
     /// Compactions are not hashed if the store has more live bytes than this.
     pub hashed_bytes_max: u64,
 }
 
-/// The value of `hashed_bytes_max` unless members compare compaction hashes. Hashing reads all
-/// values, however few the compaction drops.
+/// The value of `hashed_bytes_max` when the compaction hash check is disabled. The limit exists
+/// because hashing reads all values, however few the compaction drops.
 pub const HASHED_BYTES_MAX: u64 = 64 << 20;
 
-/// A hash slice covers this many times the revisions of a delete slice, since it only reads. With
-/// the default slices and pauses, hashing takes a fifth of a CPU.
+/// A hash slice covers this many times as many revisions as a delete slice, since it only reads.
+/// With the default slices and pauses, hashing takes a fifth of a CPU.
 const HASHED_PER_DROPPED: usize = 2;
 
 /// The approximate maximum number of slices per hash. A large store gets larger slices, so that one
@@ -124,7 +126,8 @@ pub struct Compactor {
     /// Pending compactions. The first is in progress.
     queue: VecDeque<Job>,
     running: bool,
-    /// Incremented when the store is replaced, so that late results for the old store are ignored.
+    /// The store's generation. It is incremented when a snapshot replaces the store, so that late
+    /// results for the old store are ignored.
     store: u64,
     started: Instant,
     finished: i64,
@@ -160,7 +163,8 @@ impl Compactor {
         }
     }
 
-    /// Starts the first compaction, unless it is running. Call this after each change of the queue.
+    /// Starts the first queued compaction, unless it is already running. Call this after each
+    /// change to the queue.
     fn start(&mut self, ctx: &mut Context<Self>) {
         self.report_backlog();
         if !self.running && !self.queue.is_empty() {
@@ -176,15 +180,17 @@ impl Compactor {
     }
 
     fn needs_hashes(&self) -> bool {
-        // Always hash a store without live keys. etcd's `HashKV` then depends on the progress of
-        // its deletes, and a stored hash keeps that value out of comparisons.
+        // Always hash a store that has no live keys. For such a store, etcd's `HashKV` depends on
+        // how far the deletes have progressed. A stored hash keeps that unstable value out of
+        // comparisons.
         self.shared.published.load().store.live_keys() == 0
             || self.shared.sizes().live <= self.options.hashed_bytes_max
     }
 
-    /// Extends the first compaction over the following ones that wait for no hash and no reader.
-    /// Each would scan the whole index again, and rewrite the same pages. A client of a physical
-    /// compaction must not wait for later ones.
+    /// Merges the following queued compactions into the first, as long as they need no hash and no
+    /// reader blocks them. Run separately, each would scan the whole index and rewrite the same
+    /// pages. Merging stops at a physical compaction, whose client must not wait for later
+    /// compactions.
     fn merge_queued(&mut self) {
         while let Some(&Job { at, .. }) = self.queue.get(1)
             && !self.needs_hashes()
@@ -241,8 +247,8 @@ impl Compactor {
         }));
     }
 
-    /// Starts deleting once the long-running reads that need the revisions have finished or timed
-    /// out.
+    /// Starts deleting once the long-running reads that pin the compacted revisions have finished
+    /// or timed out.
     fn await_readers(&mut self, ctx: &mut Context<Self>) {
         const ALARM_POLL: Duration = Duration::from_millis(500);
         let Some(&Job { at, queued, .. }) = self.queue.front() else { return };
@@ -252,8 +258,8 @@ impl Compactor {
                 .await
                 .is_err()
             {
-                // During a NOSPACE alarm, all writes depend on these deletes, so give the readers a
-                // deadline.
+                // During a NOSPACE alarm, writes cannot resume until these deletes free space, so
+                // shorten the wait for readers.
                 if shared.published.load().alarms.any(AlarmType::Nospace) {
                     shared.pins.hurry(at);
                 }
@@ -275,7 +281,7 @@ impl Compactor {
         let (time, pause) = (SLICE_TIME * speed, self.options.sleep / speed);
         let slice = self.applier.send(CompactSlice { at, first, limit, time }).into_actor(self);
         ctx.spawn(slice.map(move |sliced, this, ctx| {
-            // Without an applier, the member is stopping.
+            // The send fails only if the applier has stopped, so the member is stopping.
             let Ok(sliced) = sliced else { return };
             if store != this.store {
                 return;
@@ -379,7 +385,7 @@ impl Compactor {
     }
 }
 
-/// The wall clock, for metrics only.
+/// Returns the wall-clock time, for metrics only.
 fn unix_time() -> Duration {
     std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default()
 }
@@ -414,8 +420,8 @@ async fn hash_in_slices(
             if !Arc::ptr_eq(&engine, &now.engine) {
                 return Ok(None);
             }
-            // Open the view after loading the snapshot, so that it has every change that has left
-            // the overlay.
+            // Open the engine view after loading the MVCC snapshot, so that the view has every
+            // change that has left the snapshot's overlay.
             let values = ValueReader::new(&*now.engine);
             let done = hasher.slice(&now.store, values.view()?, entries)?;
             Ok(Some((HashJob { engine, hasher }, done)))
@@ -459,7 +465,7 @@ impl Handler<StoreReplaced> for Compactor {
         self.running = false;
         self.queue.clear();
         self.queue.extend(replaced.unfinished.map(|at| Job::new(at, None)));
-        // The hashes were taken on the old store.
+        // Discard the compaction hashes, which belong to the old store.
         self.hashes = CompactionHashes::default();
         self.applier.do_send(SetCompactionHashes(self.hashes.clone()));
         if self.queue.is_empty() {

@@ -1,11 +1,12 @@
-//! The disk monitor: measures the free disk space, and acts before it ends, as `core/disk_space.rs`
-//! decides.
+//! The disk monitor: measures the free disk space, and acts before it runs out.
+//! `core/disk_space.rs` makes the decisions, and defines when a disk is *low* and a member is
+//! *short* of space.
 //!
-//! - in: nothing. It measures on a timer, which is the faster the less room is left
+//! - in: only a timer, which fires more often as free space shrinks
 //! - out: `SaveSpace` to the WAL writer and the snapshotter; `RecordSnapshot` to the applier;
-//!   `Requests` to raft and `QuotaExceeded` to the monitor, which lifts the alarm again
+//!   `Requests` to raft; `QuotaExceeded` to the monitor, which later lifts the NOSPACE alarm
 //!
-//! `peer/disk_notice.rs` tells the peers whether this member is short.
+//! `peer/disk_notice.rs` reports to the peers whether this member is short of space.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,17 +30,19 @@ use crate::actors::snapshotter::Snapshotter;
 use crate::actors::wal_writer::{SaveSpace, WalWriter};
 use crate::state::shared::Shared;
 
-/// The time until the next attempt, if a file system does not tell its space.
+/// The retry interval if the free space of a file system cannot be measured.
 const UNKNOWN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A snapshot releases a segment once two entries follow it.
+/// The most no-op entries to propose in order to release a WAL segment. A snapshot can release a
+/// segment once two entries follow that segment.
 const NO_OPS_MAX: u8 = 2;
 
 pub struct Options {
     pub reserve: Reserve,
     pub data_dir: PathBuf,
     pub wal_dir: PathBuf,
-    /// False with `--max-wals=0`, and with an engine that needs the whole WAL.
+    /// Whether old WAL segments may be deleted. False with `--max-wals=0`, and with an engine that
+    /// needs the whole WAL.
     pub may_release_wal: bool,
     pub request_timeout: Duration,
 }
@@ -74,7 +77,7 @@ impl KeptSpace {
             (false, true) => self.file.remove(),
             _ => return,
         };
-        // Also after an error, so that it is logged once.
+        // Update the flag even after an error, so that the error is logged only once.
         self.is_kept = is_needed;
         if let Err(error) = changed {
             tracing::warn!(%error, "cannot keep disk space in reserve for the next start");
@@ -89,11 +92,12 @@ pub struct DiskMonitor {
     metrics: &'static Metrics,
     for_data: KeptSpace,
     for_wal: Option<KeptSpace>,
-    /// `None` before the first measurement.
+    /// Whether the WAL's disk is low on space. `None` before the first measurement.
     is_wal_low: Option<bool>,
     /// The index at which a snapshot was last requested.
     requested: Index,
-    /// The entries that were added for such a snapshot since this member became short.
+    /// The number of no-op entries proposed to release WAL segments since this member became short
+    /// of space.
     no_ops: u8,
     is_proposing: bool,
 }
@@ -131,7 +135,8 @@ impl DiskMonitor {
         if verdict == Verdict::Full && shared.disk.notice().is_short && !is_raised {
             self.raise_alarm(ctx);
         }
-        // Before the WAL gives up its spare segment, which has kept space until now.
+        // Update the reserve files before `shrink_wal` removes the WAL's spare segment, which has
+        // served as a reserve so far.
         let reserve = self.options.reserve;
         self.for_data.update(reserve, usage, usage.data);
         if let Some(kept) = &mut self.for_wal {
@@ -143,7 +148,8 @@ impl DiskMonitor {
 
     fn measure(&self) -> Option<Usage> {
         let Dependencies { disk, shared, .. } = &self.deps;
-        // Read first, or a commit in between would be missing from both figures.
+        // Read the overlay size before the free space. In the other order, a commit between the two
+        // reads would be missing from both figures.
         let overlay = shared.disk.overlay_bytes();
         let data = disk.space(&self.options.data_dir.join("member"))?;
         let wal = disk.space(&self.options.wal_dir)?;
@@ -157,7 +163,8 @@ impl DiskMonitor {
         Some(Usage { data, wal, reusable, overlay })
     }
 
-    /// Publishes whether this member is short, and returns what that means for its alarm.
+    /// Publishes whether this member is short of space, and returns the verdict on its NOSPACE
+    /// alarm.
     fn judge(&self, usage: Option<Usage>) -> Verdict {
         let (shared, reserve) = (&self.deps.shared, self.options.reserve);
         let was_short = shared.disk.notice().is_short;
@@ -193,7 +200,7 @@ impl DiskMonitor {
         }
     }
 
-    /// A later check repeats a command that fails.
+    /// Proposes `command`, and ignores the result. If the proposal fails, a later check repeats it.
     fn propose(&mut self, command: Command, ctx: &mut Context<Self>) {
         self.is_proposing = true;
         let (request, done) = Requests::own(self.deps.shared.next_id(), command);
@@ -202,7 +209,7 @@ impl DiskMonitor {
         ctx.spawn(done.into_actor(self).map(|_, this, _| this.is_proposing = false));
     }
 
-    /// On a low disk, keeps the WAL down to one small segment.
+    /// Keeps the WAL down to one small segment while its disk is low on space.
     fn shrink_wal(&mut self, space: Space, ctx: &mut Context<Self>) {
         let is_low = self.options.reserve.is_low(space, self.is_wal_low == Some(true));
         let was_low = self.is_wal_low.replace(is_low);
@@ -223,7 +230,7 @@ impl DiskMonitor {
         if !is_low || !self.options.may_release_wal {
             return;
         }
-        // The snapshotter reports a directory that cannot be listed.
+        // Ignore errors: the snapshotter already reports a directory that cannot be listed.
         let Ok(Some(index)) = wal::releasing_index(&*self.deps.disk, &self.options.wal_dir) else {
             return;
         };
@@ -232,7 +239,8 @@ impl DiskMonitor {
             let is_idle = shared.apply_lag() == 0 && !self.is_proposing;
             if is_short && is_idle && self.no_ops < NO_OPS_MAX {
                 self.no_ops += 1;
-                // Under the alarm no write may follow. This no-op is the entry of `alarm list`.
+                // Advance the applied index with a no-op, because no client write may arrive during
+                // the alarm. This is the entry that `etcdctl alarm list` proposes.
                 self.propose(Command::Alarm(pb::AlarmRequest::default()), ctx);
             }
         } else if std::mem::replace(&mut self.requested, index) != index {

@@ -3,8 +3,8 @@
 //! - in: only timers
 //! - out: `Requests` to actors/raft/mod.rs; version queries to other members, through [`Peers`]
 //!
-//! The leader must run the target version too. So this applies when Quorate replaces servers of a
-//! later release.
+//! The leader itself must run the target version, so this actor ends a downgrade only when Quorate
+//! has replaced servers of a later release.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::actors::raft::{RaftActor, Requests};
 use crate::actors::request::Proposal;
 use crate::state::shared::Shared;
 
-/// The parts that the actor is connected to.
+/// The parts of the member that the actor uses.
 #[derive(Clone)]
 pub struct Dependencies {
     pub shared: Arc<Shared>,
@@ -49,7 +49,7 @@ pub struct DowngradeMonitor {
 }
 
 impl DowngradeMonitor {
-    /// An actor with these settings.
+    /// Creates an idle monitor.
     pub fn new(deps: Dependencies, options: Options) -> Self {
         DowngradeMonitor { deps, options, looking: false }
     }
@@ -64,7 +64,7 @@ impl DowngradeMonitor {
     }
 }
 
-/// Asks all members for their versions, and ends the downgrade if all run `target`.
+/// Queries all members for their versions, and ends the downgrade if all run `target`.
 async fn look(deps: Dependencies, options: Options, target: Version) {
     let Dependencies { shared, raft, peers } = deps;
     if !is_complete(target, &server_versions(&shared, &*peers, options.server).await) {
@@ -77,7 +77,7 @@ async fn look(deps: Dependencies, options: Options, target: Version) {
     let (reply, done) = oneshot::channel();
     let proposals = vec![Proposal { id, data, reply: reply.into() }];
     raft.do_send(Requests { proposals, reads: Vec::new() });
-    // The next check tries again.
+    // On failure, the next check retries.
     if !matches!(tokio::time::timeout(options.request_timeout, done).await, Ok(Ok(Ok(_)))) {
         tracing::warn!("failed to cancel downgrade");
     }

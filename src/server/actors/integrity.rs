@@ -4,8 +4,8 @@
 //! - out: `Requests` (alarms, a read index) to actors/raft/mod.rs; hash queries to other members,
 //!   through [`Peers`]
 //!
-//! core/integrity.rs evaluates the hashes. A round has no time limit, and the interval to the next
-//! round of the same check starts when it ends.
+//! `core/integrity.rs` evaluates the hashes. A round of a check has no time limit, and the interval
+//! until the next round is counted from its end.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,14 +32,15 @@ use crate::state::shared::Shared;
 
 /// Queries to other members. Each has its own timeout, so callers need none.
 pub trait Peers: Send + Sync + 'static {
-    /// The peer's hash at `revision`.
+    /// Fetches the peer's hash at `revision`.
     fn hash(
         &self,
         peer: &MemberRecord,
         revision: i64,
     ) -> BoxFuture<'static, Result<MemberHash, NoHash>>;
 
-    /// The version of the peer's server. `None` if the peer does not answer with a version.
+    /// Fetches the peer's server version. Returns `None` if the peer does not respond with a
+    /// version.
     fn version(&self, peer: &MemberRecord) -> BoxFuture<'static, Option<Version>>;
 }
 
@@ -50,7 +51,7 @@ pub struct Options {
     pub periodic: Option<Duration>,
     /// The interval of the compaction hash check. `None` disables it.
     pub compactions: Option<Duration>,
-    /// How long a read index or an alarm may wait for the cluster.
+    /// The timeout for a read index request or an alarm proposal.
     pub request_timeout: Duration,
 }
 
@@ -78,7 +79,7 @@ enum RoundError {
     ReadIndex,
 }
 
-/// This member's hash at its newest revision, taken on a thread that may block.
+/// Computes this member's hash at its newest revision, on the blocking pool.
 async fn own_hash(shared: &Arc<Shared>) -> Result<MemberHash, RoundError> {
     let shared = shared.clone();
     let hashing = blocking(move || shared.hash_kv(0));
@@ -93,13 +94,13 @@ fn voters(shared: &Shared) -> Vec<MemberId> {
     shared.published.load().members.voters()
 }
 
-/// Asks all other members at once.
+/// Requests the hash at `revision` from all other members, concurrently.
 async fn ask_all(shared: &Shared, peers: &dyn Peers, revision: i64) -> Vec<PeerAnswer> {
     let members = shared.published.load().members.clone();
     let others = members.members().filter(|member| member.id != shared.member_id.0);
     let asking = others.map(|member| async move {
-        // After a restore, a member of the old cluster may still answer at this URL, and its
-        // different data would stop the new cluster.
+        // After a restore, skip members that have not started yet. A member of the old cluster may
+        // still answer at the same URL, and its different hash would stop the new cluster.
         let answer = if shared.lineage.restore.is_some() && member.client_urls.is_empty() {
             Err(NoHash::Unreachable("it has not run since the restore".to_owned()))
         } else {
@@ -113,8 +114,8 @@ async fn ask_all(shared: &Shared, peers: &dyn Peers, revision: i64) -> Vec<PeerA
 /// Compares this member's data with its peers' data before the member serves.
 ///
 /// # Errors
-/// If this member's data cannot be hashed, or hashes differ and this member's has no majority. The
-/// member must not start then.
+/// Fails if this member's data cannot be hashed, or if the hashes differ and this member is not in
+/// the majority. The member must not start then.
 pub async fn check_at_start(
     shared: &Arc<Shared>,
     peers: &dyn Peers,
@@ -205,7 +206,7 @@ async fn periodic(
 }
 
 impl CorruptionChecker {
-    /// An actor that makes the comparisons that `options` ask for.
+    /// Creates a checker that runs the checks enabled in `options`.
     pub fn new(deps: Dependencies, options: Options) -> Self {
         CorruptionChecker { deps, options, check: CompactionCheck::default() }
     }
@@ -260,9 +261,9 @@ impl CorruptionChecker {
         }
     }
 
-    /// Clears the CORRUPT alarms of removed members. Call it only when all hashes match. Removal
-    /// alone is not enough: the damage may have spread through a snapshot, or a leader that takes
-    /// no majority vote may have blamed a healthy member.
+    /// Clears the CORRUPT alarms of removed members. Call this only when all hashes match. Removing
+    /// the member is not enough to clear its alarm: the damage may have spread through a snapshot,
+    /// or a leader that does not decide by majority may have blamed a healthy member.
     fn lift_alarms_of_removed(&self, ctx: &mut Context<Self>) {
         let now = self.deps.shared.published.load_full();
         for member in now.members.removed().filter(|id| now.alarms.has(*id, pb::AlarmType::Corrupt))
@@ -288,8 +289,8 @@ impl CorruptionChecker {
         });
     }
 
-    /// Compares compaction hashes, newest first, until one gives a verdict. `asked` has the
-    /// previous step's hash and the peers' replies.
+    /// Compares compaction hashes, newest first, until a comparison gives a verdict. `asked` holds
+    /// this member's hash from the previous step, and the peers' replies to compare it with.
     fn compare_next(
         &mut self,
         mut open: std::vec::IntoIter<KvHash>,
@@ -324,8 +325,8 @@ impl CorruptionChecker {
                     "compact-revision" = own.compact_revision,
                     "successfully checked hash on whole cluster"
                 );
-                // If the full check is enabled, it may have raised the alarm, and only it can tell
-                // that the cause is gone.
+                // If the full hash check is enabled, leave the alarms to it: it may have raised
+                // them, and only a full hash can show that the damage is gone.
                 let newest = self.deps.shared.published.load().store.compact_revision();
                 if self.options.periodic.is_none() && own.revision == newest {
                     self.lift_alarms_of_removed(ctx);
@@ -362,8 +363,8 @@ impl CorruptionChecker {
     /// active.
     fn alarm(&self, member: MemberId, ctx: &mut Context<Self>) {
         let (now, kind) = (self.deps.shared.published.load_full(), pb::AlarmType::Corrupt);
-        // Do not add a cluster alarm to a member's alarm: the majority against that member
-        // disappears whenever a healthy one restarts, which is not new damage.
+        // Raise no cluster-wide alarm while a member's alarm is active. The majority against that
+        // member disappears whenever a healthy member restarts, which is not new damage.
         if now.alarms.has(member, kind) || member.0 == 0 && now.alarms.any(kind) {
             return;
         }
@@ -444,7 +445,7 @@ mod tests {
     #[derive(Default)]
     struct Fake {
         answers: Mutex<Answers>,
-        /// Revisions that were asked for.
+        /// The revisions whose hashes were requested.
         asked: Mutex<Vec<i64>>,
     }
 
@@ -495,7 +496,7 @@ mod tests {
         }
     }
 
-    /// A leader of three with some keys.
+    /// Returns the leader of a three-member cluster, with some keys, and its fake peers.
     fn leader() -> (Bench, Arc<Fake>) {
         let mut bench = Bench::new();
         bench.put("a");
@@ -517,7 +518,7 @@ mod tests {
     }
 
     impl Run {
-        /// Starts the actor in the running system.
+        /// Starts the checker in the current actix system.
         fn start(shared: &Arc<Shared>, fake: &Arc<Fake>, periodic: bool) -> Run {
             let (alarms, reads) = (Arc::default(), Arc::default());
             let probe = Probe { alarms: Arc::clone(&alarms), reads: Arc::clone(&reads) }.start();

@@ -4,8 +4,9 @@
 //! - out: `Requests` to raft (set the cluster version, lift a NOSPACE alarm, expire v2 keys);
 //!   version queries to the other members, through [`Peers`]
 //!
-//! If the cluster version may have to change, the leader asks all members for their versions, and
-//! proposes what `core/cluster/cluster_version.rs` derives from them.
+//! If the cluster version may have to change, the leader queries all members for their server
+//! versions. It then proposes the version that `core/cluster/cluster_version.rs` derives from the
+//! responses.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,7 +33,7 @@ use crate::actors::raft::{RaftActor, Requests};
 use crate::actors::request::Proposal;
 use crate::state::shared::{PublishedState, Shared};
 
-/// Shorter than a usual Prometheus scrape interval.
+/// How often gauges are refreshed. This is shorter than a typical Prometheus scrape interval.
 const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often expired v2 keys are removed, as in etcd.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -43,20 +44,21 @@ const FILES_INTERVAL: Duration = Duration::from_secs(600);
 /// Warn when this percentage of the file descriptor limit is in use.
 const FILES_WARNING_PERCENT: u64 = 80;
 
-/// The sender is about to propose this member's NOSPACE alarm. The monitor lifts only such an
-/// alarm, not one that an operator has raised.
+/// The sender is about to propose this member's NOSPACE alarm. The monitor lifts only alarms that
+/// were announced this way, not alarms that an operator has raised.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct QuotaExceeded(pub Limit);
 
-/// Settings for lifting NOSPACE alarms: this member's own and, on the leader, those of removed
-/// members.
+/// Settings for lifting NOSPACE alarms. A member lifts its own alarm, and the leader also lifts the
+/// alarms of removed members.
 #[derive(Clone, Copy, Debug)]
 pub struct AlarmOptions {
     /// Whether to lift alarms automatically. Otherwise an operator has to.
     pub auto_disarm: bool,
     pub quota: Quota,
-    /// The last raft log index at startup. Alarms up to this entry predate the restart.
+    /// The last raft log index at startup. Alarms raised at or before this index predate the
+    /// restart.
     pub log_end: Index,
 }
 
@@ -78,11 +80,12 @@ pub struct Monitor {
     disarming: bool,
     /// Whether a `QuotaExceeded` has arrived since the last check of the alarm.
     has_raised: bool,
-    /// The last term in which this member led and had applied an entry of the term.
+    /// The last term in which this member was the leader and had applied an entry of that term.
     led: Term,
     /// The downgrade target at the last check.
     downgrade: Option<Version>,
-    /// Whether the data was ready for that target, so that this is logged once.
+    /// Whether the storage version matched the downgrade target at the last check. This keeps the
+    /// "ready to downgrade" message from being logged repeatedly.
     ready: bool,
 }
 
@@ -173,8 +176,8 @@ impl Monitor {
         if !self.shared.is_leading() || !self.shared.published.load().v2.has_deadlines() {
             return;
         }
-        // Only an explicit refusal counts. A peer whose v2 support is still unknown had to apply
-        // the entries that created these keys anyway.
+        // Skip the proposal only if a peer explicitly refuses v2 entries. A peer whose v2 support
+        // is still unknown had to apply the entries that created these keys anyway.
         if !self.shared.v2_support().refusing.is_empty() {
             return;
         }
@@ -184,8 +187,8 @@ impl Monitor {
         let (reply, done) = oneshot::channel();
         let proposals = vec![Proposal { id, data, reply: reply.into() }];
         self.raft.do_send(Requests { proposals, reads: Vec::new() });
-        // The result does not matter, since the next entry makes up for a lost one. But raft drops
-        // a proposal that nobody waits for.
+        // Await the result only because raft drops a proposal that nobody waits for. The next
+        // `SYNC` makes up for a lost one.
         let done = tokio::time::timeout(EXPIRY_INTERVAL, done);
         ctx.spawn(done.into_actor(self).map(|_, _, _| ()));
     }
@@ -211,8 +214,8 @@ impl Monitor {
         let in_force = nospace(&self.shared, now);
         let raised =
             std::mem::take(&mut self.has_raised) || (in_force && now.applied <= self.alarm.log_end);
-        // Trust the sizes only if they include all that was committed at the last check. Recent or
-        // replayed writes may not be in the engine yet.
+        // Trust the engine's sizes only if they cover every entry that was committed at the last
+        // check. Recent or replayed writes may not be in the engine yet.
         let committed = Index(self.shared.raft.committed.load(Ordering::Acquire));
         let before = self.committed.replace(committed);
         let counted = before.is_some_and(|before| self.shared.measured() >= before);
@@ -230,7 +233,8 @@ impl Monitor {
             );
             self.disarm(self.shared.member_id, ctx);
         } else if is_back && self.shared.is_leading() {
-            // Only when space is free, since lifting an alarm lets full members exceed their quota.
+            // Lift a former member's alarm only when space is free, since lifting any alarm lets
+            // members that are at their quota exceed it.
             let orphaned =
                 now.alarms.orphaned(pb::AlarmType::Nospace, &now.members, &self.alarms_at_start);
             if let Some(&member) = orphaned.first() {

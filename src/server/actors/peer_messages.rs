@@ -1,5 +1,5 @@
 //! The messages between the member and its peer network. The network itself is in the `peer`
-//! module: one actor that knows all members, and one for each peer.
+//! module, which has one actor that tracks the membership and one actor per peer.
 //!
 //! - raft to network: `Send`
 //! - network to raft: `Step`, `Link`, `Unreachable`, `SnapshotDone`
@@ -11,14 +11,14 @@ use actix::prelude::*;
 use quorate_core::cluster::membership::Membership;
 use quorate_proto::raftpb;
 
-/// Raft messages for other members, in sending order. An undeliverable message is dropped, and raft
-/// is told with `Unreachable`.
+/// Raft messages for other members, in sending order. An undeliverable message is dropped, and
+/// reported to raft with `Unreachable`.
 #[derive(Message, Default, Debug)]
 #[rtype(result = "()")]
 pub struct Send(pub Vec<raftpb::Message>);
 
-/// The members after an applied change. The network dials new members, drops removed members, and
-/// uses changed peer URLs.
+/// The membership after an applied change. The network dials new members, disconnects removed
+/// members, and switches to changed peer URLs.
 #[derive(Message, Clone, Debug)]
 #[rtype(result = "()")]
 pub struct Members(pub Arc<Membership>);

@@ -46,8 +46,8 @@ pub enum RequestError {
     LeaderFailed,
     #[error("request took longer than the request timeout, in which the leader was out of reach")]
     ConnectionLost,
-    /// Only for the callers in `member/refusal.rs`. They repeat the call elsewhere, so this must
-    /// never be the result of a proposal that can still commit.
+    /// Returned only to callers that opt in (`member/refusal.rs`). They retry on another member, so
+    /// this must never be the result of a proposal that can still commit.
     #[error("this member is cut off from its peers, or its disk does not answer")]
     NotServing,
     #[error("what was committed took too long to apply")]
@@ -73,6 +73,7 @@ impl From<&ProposeError> for RequestError {
     }
 }
 
-/// Gets its reply once this member has applied all entries that were committed before the request.
-/// A transport actor sends one waiter for all reads of a batch.
+/// The reply channel of a linearizable read. It is signalled once this member has applied all
+/// entries that were committed before the request. A transport actor sends one waiter for all reads
+/// of a batch.
 pub type ReadWaiter = oneshot::Sender<()>;

@@ -8,9 +8,10 @@
 //! older segments. A `.snap` file without a record is harmless, but a record without its file is
 //! not.
 //!
-//! It also purges old files, at startup and every 30 s. WAL segments are purged after each release
-//! too, because large values can fill gigabytes in 30 s. A purge never goes past the recorded
-//! snapshot. File locks alone would not ensure that, because closing the WAL releases them.
+//! The snapshotter also purges old files, at startup and every 30 s. WAL segments are purged after
+//! each release too, because large values can fill gigabytes in 30 s. A purge never removes files
+//! that the last recorded snapshot needs. File locks alone would not ensure that, because closing
+//! the WAL releases the locks.
 //!
 //! With the `memory` engine, a member takes no snapshots. It keeps its whole WAL, and a restart
 //! replays all of it.
@@ -37,7 +38,8 @@ use crate::runtime::exit::Exit;
 use crate::runtime::spawn::blocking;
 use crate::state::shared::Shared;
 
-/// The engine is durable up to `index`. `members` and `v2` are the state at that index.
+/// Requests a snapshot at `index`, up to which the engine is durable. `members` and `v2` are the
+/// state at that index.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct TakeSnapshot {
@@ -77,7 +79,8 @@ pub struct Installed(pub Index);
 #[rtype(result = "u64")]
 pub struct GetRecorded;
 
-/// Writes the queued large snapshot. Actix delivers it once the mailbox is empty.
+/// Makes the actor write the queued large snapshot. Actix delivers this message once the mailbox is
+/// empty.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct WriteNext;
@@ -112,11 +115,13 @@ pub struct Snapshotter {
     applier: Recipient<SnapshotRecorded>,
     exit: Exit,
     options: Options,
-    /// The newest snapshot whose WAL record is durable. A restart may need its files.
+    /// The index of the newest snapshot whose WAL record is durable. A restart may need that
+    /// snapshot's files.
     recorded: Index,
     /// A large snapshot that waits for `WriteNext`, unless a newer one replaces it.
     next: Option<TakeSnapshot>,
-    /// Whether only the WAL segments that a start needs are kept.
+    /// Whether the disk is low on space, so that only the WAL segments needed for a restart are
+    /// kept.
     saves_space: bool,
     metrics: &'static Metrics,
 }
@@ -170,7 +175,8 @@ impl Snapshotter {
                 this.recorded = this.recorded.max(log);
                 this.applier.do_send(SnapshotRecorded(log));
                 this.purge_log();
-                // Snapshots are frequent on a low disk, and each holds the whole v2 tree.
+                // On a low disk, keep only one `.snap` file: snapshots are frequent then, and each
+                // holds the whole v2 tree.
                 if this.saves_space && this.options.max_snapshots > 0 {
                     this.purged(this.snapshots.purge(1, this.recorded.0));
                 }
@@ -197,13 +203,14 @@ impl Snapshotter {
 
     fn purge_log(&self) {
         let Options { wal_dir, max_wals, .. } = &self.options;
-        // 0 keeps all segments, even on a low disk.
+        // A `max_wals` of 0 keeps all segments, even when the disk is low on space.
         let keep = if self.saves_space { usize::min(*max_wals, 1) } else { *max_wals };
         self.purged(wal::purge(&*self.disk, wal_dir, keep, self.recorded.0));
     }
 
     /// Logs the result of a purge. Leftover files are harmless, and the next purge retries. But a
-    /// missing directory stops the member, because a restart would not find what it writes.
+    /// missing directory stops the member, because data written from now on would be lost at a
+    /// restart.
     fn purged(&self, removed: Result<Vec<PathBuf>, impl Error>) {
         let error = match removed {
             Ok(removed) => {
@@ -267,10 +274,11 @@ impl Handler<Installed> for Snapshotter {
 
     fn handle(&mut self, Installed(index): Installed, ctx: &mut Self::Context) {
         self.next.take_if(|next| next.index <= index);
-        // An in-memory engine needs this database again after a restart.
+        // Keep the installed database if the engine is in memory, because a restart needs it again.
         let databases = Index(index.0 + u64::from(self.options.persistent));
         self.release(index, databases, ctx);
-        // Not hit for local snapshots: tests use it to wait for a snapshot from the leader.
+        // Local snapshots do not hit this failpoint, because tests use it to wait for a snapshot
+        // from the leader.
         failpoint!("raftAfterWALRelease");
     }
 }
@@ -316,7 +324,7 @@ mod tests {
     use super::*;
     use crate::actors::test_support::{Rig, put};
 
-    /// Both begin at index 0, so any snapshot makes the first one obsolete.
+    /// Two WAL segments that both begin at index 0, so any snapshot makes the first obsolete.
     const SEGMENTS: [&str; 2] =
         ["0000000000000000-0000000000000000.wal", "0000000000000001-0000000000000000.wal"];
 
@@ -329,7 +337,7 @@ mod tests {
         rig
     }
 
-    /// A snapshotter for the rig that keeps all `.snap` files.
+    /// Starts a snapshotter for `rig` that keeps all `.snap` files.
     fn start(rig: &Rig, wal_dir: PathBuf, max_wals: usize) -> (Addr<Snapshotter>, Exit) {
         let options =
             Options { wal_dir, max_snapshots: 0, max_wals, persistent: true, start: Index(1) };
@@ -424,7 +432,8 @@ mod tests {
     #[test]
     fn an_old_file_that_cannot_be_removed_ends_no_member_and_a_missing_directory_does() {
         let dir = tempfile::tempdir().unwrap();
-        // Not even root can open a directory for writing.
+        // Use directories as segments that cannot be purged: not even root can open a directory for
+        // writing.
         let full = dir.path().join("full");
         for name in SEGMENTS {
             std::fs::create_dir_all(full.join(name)).unwrap();

@@ -261,7 +261,8 @@ impl Rig {
     /// Waits until raft has processed all its input. Returns the messages sent since the last call.
     pub async fn acted(&mut self) -> Vec<raftpb::Message> {
         let mut sent = Vec::new();
-        // The first response may overtake other output of the same drive, but the second cannot.
+        // Send two heartbeats. The first response may overtake other output of the same `drive`,
+        // but the second cannot.
         for _ in 0..2 {
             // A heartbeat response does not wait for the disk.
             self.step(raftpb::Message { r#type: MSG_HEARTBEAT, ..Default::default() });
@@ -363,7 +364,7 @@ impl Rig {
         self.append(entries);
     }
 
-    /// The last entry that the leader has sent.
+    /// Returns the index of the last entry that the leader has sent.
     pub fn last(&self) -> Index {
         Index(self.next - 1)
     }

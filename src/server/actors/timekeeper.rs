@@ -1,12 +1,12 @@
 //! The timekeeper: records when this member applied which revision
 //! (`quorate_core::revision_times`).
 //!
-//! in:  `GetTimes`, `SampleTimes` and `SaveTimes` from member/times.rs
-//! out: `Requests` (read index) and `AwaitSynced` to actors/raft/mod.rs
+//! - in: `GetTimes`, `SampleTimes` and `SaveTimes` from member/times.rs
+//! - out: `Requests` (read index) and `AwaitSynced` to actors/raft/mod.rs
 //!
-//! It samples the published state, so the write path does nothing for it. A follower cannot tell
-//! new entries from a catch-up, so a sample that finds new revisions waits for a read index. An
-//! idle member sends and writes nothing.
+//! The timekeeper samples the published state, so it adds no work to the write path. A follower
+//! cannot tell whether it is applying fresh entries or catching up, so a sample that finds new
+//! revisions waits for a read index. An idle member sends and writes nothing.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -33,7 +33,8 @@ use crate::state::shared::Shared;
 /// The pause after a failed write.
 const WRITE_RETRY: Duration = Duration::from_secs(60);
 
-/// Asks for the times of revisions, and the revisions at times. The sender has a read index.
+/// Looks up the time of each of `revisions`, and the revision at each of `times`. The sender must
+/// have waited for a read index.
 #[derive(Message)]
 #[rtype(result = "FoundTimes")]
 pub struct GetTimes {
@@ -52,18 +53,19 @@ pub struct FoundTimes {
 #[rtype(result = "()")]
 pub struct SampleTimes;
 
-/// Writes the times of all applied revisions. It needs no quorum.
+/// Saves the times of all applied revisions to the file. This needs no quorum.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct SaveTimes;
 
-/// Owns the record and its file.
+/// Owns the revision times and the file that stores them.
 pub struct Timekeeper(Rc<State>);
 
 struct State {
     shared: Arc<Shared>,
     raft: Addr<RaftActor>,
-    /// How long a member may be cut off and still have a leader: raft's longest election timeout.
+    /// How long a member may be partitioned before it notices that it has no leader. This is raft's
+    /// longest election timeout.
     unnoticed_ms: u64,
     request_timeout: Duration,
     times: RefCell<RevisionTimes>,
@@ -73,7 +75,8 @@ struct State {
 }
 
 impl Timekeeper {
-    /// Reads the record, and returns the function that builds the actor. `node` has not run yet.
+    /// Loads the saved revision times, and returns a function that builds the actor. Call this
+    /// before `node` runs.
     pub fn load(
         config: &Config,
         disk: SharedDisk,
@@ -115,7 +118,7 @@ impl State {
         loop {
             let next = Instant::now() + Duration::from_millis(SAMPLE_MS);
             self.clone().sample().await;
-            // A slow disk must not delay the samples.
+            // Save in a separate task, so that a slow disk does not delay the samples.
             if self.next_write.try_lock().is_ok() {
                 task(self.clone().save());
             }
@@ -140,7 +143,8 @@ impl State {
         matches!(timeout(self.request_timeout, applied).await, Ok(Ok(())))
     }
 
-    /// A start drops a file that names an entry which the WAL lacks. Returns false at a stop.
+    /// Waits until the WAL has all applied entries, because startup discards a times file that
+    /// refers to an entry missing from the WAL. Returns false if the member is stopping.
     async fn wait_for_wal(&self) -> bool {
         let applied = self.shared.published.load().applied;
         if applied <= self.shared.synced().index {

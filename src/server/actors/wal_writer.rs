@@ -5,8 +5,8 @@
 //!   the daemon
 //! - out: `Persisted` to raft
 //!
-//! The writer has its own thread, because it blocks in fdatasync. All entries that arrive during a
-//! sync share the next one, with no limit on their number.
+//! The writer has its own thread, because it blocks in fdatasync. All entries that arrive during
+//! one sync share the next sync, with no limit on their number.
 
 use actix::prelude::*;
 use failpoint::failpoint;
@@ -23,8 +23,8 @@ use crate::runtime::exit::Exit;
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Append {
-    /// The sequence number to report in [`Persisted`] once this is on disk. `None` if nothing waits
-    /// for that.
+    /// The sequence number to report in [`Persisted`] once this append is on disk. `None` if no
+    /// report is needed.
     pub number: Option<u64>,
     /// A snapshot received from the leader. It replaces the whole raft log, and precedes `entries`.
     /// Its database is already on disk.
@@ -33,8 +33,8 @@ pub struct Append {
     pub hard_state: Option<raftpb::HardState>,
 }
 
-/// Makes the commit index durable, with everything before it. An [`Append`] does not sync if only
-/// the commit index changed. `None` if the latest hard state is already appended.
+/// Syncs the commit index and all earlier records. An [`Append`] does not sync if only the commit
+/// index changed. The field is `None` if the latest hard state is already appended.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct SyncCommit(pub Option<raftpb::HardState>);
@@ -54,7 +54,7 @@ pub struct SaveSnapshot(pub walpb::Snapshot);
 #[rtype(result = "()")]
 pub struct Release(pub Index);
 
-/// Asks what the WAL's files should contain. Returns `None` if the member has failed.
+/// Returns what the WAL's files should contain, or `None` if the member has failed.
 #[derive(Message)]
 #[rtype(result = "Option<Extent>")]
 pub struct GetExtent;
@@ -64,7 +64,7 @@ pub struct GetExtent;
 #[rtype(result = "()")]
 pub struct CloseSegment(pub u64);
 
-/// Whether the WAL's disk is low on space, so that the WAL has to keep as little as it can.
+/// Reports whether the WAL's disk is low on space. If so, the WAL uses as little space as it can.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct SaveSpace(pub bool);
@@ -110,7 +110,7 @@ pub struct WalWriter {
 }
 
 impl WalWriter {
-    /// A writer at the end of `log`. `sync` is false only for `--unsafe-no-fsync`.
+    /// Creates a writer that appends to `log`. `sync` is false only for `--unsafe-no-fsync`.
     pub fn new(
         log: Wal,
         snapshots: SnapDir,
@@ -132,8 +132,9 @@ impl WalWriter {
         }
     }
 
-    /// Writes the snapshot file before its WAL record: after a crash, a file without a record is
-    /// harmless, but a record without a file is not.
+    /// Replaces the raft log with the leader's snapshot. The snapshot file is written before its
+    /// WAL record: after a crash, a file without a record is harmless, but a record without a file
+    /// is not.
     fn replace(&mut self, snapshot: &raftpb::Snapshot) -> Result<(), WriteError> {
         failpoint!("raftBeforeSaveSnap");
         snapshotter::save(self.metrics, || self.snapshots.save(snapshot))?;
@@ -182,7 +183,7 @@ impl WalWriter {
         self.metrics.wal_batch_entries.record(self.entries_waiting as f64);
         self.entries_waiting = 0;
         if let Some(number) = self.waiting.take() {
-            // Bounded: at most APPENDS_IN_FLIGHT of these can be queued.
+            // `do_send` is safe here: at most `APPENDS_IN_FLIGHT` of these messages can be queued.
             self.raft.do_send(Persisted(number));
         }
         Ok(())
@@ -253,8 +254,8 @@ impl Handler<SaveSnapshot> for WalWriter {
         }
         self.recorded = record.index();
         self.guarded(|this| {
-            // Recovery ignores a snapshot above the WAL's commit index, which may lag, so raise
-            // that first.
+            // Raise the WAL's commit index first. It may lag, and recovery ignores a snapshot above
+            // the commit index.
             if this.log.hard_state().commit < record.index() {
                 let state = raftpb::HardState { commit: record.index(), ..this.log.hard_state() };
                 this.log.append(&[], Some(&state))?;
@@ -315,7 +316,7 @@ impl Handler<Close> for WalWriter {
     fn handle(&mut self, _: Close, ctx: &mut Self::Context) {
         self.guarded(|this| {
             this.flush()?;
-            // `flush` does not sync if only the commit index changed.
+            // Sync explicitly, because `flush` does not sync if only the commit index changed.
             if this.sync {
                 this.log.sync_with_mark()?;
             }
@@ -391,7 +392,7 @@ mod tests {
             Bench { disk, writer: writer.start(), raft, persisted, exits }
         }
 
-        /// The entries up to 200 are committed and on disk, in several segments.
+        /// Returns a bench whose entries up to 200 are committed and on disk, in several segments.
         async fn with_segments() -> Bench {
             let mut bench = Bench::new();
             for index in 1..=200 {

@@ -10,9 +10,9 @@ use crate::actors::request::ProposalResult;
 use crate::runtime::spawn::task;
 
 impl Applier {
-    /// Raises the alarm, because request `id` exceeded `limit`. The caller gets its `result` once
-    /// the alarm is active, so that its next write is refused. etcd returns an error instead,
-    /// although the request took effect.
+    /// Raises the NOSPACE alarm, because request `id` exceeded `limit`. The caller gets `result`
+    /// only once the alarm is active, so that its next write is refused. etcd returns an error
+    /// instead, although the request took effect.
     pub(super) fn raise_nospace(&mut self, id: u64, limit: Limit, result: ProposalResult) {
         let Some(mut waiter) = self.waiters.remove(id) else { return };
         let alarm = self.deps.shared.next_id();
@@ -22,7 +22,7 @@ impl Applier {
         task(async move {
             tokio::select! {
                 biased;
-                // The request took effect, even if the alarm could not be raised.
+                // Reply even if raising the alarm failed, because the request took effect.
                 _ = raised => waiter.answer(result),
                 () = waiter.closed() => {}
             }
@@ -34,8 +34,8 @@ impl Applier {
     pub(super) fn alarms_changed(&mut self) {
         let (kind, local) = (pb::AlarmType::Nospace, self.machine.members.local);
         let nospace = self.machine.alarms.any(kind);
-        // The members' alarms are lifted one by one. This member needs the extra quota as soon as
-        // its own is lifted, or it would raise it again.
+        // Alarms are lifted one member at a time. This member needs the extra quota as soon as its
+        // own alarm is lifted, or it would raise that alarm again.
         let own = self.machine.alarms.has(local, kind);
         let was_own = std::mem::replace(&mut self.own_nospace, own);
         if std::mem::replace(&mut self.nospace, nospace) && !nospace || was_own && !own {

@@ -1,7 +1,8 @@
-//! Backpressure from the engine: delays `Apply` messages while too many writes are uncommitted.
+//! Backpressure from the engine: delays `Apply` messages while too many applied writes are not yet
+//! committed to the engine.
 //!
-//! Messages are held only while a batch waits for the WAL or the engine, so a `BatchCommitted`
-//! always follows and retries them.
+//! Messages are held only while a batch waits for the WAL or the engine. So a `BatchCommitted`
+//! always follows, and its handler retries the held messages.
 
 use std::collections::VecDeque;
 
@@ -13,8 +14,8 @@ use super::{Applier, Apply};
 
 /// The applier pauses when the unbatched writes reach this multiple of the batch limit.
 const OVERLAY_BATCHES: usize = 10;
-/// The applier pauses at this many bytes of uncommitted values, batched or not. A small memory
-/// budget lowers the limit.
+/// The applier pauses when the values not yet in the engine, batched or not, reach this many bytes.
+/// A small memory budget lowers the limit.
 const OVERLAY_BYTES: usize = 64 << 20;
 
 /// The size and start time of an apply or an engine commit.
@@ -29,11 +30,11 @@ pub(super) struct Backlog {
     /// The messages that are not applied yet, in order.
     pub(super) held: VecDeque<Apply>,
     throttle: WriteThrottle,
-    /// What the last `Apply` added to the overlay.
+    /// The bytes that the last `Apply` added to the overlay, and when it started.
     applied: Option<ByteSample>,
     /// The engine commit in flight.
     commit: Option<ByteSample>,
-    /// Ends the throttle's current pause.
+    /// The timer that ends the throttle's current pause.
     timer: Option<SpawnHandle>,
 }
 
@@ -55,7 +56,7 @@ impl Backlog {
 }
 
 impl Applier {
-    /// Applies held messages until none is left, or backpressure stops it.
+    /// Applies held messages until none is left, or until backpressure requires a pause.
     pub(super) fn apply_held(&mut self, ctx: &mut Context<Self>) {
         if let Some(timer) = self.backlog.timer.take() {
             ctx.cancel_future(timer);

@@ -1,10 +1,11 @@
 //! Cuts applied writes into batches for the committer, as `BatchRule` and `SnapshotRule` decide.
 //!
-//! The committer has one batch at a time, and further batches queue up here. **A batch leaves only
-//! once this member's WAL has its entries**, since an engine may write it out at any time. Raft
-//! snapshots, the saved key index and copies for others all follow a batch, so they wait too.
+//! The committer handles one batch at a time, and further batches queue up here. **A batch is sent
+//! only once this member's WAL has its entries**, since the engine may write the batch to disk at
+//! any time. Raft snapshots, saves of the key index and database exports all wait for a batch, so
+//! they cannot get ahead of the WAL either.
 //!
-//! A batch is usually buffered, because the WAL is durable. It is synced:
+//! A batch is usually committed without an fsync, because the WAL is durable. The engine is synced:
 //!
 //! - before a snapshot is recorded, every `snapshot-count` entries or 256 MiB of WAL
 //! - 10 s after the last sync, if anything was written since
@@ -14,9 +15,10 @@
 //! - before the key index is saved, and at shutdown
 //! - always with the `bbolt` engine, because other tools read its file
 //!
-//! Until a value is in the engine, reads find it in the MVCC snapshot's overlay. From 16 MiB there,
-//! the applier slows down to the speed of the engine (`src/core/policy/write_throttle.rs`). At 64
-//! MiB it pauses. A small memory budget lowers both limits.
+//! Until a value is in the engine, reads find it in the MVCC snapshot's overlay. Once the overlay
+//! holds 16 MiB, the applier slows down to the speed of the engine
+//! (`src/core/policy/write_throttle.rs`). At 64 MiB the applier pauses. A small memory budget
+//! lowers both limits.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -46,19 +48,19 @@ use crate::actors::snapshotter::TakeSnapshot;
 pub struct Checkpoint(pub oneshot::Sender<Index>);
 
 /// Commits all applied entries to the engine, so that engine views contain them. Replies with the
-/// last index in the engine. It need not sync, so a crash may undo it.
+/// last index in the engine. The commit is not necessarily synced, so a crash may undo it.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Flush(pub oneshot::Sender<Index>);
 
-/// Requests a raft snapshot at this applied index or later, unless one was already taken. Returns
-/// false if another entry has to be applied first, which happens when a received database is ahead
-/// of its snapshot's index.
+/// Requests a raft snapshot at this applied index or later, unless such a snapshot exists. Returns
+/// false if another entry has to be applied first. That happens when a database received from the
+/// leader is ahead of the index of its raft snapshot.
 #[derive(Message)]
 #[rtype(result = "bool")]
 pub struct RecordSnapshot(pub Index);
 
-/// The batches on their way to the engine, and what the next one is needed for.
+/// The batches that are queued or being committed, and the requirements for the next batch.
 pub(super) struct Batches {
     rule: BatchRule,
     pub(super) durability: DurabilityPolicy,
@@ -67,14 +69,15 @@ pub(super) struct Batches {
     /// The number of compaction deletes in the next batch.
     pub(super) deletes: usize,
     has_durability_timer: bool,
-    /// The last entry that raft has handed over. A received database may be ahead of it, and the
-    /// WAL need not catch up with that before the next batch.
+    /// The index of the last entry that raft has sent to the applier. The WAL must reach this index
+    /// before the next batch is committed. The applied index can be higher after a snapshot
+    /// install, but the batch does not wait for the WAL to reach the applied index.
     pub(super) last_entry: Index,
-    /// These callers wait until the next batch is durable.
+    /// Callers to reply to once the next batch is durable.
     checkpoints: Vec<oneshot::Sender<Index>>,
-    /// These callers wait until the engine has the next batch.
+    /// Callers to reply to once the engine has the next batch.
     flushes: Vec<oneshot::Sender<Index>>,
-    /// The first waits for the committer, or for the WAL.
+    /// Batches not yet sent to the committer, oldest first.
     queue: VecDeque<PendingBatch>,
     in_flight: InFlightBatch,
 }
@@ -99,10 +102,10 @@ impl Batches {
 /// A batch that waits for the committer.
 struct PendingBatch {
     commit: Commit,
-    /// The entry that the WAL has to sync first.
+    /// The WAL must be synced up to this index before the batch is sent.
     last_entry: Index,
     waits: InFlightBatch,
-    /// The size of its writes to the `key` table.
+    /// The size of the batch's writes to the `key` table.
     bytes: usize,
 }
 
@@ -121,13 +124,13 @@ struct InFlightBatch {
 
 impl Applier {
     /// Requests a raft snapshot, because the cluster version was lowered. A server of the older
-    /// release replays the WAL from the newest snapshot, and would exit at the earlier entry that
-    /// set the higher version.
+    /// release replays the WAL from the newest snapshot. Without a new snapshot, it would replay
+    /// the entry that set the higher version, and exit.
     pub(super) fn force_snapshot(&mut self) {
         let applied = self.machine.applied();
         self.deps.raft.do_send(VersionLowered(applied));
         if !self.deps.installer.is_persistent() {
-            // No other server can take over an in-memory engine.
+            // An in-memory engine needs no snapshot, because no other server can start from it.
             return;
         }
         tracing::info!(
@@ -193,7 +196,7 @@ impl Applier {
         });
     }
 
-    /// Whether a batch is on its way to the engine.
+    /// Whether a batch is queued or being committed.
     pub(super) fn is_committing(&self) -> bool {
         self.backlog.has_commit() || !self.batches.queue.is_empty()
     }
@@ -201,7 +204,8 @@ impl Applier {
     /// Turns all unbatched writes into a batch, and queues it for the committer.
     pub(super) fn cut(&mut self, ctx: &mut Context<Self>) {
         if self.deps.exit.failed() {
-            // The writes may include half an entry, which a restart would apply a second time.
+            // Commit nothing after a failure: the writes may include a half-applied entry, which a
+            // restart would apply again.
             return;
         }
         failpoint!("commitBeforePreCommitHook");
@@ -241,7 +245,7 @@ impl Applier {
             let (reply, synced) = oneshot::channel();
             self.deps.raft.do_send(AwaitSynced(next.last_entry, reply));
             ctx.spawn(synced.into_actor(self).map(|synced, this, ctx| {
-                // Without a reply, the member is stopping.
+                // The channel closes without a reply only if the member is stopping.
                 if synced.is_ok() {
                     this.commit_next(ctx);
                 }
@@ -259,12 +263,14 @@ impl Applier {
         self.deps.committer.do_send(commit);
     }
 
-    /// Whether compaction has to wait for the next batch. Client writes could stall behind a long
-    /// commit. But each batch has room for more deletes than writes, so that compaction keeps up
-    /// even if the engine is the bottleneck.
+    /// Whether the next batch has reached its limit of compaction deletes, so that compaction has
+    /// to wait. The limit keeps commits short, since client writes can stall behind a long commit.
+    /// It allows more deletes than writes, so that compaction keeps up even if the engine is the
+    /// bottleneck.
     pub(super) fn deletes_are_full(&self) -> bool {
         let writes = self.machine.store.pending();
-        // Large values cut many batches during one commit, and only one gets the full allowance.
+        // With large values, many batches are cut during one commit. Only the first of them gets
+        // `batch_limit` extra deletes.
         let extra = if self.batches.queue.is_empty() { self.options.batch_limit } else { writes };
         self.is_committing() && self.batches.deletes >= writes + extra
     }

@@ -19,7 +19,7 @@ pub struct CompactSlice {
     /// Whether to start over at the first key.
     pub first: bool,
     pub limit: usize,
-    /// The slice also ends after this time, because it blocks the applier.
+    /// The slice's time limit. A slice blocks the applier, so it has to be short.
     pub time: Duration,
 }
 
@@ -30,17 +30,17 @@ pub struct Slice {
     pub dropped: usize,
     /// Whether the compaction is complete.
     pub done: bool,
-    /// The fraction of the configured pause that should follow, from 0 to 1.
+    /// The fraction of the configured pause to wait before the next slice, from 0 to 1.
     pub part: f64,
     /// How long the slice blocked the applier.
     pub took: Duration,
 }
 
-/// The least fraction of the pause. It follows a slice that gave the engine no work.
+/// The minimum of `Slice::part`. It applies after a slice that deleted little or nothing.
 const PART_MIN: f64 = 0.05;
 
-/// The time limit is checked after this many revisions, or ten times as many visited keys. That
-/// takes up to 100 us.
+/// The time limit is checked after each step, which drops this many revisions or visits ten times
+/// as many keys. A step takes up to 100 us.
 const SLICE_STEP: usize = 64;
 
 impl Handler<CompactSlice> for Applier {
@@ -65,7 +65,8 @@ impl Handler<CompactSlice> for Applier {
         let revisions = store.now().index().revisions();
         let began = Instant::now();
         let mut sliced = SliceProgress { dropped: 0, done: false };
-        // A key without superseded revisions counts as a tenth of a revision.
+        // Towards `slice.limit`, a visited key with nothing to drop counts as a tenth of a
+        // revision.
         let mut steps = slice.limit.div_ceil(SLICE_STEP);
         while steps > 0 && !sliced.done && sliced.dropped < slice.limit {
             let limit = SLICE_STEP.min(slice.limit - sliced.dropped);

@@ -12,19 +12,20 @@ use super::Applier;
 use crate::actors::raft::ConfChanged;
 use crate::actors::request::{AppliedReply, ProposalResult, RequestError};
 
-/// What the entries of one `Apply` have produced. No reader can see any of it yet.
+/// The results and effects of the entries of one `Apply`. None of them is visible to readers yet.
 #[derive(Default)]
 pub(super) struct AppliedEntries {
     pub(super) effects: Effects,
-    /// By request ID.
+    /// The result of each request, with its request ID.
     pub(super) results: Vec<(u64, ProposalResult)>,
     pub(super) conf_changes: Vec<ConfChanged>,
-    /// The term of the last empty entry among them. A new leader begins its term with one.
+    /// The term of the last empty entry, if any. A new leader begins its term with an empty entry.
     pub(super) new_term: Option<Term>,
 }
 
 impl Applier {
-    /// A refused request is a result like any other. An error leaves the state unusable.
+    /// Applies `entries` in order. A rejected request is an ordinary result. `Err` is fatal, and
+    /// leaves the state unusable.
     pub(super) fn apply_entries(
         &mut self,
         entries: &[raftpb::Entry],
@@ -53,7 +54,7 @@ impl Applier {
                 || shared.sizes(),
                 &mut applied.effects,
             )?;
-            // `None` for an entry that the state already contains, as in a replay of the WAL.
+            // The outcome is `None` if the state already contains the entry, as in a WAL replay.
             let Some(outcome) = outcome else { continue };
             self.applier_metrics.entry(entry, &outcome, started.elapsed());
             if let Some(tracer) = &shared.tracer {
@@ -68,7 +69,8 @@ impl Applier {
                 self.hand_out_states();
             }
         }
-        // Before publishing, so that the backup has the entries of every state that it can see.
+        // Send the entries before publishing, so that the backup never sees a state whose entries
+        // it lacks.
         if let Some(backup) = &self.deps.backup {
             backup.push(recorded);
         }

@@ -18,7 +18,7 @@ use crate::actors::snapshotter::Installed;
 use crate::actors::watch::Events;
 use crate::state::shared::PublishedState;
 
-/// How often to repeat cancelling a defragmentation of the old engine, until it has stopped.
+/// How often to retry cancelling a defragmentation of the old engine, until it has stopped.
 const RECLAIM_ENDS: Duration = Duration::from_millis(10);
 
 impl Applier {
@@ -30,15 +30,15 @@ impl Applier {
         let metadata = snapshot.metadata.clone().unwrap_or_default();
         self.applier_metrics.installing(&metadata, self.machine.applied(), self.snapshots.last());
         let shared = self.deps.shared.clone();
-        // A defragmentation uses the file names that the new engine is about to take. It can be
-        // cancelled, since the old engine is discarded anyway.
+        // Cancel any defragmentation, because it uses the file names that the new engine is about
+        // to take. Nothing is lost, since the old engine is discarded anyway.
         let reclaiming = loop {
             if let Some(alone) = shared.reclaiming.try_lock_for(RECLAIM_ENDS) {
                 break alone;
             }
             shared.published.load().engine.cancel_reclaim();
         };
-        // Parsed before the engine is replaced, in case the snapshot is corrupt.
+        // Parse the v2 store before replacing the engine, in case the snapshot is corrupt.
         let mut v2 = Store::of_snapshot(snapshot)?;
         failpoint!("applyBeforeOpenSnapshot");
         let engine = self.deps.installer.install(snapshot)?;
@@ -49,7 +49,8 @@ impl Applier {
         restored.machine.v2 = v2;
         self.v2.end();
         let before = self.machine.store.now().compact_revision();
-        // The skipped entries may have deleted a user, or changed its password.
+        // Recheck the auth tokens: the entries that the snapshot skips may have deleted a user, or
+        // changed a password.
         let (old, new) = (&self.machine.auth, &restored.machine.auth);
         if old.revision() != new.revision() {
             self.deps.tokens.replaced(&|user| old.tokens_last(user, new));
@@ -78,7 +79,7 @@ impl Applier {
         shared.pins.lose_below(compacted);
         shared.published.store(Arc::new(published));
         drop(reclaiming);
-        // The hub reads the skipped changes from the new store.
+        // Send no events: the watch hub reads the skipped changes from the new store.
         self.deps.watch.do_send(Events {
             revision,
             events: None,

@@ -18,12 +18,13 @@ use quorate_telemetry::logging;
 use quorate_telemetry::metrics::{Metrics, RequestKind};
 use rustc_hash::FxHashMap;
 
-/// Remembers the labels that it has set, so that it can reset their gauges.
+/// Records the applier's metrics. It remembers the labels of the gauges that it has set, so that it
+/// can reset those gauges later.
 pub(super) struct ApplierMetrics {
     metrics: &'static Metrics,
     cluster_id: ClusterId,
     member_id: MemberId,
-    /// Applying an entry for this long logs a warning.
+    /// A warning is logged if applying an entry takes at least this long.
     warning_apply: Duration,
     cluster_version: Option<Version>,
     /// The labels of the alarm gauges that are set to 1.
@@ -82,7 +83,8 @@ impl ApplierMetrics {
         }
     }
 
-    /// `put_bytes` is the size of the keys and values that were put since the last call.
+    /// Updates the store's metrics. `put_bytes` is the size of the keys and values that were put
+    /// since the last call.
     pub(super) fn store(&self, now: &Snapshot, put_bytes: usize) {
         self.metrics.current_revision.set(now.revision() as f64);
         self.metrics.keys.set(now.live_keys() as f64);
@@ -97,7 +99,7 @@ impl ApplierMetrics {
         self.metrics.auth_revision.set(revision as f64);
     }
 
-    /// Logs an applied conf change. `members` is the membership after it.
+    /// Logs an applied conf change. `members` is the membership after the change.
     pub(super) fn conf_change(&self, change: &raftpb::ConfChange, members: &Membership) {
         use raftpb::ConfChangeType as Type;
         let (cluster, local) = (self.cluster_id, self.member_id);

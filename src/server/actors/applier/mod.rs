@@ -6,13 +6,14 @@
 //!
 //! For each `Apply`:
 //!
-//! 1. **Apply.** A snapshot replaces the state (`install.rs`), and the entries run (`entries.rs`).
+//! 1. **Apply.** Install the snapshot, if any (`install.rs`), and apply the entries (`entries.rs`).
 //! 2. **Publish** the new state for readers (`publish.rs`).
-//! 3. **Notify** the actors that follow the state, then the callers, then raft (`notify.rs`).
+//! 3. **Notify** the actors that track the state, then the callers, then raft (`notify.rs`).
 //! 4. If a batch is due, send it to the committer (`batches.rs`). If the engine falls behind, the
 //!    next `Apply` waits (`backlog.rs`).
 //!
-//! So a caller that has its reply finds its write in every later read, watch and lease call.
+//! This order guarantees that once a caller has its reply, every later read, watch and lease call
+//! sees the write.
 
 mod alarms;
 mod backlog;
@@ -71,7 +72,7 @@ use batches::Batches;
 use metrics::ApplierMetrics;
 use save_index::IndexSaver;
 
-/// Committed entries, and the callers that wait for these or for later entries.
+/// Committed entries, and the callers that are waiting for them or for later entries.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Apply {
@@ -79,7 +80,7 @@ pub struct Apply {
     /// applied.
     pub snapshot: Option<raftpb::Snapshot>,
     pub entries: Vec<raftpb::Entry>,
-    /// The callers, each with the ID of its request, and what a retry needs.
+    /// The waiting callers, each with its request ID and the data needed to retry its proposal.
     pub waiters: Vec<(u64, Waiter, Option<Attempt>)>,
     /// Whether raft gets `Applied` for this message.
     pub wants_ack: bool,
@@ -91,7 +92,8 @@ pub struct Apply {
 pub struct Acknowledge(pub Index);
 
 impl Apply {
-    /// The applied index after this message; 0 for an empty one, which raft never sends.
+    /// Returns the applied index after this message, or 0 if the message is empty. Raft never sends
+    /// an empty message.
     pub fn last_index(&self) -> Index {
         let snapshot = self.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
         let last = self.entries.last().map(|entry| entry.index);
@@ -99,11 +101,13 @@ impl Apply {
     }
 }
 
-/// Receives changes to auth tokens in raft log order, each before it is published.
+/// Receives changes to auth tokens in raft log order, before the state with the change is
+/// published.
 pub trait TokenSink: Send + Sync {
     /// A token was issued, or tokens were invalidated.
     fn changed(&self, change: &TokenChange);
-    /// A snapshot has replaced the users. A user's tokens stay valid only if `lasts` returns true.
+    /// A snapshot has replaced all users. A user's tokens stay valid only if `lasts` returns true
+    /// for that user.
     fn replaced(&self, lasts: &dyn Fn(&str) -> bool);
 }
 
@@ -120,7 +124,7 @@ pub struct Options {
     pub snapshot_bytes: usize,
     /// The index of the newest snapshot at startup.
     pub snapshot_index: Index,
-    /// Applying an entry for this long logs a warning.
+    /// A warning is logged if applying an entry takes at least this long.
     pub warning_apply: Duration,
     /// Save the key index once a restart would have to read this many changes from the engine.
     pub index_changes: u64,
@@ -165,13 +169,14 @@ pub struct Applier {
     applier_metrics: ApplierMetrics,
     /// The callers on this member whose requests are not applied yet.
     waiters: PendingProposals<Waiter>,
-    /// The callers that wait for the state at a later index.
+    /// Pending requests for the state at an index that is not applied yet.
     states_wanted: Vec<StateAt>,
     backlog: Backlog,
     overlay_used: ::metrics::Gauge,
     /// The compaction in progress.
     compaction: Option<Compaction>,
-    /// Compactions below this revision are obsolete, because a snapshot has replaced their store.
+    /// Compactions below this revision are obsolete, because a snapshot has since replaced the
+    /// store.
     compaction_floor: i64,
     /// Whether any member's NOSPACE alarm is active.
     nospace: bool,
@@ -179,7 +184,7 @@ pub struct Applier {
     own_nospace: bool,
     batches: Batches,
     snapshots: SnapshotRule,
-    /// Goes into each published state.
+    /// Member-local state, which is included in each published state.
     local: Arc<LocalState>,
     saving: IndexSaver,
 }
@@ -214,8 +219,8 @@ impl Applier {
         }
     }
 
-    /// Applies entries in memory, and replies before the engine has them: a majority has synced
-    /// them.
+    /// Applies entries in memory. Callers get their replies before the engine commit, which is safe
+    /// because a majority has the entries in its WAL.
     fn apply(&mut self, apply: Apply, ctx: &mut Context<Self>) {
         let last = apply.last_index();
         self.batches.last_entry = last;
@@ -234,8 +239,9 @@ impl Applier {
         let mut applied = match self.apply_entries(&apply.entries) {
             Ok(applied) => applied,
             Err(error) => {
-                // The state may hold half an entry, so no message or timer may use it again. No
-                // caller of this batch gets a reply, and its entries stay committed.
+                // Stop the actor, because the state may hold a half-applied entry that no message
+                // or timer may see. The callers of this `Apply` get no reply, although their
+                // entries stay committed.
                 ctx.stop();
                 return self.deps.exit.engine_failed("applier", &error);
             }
@@ -250,7 +256,7 @@ impl Applier {
         self.notify_raft(applied.conf_changes, apply.wants_ack.then_some(last), ctx);
         self.metrics.proposals_applied.set(last.0 as f64);
 
-        // Frees the replaced nodes of the key index, which no caller should wait for.
+        // Drop the old state last, so that no caller waits while its key index nodes are freed.
         drop(previous);
         self.after_change(ctx);
     }
@@ -270,8 +276,8 @@ impl Actor for Applier {
         self.publish_local(|local| local.push_v2(applied, v2));
         // The engine may hold alarms from before the restart.
         self.alarms_changed();
-        // The last process may have exited between lowering the cluster version and taking the
-        // snapshot for it.
+        // Force a snapshot if the previous process may have exited after lowering the cluster
+        // version, but before taking the snapshot that a downgrade needs.
         let Membership { cluster_version, downgrade, .. } = self.machine.members;
         let is_lowered = downgrade.is_some() && cluster_version == downgrade;
         if is_lowered && self.machine.applied() > self.snapshots.last() {

@@ -1,4 +1,4 @@
-//! Tells other actors and the callers about entries that are applied and published.
+//! Notifies other actors and the callers of entries that have been applied and published.
 
 use actix::prelude::*;
 use failpoint::failpoint;
@@ -16,11 +16,13 @@ use crate::actors::request::{Proposal, ProposalResult};
 use crate::actors::transport::ReplyBatch;
 
 impl Applier {
-    /// Runs before any caller has its reply, so its next request queues up behind these messages.
+    /// Notifies the other actors. This runs before any caller gets its reply, so that a caller's
+    /// next request reaches those actors after these notifications.
     pub(super) fn notify_actors(&mut self, effects: Effects, new_term: Option<Term>) {
         let shared = &self.deps.shared;
         self.v2.deliver(&mut self.machine.v2, &shared.scheduler.watch);
-        // A change of users wakes the hub too, which then checks the rights of its watchers.
+        // An auth change also wakes the watch hub, which then rechecks the permissions of its
+        // watchers.
         if !effects.compactions.is_empty() || !effects.events.is_empty() || effects.auth {
             let put_bytes = self.machine.store.take_put_bytes();
             let written = Cost { keys: effects.events.len() as u64, bytes: put_bytes as u64 };
@@ -52,13 +54,15 @@ impl Applier {
         {
             self.applier_metrics.cluster_version_set(version);
         }
-        // This follows `LeaseChanges`, so a new leader sets deadlines for the current leases.
+        // `Promoted` is sent after `LeaseChanges`, so that a new leader sets deadlines for an
+        // up-to-date set of leases.
         if let Some(term) = new_term {
             self.deps.promoted.do_send(Promoted(term));
         }
     }
 
-    /// Replies to the callers on this member. Other members have proposed the rest of `results`.
+    /// Replies to the callers on this member. Results without a local caller belong to requests
+    /// that other members proposed.
     pub(super) fn notify_callers(&mut self, results: Vec<(u64, ProposalResult)>) {
         let mut replies = ReplyBatch::default();
         for (id, result) in results {
@@ -69,8 +73,8 @@ impl Applier {
         replies.send();
     }
 
-    /// Proposes the writes again that were lost with their leader. The callers of `entries` must
-    /// have their replies, or their writes would count as lost.
+    /// Re-proposes the writes that were lost in a leader change. Call this only after replying to
+    /// the callers of `entries`, or their writes would count as lost.
     pub(super) fn retry_lost(&mut self, entries: &[raftpb::Entry]) {
         let Some(last) = entries.last() else { return };
         let lost = self.waiters.take_lost(Term(last.term)).into_iter();
@@ -82,7 +86,8 @@ impl Applier {
         }
     }
 
-    /// Acknowledges the `Apply`. The raft node has to learn of membership changes first.
+    /// Acknowledges the `Apply`. Conf changes are sent first, because the raft node must apply them
+    /// before it gets the acknowledgement.
     pub(super) fn notify_raft(
         &mut self,
         conf_changes: Vec<ConfChanged>,

@@ -1,5 +1,5 @@
-//! Publishes the state for readers. The applier is its only writer, so other actors send what they
-//! have to add as a message.
+//! Publishes the state for readers. Only the applier writes the published state, so other actors
+//! send their updates to it as messages.
 
 use std::sync::Arc;
 
@@ -13,7 +13,8 @@ use super::Applier;
 use crate::actors::lease::LeaseChanges;
 use crate::state::shared::{Divergence, LocalState, PublishedState};
 
-/// The result of comparing this member with its peers. `None` clears a divergence.
+/// Publishes the result of comparing this member's data with its peers' data. `None` clears an
+/// earlier divergence.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct SetDiverged(pub Option<Divergence>);
@@ -29,10 +30,10 @@ pub struct SetCompactionHashes(pub CompactionHashes);
 pub struct SnapshotRecorded(pub Index);
 
 impl Applier {
-    /// Puts in place what a reader of the next state will rely on:
+    /// Sets up what readers will rely on as soon as the next state is published:
     ///
     /// - the token of each login
-    /// - each grant and revoke, in the lease manager's mailbox
+    /// - each lease grant and revoke, queued in the lease manager's mailbox
     /// - the raised quota that follows a lifted NOSPACE alarm
     /// - the pending snapshot that follows a lowered cluster version
     pub(super) fn prepare_readers(&mut self, effects: &mut Effects) {

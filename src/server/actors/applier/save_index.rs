@@ -1,5 +1,5 @@
-//! Saves the in-memory key index to a file, which speeds up the next start. This happens in the
-//! background, and at a clean shutdown.
+//! Saves the in-memory key index to a file, which speeds up the next start. Saves run in the
+//! background and at a clean shutdown.
 //!
 //! A marker in the engine ties the file to the engine's state. The batch with the marker is synced
 //! before the file is written, so the marker survives any crash that the file survives.
@@ -29,11 +29,12 @@ pub struct SaveIndex(pub oneshot::Sender<()>);
 /// The pause for each MiB written, which limits a background save to 20 MiB/s.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// The longest interval between checks for a due save. New writes can bring the due time forward.
+/// The longest interval between checks whether a save is due. New writes can make a save due
+/// earlier.
 const LOOK: Duration = Duration::from_secs(60);
 
 pub(super) struct IndexSaver {
-    /// `None` if the index of this engine is not saved.
+    /// The file for the key index. `None` if the index is not saved with this engine.
     file: Option<IndexFile>,
     schedule: Schedule,
     /// Whether a save is in progress, from cutting the marker's batch until the file is complete.
@@ -45,7 +46,7 @@ pub(super) struct IndexSaver {
     /// Set by `SaveIndex`, to turn throttling off.
     hurry: Arc<AtomicBool>,
     waiting: Vec<oneshot::Sender<()>>,
-    /// Whether a batch was cut for the waiting callers.
+    /// Whether a batch was already cut to start a save for the callers in `waiting`.
     tried: bool,
 }
 
@@ -89,7 +90,8 @@ impl Applier {
             return None;
         }
         if !wanted {
-            // Only in this branch: for a save that is due but cannot start, the timer would spin.
+            // Start the timer only if no save is due. If a save were due but could not start, the
+            // timer would fire in a busy loop.
             self.look_at_index(ctx);
             return None;
         }
@@ -139,14 +141,16 @@ impl Applier {
             if !this.saving.schedule.is_due(this.machine.store.now(), now) {
                 this.look_at_index(ctx);
             } else if !this.saving.under_way && this.batches.durability.due().is_none() {
-                // With buffered batches, a durable batch would be scheduled already.
+                // Request a durable batch to start the save. With unsynced batches, a durable batch
+                // would already be scheduled.
                 this.batches.wants_durable = true;
                 this.after_change(ctx);
             }
         });
     }
 
-    /// Replies to the callers of `SaveIndex`, or first cuts the batch that starts their save.
+    /// Cuts the batch that starts a save for the callers of `SaveIndex`. Replies to them instead if
+    /// the save has finished or is not worthwhile.
     pub(super) fn tried_to_save(&mut self, ctx: &mut Context<Self>) {
         let IndexSaver { file, schedule, under_way, waiting, tried, .. } = &mut self.saving;
         if waiting.is_empty() || *under_way {
@@ -180,7 +184,7 @@ impl Handler<SaveIndex> for Applier {
 
 /// Writes the file in chunks on the blocking pool, and returns its size.
 async fn write(file: IndexFile, encoder: Encoder, hurry: Arc<AtomicBool>) -> io::Result<u64> {
-    /// The rest of the work, or the length of the complete file.
+    /// The state after writing a chunk: the remaining work, or the size of the finished file.
     enum Step {
         Left(Box<Encoder>, NewFile),
         Done(u64),

@@ -19,11 +19,11 @@ use crate::actors::applier::{Applier, Flush};
 use crate::runtime::spawn::{blocking, blocks_here};
 use crate::state::shared::{PublishedState, Shared};
 
-/// Exports a snapshot for a peer, with at least all entries that were applied before this call. Its
-/// temporary file goes into `dir`, and is removed on failure.
+/// Exports a snapshot for a peer. It includes at least all entries that were applied before this
+/// call. The temporary file is created in `dir`, and is removed on failure.
 ///
-/// The engine is not synced, because this member's WAL has all its entries, and the receiver syncs
-/// the file.
+/// The engine need not be synced, because this member's WAL has all of the exported entries, and
+/// the receiver syncs its copy.
 pub async fn export(
     shared: &Arc<Shared>,
     applier: &Addr<Applier>,
@@ -55,7 +55,8 @@ pub fn with_producer<T>(
     is_wanted: &dyn Fn() -> bool,
     work: impl FnOnce(&Producer<'_>) -> T,
 ) -> T {
-    // A simulation must not depend on the real disk, and has no second thread to read a stream.
+    // In the simulator, report the free space as unknown. A simulation must not depend on the real
+    // disk, and has no second thread to read a streamed database.
     let free_bytes = &|| free_bytes(dir).filter(|_| !blocks_here());
     work(&Producer { target, dir, free_bytes, live_bytes, stall_timeout: STALL_TIMEOUT, is_wanted })
 }
@@ -74,7 +75,8 @@ pub fn chunks(db: Database, bytes: usize) -> impl Stream<Item = io::Result<Bytes
 /// abort when its last argument returns false.
 ///
 /// # Errors
-/// Fails if this member has diverged or is stopping. Corruption also stops the member.
+/// Fails if this member has diverged or is stopping. If `write` finds corruption, the member also
+/// stops.
 pub async fn with_flushed<T: Send + 'static>(
     shared: &Arc<Shared>,
     applier: &Addr<Applier>,
@@ -82,7 +84,7 @@ pub async fn with_flushed<T: Send + 'static>(
     + Send
     + 'static,
 ) -> Result<T, ExportError> {
-    // Copying diverged data to a peer could make it the majority's.
+    // Refuse to export diverged data: a peer that installed it could give the bad data a majority.
     if let Some(divergence) = &shared.published.load().local.divergence {
         // If the channel is full, a leadership transfer is already requested.
         divergence.snapshot_refused.try_send(()).ok();
@@ -194,7 +196,7 @@ mod tests {
             let mut rig = filled(dir.path()).await;
             let mut exported = export(&rig.shared, &rig.applier, dir.path()).await.unwrap();
             let last = rig.last();
-            // The file lacks entries that are applied later.
+            // Entries that are applied after the export must not appear in the file.
             rig.requests(vec![put("later", "4")]);
             rig.applied().await;
 

@@ -13,7 +13,8 @@ use crate::actors::answer;
 /// after every entry.
 const WAITING_MAX: usize = 32;
 
-/// Requests the state right after entry `index`. Fails with the applied index if that is higher.
+/// Requests the state right after entry `index`. If the applier is already past `index`, the reply
+/// is `Err` with the applied index.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct StateAt {

@@ -101,7 +101,7 @@ fn takes_over_a_snapshot(persistent: bool) {
         behind.applied().await;
         assert_eq!(hashes(&behind), hashes(&ahead));
 
-        // A reader of the old state keeps it.
+        // A reader that holds the old state can still use it.
         let found = old.store.find(b"k0", old.store.revision()).expect("the key was there");
         let value = old.store.value(&ValueReader::new(&*old.engine), found.modified).unwrap();
         assert_eq!(&value.parse().unwrap().value[..], b"0");
@@ -131,7 +131,7 @@ fn takes_over_a_snapshot(persistent: bool) {
         };
         tokio::time::timeout(TIMEOUT, acknowledged).await.expect("an acknowledgement");
 
-        // The WAL starts at the snapshot.
+        // After the install, recovery reads the WAL from the snapshot onwards.
         let disk = OsDisk;
         let wal = dirs[1].path().join("wal");
         let mut valid = Vec::new();
@@ -303,7 +303,8 @@ fn a_new_leader_lets_leases_run_as_the_entries_before_have_left_them() {
             raftpb::Entry { term, index: index + 1, ..Default::default() },
         ];
         rig.applier.do_send(Apply { snapshot: None, entries, waiters: vec![], wants_ack: true });
-        // The WAL lacks these entries, so a flush would wait. Any reply follows the `Apply`.
+        // Use a no-op message as a barrier after the `Apply`. A flush would hang, because the WAL
+        // lacks these entries.
         rig.applier.send(super::SetDiverged(None)).await.unwrap();
         assert_eq!(rig.shared.published.load().applied, Index(index + 1));
         let left = rig.leases.send(GetTimeToLive(LeaseId(5))).await.unwrap();
@@ -381,7 +382,7 @@ fn a_gauge_shows_every_alarm_whoever_it_is_of() {
             let members = [0, LOCAL, STRANGER];
             rig.requests(members.map(|id| request(action, id)).into());
             rig.applied().await;
-            // A barrier: the applier has finished the `Apply` when it replies to this.
+            // The flush is a barrier: the applier replies only after it has finished the `Apply`.
             let (reply, flushed) = oneshot::channel();
             rig.applier.do_send(Flush(reply));
             flushed.await.unwrap();
@@ -421,7 +422,7 @@ fn a_lower_cluster_version_waits_for_its_snapshot() {
     });
 }
 
-/// Otherwise a restart would apply the entry's first half twice.
+/// If the partial writes reached the engine, a restart would apply them a second time.
 #[test]
 fn an_entry_that_fails_halfway_leaves_nothing_in_the_engine() {
     actix::System::new().block_on(async {
@@ -433,7 +434,7 @@ fn an_entry_that_fails_halfway_leaves_nothing_in_the_engine() {
         let (reply, flushed) = oneshot::channel();
         rig.applier.do_send(Flush(reply));
         flushed.await.unwrap();
-        // This engine does not have the value of k.
+        // Swap in an engine that lacks the value of `k`, so that reading `prev_kv` fails.
         let engine: Arc<dyn Engine> = Arc::new(engine_memory::Memory::new());
         let now = PublishedState::clone(&rig.shared.published.load_full());
         rig.shared.published.store(Arc::new(PublishedState {
@@ -492,7 +493,8 @@ fn a_compaction_does_not_run_ahead_of_the_engine() {
             assert!(!slice.done && dropped < 2000, "{dropped} deletes wait for the engine");
         }
         assert_eq!(next_slice(&rig, at, false).await.dropped, 0);
-        // Writes make room for as many deletes, or they would outrun the compaction.
+        // Each write allows one more delete in the batch, so that writes cannot outrun the
+        // compaction.
         rig.requests((0..600).map(|n| put("other", &n.to_string())).collect());
         rig.applied().await;
         for _ in 0..10 {
@@ -514,7 +516,7 @@ fn a_compaction_does_not_run_ahead_of_the_engine() {
     });
 }
 
-/// Writes may have to wait for a whole batch to commit.
+/// Batches must stay small, because writes may have to wait for an entire engine commit.
 #[test]
 fn batches_stay_short_while_the_engine_is_busy() {
     actix::System::new().block_on(async {
@@ -532,7 +534,7 @@ fn batches_stay_short_while_the_engine_is_busy() {
             rig.applied().await;
         }
         let uncommitted = || rig.shared.published.load().store.uncommitted();
-        // The last few are not in a batch yet.
+        // The last few writes are not in a batch yet.
         while uncommitted() > 4 {
             let before = uncommitted();
             // Lets the committer take a single batch.
@@ -581,7 +583,7 @@ fn entries_pause_while_the_engine_is_far_behind_and_go_on_without_it() {
         // The overlay held just over 16 MiB, so the first pause is short.
         rig.requests(vec![put("fifth", &large)]);
         rig.applied().await;
-        // Now it holds 20 MiB, and the pause is a quarter of a commit.
+        // The overlay now holds 20 MiB, so the pause is `COMMIT / 4`.
         let before = rig.last();
         rig.requests(vec![put("sixth", &large)]);
         tokio::time::sleep(COMMIT / 5).await;
@@ -619,7 +621,7 @@ fn a_missing_database_stops_the_member() {
 
 #[test]
 fn a_write_beyond_the_quota_succeeds_once_the_alarm_is_in_force() {
-    /// Plays the leader for the next proposal that the member forwards.
+    /// Acts as the leader, and commits the next proposal that the member forwards.
     async fn commit_next(rig: &mut Rig) {
         loop {
             let sent = tokio::time::timeout(TIMEOUT, rig.sent.recv()).await.expect("a proposal");

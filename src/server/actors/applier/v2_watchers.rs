@@ -22,15 +22,15 @@ use crate::scheduler::{Pool, Reservation};
 /// An event and its memory reservation, shared by all its watchers.
 type ChargedEvent = Arc<(Arc<Event>, Reservation)>;
 
-/// An event that waits for its client.
+/// An event that is queued for a client.
 struct QueuedEvent {
     event: Weak<Event>,
-    /// Keeps the event alive. `None` if it exceeds the watcher's memory window: it then survives
-    /// only while it is in the store's history.
+    /// Keeps the event alive. `None` if the event does not fit into the watcher's memory window.
+    /// Such an event survives only while it is in the store's history.
     _owner: Option<ChargedEvent>,
 }
 
-/// Asks for the events of a path.
+/// Starts a watch on a path.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Watch {
@@ -43,11 +43,12 @@ pub struct Watch {
 #[rtype(result = "()")]
 pub struct Unwatch(WatcherId);
 
-/// Asks for the statistics of this member's store.
+/// Requests the statistics of this member's v2 store.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct GetStats {
-    /// The gets since the last such message. They never reach the applier themselves.
+    /// The number of successful gets since the last `GetStats`. Gets bypass the applier, so they
+    /// are counted elsewhere.
     pub gets_succeeded: u64,
     pub gets_failed: u64,
     pub reply: oneshot::Sender<Stats>,
@@ -55,7 +56,7 @@ pub struct GetStats {
 
 /// A watch that has begun.
 pub struct StartedWatch {
-    /// The tree's index when it began.
+    /// The v2 store's index when the watch began.
     pub index: u64,
     pub events: Events,
 }
@@ -67,7 +68,7 @@ pub enum Events {
     Live(WatchHandle),
 }
 
-/// The client's end of a watcher. The watcher ends when this is dropped.
+/// The client's handle to a watcher. Dropping the handle cancels the watcher.
 pub struct WatchHandle {
     id: WatcherId,
     events: mpsc::Receiver<QueuedEvent>,
@@ -76,7 +77,7 @@ pub struct WatchHandle {
 }
 
 impl WatchHandle {
-    /// The next event; `None` if the watcher has ended.
+    /// Returns the next event, or `None` if the watcher has ended.
     pub async fn next(&mut self) -> Option<Arc<Event>> {
         let queued = self.events.recv().await?;
         let Some(event) = queued.event.upgrade() else {
@@ -111,7 +112,7 @@ struct Waiter {
     waiting: Arc<AtomicUsize>,
 }
 
-/// The applier's ends of all watchers.
+/// The applier's sending side of each watcher's channel.
 pub struct Waiters {
     by_id: FxHashMap<WatcherId, Waiter>,
     /// The number of expired nodes that the metrics have counted.
@@ -124,7 +125,7 @@ impl Waiters {
         Waiters { by_id: FxHashMap::default(), expired }
     }
 
-    /// Sends the latest events to their watchers, and cancels those whose clients are too far
+    /// Sends new events to their watchers, and cancels the watchers whose clients are too far
     /// behind. A watcher may hold as much of `pool` as a v3 stream, and always at least one event.
     pub fn deliver(&mut self, store: &mut Store, pool: &Pool) {
         let expired = store.stats().expire_count;
@@ -146,8 +147,8 @@ impl Waiters {
             let charge = || Arc::new((event.clone(), pool.force(NO_FLOW, added)));
             let owner = fits(spare(pool)).then(|| last.get_or_insert_with(charge).clone());
             let queued = QueuedEvent { event: Arc::downgrade(&event), _owner: owner };
-            // Cancel only beyond the largest window, so that it does not depend on other clients'
-            // memory use.
+            // Compare with the largest possible window, so that cancellation does not depend on
+            // other clients' memory use.
             if !fits(usize::MAX) || waiter.events.try_send(queued).is_err() {
                 store.cancel(watcher);
                 self.by_id.remove(&watcher);
@@ -199,8 +200,8 @@ impl Handler<Unwatch> for Applier {
     type Result = ();
 
     fn handle(&mut self, Unwatch(id): Unwatch, _: &mut Self::Context) {
-        // Watcher IDs restart when a snapshot replaces the store, so this may be a different
-        // watcher.
+        // Watcher IDs restart when a snapshot replaces the store, so `id` may now belong to a
+        // different watcher.
         if self.v2.by_id.get(&id).is_some_and(|waiter| waiter.events.is_closed()) {
             self.v2.by_id.remove(&id);
             self.v2.show();
@@ -304,8 +305,8 @@ mod tests {
             assert_eq!(pool.used(), stalled.bytes() + value.len());
             assert_eq!((next(&mut live).await, next(&mut live).await), (Some(4), Some(5)));
             rig.requests((0..2000).map(|_| set("/1/b", "x")).collect());
-            // The last two engine batches each keep their version of the history alive, so flush
-            // them out.
+            // The last two engine batches each keep a version of the v2 history alive, so push them
+            // out with newer batches.
             for _ in 0..3 {
                 rig.requests(vec![set("/1/a", "x")]);
                 rig.applied().await;

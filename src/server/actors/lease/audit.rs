@@ -1,5 +1,5 @@
-//! The audit lines of expired leases. The leader that proposes an expiry writes its line, so a
-//! cluster has one line for it, and a WAL replay adds none.
+//! Audit log records for expired leases. Only the leader that proposes an expiry logs it, so the
+//! cluster logs each expiry once, and a WAL replay logs nothing.
 
 use std::sync::Arc;
 
@@ -13,7 +13,8 @@ use crate::audit::{AuditLog, Class, Client, Outcome, Record, Subject};
 use crate::runtime::spawn::blocking;
 use crate::state::shared::PublishedState;
 
-/// The lines of a larger lease are built on another thread, so that keep-alives do not wait.
+/// For a lease with more keys than this, the audit record is built on another thread, so that
+/// keep-alives are not delayed.
 const INLINE_KEYS_MAX: usize = 1000;
 
 /// Makes the lease manager log expiries from now on.
@@ -29,7 +30,7 @@ impl Handler<AuditExpiries> for LeaseManager {
     }
 }
 
-/// An expiry that is proposed.
+/// The pending audit record of a proposed expiry.
 pub(super) struct Expiry {
     record: Box<Record>,
     key_count: usize,
@@ -46,7 +47,7 @@ impl Expiry {
         Expiry { record: Box::new(record), key_count }
     }
 
-    /// `result` is `None` if the proposal got no reply.
+    /// Completes the audit record. `result` is `None` if the proposal got no reply.
     pub(super) async fn end(self, result: Option<ProposalResult>) {
         if self.key_count <= INLINE_KEYS_MAX {
             self.write(result.as_ref());

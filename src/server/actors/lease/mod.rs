@@ -6,13 +6,13 @@
 //! - out: `LeaderProposals` (revokes, checkpoints) to raft
 //!
 //! On the leader, `Member::keep_alive` (`member/lease.rs`) sends `Renew` to its thread's transport
-//! actor, which batches it into `Renewals`. This actor renews the lease and replies directly to the
-//! call, which then checks that this member is still the leader.
+//! actor, which batches it into `Renewals`. The lease manager renews the lease and replies directly
+//! to `keep_alive`, which then checks that this member is still the leader.
 //!
 //! A keep-alive never enters the raft log. The applier sends each grant and revoke here before it
-//! replies, so a keep-alive always finds the changes that were acknowledged before it. With the
-//! feature gate `LeaseCheckpoint`, a lease with a long TTL counts as checkpointed after a restart.
-//! A follower forwards its keep-alives to the leader (`peer/renewals.rs`).
+//! replies to the client, so a keep-alive sees every change that was acknowledged earlier. With the
+//! feature gate `LeaseCheckpoint`, a lease with a long TTL is assumed to have a checkpoint after a
+//! restart. A follower forwards its keep-alives to the leader (`peer/renewals.rs`).
 //!
 //! The revoke of an expired lease is proposed as the user `root`, because it needs write permission
 //! for the lease's keys. A member's other internal proposals carry no user.
@@ -77,7 +77,8 @@ pub struct LeaderChanged {
 #[rtype(result = "()")]
 pub struct Renewals(pub Vec<(LeaseId, oneshot::Sender<RenewResult>)>);
 
-/// Renews the leases that need not wait for raft, and returns their TTLs.
+/// Renews the leases that can be renewed without a raft proposal. Returns the TTL of each renewed
+/// lease, and `None` for the others.
 #[derive(Message)]
 #[rtype(result = "Vec<Option<i64>>")]
 pub struct TryRenew(pub Vec<LeaseId>);
@@ -122,7 +123,8 @@ pub struct LeaseManager {
     pub(super) audit: Option<Arc<AuditLog>>,
 }
 
-/// Returns a lessor with the leases of `table`. They get deadlines when it is promoted.
+/// Returns a lessor with the leases of `table`. The leases get deadlines when the lessor is
+/// promoted.
 fn restore(options: LessorOptions, table: &LeaseTable) -> Lessor {
     let mut lessor = Lessor::new(options);
     lessor.restored(table.iter().map(|(id, lease)| (id, lease.ttl, lease.remaining)));
@@ -175,14 +177,15 @@ impl LeaseManager {
         self.revoke_expired(ctx);
         let due = self.lessor.checkpoints_due(now, CHECKPOINT_BATCH);
         if !due.is_empty() && !self.shared.exit.failed() {
-            // The result does not matter, since the next interval repeats a lost checkpoint. But
-            // raft drops a proposal that nobody waits for.
+            // Await the result only because raft drops a proposal that nobody waits for. A lost
+            // checkpoint is repeated in the next interval.
             task(self.checkpoint(due).map(drop));
         }
     }
 
     fn revoke_expired(&mut self, ctx: &mut Context<Self>) {
-        // A damaged member's TTLs may be wrong, and it no longer accepts keep-alives.
+        // A damaged member expires no leases: its TTLs may be wrong, and it no longer accepts
+        // keep-alives.
         if self.shared.exit.failed() {
             return;
         }
@@ -193,11 +196,12 @@ impl LeaseManager {
             tracing::debug!("lease-id" = %id, "lease expired");
             let command = Command::LeaseRevoke(pb::LeaseRevokeRequest { id: id.0 });
             let expiry = self.audit.as_ref().map(|log| Expiry::begin(log, *id, &published));
-            // A user may lack the permission to write all keys of the lease.
+            // Propose as `root`, because another user may lack write permission for the lease's
+            // keys.
             self.proposal(Caller::root(&published.auth), command, expiry)
         };
         let (proposals, results): (Vec<_>, Vec<_>) = batch.leases.iter().map(revoke).unzip();
-        // `RevokeWindow` bounds these messages.
+        // `do_send` is safe here, because `RevokeWindow` bounds the revokes in flight.
         self.raft.do_send(LeaderProposals(proposals));
         let asked = tokio::time::Instant::now();
         ctx.spawn(join_all(results).into_actor(self).map(move |applied, this, ctx| {
@@ -210,7 +214,7 @@ impl LeaseManager {
         }));
     }
 
-    /// Proposes checkpoints. The result is whether they were applied.
+    /// Proposes checkpoints. The future resolves to whether they were applied.
     fn checkpoint(&self, due: Vec<(LeaseId, i64)>) -> impl Future<Output = bool> + use<> {
         let checkpoints = due
             .into_iter()
@@ -218,14 +222,15 @@ impl LeaseManager {
             .collect();
         let command = Command::LeaseCheckpoint(pb::LeaseCheckpointRequest { checkpoints });
         let (proposal, applied) = self.proposal(Caller::NOBODY, command, None);
-        // At most one for each tick, and one for each lease with parked keep-alives.
+        // `do_send` is safe here: there is at most one message per tick, plus one per lease with
+        // parked keep-alives.
         self.raft.do_send(LeaderProposals(vec![proposal]));
         applied
     }
 
-    /// Proposes to clear the checkpoint of a lease whose keep-alives are parked. On failure they
-    /// are retried: raft refuses proposals during a leadership transfer, and if that fails, this
-    /// member stays the leader.
+    /// Proposes to clear the checkpoint of a lease whose keep-alives are parked. If the proposal
+    /// fails, the keep-alives are retried. Raft refuses proposals during a leadership transfer, and
+    /// this member stays the leader if the transfer fails.
     fn clear_checkpoint(&self, id: LeaseId, ctx: &mut Context<Self>) {
         let cleared = self.checkpoint(vec![(id, 0)]);
         ctx.spawn(cleared.into_actor(self).map(move |cleared, _, ctx| {
@@ -339,7 +344,8 @@ impl Handler<LeasesReplaced> for LeaseManager {
     type Result = ();
 
     fn handle(&mut self, LeasesReplaced(leases): LeasesReplaced, _: &mut Self::Context) {
-        // Only a follower receives a snapshot. It keeps no deadlines until it is promoted.
+        // Only a follower receives a snapshot, and a follower tracks no deadlines until it is
+        // promoted.
         self.lessor = restore(self.options, &leases);
         for reply in self.parked.drain().flat_map(|(_, replies)| replies) {
             answer(reply, RenewResult::NotPrimary);

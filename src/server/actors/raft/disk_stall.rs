@@ -1,5 +1,6 @@
-//! Reacts to a stalled WAL disk: warns the operator, and fences a follower that cannot serve.
-//! `core/raft/disk_stall.rs` detects the stall and decides how the raft node behaves.
+//! Reacts to a stalled WAL disk: warns the operator, and fences a follower that cannot serve, so
+//! that clients use another member. `core/raft/disk_stall.rs` detects the stall and decides how the
+//! raft node behaves.
 
 use std::sync::atomic::Ordering;
 

@@ -8,7 +8,7 @@ use quorate_core::raft::failover::{LeaderMove, MoveCause};
 use super::{Link, RaftActor};
 
 impl RaftActor {
-    /// `elapsed` is the time since the previous tick.
+    /// Runs the failover checks of one tick. `elapsed` is the time since the previous tick.
     pub(super) fn tick_failover(&mut self, elapsed: Duration) {
         if (self.options.tick / 2..2 * self.options.tick).contains(&elapsed) {
             self.node.place_leader();
@@ -41,7 +41,7 @@ impl RaftActor {
         }
     }
 
-    /// Starts the counters at 0, so that Prometheus sees the first move as an increase.
+    /// Starts the counters at 0, so that Prometheus sees the first leader move as an increase.
     pub(super) fn register_moves(&self) {
         for cause in MoveCause::ALL {
             self.metrics.leader_moves.with(&[cause.label()]).increment(0);

@@ -11,12 +11,13 @@ use super::{AdvanceTicks, EndQuarantine, RaftActor, TransferLeader};
 use crate::actors::lease::LeaderChanged;
 use crate::state::shared::TICKS_MISSED_MAX;
 
-/// A leader whose process was paused may have been replaced without knowing. It must not renew
-/// leases until a quorum has confirmed it.
+/// Detects pauses of the leader's process. A paused leader may have been replaced without knowing
+/// it, so it must not renew leases until a quorum has confirmed its leadership.
 pub(super) struct PauseDetector {
     last_tick: Instant,
-    /// A request ID that was drawn after the pause. IDs increase, so a read-index round with a
-    /// higher ID began after the pause, and its success confirms the leader.
+    /// A request ID allocated after the pause, or `None` if the leadership is confirmed. IDs
+    /// increase, so a read-index round with a higher ID began after the pause, and its success
+    /// confirms the leadership.
     unconfirmed_since: Option<u64>,
 }
 
@@ -50,8 +51,8 @@ impl RaftActor {
     /// Publishes the time of this tick for `Shared::ticks`, unless the leadership is unconfirmed.
     pub(super) fn publish_tick(&mut self, elapsed: Duration) {
         let shared = &self.deps.shared;
-        // Asks `shared`, not the node: if this tick has ended the leadership, other threads still
-        // see this member as the leader until the next drive.
+        // Check `shared`, not the node: if this tick has ended the leadership, other threads still
+        // see this member as the leader until the next `drive`.
         if self.node.decides_alone() {
             self.pauses.unconfirmed_since = None;
         } else if elapsed > TICKS_MISSED_MAX * self.options.tick && shared.is_leading() {
@@ -101,8 +102,8 @@ impl RaftActor {
         self.node.conf_state().voters == [self.deps.shared.member_id.0]
     }
 
-    /// A sole voter need not wait for an election timeout. It applies all committed entries first,
-    /// since one of them may add a voter.
+    /// Campaigns without waiting for an election timeout if this member is the sole voter. All
+    /// committed entries must be applied first, since one of them may add a voter.
     pub(super) fn campaign_if_alone(&mut self) {
         if self.deps.shared.leader().is_none()
             && self.is_sole_voter()
@@ -139,7 +140,7 @@ impl Handler<TransferLeader> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, TransferLeader(to): TransferLeader, ctx: &mut Self::Context) {
-        // Later proposals wait until the transfer has ended.
+        // Propose the queued writes first, because proposals are held until the transfer has ended.
         self.propose_all();
         self.node.transfer_leader(to);
         self.drive_soon(ctx);

@@ -12,7 +12,7 @@ use crate::actors::request::{Proposal, ProposalResult, ReadWaiter};
 use crate::actors::transport::Waiter;
 use crate::state::replication_stats::AppendStats;
 
-/// One batch of a transport actor, or the requests of another actor.
+/// Proposals and reads, batched by a transport actor or sent by another actor.
 #[derive(Message, Default)]
 #[rtype(result = "()")]
 pub struct Requests {
@@ -21,7 +21,8 @@ pub struct Requests {
 }
 
 impl Requests {
-    /// Proposes a command of the member itself. Raft drops it if nobody waits for the result.
+    /// Builds the request for an internal command of this member. Raft drops the proposal if the
+    /// returned receiver is dropped.
     pub fn own(id: u64, command: Command) -> (Self, oneshot::Receiver<ProposalResult>) {
         let (data, (reply, result)) =
             (LoggedCommand::new(id, command).encode(), oneshot::channel());
@@ -34,17 +35,17 @@ impl Requests {
 pub type ConfChangeCheck = Box<dyn Fn() -> Result<(), ReconfigError> + Send>;
 
 /// Proposes a conf change. The reply comes once both the state machine and the raft node have
-/// applied it. It is an error if the state machine rejected the change.
+/// applied the change. The reply is an error if the state machine rejected the change.
 ///
 /// A follower forwards the change to the leader, which silently drops it if another change is
 /// pending. The caller then waits until its own deadline.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct ChangeConf {
-    /// Its `id` is the request ID.
+    /// The conf change. Its `id` field is the request ID.
     pub change: raftpb::ConfChange,
-    /// Runs right before the change is proposed. A change that was queued behind another one may
-    /// break the quorum by then.
+    /// Runs right before the change is proposed. A change that was safe when it was queued may
+    /// break the quorum after an earlier change has been applied.
     pub allowed: ConfChangeCheck,
     pub reply: oneshot::Sender<ProposalResult>,
 }
@@ -55,13 +56,13 @@ pub struct ChangeConf {
 #[rtype(result = "()")]
 pub struct LeaderProposals(pub Vec<Proposal>);
 
-/// Replies once this member has applied up to the commit index that it has when this arrives.
+/// Replies once this member has applied up to its current commit index.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct AwaitApplied(pub ReadWaiter);
 
-/// Replies once the entry at this index is committed and in this member's WAL. Until then, no other
-/// file of the member may depend on it.
+/// Replies once the entry at this index is committed and in this member's WAL. Until then, nothing
+/// that depends on the entry may be written to any other file.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct AwaitSynced(pub Index, pub oneshot::Sender<()>);
@@ -94,9 +95,9 @@ pub struct SnapshotDone {
     pub ok: bool,
 }
 
-/// `member` is being repaired with a copy of this member's data. Keeps the raft log in memory, so
-/// that it can catch up from that copy without a snapshot. Send this before taking the copy, and
-/// again when the transfer has ended.
+/// Keeps the raft log in memory while `member` is repaired with a copy of this member's data, so
+/// that `member` can catch up from that copy without a snapshot. Send this before taking the copy,
+/// and again when the transfer has ended.
 #[derive(Message, Clone, Copy, PartialEq, Eq, Debug)]
 #[rtype(result = "()")]
 pub struct HoldLog {
@@ -127,7 +128,7 @@ pub struct ConfChanged {
     pub answer: Option<(Waiter, ProposalResult)>,
 }
 
-/// Asks for the status of the raft node.
+/// Returns the status of the raft node.
 #[derive(Message, Clone, Copy, Debug)]
 #[rtype(result = "quorate_core::raft::Status")]
 pub struct GetStatus;

@@ -4,7 +4,8 @@
 //! - out: `Append` and `SyncCommit` to the WAL writer, `Apply` to the applier, `Send` to the peer
 //!   network, `LeaderChanged` to the lease manager
 //!
-//! Handlers only queue work. Once the mailbox is empty, `drive` does it all as one batch:
+//! Handlers only queue work. Once the mailbox is empty, `drive` processes the queued work as one
+//! batch:
 //!
 //! 1. It proposes the queued writes (`proposals.rs`), and requests a read index for the queued
 //!    reads (`read_index.rs`).
@@ -12,8 +13,9 @@
 //!    (`persist.rs`).
 //! 3. It sends committed entries to the applier (`apply_queue.rs`).
 //!
-//! The actor never waits for a disk. A committed entry may go to the applier before this member's
-//! WAL has it. Whoever writes to the disk first waits for that, with `AwaitSynced`.
+//! The actor never waits for a disk. A committed entry may reach the applier before this member's
+//! WAL has it. So an actor that writes the entry's effects to disk must first wait for the WAL,
+//! with `AwaitSynced`.
 
 mod apply_queue;
 mod disk_stall;
@@ -93,11 +95,11 @@ pub struct RaftActor {
     retention: Retention,
     pauses: PauseDetector,
     disk_stalled_since: Option<Instant>,
-    /// For `/v2/stats`. `None` unless the v2 API is served.
+    /// Append statistics for `/v2/stats`. `None` unless the v2 API is served.
     append_stats: Option<AppendStats>,
 
     is_drive_scheduled: bool,
-    /// The messages and proposals since the last drive.
+    /// The number of messages and proposals since the last `drive`.
     work: usize,
     /// Set by `DropWaiters`. Later requests are dropped.
     is_stopping: bool,
@@ -117,7 +119,7 @@ impl RaftActor {
     pub fn new(mut node: Node, deps: Dependencies, options: Options) -> Self {
         let share = deps.shared.scheduler.plan().raft_log;
         let backlog_bytes_max = share.saturating_mul(2);
-        // The node's hard limit is higher, because delayed proposals reach it all at once.
+        // Give the node a higher hard limit, because delayed proposals reach the node all at once.
         node.limit_backlog(backlog_bytes_max.saturating_mul(2));
         RaftActor {
             node,
@@ -185,7 +187,7 @@ impl RaftActor {
         let (view, committed) = (&self.deps.shared.raft, self.node.committed());
         view.term.store(self.node.term().0, Ordering::Release);
         view.committed.store(committed.0, Ordering::Release);
-        // Stored last, so a thread that sees the flag also sees every earlier commit index.
+        // Store this flag last, so that a thread that sees it also sees every earlier commit index.
         view.decides_alone.store(self.node.decides_alone(), Ordering::Release);
         self.metrics.proposals_committed.set(committed.0 as f64);
     }
@@ -233,7 +235,7 @@ impl RaftActor {
         self.report_wal_lag();
         self.tick_proposals();
         self.tick_reads();
-        // Holds on the raft log also expire while nothing is applied.
+        // Trim on every tick, so that holds on the raft log expire even while nothing is applied.
         self.trim_log();
         self.retention.memory_used.set(self.node.log_bytes() as f64);
         self.drive_soon(ctx);

@@ -14,8 +14,8 @@ use crate::actors::peer_messages::Send;
 use crate::state::replication_stats::AppendStats;
 
 impl RaftActor {
-    /// Feeds a peer's message to the node. Returns false if it proves that this member has lost WAL
-    /// entries, which stops the member.
+    /// Feeds a peer's message to the node. If the message proves that this member has lost WAL
+    /// entries, stops the member and returns false.
     pub(super) fn step(&mut self, message: raftpb::Message) -> bool {
         let from = MemberId(message.from);
         match self.node.step(message) {
@@ -38,7 +38,7 @@ impl RaftActor {
         true
     }
 
-    /// Never waits: if the network's mailbox is full, the messages are dropped.
+    /// Sends `messages` without waiting. If the network's mailbox is full, they are dropped.
     pub(super) fn send_to_peers(&mut self, messages: Vec<raftpb::Message>) {
         let Some(peers) = &self.deps.peers else { return };
         if let Some(stats) = &mut self.append_stats {

@@ -1,8 +1,8 @@
 //! Sends entries and the hard state to the WAL writer, and tracks which writes have finished.
 //!
-//! A hard state in which only the commit index changed is not written by itself. It goes with the
-//! next entries, after a whole tick without entries, or at shutdown; etcd does not sync it either.
-//! So a lone put wakes the WAL writer once, not twice.
+//! A hard state in which only the commit index changed is not written immediately. It is written
+//! with the next entries, after a full tick without entries, or at shutdown. etcd does not sync
+//! such a change either. So a single put wakes the WAL writer once, not twice.
 
 use std::sync::atomic::Ordering;
 
@@ -22,17 +22,18 @@ pub(super) struct WalProgress {
     pub(super) in_flight: usize,
     /// The number of the last finished write.
     pub(super) persisted: u64,
-    /// The newest hard state, until a write carries it.
+    /// The newest hard state, if it has not been sent to the WAL writer yet.
     pub(super) unsaved_state: Option<raftpb::HardState>,
-    /// If set, more entries are likely to follow, and can carry `unsaved_state`.
+    /// Whether entries were appended during this tick. If so, more are likely to follow, and
+    /// `unsaved_state` can be written with them.
     had_entries_this_tick: bool,
-    /// The applier and the timekeeper each have at most one of these.
+    /// Pending `AwaitSynced` requests: at most one each from the applier and the timekeeper.
     awaited: Vec<AwaitSynced>,
     lag: WalLag,
 }
 
 impl RaftActor {
-    /// Sends a write to the WAL writer. It reports `Persisted` only if there is a `number`.
+    /// Sends a write to the WAL writer, which reports `Persisted` only if `number` is set.
     pub(super) fn append(
         &mut self,
         number: Option<u64>,
@@ -52,12 +53,13 @@ impl RaftActor {
         self.wal.in_flight = self.node.in_flight();
     }
 
-    /// Has the WAL writer sync the newest commit index.
+    /// Makes the WAL writer sync the newest commit index.
     pub(super) fn sync_commit(&mut self) {
         self.deps.wal.do_send(SyncCommit(self.wal.unsaved_state.take()));
     }
 
-    /// Tells other threads how far the WAL holds committed entries.
+    /// Publishes the last index that is both committed and in the WAL, and replies to the
+    /// `AwaitSynced` requests up to that index.
     pub(super) fn publish_synced(&mut self) {
         let (shared, synced) = (&self.deps.shared, self.node.synced());
         shared.set_synced(synced);
@@ -82,7 +84,7 @@ impl RaftActor {
             self.append(None, None, Vec::new());
         }
         // etcd's tests expect an idle leader to hit this failpoint with each heartbeat. Here only a
-        // write hits it, so an empty one is sent.
+        // WAL write hits it, so send an empty write.
         if failpoint::is_set!("raftBeforeSave")
             && self.node.is_leader()
             && let Some(number) = self.node.probe_disk()

@@ -1,5 +1,5 @@
-//! Proposes writes and membership changes to the raft node. Without a leader, during a
-//! leadership transfer, and while this follower is fenced, they stay queued.
+//! Proposes writes and membership changes to the raft node. Proposals stay queued while there is no
+//! leader, during a leadership transfer, and while a stalled disk fences this follower.
 //!
 //! Queued writes are proposed together, because each proposal costs every follower a message and an
 //! fsync. While the leader's WAL is busy, writes accumulate here: see `Node::may_gather`.
@@ -20,7 +20,7 @@ use crate::actors::transport::Waiter;
 /// batch as one message, which should be no larger than raft's own appends.
 const PROPOSED_BYTES: usize = 1 << 20;
 
-/// Whether a proposal is made again under the next leader.
+/// Whether a proposal that is lost in a leader change is retried under the next leader.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Retry {
     IfLost,
@@ -34,14 +34,14 @@ pub(super) struct Proposals {
     queued: Vec<Proposal>,
     /// Followers' writes that are not proposed yet.
     forwarded: Vec<raftpb::Message>,
-    /// The size of `queued` and `forwarded`.
+    /// The total size of the entries in `queued` and `forwarded`.
     bytes: usize,
     /// For how many ticks the proposals have waited for a leader.
     held_ticks: usize,
     /// Membership changes that wait for a leader, or for an earlier change.
     changes: VecDeque<ChangeConf>,
-    /// The callers of what was proposed since the last `Apply`, by request ID. They move to the
-    /// applier with the next `Apply`, which saves waking it just for them.
+    /// The callers of the proposals made since the last `Apply`, with their request IDs. They are
+    /// sent with the next `Apply`, which saves a separate wake-up of the applier.
     waiters: Vec<(u64, Waiter, Option<Attempt>)>,
     /// With this many bytes of unapplied entries, a leader delays proposals.
     pub(super) backlog_bytes_max: usize,
@@ -85,11 +85,11 @@ impl Proposals {
             self.bytes -= cancelled.data.len();
         }
         self.changes.retain(|change| !change.reply.is_closed());
-        // Without a quorum there is no `Apply`, so these would pile up.
+        // Without a quorum no `Apply` takes the waiters, so cancelled waiters would pile up.
         self.waiters.retain(|(_, waiter, _)| !waiter.is_closed());
     }
 
-    /// Drops this member's proposals. Those of followers are still proposed.
+    /// Drops this member's own proposals, but keeps the proposals that followers have forwarded.
     pub(super) fn clear(&mut self) {
         let old = std::mem::replace(self, Proposals::new(self.backlog_bytes_max));
         for message in old.forwarded {
@@ -107,15 +107,16 @@ impl RaftActor {
             return;
         }
         proposals.held_ticks += 1;
-        // Other members' callers cannot cancel here, so their writes wait only for one election.
+        // Drop forwarded writes after one election, because this member cannot tell when their
+        // callers have given up.
         let is_overdue = proposals.held_ticks > 2 * self.node.election_ticks();
         if is_overdue || proposals.bytes > proposals.backlog_bytes_max {
             proposals.take_forwarded();
         }
     }
 
-    /// Fails the queued writes whose clients try another member. Callers whose entries may still
-    /// commit keep waiting.
+    /// Fails the queued writes whose clients will retry on another member. Callers whose entries
+    /// may still commit keep waiting.
     pub(super) fn refuse_proposals(&mut self) {
         for proposal in self.proposals.queued.extract_if(.., |it| it.reply.is_refusable()) {
             self.proposals.bytes -= proposal.data.len();
@@ -124,16 +125,16 @@ impl RaftActor {
         }
     }
 
-    /// Whether writes should accumulate because the WAL is busy, up to the size of one append.
-    /// `Persisted` ends the wait or, if the disk hangs, the second tick.
+    /// Whether writes should accumulate because the WAL is busy, up to the size of one append. The
+    /// wait ends with `Persisted`, or at the second tick if the disk hangs.
     pub(super) fn is_waiting_for_wal(&self) -> bool {
         let is_busy = self.node.may_gather() || self.is_append_pipeline_full();
         is_busy && self.proposals.bytes < PROPOSED_BYTES
     }
 
     /// Whether writes should wait because this leader has too many unapplied entries. Each member
-    /// bounds its writes in flight, so this slows all clients down. If the queue grows as large as
-    /// the backlog even so, it goes to the node, which accepts or refuses it.
+    /// bounds its writes in flight, so the delay slows all clients down. If the queued writes still
+    /// reach `backlog_bytes_max`, they are passed to the node, which accepts or refuses them.
     pub(super) fn delay_for_backlog(&mut self) -> bool {
         let limit = self.proposals.backlog_bytes_max;
         if !self.node.is_leader() || self.node.backlog_bytes() < limit {
@@ -145,14 +146,16 @@ impl RaftActor {
         self.proposals.bytes < limit
     }
 
-    /// Whether a new proposal would only wait for a sole voter's WAL writer, which starts the next
-    /// write after its fsync. Other voters could commit it without this disk.
+    /// Whether this member is the sole voter and has a WAL write in flight. A new proposal would
+    /// then only wait for that write's fsync. With other voters, a proposal could commit without
+    /// this disk.
     fn is_append_pipeline_full(&self) -> bool {
         self.wal.in_flight > 0 && self.node.decides_alone() && !self.node.disk_lags()
     }
 
-    /// Proposes all queued writes, forwarded ones first. None may be left behind: a stream of
-    /// `LeaderProposals`, which never wait, could keep the WAL busy and starve them.
+    /// Proposes all queued writes, forwarded writes first. None may be left in the queue:
+    /// `LeaderProposals` never wait, so a stream of them could keep the WAL busy and starve the
+    /// queued writes.
     pub(super) fn propose_all(&mut self) {
         if self.node.awaits_leader() {
             return;
@@ -161,7 +164,8 @@ impl RaftActor {
             self.step(message);
         }
         if self.node.is_fenced() {
-            // This member could not apply them, so they would take effect without an answer.
+            // Hold this member's own writes. It cannot apply them while fenced, so they would take
+            // effect without a reply.
             return;
         }
         self.proposals.bytes = 0;

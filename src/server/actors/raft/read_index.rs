@@ -1,15 +1,16 @@
 //! Linearizable reads, with raft's ReadIndex protocol.
 //!
 //! A read waits for two things. First, the leader confirms its leadership with a quorum (a
-//! read-index round) and returns its commit index. Then this member applies up to that index. All
-//! reads that are queued when a round starts share it. A round outlasts a leader change: the node
-//! asks the new leader, and any index that was confirmed after a read began is valid for it.
+//! read-index round) and returns its commit index. Then this member applies up to that index. A
+//! round serves all reads that are queued when it starts. A round survives a leader change: the
+//! node repeats the request to the new leader, because a read may use any index that was confirmed
+//! after the read began.
 //!
 //! A sole voter needs no round. **Invariant**: while `Node::decides_alone`, the actor publishes
-//! each commit index to local readers before it tells any peer. So even if a removed member or a
-//! just promoted learner acknowledges a write first, the next read here sees it. No other member
-//! can become leader without this member's vote, and `decides_alone` is published as false before
-//! that vote is sent.
+//! each commit index to local readers before it sends that index to any peer. So even if a removed
+//! member or a newly promoted learner acknowledges a write first, the next local read sees the
+//! write. No other member can become leader without this member's vote, and `decides_alone` is
+//! published as false before that vote is sent.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -32,13 +33,13 @@ struct ReadIndexRound {
     waiters: Vec<ReadWaiter>,
 }
 
-/// Linearizable reads, by what they wait for.
+/// Pending linearizable reads, grouped by what they are waiting for.
 #[derive(Default)]
 pub(super) struct Reads {
-    /// These wait for the next round.
+    /// Reads that wait for the next round to start.
     pub(super) queued: Vec<ReadWaiter>,
     round: Option<ReadIndexRound>,
-    /// These wait until their read index is applied. Sorted by index.
+    /// Reads that wait for their read index to be applied, sorted by that index.
     unapplied: VecDeque<(Index, Vec<ReadWaiter>)>,
 }
 

@@ -15,46 +15,52 @@ use tokio::time::Instant;
 
 use super::{HoldLog, RaftActor, SnapshotDone, VersionLowered};
 
-/// The default size limit, which a small memory budget lowers. `catch_up_entries` limits the number
-/// of entries.
+/// The default size limit of the in-memory raft log. A small memory budget lowers it. The number of
+/// entries is limited separately, by `catch_up_entries`.
 const LOG_BYTES: usize = 64 << 20;
-/// The limit while no member seems to lag. It is not 0, because a follower does not know the
-/// others' progress, and may become the leader.
+/// The size limit while no member seems to lag. It is not 0, because a follower does not know the
+/// other members' progress, and may become the leader.
 const LOG_BYTES_REPLICATED: usize = 16 << 20;
 /// A member that has just connected counts as lagging for this long.
 const CATCH_UP_TIME: Duration = Duration::from_secs(5);
-/// The limit in a single-node cluster. It is small, so that entry buffers are reused while they are
-/// still in the CPU cache. A member that joins later gets a snapshot.
+/// The size limit in a single-node cluster. It is small, so that entry buffers are reused while
+/// they are still in the CPU cache. A member that joins later gets a snapshot.
 const LOG_BYTES_ALONE: usize = 64 << 10;
-/// The limit during a hold, when the number of entries is unlimited. Without the entries that
-/// follow its snapshot, the receiver would need another one. A larger store takes longer to
-/// transfer, so its size is the limit instead. The memory budget caps both.
+/// During a hold, the size limit is `min(max(LOG_BYTES_HELD, store size), memory budget)`, and the
+/// number of entries is unlimited. Without the entries that follow its snapshot, the receiver would
+/// need another snapshot. The limit grows with the store, because a larger store takes longer to
+/// transfer.
 const LOG_BYTES_HELD: usize = 512 << 20;
 /// How long the raft log is held after a follower received a snapshot, or was found to need one.
 const HOLD_AFTER_SNAPSHOT: Duration = Duration::from_secs(30);
 /// The longest hold while a member installs a snapshot or a repair copy, and catches up.
 const HOLD_AFTER_COPY: Duration = Duration::from_secs(300);
-/// `HOLD_AFTER_COPY` grows by the time it takes to install the store at this rate.
+/// The assumed install rate. A hold lasts up to `HOLD_AFTER_COPY` plus
+/// `store size / INSTALL_BYTES_PER_S` seconds.
 const INSTALL_BYTES_PER_S: u64 = 16 << 20;
-/// The longest hold during the transfer of a copy, in case its end is never reported.
+/// The longest hold during the transfer of a repair copy, in case the end of the transfer is never
+/// reported.
 const HOLD_DURING_COPY: Duration = Duration::from_secs(3600);
 
-/// When a [`HoldLog`] ends.
+/// The conditions that end a [`HoldLog`].
 struct RepairHold {
     until: Instant,
-    /// The member is running again once it acknowledges an entry after this one.
+    /// The last raft index when the hold began. The repaired member counts as running again once it
+    /// acknowledges a later entry.
     last: Index,
 }
 
-/// The limit of the in-memory raft log, and the followers for which it is raised.
+/// The size limit of the in-memory raft log, and the followers for which the log is held.
 pub(super) struct Retention {
     pub(super) bytes_max: usize,
     pub(super) memory_used: metrics::Gauge,
-    /// When a follower was found to need a snapshot, or received it. `None` during the transfer.
+    /// For each follower, when it was found to need a snapshot, or when it received the snapshot.
+    /// `None` during the transfer.
     pub(super) snapshots: HashMap<MemberId, Option<Instant>>,
-    /// The members that receive or install a copy for their repair.
+    /// The members that are receiving or installing a repair copy.
     repairs: HashMap<MemberId, RepairHold>,
-    /// Whether even the raised limit was exceeded. That is logged once for each hold.
+    /// Whether the raft log has outgrown its size limit during the current hold. This is logged
+    /// once per hold.
     has_overflowed: bool,
     /// Whether a follower needs a newer snapshot than the node offers.
     pub(super) is_snapshot_wanted: bool,
@@ -63,7 +69,7 @@ pub(super) struct Retention {
 }
 
 impl Retention {
-    /// `budget` is the raft log's share of the memory budget.
+    /// Starts without holds. `budget` is the raft log's share of the memory budget.
     pub(super) fn new(budget: usize) -> Self {
         Retention {
             bytes_max: budget.min(LOG_BYTES),
@@ -81,8 +87,8 @@ impl RaftActor {
     /// Offers a snapshot, because `member` needs entries that were already trimmed.
     pub(super) fn snapshot_wanted(&mut self, member: MemberId) {
         self.retention.is_snapshot_wanted = true;
-        // The node sends the snapshot when it next hears from the member. Until then, the raft log
-        // must keep the entries after the offered index.
+        // Hold the raft log from now on. The node sends the snapshot only when it next hears from
+        // the member, and the entries after the offered index must be kept until then.
         let now = Instant::now();
         if let Some(since) = self.retention.snapshots.entry(member).or_insert(Some(now))
             && since.elapsed() >= HOLD_AFTER_SNAPSHOT
@@ -96,8 +102,8 @@ impl RaftActor {
         }
     }
 
-    /// If a snapshot is wanted, offers one at the settled index. The data is exported only when it
-    /// is sent, so it may be newer.
+    /// If a snapshot is wanted, offers one at the last index that is both applied and synced. The
+    /// data is exported only when the snapshot is sent, so it may be newer than that index.
     pub(super) fn offer_wanted_snapshot(&mut self) {
         let index = self.node.last_settled();
         if self.retention.is_snapshot_wanted
@@ -121,12 +127,14 @@ impl RaftActor {
         let needless = by_count.max(node.last_beyond(self.retention.bytes_max).0);
         let install_time = self.install_time();
         self.retention.snapshots.retain(|to, arrived| {
-            // The end of a transfer to a removed member is not reported.
+            // Also drop the holds of removed members, because the end of a transfer to a removed
+            // member is never reported.
             arrived.is_none_or(|at| at.elapsed() < install_time)
                 && shared.published.load().members.get(*to).is_some()
         });
-        // A receiver accepts entries during its install until its backlog is full, so it may start
-        // to lag only later. An unreachable receiver does not extend the hold.
+        // A snapshot's receiver keeps accepting entries during the install until its backlog is
+        // full, so it may start to lag only later. The hold is extended for a lagging receiver,
+        // unless it is unreachable.
         let useful = node.first_index().0.saturating_sub(1)..needless;
         let is_awaited = self.retention.snapshots.iter().any(|(to, arrived)| {
             arrived.is_none_or(|at| at.elapsed() < HOLD_AFTER_SNAPSHOT)
@@ -141,16 +149,17 @@ impl RaftActor {
     }
 
     /// Returns the index at which the cluster version was lowered, if the raft log can be trimmed
-    /// up to there. Returns 0 while a follower needs earlier entries.
+    /// up to that index. Returns 0 while a follower needs earlier entries.
     ///
-    /// A new member of the older release would exit at the earlier entry that set the higher
-    /// version. With that entry trimmed, it gets a snapshot instead.
+    /// A new member of the older release would exit when it applied the entry that set the higher
+    /// version. With that entry trimmed, the new member gets a snapshot instead.
     fn lowered(&self) -> Index {
         let lowered = self.retention.version_lowered;
         if !self.node.is_leader() || self.node.first_index() > lowered {
             return Index(0);
         }
-        // A follower that has acknowledged nothing is probably new.
+        // A follower that has acknowledged nothing is probably new, so it does not prevent
+        // trimming.
         let holds = |peer: &PeerProgress| peer.matched.0 == 0 || peer.matched >= lowered;
         if self.node.status().progress.iter().all(holds) { lowered } else { Index(0) }
     }
@@ -173,8 +182,8 @@ impl RaftActor {
         let applied = self.node.last_settled();
         let held = self.log_is_held();
         if !held {
-            // Keep no more than configured: operators set a low number to save memory, or to force
-            // snapshots.
+            // Keep at most `catch_up_entries`: operators set a low number to save memory, or to
+            // force snapshots.
             let keep = self.options.catch_up_entries;
             let to = Index(applied.0.saturating_sub(keep));
             self.node.compact(to.max(self.lowered().min(applied)));

@@ -89,7 +89,7 @@ impl Handler<Tick> for RaftActor {
     }
 }
 
-/// Otherwise it would renew leases that its successor expires.
+/// A paused leader could otherwise renew leases that its successor is expiring.
 #[test]
 fn a_leader_that_was_paused_counts_as_replaced_until_a_quorum_has_answered() {
     with_member(async |rig| {
@@ -140,7 +140,7 @@ async fn lead_a_silent_member(rig: &mut Rig) {
 }
 
 async fn last_index(raft: &Addr<RaftActor>) -> u64 {
-    // The first message may be handled before a pending drive.
+    // Query twice, because the first query may be handled before a pending `drive`.
     raft.send(GetStatus).await.unwrap();
     raft.send(GetStatus).await.unwrap().last_index.0
 }
@@ -163,7 +163,7 @@ fn pass_on(raft: &Addr<RaftActor>) {
     }]));
 }
 
-/// Each append costs every follower an fsync.
+/// Batching matters because each append costs every follower an fsync.
 #[test]
 fn a_leader_proposes_together_what_comes_while_its_log_writes() {
     with_member(async |rig| {
@@ -321,8 +321,8 @@ fn requests_that_raft_has_not_taken_end_with_it() {
     });
 }
 
-/// A stream of lease revokes would keep the WAL busy and starve queued writes. During a leadership
-/// transfer, the node would refuse them.
+/// Queued writes must not be left behind. A stream of lease revokes would keep the WAL busy and
+/// starve them, and during a leadership transfer the node would refuse them.
 #[test]
 fn what_waits_is_proposed_with_a_revoke_and_before_a_transfer() {
     with_member(async |rig| {
@@ -400,7 +400,7 @@ impl Handler<Trim> for RaftActor {
     }
 }
 
-/// Member 3 got a snapshot 40 s ago.
+/// Pretends that member 3 received a snapshot 40 s ago.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct SnapshotArrivedEarlier;
@@ -464,7 +464,7 @@ fn is_held_beyond(keep: Keep, hold: fn(&Rig)) {
         assert!(add_learner(rig, 3).await);
         hold(rig);
         rig.raft.do_send(keep);
-        // A refused change is an entry too.
+        // Append one more entry: a refused conf change also enters the raft log.
         assert!(!add_learner(rig, 3).await);
         let status = rig.raft.send(GetStatus).await.unwrap();
         let (term, index) = (status.term.0, status.last_index.0);
@@ -511,7 +511,7 @@ fn a_leader_with_a_backlog_delays_proposals_until_it_is_applied() {
         let _first = propose_empty(200);
         let index = before + 1;
         reach(index).await;
-        // So that the next proposal does not merely wait for the WAL.
+        // Let the WAL finish, so that only the backlog can delay the next proposal.
         let view = &rig.shared.raft;
         while view.persisted.load(Ordering::Acquire) < view.appended.load(Ordering::Acquire) {
             tokio::time::sleep(Duration::from_millis(1)).await;

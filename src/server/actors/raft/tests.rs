@@ -84,7 +84,8 @@ fn what_is_not_in_the_log_is_applied_but_neither_acknowledged_nor_written() {
         assert_eq!(rig.shared.published.load().applied, Index(index));
         let (reply, mut flushed) = oneshot::channel();
         rig.applier.do_send(Flush(reply));
-        // The applier handles the flush before this, and the committer would get its batch.
+        // Use a no-op message as a barrier: once it is handled, the applier has processed the
+        // flush, and would have sent its batch to the committer.
         rig.applier.send(SetDiverged(None)).await.unwrap();
         assert_eq!(rig.acted().await, []);
         assert_eq!(rig.shared.settled().index, before);
@@ -209,7 +210,8 @@ fn an_apply_has_a_bounded_number_of_entries_and_bytes() {
     assert_eq!(counts, [2, 2, 10_241, 16_384, 13_371]);
 }
 
-/// The entries need more `Apply` messages than may be in flight, and only `Applied` wakes raft.
+/// The entries need more `Apply` messages than may be in flight, so raft has to send the rest when
+/// `Applied` arrives.
 #[test]
 fn a_member_that_is_far_behind_applies_all_entries() {
     actix::System::new().block_on(async {
@@ -276,7 +278,8 @@ fn a_proposer_of_a_change_finds_it_made() {
     });
 }
 
-/// Otherwise, after a crash, the remaining member would wait for the removed member's vote.
+/// The commit index must reach the WAL. Otherwise, after a crash, the remaining member would wait
+/// for the removed member's vote.
 #[test]
 fn the_log_says_that_a_change_of_the_members_is_committed() {
     actix::System::new().block_on(async {

@@ -1,10 +1,10 @@
 //! Repairs a damaged WAL segment or snapshot file without a peer's data, by taking a new snapshot
 //! that makes the file unnecessary.
 //!
-//! The order is essential: start a new segment, record a snapshot at an entry in it, then move the
-//! damaged files aside. After a crash before the record, startup hits the damage just as it would
-//! have without the scrub. After the record, startup reads none of the damaged files, and the next
-//! scrub finds them again.
+//! The order is essential: start a new segment, record a snapshot at an entry in that segment, then
+//! move the damaged files aside. If the member crashes before the snapshot is recorded, startup
+//! hits the damage just as it would have without the scrub. If it crashes afterwards, startup reads
+//! none of the damaged files, and the next scrub finds them again.
 
 use std::time::Duration;
 

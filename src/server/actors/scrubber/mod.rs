@@ -6,8 +6,8 @@
 //!   actors/snapshotter.rs; `RecordSnapshot` to actors/applier/mod.rs; `Requests` to
 //!   actors/raft/mod.rs
 //!
-//! If the engine is damaged, the member stops for a repair. `local_repair.rs` handles the other
-//! files.
+//! If the engine is damaged, the member stops for a repair. `local_repair.rs` repairs WAL segments
+//! and snapshot files.
 
 mod local_repair;
 mod scan;
@@ -46,7 +46,7 @@ const START_DELAY: Duration = Duration::from_mins(5);
 /// appear to end before its scheduled time.
 const TICK: Duration = Duration::from_millis(1);
 
-/// The labels of the metrics.
+/// The label values of the scrub metrics.
 const ENGINE: &str = "engine";
 const WAL: &str = "wal";
 const SNAPSHOT: &str = "snapshot";
@@ -56,8 +56,8 @@ pub struct Options {
     pub interval: Duration,
     pub data_dir: PathBuf,
     pub wal_dir: PathBuf,
-    /// Whether the engine outlives the process. If not, the member takes no snapshots, and needs
-    /// its received database.
+    /// Whether the engine is on disk. If not, the member takes no snapshots, and needs the database
+    /// that it received from the leader in order to restart.
     pub persistent: bool,
     pub auto_repair: bool,
     pub request_timeout: Duration,
@@ -77,7 +77,7 @@ pub struct Scrubber {
     pub options: Options,
 }
 
-/// Why a scrub has no result. None of these means damage.
+/// Why a scrub did not complete. None of these errors indicates damage.
 #[derive(thiserror::Error, Debug)]
 enum ScrubError {
     #[error("member is stopping")]
@@ -98,7 +98,7 @@ impl From<MailboxError> for ScrubError {
 
 /// Damaged WAL segments and snapshot files.
 struct Damaged {
-    /// Newest first.
+    /// The damaged segments, newest first.
     segments: Vec<DamagedFile>,
     snapshots: Vec<DamagedFile>,
 }
@@ -207,7 +207,7 @@ impl Scrubber {
         }
     }
 
-    /// Does `work` on a thread of low priority that may wait for the disk.
+    /// Runs `work` on a low-priority thread that may block on the disk.
     async fn offload<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> T + Send + 'static,

@@ -22,7 +22,7 @@ use crate::runtime::spawn::blocks_here;
 const BYTES_PER_SECOND: f64 = (32 << 20) as f64;
 
 impl Scrubber {
-    /// Runs `scan` with a callback that throttles it, and aborts it when the member stops.
+    /// Runs `scan` with a callback that throttles the scan, and aborts it when the member stops.
     async fn paced<T: Send + 'static>(
         &self,
         part: &'static str,
@@ -53,8 +53,8 @@ impl Scrubber {
             let is_replaced = || !Arc::ptr_eq(&engine, &this.shared.published.load().engine);
             let mut pace = |bytes| if is_replaced() { ControlFlow::Break(()) } else { pace(bytes) };
             let Err(error) = engine.scrub(&mut pace) else { return Ok(None) };
-            // Installing a snapshot removes the old files before it publishes the new engine, which
-            // is not damage.
+            // Ignore errors from a replaced engine. A snapshot install removes the old engine's
+            // files before it publishes the new engine, and that is not damage.
             if !this.shared.still_uses(&engine) {
                 return Ok(None);
             }

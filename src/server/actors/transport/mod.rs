@@ -3,12 +3,14 @@
 //! - in: `Propose`, `Read` and `Renew` from the calls on its thread; `Replies` from the applier
 //! - out: `Requests` to raft; `Renewals` to the lease manager
 //!
-//! Waking another thread costs more CPU than a put, so requests cross threads in batches. The
-//! first request wakes this actor, whose task queues up behind the calls that are ready to run. By
-//! its turn they have added their requests too, and it sends them all as one message.
+//! Waking another thread costs more CPU than a put, so requests cross threads in batches. The first
+//! request wakes this actor, whose task is scheduled behind the calls that are ready to run. By the
+//! time the actor runs, those calls have added their requests too, and it sends all requests as one
+//! message.
 //!
-//! Sends ignore the mailboxes' capacity: admission control bounds the open calls, and neither
-//! receiver ever waits for a disk.
+//! The actor sends with `do_send`, which ignores mailbox capacity. That is safe because admission
+//! control bounds the calls in flight, and neither raft nor the lease manager ever waits for a
+//! disk.
 
 mod replies;
 #[cfg(test)]
@@ -55,7 +57,7 @@ pub struct Read(pub oneshot::Sender<Result<(), RequestError>>);
 #[rtype(result = "()")]
 pub struct Renew(pub LeaseId, pub oneshot::Sender<RenewResult>);
 
-/// Sends the batch. Actix delivers it once the mailbox is empty.
+/// Makes the actor send its batch. Actix delivers this message once the mailbox is empty.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Flush;
@@ -171,7 +173,8 @@ impl Handler<Renew> for Transport {
 impl Handler<Flush> for Transport {
     type Result = ();
 
-    /// A message to a stopped actor is dropped with its reply channels, which tells the callers.
+    /// Sends the batch. If a receiving actor has stopped, the message is dropped, and the callers
+    /// see their reply channels close.
     fn handle(&mut self, _: Flush, ctx: &mut Self::Context) {
         let Batch { proposals, reads, renewals } = self.batch.take().unwrap_or_default();
         if !renewals.is_empty() {

@@ -28,7 +28,8 @@ impl Handler<Replies> for Transport {
 /// The return address of a proposal. It travels with the proposal to raft and on to the applier.
 pub struct Waiter {
     reply: oneshot::Sender<ProposalResult>,
-    /// `None` for an actor's own proposal. In an `Arc`, because cloning an `Addr` allocates.
+    /// The transport actor that delivers the reply. `None` if another actor made the proposal. It
+    /// is in an `Arc`, because cloning an `Addr` allocates.
     transport: Option<Arc<Addr<Transport>>>,
     is_refusable: bool,
 }
@@ -74,7 +75,7 @@ impl Waiter {
 pub struct ReplyBatch(SmallVec<[(Arc<Addr<Transport>>, Replies); 2]>);
 
 impl ReplyBatch {
-    /// Adds a reply. A waiter without a transport actor gets it immediately.
+    /// Adds a reply to the batch, or sends it immediately if `waiter` has no transport actor.
     pub fn add(&mut self, waiter: Waiter, result: ProposalResult) {
         let Some(transport) = waiter.transport else { return waiter.answer(result) };
         let reply = (waiter.reply, result);

@@ -32,7 +32,8 @@ impl Handler<Take> for Recorder {
     }
 }
 
-/// Keeps the `Requests` that it gets, and never replies. Creating it needs no runtime.
+/// A stand-in for raft that records `Requests` and never replies. It can be created without a
+/// runtime.
 pub struct FakeRaft {
     addr: Addr<Recorder>,
     unstarted: Mutex<Option<Mailbox<Recorder>>>,

@@ -1,10 +1,10 @@
 //! Runs the hub's jobs (history scans and response encoding) on reader threads, and accounts for
 //! the memory of responses.
 //!
-//! Responses queued in streams may use half of the `Scheduler::watch` pool. The other half is left
-//! for jobs, which wait for memory. A job that cannot get it there moves to an oversize pool, which
-//! admits one job at a time. Scans and encoders have separate oversize pools, because a scan's
-//! memory is freed only after an encoder has run.
+//! Responses queued in streams may use half of the `Scheduler::watch` memory pool. The other half
+//! is left for jobs, which wait until memory is free. A job that cannot get enough from that pool
+//! moves to an oversize pool, which admits one job at a time. Scans and encoders have separate
+//! oversize pools, because a scan's memory is freed only after an encoder has run.
 
 use std::sync::Arc;
 
@@ -22,8 +22,8 @@ use crate::scheduler::{Pool, Reservation};
 use crate::state::shared::{RevisionPin, Shared, SharedHistory};
 
 const SLICE_BYTES: usize = Cost::SLICE.bytes as usize;
-/// A response up to this size is encoded eagerly, once for all its streams. A put of the largest
-/// value fits.
+/// A response up to this size is encoded eagerly, once for all its streams. The limit is high
+/// enough for a put of the largest allowed value.
 const EAGER: Cost = Cost { keys: Cost::SMALL.keys, bytes: 4 << 20 };
 
 /// The bytes of `pool` that queued responses may still take.
@@ -38,7 +38,7 @@ pub struct Encoded {
 }
 
 impl Encoded {
-    /// An empty reservation in the pool of these events, for another encoding of them.
+    /// Returns an empty reservation for another encoding of these events, in the same memory pool.
     pub fn reserve_copy(&self, flow: Flow) -> Reservation {
         self.memory.pool().force(flow, 0)
     }
@@ -78,8 +78,8 @@ pub(super) struct Jobs {
 }
 
 impl Jobs {
-    /// Returns a copy whose jobs can, or cannot, read history that is compacted but not yet
-    /// deleted.
+    /// Returns a copy with `until_dropped` set. If it is true, jobs can read history that is
+    /// compacted but not yet deleted.
     pub(super) fn until_dropped(&self, until_dropped: bool) -> Self {
         Jobs { until_dropped, ..self.clone() }
     }
@@ -88,8 +88,8 @@ impl Jobs {
         SharedHistory::pinned(&self.shared, self.pin.as_deref()).until_dropped(self.until_dropped)
     }
 
-    /// Charges a payload to `flow`, and starts to encode it if it is small. `scan` is the memory of
-    /// the scan that has just ended.
+    /// Charges a payload's memory to `flow`, and starts to encode the payload if it is small. If a
+    /// scan has just ended, `scan` is its memory reservation.
     pub(super) fn prepare(
         &self,
         payload: Payload,
@@ -113,9 +113,10 @@ impl Jobs {
         }
         let lane = if cost.exceeds(Cost::SLICE) { Lane::Bulk } else { Lane::Small };
         let (jobs, mut memory) = (Jobs { pin, ..self.clone() }, pool.force(flow, size));
-        // Other streams may share the result, so it must not queue behind one client's reads.
+        // Schedule the encoding under `NO_FLOW`: other streams may share the result, so it must not
+        // queue behind one client's reads.
         let started = self.shared.scheduler.read(lane, NO_FLOW, move || {
-            // `prev_kv` values may be larger than estimated.
+            // Allow extra memory, because `prev_kv` values may be larger than estimated.
             let bytes_max = size + spare(&jobs.shared.scheduler.watch).min(WINDOW_MIN);
             let mut encoder = Encoder::new(selection.clone());
             if jobs.step(&mut encoder, bytes_max) != Some(Step::Done) {
@@ -139,7 +140,7 @@ impl Jobs {
         Arc::new(pin)
     }
 
-    /// The events of `prepared` for a stream of `flow`.
+    /// Returns the future that yields the encoded events of `prepared`, for a stream of `flow`.
     pub(super) fn encoding(
         &self,
         prepared: Prepared,
@@ -151,8 +152,8 @@ impl Jobs {
             Prepared::Started(started) => started.left_future(),
             Prepared::Unencoded(events) => future::ready(Err(events)).right_future(),
         };
-        // A scan's memory is charged to only one flow. Charge one byte to each that shares it, so
-        // that stall detection finds them too.
+        // A scan's memory is charged to only one flow. Charge one byte to every flow that shares
+        // the scan, so that stall detection also finds those flows.
         let mark = scan.map(|memory| memory.pool().force(flow, 1));
         let jobs = self.clone();
         MaybeDone::Future(Box::pin(async move {
@@ -179,7 +180,8 @@ impl Jobs {
         Some(Arc::new(Encoded { fragments, memory }))
     }
 
-    /// Runs the remaining slices of a scan. `needs` is the memory that the next one requires.
+    /// Runs the remaining slices of a scan. `needs` is the memory that the next slice requires, in
+    /// bytes.
     pub(super) async fn complete_scan(
         self,
         scan: Scan,
@@ -206,7 +208,7 @@ impl Jobs {
                 let bytes = needs + SLICE_BYTES;
                 if !is_alone {
                     // Jobs hold memory while they wait here, but cannot deadlock: the job in the
-                    // oversize pool never waits for more.
+                    // oversize pool never waits for more memory.
                     let more = bytes - memory.bytes();
                     tokio::select! {
                         biased;

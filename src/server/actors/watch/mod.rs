@@ -14,10 +14,11 @@
 //! 3. The response goes through the stream's `Outbox` to `api/grpc/watch.rs`, where each watcher
 //!    gets its own message. Messages that are ready are sent together.
 //!
-//! A stream may queue responses up to its window: a quarter of the free response memory, between 64
-//! KiB and 16 MiB. Beyond that, its watchers become unsynced and catch up from history, in slices,
-//! without losing events. All watchers do so when the hub's mailbox holds a quarter of the `watch`
-//! memory share. Compaction waits for unsynced watchers as it does for a list (`retention.rs`).
+//! A stream may queue responses up to its window: a quarter of the free response memory, clamped to
+//! between 64 KiB and 16 MiB. Beyond the window, the stream's watchers become unsynced and catch up
+//! from history, in slices, without losing events. All watchers become unsynced when the events in
+//! the hub's mailbox take a quarter of the `watch` memory share. Compaction waits for unsynced
+//! watchers as it does for a long range read (`retention.rs`).
 
 mod backlog;
 mod jobs;
@@ -53,15 +54,16 @@ use crate::runtime::spawn::{blocking, task};
 use crate::scheduler::Reservation;
 use crate::state::shared::{RevisionPin, Shared, SharedHistory};
 
-/// Changes just applied: whole main revisions, in order, up to `revision`.
+/// The changes that were just applied, in order, up to `revision`. A main revision is never split
+/// across messages.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Events {
     pub revision: i64,
     /// `None` if the hub is too far behind. Then watchers read the changes from history.
     pub events: Option<Arc<EventBatch>>,
-    /// The revision of a compaction applied with these changes. The pin delays its deletes until
-    /// the hub has pinned what its watchers need.
+    /// The revision of a compaction applied with these changes. The pin delays the compaction's
+    /// deletes until the hub has pinned the revisions that its watchers need.
     pub compacted: Option<(i64, RevisionPin)>,
     /// The bytes of the events, as the [`Backlog`](crate::state::hub_backlog::Backlog) counts them.
     pub bytes: usize,
@@ -84,7 +86,7 @@ pub struct StreamRequest {
     pub request: WatchRequest,
     /// For a create request: whether the client is authorized to watch the range.
     pub permission: Result<(), CancelReason>,
-    /// For an authorized create request: what the watcher is checked by from now on.
+    /// For an authorized create request: the permit used to recheck the watcher's access later.
     pub permit: Option<Permit>,
     /// The user and connection to charge the stream's work to from now on. Only a create request
     /// identifies the user.
@@ -109,24 +111,25 @@ pub struct Close(pub StreamId);
 #[rtype(result = "()")]
 struct Scanned(Scan, Reservation);
 
-/// How many changes a history scan reads before other watchers get their turn.
+/// The number of changes that a history scan reads before it yields to other watchers.
 const SCAN_BUDGET: usize = 2000;
 /// How often an otherwise idle hub collects delivery counts, to keep its metrics current.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
-/// The time between two updates of the pins of lagging streams.
+/// The interval at which the revision pins of lagging streams are updated.
 const RETENTION_INTERVAL: Duration = Duration::from_millis(100);
-/// The flow of memory and work that belong to no connection.
+/// The flow that is charged for memory and work that belong to no connection.
 pub const NO_FLOW: Flow = Flow { user: u64::MAX, connection: u64::MAX };
 
 /// The actor's state for one watch stream.
 struct Stream {
     responses: outbox::Sender,
     flow: Flow,
-    /// The scan of a large revision is abandoned once all its streams have dropped this sender.
+    /// Keeps the scan of a large revision running. The scan is abandoned once all of its streams
+    /// have dropped their senders.
     large_scan: Option<mpsc::Sender<()>>,
-    /// Resumes the task that reads the client's requests. Set while it waits for capacity.
+    /// Resumes the task that reads the client's requests. Set while that task waits for capacity.
     reader: Option<oneshot::Sender<()>>,
-    /// By watcher ID.
+    /// The permits of the stream's watchers, by watcher ID.
     permits: BTreeMap<i64, Permit>,
 }
 
@@ -139,7 +142,7 @@ pub struct WatchHub {
     retention_due: bool,
     streams: FxHashMap<StreamId, Stream>,
     checked: permits::Checked,
-    /// The streams whose last watcher has just lost its right.
+    /// The streams whose last watcher has just lost its read permission.
     denied: Vec<StreamId>,
     /// The memory reserved for [`Hub::overhead`].
     overhead: Reservation,
@@ -153,7 +156,7 @@ pub struct WatchHub {
 }
 
 impl WatchHub {
-    /// Wraps the pure `hub` in an actor.
+    /// Wraps `hub`, which does no I/O itself, in an actor.
     pub fn new(hub: Hub, shared: Arc<Shared>, exit: Exit) -> Self {
         let metrics = Metrics::global();
         WatchHub {
@@ -176,7 +179,8 @@ impl WatchHub {
         }
     }
 
-    /// Tells the hub who may get events, what the streams have sent, and how much memory is free.
+    /// Updates the hub with the watchers' permissions, the streams' delivery counts and the free
+    /// memory.
     fn update_hub(&mut self, ctx: &mut Context<Self>) {
         self.check_permits_if_changed(ctx);
         self.hub.set_spare(spare(&self.shared.scheduler.watch));
@@ -190,7 +194,7 @@ impl WatchHub {
         }
     }
 
-    /// Carries out what the hub has decided.
+    /// Carries out the hub's pending work: starts scans, sends responses and sets timers.
     fn run_effects(&mut self, ctx: &mut Context<Self>) {
         if self.hub.has_backlog() {
             self.begin_scan(ctx);
@@ -207,8 +211,8 @@ impl WatchHub {
         self.show_stats();
     }
 
-    /// Moves the hub's responses to their streams. If they come from a scan, `scan` is its memory
-    /// reservation.
+    /// Moves the hub's responses to their streams. If the responses come from a scan, `scan` is
+    /// that scan's memory reservation.
     fn send_responses(&mut self, scan: Option<&Arc<Reservation>>) {
         let mut payloads = FxHashMap::default();
         let retaining = self.retention.is_active().then(|| self.jobs.until_dropped(true));
@@ -272,19 +276,21 @@ impl WatchHub {
         self.update_hub(ctx);
         self.hub.end_scan(scan, &self.retention.history());
         self.send_responses(Some(&Arc::new(memory)));
-        // Refresh the hub's estimate of free memory: it deducted payloads that the scan's
+        // Refresh the hub's estimate of free memory. The hub has deducted payloads that the scan's
         // reservation already covers.
         self.update_hub(ctx);
         self.run_effects(ctx);
     }
 
-    /// With very many streams, even minimum windows can overdraw the pool. Stalled connections are
-    /// closed only while a reservation is waiting, so the hub requests one.
+    /// Queues a one-byte reservation while the memory pool is overdrawn, because stalled
+    /// connections are closed only while a reservation is waiting. With very many streams, even
+    /// minimum windows can overdraw the pool.
     fn wait_out_overdraft(&mut self, ctx: &mut Context<Self>) {
         let pool = &self.shared.scheduler.watch;
         if !self.is_overdrawn && pool.used() > pool.capacity() {
             self.is_overdrawn = true;
-            // Use a flow that holds no memory, so that only other flows count as blocking it.
+            // Use a flow that holds no memory, so that only other flows count as blocking the
+            // reservation.
             let (pool, flow) = (pool.clone(), Flow { connection: u64::MAX - 1, ..NO_FLOW });
             let room = async move { drop(pool.reserve(flow, 1).await) };
             ctx.spawn(room.into_actor(self).map(|(), this, _| this.is_overdrawn = false));
@@ -327,7 +333,7 @@ impl WatchHub {
     fn grant_capacity(&mut self, id: StreamId, ctx: &mut Context<Self>) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         if let Some(reader) = stream.reader.take_if(|_| self.hub.has_capacity(id)) {
-            // This fails for a stream whose `Close` is on its way.
+            // Ignore a failed send: the stream has ended, and its `Close` will follow.
             reader.send(()).ok();
         } else if stream.reader.is_some() {
             self.wait_for_room(id, ctx);
@@ -363,7 +369,9 @@ impl Handler<Events> for WatchHub {
 
     fn handle(&mut self, events: Events, ctx: &mut Self::Context) {
         self.shared.hub_backlog.taken(&events);
-        // The first `Open` skips ahead to the published state, past what is still in the mailbox.
+        // Ignore events while no stream is open, and events older than the hub's revision. The
+        // first `Open` moves the hub to the published revision, past any events still in the
+        // mailbox.
         if self.streams.is_empty() || events.revision < self.hub.revision() {
             return self.show_stats();
         }
@@ -420,7 +428,8 @@ impl Handler<StreamRequest> for WatchHub {
 
     fn handle(&mut self, ask: StreamRequest, ctx: &mut Self::Context) {
         self.update_hub(ctx);
-        // A cancellation has to take the old permit away before its ID can be used again.
+        // Send pending responses first, so that a cancelled watcher's permit is removed before its
+        // ID can be reused.
         self.send_responses(None);
         if let Some(open) = self.streams.get_mut(&ask.stream) {
             open.reader = Some(ask.room);
@@ -431,7 +440,8 @@ impl Handler<StreamRequest> for WatchHub {
             drop(history);
             if let Some((id, permit)) = created.zip(ask.permit) {
                 open.permits.insert(id, permit);
-                // Its right may have ended since it was authorized.
+                // Check the permit now, because the permission may have been revoked since the
+                // request was authorized.
                 self.check_permit(ask.stream, id, ctx);
             }
         }

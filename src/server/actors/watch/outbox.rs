@@ -1,7 +1,7 @@
 //! The queue of a watch stream's responses, from the hub to a transport thread.
 //!
-//! Unlike a channel, it wakes the stream only once a response is encoded, and wakes the hub only if
-//! that is waiting for capacity.
+//! Unlike a channel, this queue wakes the stream only once a response is encoded, and wakes the hub
+//! only if the hub is waiting for capacity.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -24,7 +24,7 @@ const IDLE_CAPACITY: usize = 32;
 #[derive(Default)]
 struct State {
     queue: VecDeque<Response<Encoding>>,
-    /// Set while the receiver has nothing to send.
+    /// The stream's waker. Set while the stream has nothing to send.
     waker: Option<Waker>,
     /// The number of responses sent since the hub last collected this count.
     delivered: usize,
@@ -42,7 +42,7 @@ impl State {
     }
 }
 
-/// The hub's end.
+/// The hub's end of the queue.
 pub(super) struct Sender(Arc<Mutex<State>>);
 
 impl Sender {
@@ -65,13 +65,13 @@ impl Sender {
         self.0.lock().error = Some(error);
     }
 
-    /// The number of responses sent since the last call.
+    /// Returns the number of responses sent since the last call.
     pub(super) fn take_delivered(&self) -> usize {
         std::mem::take(&mut self.0.lock().delivered)
     }
 
-    /// Requests a [`Delivered`] message when the queue has drained enough. Returns true instead if
-    /// it already has.
+    /// Requests a [`Delivered`] message for when the queue has drained enough. If it has already
+    /// drained enough, returns true, and no message follows.
     pub(super) fn wait_for_room(&self) -> bool {
         let mut state = self.0.lock();
         state.hub_waits = true;
@@ -100,7 +100,8 @@ pub struct Outbox {
     /// The response that is being sent, and its remaining fragments.
     sending: Option<Arc<Encoded>>,
     fragments: VecDeque<Response>,
-    /// Set if a response could not be read. The stream then ends rather than skip events.
+    /// Whether the events of a response could not be read. The stream then ends, so that it skips
+    /// no events.
     has_failed: bool,
 }
 
@@ -121,7 +122,7 @@ impl Outbox {
         }
     }
 
-    /// The error with which the hub has closed the stream, if it has.
+    /// Takes the error with which the hub closed the stream, if any.
     pub fn take_error(&self) -> Option<Status> {
         self.state.lock().error.take()
     }

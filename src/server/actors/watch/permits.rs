@@ -1,12 +1,13 @@
-//! Checks again whether watchers may get events, whenever users, roles or blocks have changed.
+//! Rechecks whether each watcher may receive events, whenever users, roles or block rules change.
 //!
-//! The applier publishes a change of users before it sends the events that follow it, and the hub
-//! looks at the published state before it handles any message. So no event that was applied after a
-//! right has ended reaches its watcher.
+//! The applier publishes an auth change before it sends any later events, and the hub checks the
+//! published state before it handles any message. So a watcher never receives an event that was
+//! applied after its user lost read permission.
 //!
-//! Such a watcher is paused. An operator who changes a role often revokes and grants again, so it
-//! is cancelled only after [`GRACE`]. A block pauses for as long as it lasts, because many programs
-//! never open a cancelled watch again.
+//! A watcher that loses its permission is paused, and cancelled only after [`GRACE`], because an
+//! operator who edits a role often revokes a permission and then grants it again. A block rule
+//! pauses a watcher for as long as the rule lasts, because many programs never reopen a cancelled
+//! watch.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,26 +22,26 @@ use tonic::Status;
 use super::WatchHub;
 use crate::state::limiter::{Holder, Policy, WatchTicket};
 
-/// How long a watcher waits for its user's right to return.
+/// How long a paused watcher waits for its user to regain read permission.
 pub const GRACE: Duration = Duration::from_secs(30);
 
-/// One change of a role can pause thousands of watchers.
+/// The minimum interval between warnings. One change to a role can pause thousands of watchers.
 const WARNING_INTERVAL_MS: u64 = 10_000;
 
-/// The rules in force have changed.
+/// The active limit rules have changed.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct RulesChanged;
 
-/// For whom a watcher was let in.
+/// The client for which a watcher was authorized, and the checks that apply to the watcher.
 pub struct Permit {
     holder: Arc<Holder>,
-    /// Whether it needs its user's right to read. It does not if authentication was off.
+    /// Whether the watcher needs its user's read permission. False if authentication was disabled.
     is_checked: bool,
-    /// Whether a block pauses it. The watcher of a waiting lock has to go on, or all behind it
-    /// would wait.
+    /// Whether a block rule pauses the watcher. The watcher of a lock waiter is exempt, or all
+    /// waiters queued behind it would stall.
     is_limited: bool,
-    /// When it is cancelled, unless that right returns.
+    /// When the watcher is cancelled, unless its user regains read permission.
     deadline: Option<Uptime>,
     _ticket: WatchTicket,
 }
@@ -56,7 +57,7 @@ impl Permit {
     }
 }
 
-/// What all permits were last checked against.
+/// The auth store and the policy that all permits were last checked against.
 #[derive(Default)]
 pub(super) struct Checked {
     auth: Arc<AuthStore>,
@@ -78,7 +79,8 @@ impl WatchHub {
             || !Arc::ptr_eq(&policy, &self.checked.policy)
         {
             let version = |auth: &AuthStore| (auth.enabled(), auth.revision());
-            // Logins also replace the published users, and change no right.
+            // Compare revisions too, because a login replaces the published auth store without
+            // changing any permission.
             let is_same = version(&state.auth) == version(&self.checked.auth)
                 && Arc::ptr_eq(&policy, &self.checked.policy);
             (self.checked.auth, self.checked.policy) = (state.auth.clone(), Arc::clone(&policy));
@@ -88,7 +90,8 @@ impl WatchHub {
         }
     }
 
-    /// Checks all watchers, or only those that wait for their right.
+    /// Checks all watchers. With `only_waiting`, checks only the watchers that are in their grace
+    /// period.
     fn check_permits(&mut self, only_waiting: bool, ctx: &mut Context<Self>) {
         let mut streams = Vec::from_iter(self.streams.keys().copied());
         streams.sort();
@@ -115,7 +118,8 @@ impl WatchHub {
             permit.deadline = None;
             return match permit.is_limited && policy.blocks_watch(client, Operation::read(key, end))
             {
-                // A block can last for days, and must not hold up compaction.
+                // Pause without pinning history: a block rule can last for days, and must not delay
+                // compaction.
                 true => self.hub.pause(stream, id, false),
                 false => self.hub.resume(stream, id),
             };
@@ -134,7 +138,8 @@ impl WatchHub {
         if deadline <= now {
             open.permits.remove(&id);
             self.hub.cancel_paused(stream, id, cancel_reason(&crate::status::permission_denied()));
-            // Some clients ignore a cancellation that they did not ask for. None ignores this.
+            // Also end the stream if this was its last watcher. Some clients ignore a cancellation
+            // that they did not request, but none ignores the end of the stream.
             if open.permits.is_empty() {
                 self.denied.push(stream);
             }
@@ -148,7 +153,8 @@ impl WatchHub {
         }
     }
 
-    /// Ends the streams whose last watcher has lost its right, behind their queued responses.
+    /// Ends the streams whose last watcher has lost its permission. Their queued responses are
+    /// still sent first.
     pub(super) fn end_denied_streams(&mut self) {
         for stream in std::mem::take(&mut self.denied) {
             if self.streams.get(&stream).is_some_and(|open| open.permits.is_empty())

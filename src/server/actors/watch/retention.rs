@@ -1,8 +1,8 @@
 //! Pins the history that unsynced watchers need when a compaction takes effect.
 //!
 //! A watcher can become unsynced just because the server is short of memory, however fast its
-//! client reads. So a compaction cancels no watcher until it physically deletes revisions, and
-//! first waits for each lagging stream, within the limits of `shared/pins.rs`.
+//! client reads. So a compaction cancels watchers only when it physically deletes revisions. Before
+//! deleting, it waits for each lagging stream, within the limits of `shared/pins.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ impl Retention {
         !self.pins.is_empty()
     }
 
-    /// Whether a watcher may lag behind a compaction. Otherwise compacted `prev_kv` values are
+    /// Whether any watcher may still need compacted history. If not, compacted `prev_kv` values are
     /// hidden as in etcd, even if they are not deleted yet.
     pub(super) fn is_active(&self) -> bool {
         self.has_pins() || self.shared.published.load().store.compact_revision() > self.compacted
@@ -45,7 +45,8 @@ impl Retention {
         self.update(hub);
     }
 
-    /// Cancels the watchers whose history is dropped, and pins what the others still need.
+    /// Cancels the watchers whose history has been dropped, and pins the history that the other
+    /// watchers still need.
     pub(super) fn update(&mut self, hub: &mut Hub) {
         let floor = self.shared.pins.floor();
         hub.compacted(floor);

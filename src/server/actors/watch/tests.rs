@@ -19,7 +19,7 @@ use crate::scheduler::Scheduler;
 use crate::state::limiter::Holder;
 use crate::state::shared::tests::Bench;
 
-/// The memory for watches.
+/// The memory budget for watches.
 const SHARE: usize = 4 << 20;
 
 /// A hub whose store the test changes.
@@ -103,7 +103,7 @@ async fn events(responses: &mut Outbox) -> Vec<mvccpb::Event> {
     response.expect("an answer in time").expect("the stream is open").0.message().events
 }
 
-/// The keys of the next responses, which have `count` events.
+/// Reads responses until `count` events have arrived, and returns their keys.
 async fn keys(responses: &mut Outbox, count: usize) -> Vec<String> {
     let mut keys = Vec::new();
     while keys.len() < count {
@@ -162,7 +162,7 @@ fn a_watcher_without_its_right_keeps_its_history_and_is_cancelled_after_the_grac
             name,
         }))
         .await;
-        // This one was authorized just before the deletion.
+        // This watcher was authorized just before its user was deleted.
         let mut racing = rig.watch_as_app(2).await;
         rig.put("k1", 1).await;
         rig.put("k2", 1).await;
@@ -292,7 +292,8 @@ fn a_compaction_leaves_the_previous_value_of_a_queued_event() {
         }
         let mut synced = rig.watch(1, prefix("k")).await;
         let _stalled = rig.watch(2, prefix("k")).await;
-        // Too many events to be encoded before the stream asks for them.
+        // The delete has too many events for eager encoding, so they are encoded only when the
+        // stream is polled.
         let all = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
         rig.apply(Command::DeleteRange(all)).await;
         let (revision, pins) = (rig.bench.revision(), rig.bench.shared.pins.clone());
