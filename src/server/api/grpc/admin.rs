@@ -22,7 +22,7 @@ use crate::member::Member;
 #[derive(Clone)]
 pub struct Admin(pub Arc<Access>);
 
-/// The rows of one list by name.
+/// The usage rows of one list (users, addresses or key prefixes), keyed by name.
 struct List(BTreeMap<Bytes, pb::Usage>);
 
 impl List {
@@ -38,8 +38,8 @@ impl List {
         self.0.get_mut(name.as_bytes()).expect("just inserted")
     }
 
-    /// The highest cost first. For the choice of rows, each connection and watcher counts as a
-    /// request, so that a client that only holds many is not left out.
+    /// Returns the top `limit` rows, highest cost first. When selecting the rows, each connection
+    /// and watcher counts as one request, so that a client with many idle ones is not left out.
     fn highest(self, limit: usize) -> Vec<pb::Usage> {
         let mut rows = Vec::from_iter(self.0.into_values());
         rows.sort_by_key(|it| Reverse(it.cost + (it.connections + it.watchers) * REQUEST_WEIGHT));
@@ -49,7 +49,7 @@ impl List {
     }
 }
 
-/// The most rows in a list, also if the caller asks for all.
+/// The maximum number of rows in a list, even if the request sets no limit.
 const ROWS_MAX: usize = 10_000;
 
 fn top(member: &Member, account: Option<&Account>, limit: u32) -> pb::TopResponse {

@@ -1,7 +1,7 @@
 //! Builds the responses of requests that go through the raft log.
 //!
-//! The state machine produces the same response on every member, so its header has only the
-//! revision. This module adds the cluster ID, this member's ID and the raft term.
+//! The state machine produces the same response on every member, so it sets only the revision in
+//! the header. This module adds the cluster ID, this member's ID and the raft term.
 
 use quorate_core::apply::Reply;
 use quorate_core::command::Command;

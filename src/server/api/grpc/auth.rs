@@ -28,8 +28,9 @@ impl Auth {
         propose(&self.0, principal, command).await
     }
 
-    /// Takes the password out of a request, so that the raft log has only its hash. But etcd 3.4
-    /// ignores the hash, and would set the empty password. For it, the password stays.
+    /// Returns the plaintext password and clears it in the request, so that the raft log gets only
+    /// the hash. If etcd 3.4 may apply the log, the plaintext stays in the request, because 3.4
+    /// ignores the hash and would set an empty password.
     fn take_password(&self, password: &mut String) -> String {
         if self.0.member.needs_etcd_3_4_compat() {
             password.clone()
@@ -73,7 +74,7 @@ impl pb::auth_server::Auth for Auth {
             if !member.needs_etcd_3_4_compat() {
                 return self.propose(&principal, Command::AuthStatus(asked)).await;
             }
-            // etcd 3.4 panics when it applies this request.
+            // Answer without a proposal, because etcd 3.4 panics when it applies this request.
             member.read_index().await?;
             let now = member.now();
             Ok(pb::AuthStatusResponse {
@@ -201,11 +202,12 @@ impl pb::auth_server::Auth for Auth {
         request: Request<pb::AuthRoleGrantPermissionRequest>,
     ) -> Result<Response<pb::AuthRoleGrantPermissionResponse>, Status> {
         let run = |grant, principal| async move {
-            // The check below needs up-to-date roles, and another member may just have acknowledged
-            // a grant or a revocation.
+            // Wait for the read index, because the check below needs up-to-date roles, and another
+            // member may just have acknowledged a grant or a revocation.
             self.0.member.read_index().await?;
             if self.0.member.published().auth.grant_leaves_wider(&grant) {
-                // This error reveals the role's permissions, which only root may see.
+                // Authorize first, because the error below reveals the role's permissions, which
+                // only root may see.
                 self.0.permit(&principal, AccessRequest::RoleGrantPermission)?;
                 return Err(status::revoke_first());
             }

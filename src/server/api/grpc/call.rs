@@ -32,7 +32,8 @@ use crate::member::{Member, UsageGuard, refusable};
 use crate::state::limiter::Receipt;
 use crate::status;
 
-/// A response of at least this many bytes is charged to its connection even before it is encoded.
+/// A response of at least this many bytes is charged to its connection's memory account even before
+/// it is encoded.
 const EARLY_CHARGE_MIN: usize = 16 << 10;
 
 static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
@@ -55,7 +56,7 @@ impl<'c> RequestContext<'c> {
         Credentials::of(self.metadata, self.extensions)
     }
 
-    /// Returns the user and connection under which the call waits in fair queues.
+    /// Returns the call's flow: the user and connection that identify it in fair queues.
     pub fn flow(self, principal: &Principal) -> Flow {
         flow_of(principal, self.account().map(Arc::as_ref))
     }
@@ -94,9 +95,10 @@ pub struct InternalCall;
 /// The entry point of every v3 call. Starts its metrics and trace, and decides whether the member
 /// accepts it.
 ///
-/// A policy for all calls belongs here: `origin` has the caller's credentials and connection, and
-/// nothing has been read or proposed yet. The inner calls of locks and elections also pass through
-/// here, marked as [`InternalCall`]. Limits need the user, so they follow the authorization.
+/// Put any policy that applies to all calls here: `origin` has the caller's credentials and
+/// connection, and nothing has been read or proposed yet. The inner calls of locks and elections
+/// also pass through here, marked as [`InternalCall`]. Rate limits and blocks depend on the user,
+/// so they are checked later, after authorization.
 fn begin_call(
     member: &Member,
     method: Method,
@@ -124,8 +126,8 @@ pub fn remote(extensions: &Extensions) -> Option<SocketAddr> {
     extensions.get::<Arc<Account>>()?.remote()
 }
 
-/// Rejects a call if its deadline has expired, or if this member is stopping, is a learner that may
-/// not serve it, or has no leader although the call requires one.
+/// Rejects a call whose deadline has expired. Also rejects it if this member is stopping, is a
+/// learner that may not serve the call, or has no leader although the call requires one.
 fn check_can_serve(
     member: &Member,
     metadata: &MetadataMap,
@@ -178,8 +180,8 @@ pub trait AnyMessage: Any + Send + Sync {
         Cost { keys: self.message().is::<PutResponse>().into(), bytes: self.length() as u64 }
     }
 
-    /// Whether a response already has a reservation in the shared memory pool. Then it is not also
-    /// charged to its connection.
+    /// Whether a response already has a reservation in the shared memory pool. Such a response is
+    /// not charged to its connection as well.
     fn is_reserved(&self) -> bool {
         false
     }
@@ -233,7 +235,7 @@ where
     let trace = call.trace.clone();
     let is_refusable = call.refusable.is_some();
     let result = {
-        // Pinned here, because each wrapper that took this large future by value would copy it.
+        // Pin this large future here, because each wrapper that took it by value would copy it.
         let running = pin!(async {
             if access.member.leader().is_none() && requires_leader(origin.metadata) {
                 // Rare steps are boxed, so that their timers do not enlarge every call's future.
@@ -278,7 +280,8 @@ struct UnaryCall<'c> {
 }
 
 impl<'c> UnaryCall<'c> {
-    /// Starts the bookkeeping. If the member refuses the call, records that and returns the error.
+    /// Starts the bookkeeping. If the member rejects the call, records the failure and returns the
+    /// error.
     fn begin(
         access: &'c Access,
         method: Method,
@@ -319,8 +322,8 @@ impl<'c> UnaryCall<'c> {
         }
     }
 
-    /// Identifies the caller, checks the permissions that can be checked before the handler, and
-    /// waits for its turn under the limits.
+    /// Authenticates the caller, checks the permissions that can be checked before the handler
+    /// runs, and waits until the rate limits admit the call.
     async fn authorize(&mut self, request: &dyn AnyRequest) -> Result<Principal, Status> {
         let principal = self.access.let_in(self.credentials, request).await?;
         self.used.labels = self.used.labels.with_user(principal.user());
@@ -328,7 +331,7 @@ impl<'c> UnaryCall<'c> {
             account.note_user(principal.user());
         }
         let turn = limited::take_turn(self.access, self.origin, &principal, request).await?;
-        // The wait was intended, so it must not make the call count as slow.
+        // Exclude the rate-limit delay, so that it does not make the call count as slow.
         self.started += turn.wait;
         self.receipt = turn.receipt;
         if let Some(record) = &mut self.audit {
@@ -340,7 +343,8 @@ impl<'c> UnaryCall<'c> {
         Ok(principal)
     }
 
-    /// Records a success. Returns the charge to the connection, if the response needs one.
+    /// Records a success. Returns the response's charge to the connection's memory account, if it
+    /// needs one.
     fn succeed(mut self, reply: &dyn AnyMessage) -> Option<metered_body::ResponseCharge> {
         if let Some(mut record) = self.audit.take() {
             record.succeed(self.access, reply.message());
@@ -394,8 +398,8 @@ impl<'c> UnaryCall<'c> {
     }
 }
 
-/// Begins a server-streaming call. Returns the call's metrics guard, which has to live as long as
-/// the stream, the authenticated caller, and the limits that its responses are charged to.
+/// Begins a server-streaming call. Returns the call's metrics guard, the authenticated caller, and
+/// the rate limits to charge the responses to. The guard has to live as long as the stream.
 pub async fn open_stream<Q: Authorize + Audited + Send + Sync>(
     access: &Access,
     method: Method,
@@ -486,7 +490,8 @@ pub(super) mod tests {
         metadata
     }
 
-    /// The request buffer must be free for reuse by the put's raft entry or by the next request.
+    /// No step of a call may keep a reference to the request buffer, so that the put's raft entry
+    /// or the next request can reuse it.
     #[test]
     fn no_step_keeps_the_memory_of_a_long_put() {
         actix::System::new().block_on(async {

@@ -41,7 +41,7 @@ impl Cluster {
         Ok(pb::MemberListResponse { header: self.header(), members: self.members() })
     }
 
-    /// The responses of this service have no revision in their header.
+    /// Returns a header with revision 0, because this service's responses carry no revision.
     fn header(&self) -> Option<pb::ResponseHeader> {
         self.0.member.header(0)
     }
@@ -122,7 +122,8 @@ impl pb::cluster_server::Cluster for Cluster {
         &self,
         request: Request<pb::MemberPromoteRequest>,
     ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
-        // A follower forwards the request with the token, so that the leader can check it again.
+        // Pass on the auth token. A follower forwards it with the request, so that the leader can
+        // authorize the caller again.
         let credentials = Credentials::of(request.metadata(), request.extensions());
         let token = credentials.token().map(str::to_string);
         let run = async |r, _| self.clone().promote(r, token.as_deref()).await;

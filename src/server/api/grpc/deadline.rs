@@ -31,7 +31,7 @@ pub fn timeout(metadata: &MetadataMap) -> Option<Duration> {
     parse(metadata.as_ref().get(&HEADER)?.as_bytes()).ok()
 }
 
-/// Whether a call has no time left when it begins.
+/// Whether a call's deadline has already expired when the call begins.
 pub fn has_expired(metadata: &MetadataMap) -> bool {
     timeout(metadata).is_some_and(|timeout| timeout < TIMEOUT_MIN)
 }
@@ -72,7 +72,7 @@ pub async fn within<T>(
 pub struct Deadline(Option<Pin<Box<Sleep>>>);
 
 impl Deadline {
-    /// Starts the timer now.
+    /// Starts a timer for the call's `grpc-timeout`, if it has one.
     pub fn of(metadata: &MetadataMap) -> Self {
         Deadline(timeout(metadata).map(|timeout| Box::pin(tokio::time::sleep(timeout))))
     }

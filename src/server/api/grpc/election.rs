@@ -1,5 +1,5 @@
 //! `v3electionpb.Election`: candidates queue under a name, and the first in the queue is the
-//! leader. The value of its key is what it announces to observers.
+//! leader. The value of the leader's key is announced to observers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -87,14 +87,14 @@ enum ObserverState {
 }
 
 /// Serves `Observe`. It follows the revisions from one leader to the next, so it misses no leader
-/// and no value. If they have been compacted, it skips to the current leader.
+/// and no value. If those revisions have been compacted, it skips to the current leader.
 struct Observer {
     caller: Caller,
     queue: Queue,
     at: ObserverState,
     /// Responses that are waiting to be sent.
     pending: VecDeque<election::LeaderResponse>,
-    /// The key and revision of the last response, so that a new lookup does not send it again.
+    /// The key and revision of the last response, so that a new lookup does not send a duplicate.
     last_sent: (Bytes, i64),
     ended: bool,
 }

@@ -1,4 +1,5 @@
-//! How calls get through a leader change, or move on to another member.
+//! Lets calls wait out a leader change, or refuses them so that the client fails over to another
+//! member.
 
 use std::hash::BuildHasher;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::auth::identity::FROM_GATEWAY;
 use crate::member::{Member, refusable};
 use crate::status;
 
-/// etcd's Go client sends this header with every call, and so does Quorate's client while it has
+/// etcd's Go client sends this header with every call. Quorate's client sends it while it has
 /// another endpoint to try.
 pub static CLIENT_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 
@@ -26,18 +27,18 @@ pub async fn await_leader(member: &Member) -> Result<(), Status> {
     in_time.map(drop).map_err(|_| status::no_leader())
 }
 
-/// Whether the client is known to repeat a refused call at its next endpoint.
+/// Whether the client is known to retry a refused call on its next endpoint.
 pub fn moves_on(member: &Member, origin: RequestContext<'_>) -> bool {
     let headers = origin.metadata.as_ref();
     member.limits().fast_failover
         && headers.contains_key(&CLIENT_VERSION)
         && !headers.contains_key(&FROM_GATEWAY)
-        // The outer call of an internal one may have had an effect already.
+        // An internal call is never refused, because its outer call may already have had an effect.
         && origin.extensions.get::<InternalCall>().is_none()
 }
 
-/// Handles one request of a stream. If the client [`moves_on`], a refusal is delayed, because the
-/// Go client opens its next stream at once, and does so without a limit.
+/// Runs one request of a stream. If the client [`moves_on`], the request may be refused. The
+/// refusal is delayed, because the Go client reopens a stream without backoff or a retry limit.
 pub async fn in_stream<T>(
     member: &Member,
     moves_on: bool,
@@ -50,7 +51,7 @@ pub async fn in_stream<T>(
     answer
 }
 
-/// A unary call that may be refused, with what is needed to recognize its retry.
+/// A unary call that may be refused, with its arrival time and a hash that identifies its retries.
 #[derive(Clone, Copy)]
 pub struct Refusable {
     identity: u64,
@@ -58,7 +59,8 @@ pub struct Refusable {
 }
 
 impl Refusable {
-    /// Values are left out of the identity, because their hash would cost every call.
+    /// Returns `None` if the call must not be refused. The hash omits the request's values, because
+    /// hashing them would slow down every call.
     pub fn of(
         member: &Member,
         method: Method,
@@ -66,7 +68,8 @@ impl Refusable {
         key: &[u8],
         request_bytes: usize,
     ) -> Option<Self> {
-        // A call that waits for other clients has many steps, and is never refused as a whole.
+        // A call that waits for other clients, such as `Lock`, has several steps and is never
+        // refused.
         (!method.waits() && moves_on(member, origin)).then(|| {
             let connection = origin.account().map(|account| account.id());
             let identity =
@@ -75,7 +78,7 @@ impl Refusable {
         })
     }
 
-    /// Waits until the refusal is due.
+    /// Delays the refusal, so that the client does not use up its retries too quickly.
     pub async fn pause(self, member: &Member, origin: RequestContext<'_>) {
         let Refusable { identity, arrived } = self;
         let deadline = deadline::timeout(origin.metadata).map(|timeout| arrived + timeout);

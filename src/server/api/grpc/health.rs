@@ -1,4 +1,5 @@
-//! `grpc.health.v1.Health`. It knows only the empty service name, which means the whole server.
+//! `grpc.health.v1.Health`. Only the empty service name is supported, which stands for the entire
+//! server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,8 @@ use super::deadline::Deadline;
 use super::response_stream::{MeteredStream, Responses};
 use crate::access::Access;
 
-/// `stops_on_defrag` is the value of the feature gate `StopGRPCServiceOnDefrag`.
+/// The health service. `stops_on_defrag` is the value of the feature gate
+/// `StopGRPCServiceOnDefrag`.
 #[derive(Clone)]
 pub struct Health {
     pub access: Arc<Access>,
@@ -28,8 +30,9 @@ const WATCH_POLL: Duration = Duration::from_millis(100);
 impl Health {
     fn serving(&self) -> ServingStatus {
         let member = &self.access.member;
-        // Until held calls time out, a member that cannot serve is no worse than etcd. Clients that
-        // check the health may have no other endpoint, and would fail their calls at once.
+        // Report an outage only after it has lasted one request timeout. Until then, calls just
+        // wait, as they do in etcd. A health-checking client may have no other endpoint, and
+        // `NOT_SERVING` would make it fail its calls at once.
         let is_lasting = member.not_serving_for() >= Some(member.limits().request_timeout);
         let refuses = member.limits().fast_failover && is_lasting;
         if refuses || member.is_stopping() || (self.stops_on_defrag && member.is_defragmenting()) {
@@ -95,7 +98,8 @@ impl pb::health_server::Health for Health {
                 tokio::select! {
                     () = member.stopped() => return None,
                     _ = member.leader_or_none_that(|_| member.is_serving() != serves), if !unknown => {}
-                    // Nothing announces a defragmentation, or that an outage has lasted.
+                    // Poll, because no event signals a defragmentation or that an outage has lasted
+                    // one request timeout.
                     () = tokio::time::sleep(WATCH_POLL), if polls && !unknown => {}
                 }
             }

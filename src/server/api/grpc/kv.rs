@@ -73,7 +73,8 @@ impl Kv {
         }
     }
 
-    /// Validates a request. To match etcd, report a quota error before an error from this check.
+    /// Validates a request. To match etcd, callers must report a quota error in preference to a
+    /// validation error.
     pub(super) fn check<Q: Authorize>(&self, request: &Q) -> Result<(), Status> {
         request.check(self.0.member.limits().txn_ops_max)
     }
@@ -149,7 +150,8 @@ impl Kv {
         self.write(command, principal, origin).await
     }
 
-    /// Reserves room for a write under `max-bytes` and `max-keys`, or refuses it.
+    /// Reserves storage for a write under the `max-bytes` and `max-keys` limits, or rejects the
+    /// write.
     async fn reserve_storage(
         &self,
         command: &Command,
@@ -241,7 +243,7 @@ impl Kv {
         let compacted = matches!(result, Err(RequestError::Apply(ApplyError::Compacted { .. })));
         if physical && (result.is_ok() || compacted) {
             // If the revision is already compacted, wait for all running compactions before
-            // returning that error.
+            // returning the `Compacted` error.
             member.compacted(if compacted { i64::MAX } else { at }).await?;
         }
         Ok(complete(member, result?))

@@ -39,12 +39,12 @@ use crate::status;
 #[derive(Clone)]
 pub struct Lease(pub Arc<Access>);
 
-/// The maximum number of concurrent renewals on one stream. They overlap because a client renews
-/// all its leases over one stream, and each renewal may need a round trip to the leader.
+/// The maximum number of concurrent renewals on one stream. Renewals run concurrently because a
+/// client renews all its leases over one stream, and each may need a round trip to the leader.
 const RENEWALS_IN_FLIGHT: usize = 64;
 
-/// The estimated memory of one list item in a response: a lease, or an attached key without its
-/// bytes.
+/// The estimated memory in bytes of one list item in a response: a lease, or an attached key (not
+/// counting the key's own length).
 const LISTED_BYTES: usize = 32;
 
 impl Lease {
@@ -82,7 +82,7 @@ impl Lease {
         propose(&self.0, &principal, Command::LeaseRevoke(request)).await
     }
 
-    /// Renews a lease, here or at the leader.
+    /// Renews a lease, either on this member or by forwarding the request to the leader.
     async fn keep_alive(
         self,
         request: pb::LeaseKeepAliveRequest,

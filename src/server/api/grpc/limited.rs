@@ -1,8 +1,8 @@
-//! Submits v3 calls to the blocks, the rates and `max-watches`.
+//! Enforces blocks, rate limits and `max-watches` on v3 calls.
 //!
 //! Only the requests that [`operations`] lists are limited. All others have to work in an
-//! emergency: keep-alives, revokes, unlocks, logins, compaction, health, and the calls of
-//! operators.
+//! emergency: keep-alives, revokes, unlocks, logins, compaction, health checks and administrative
+//! calls.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::state::limiter::{Holder, Turn};
 
 pub type AnyRequest = dyn Any + Send + Sync;
 
-/// Waits until the limits let an authenticated call go on.
+/// Waits until the limits admit an authenticated call, or fails if they reject it.
 #[inline]
 pub async fn take_turn(
     access: &Access,
@@ -34,7 +34,8 @@ pub async fn take_turn(
     principal: &Principal,
     request: &AnyRequest,
 ) -> Result<Turn, Status> {
-    // The inner calls of a lock are part of its outer call, and its cleanup must not fail.
+    // The inner calls of a lock are exempt, because its outer call has already been admitted, and
+    // its cleanup must not fail.
     if !access.member.limiter().policy().judges_requests()
         || origin.extensions.get::<InternalCall>().is_some()
     {
@@ -55,8 +56,8 @@ async fn judge(
     let of_lock;
     match &queued {
         Some((key, value)) => {
-            // Locks and elections leave it to their inner calls to identify the caller, and to
-            // fail.
+            // Lock and election calls authenticate only in their inner calls, so look up the caller
+            // here. If that fails, the inner call reports the error.
             let Ok(found) = access.principal(origin.credentials()).await else {
                 return Ok(Turn::default());
             };
@@ -73,7 +74,7 @@ async fn judge(
         return Ok(Turn::default());
     }
     if let Some(txn) = request.downcast_ref::<pb::TxnRequest>() {
-        // An invalid transaction could name a huge number of directories.
+        // Validate first, because an invalid transaction could name a huge number of directories.
         crate::access::Authorize::check(txn, access.member.limits().txn_ops_max)?;
     }
     let client = limited_client(origin.account(), principal.user());
@@ -110,7 +111,7 @@ fn operations<'a>(request: &'a AnyRequest, all: &mut Operations<'a>) {
     }
 }
 
-/// The key of a call of a lock or an election, and the value if it writes one.
+/// For a lock or election call, returns its key, and the value if the call writes one.
 fn queued_key(request: &AnyRequest) -> Option<(Bytes, Option<&[u8]>)> {
     if let Some(lock) = request.downcast_ref::<lock::LockRequest>() {
         Some((Queue::of(&lock.name).key(lock.lease), Some(b"")))
@@ -139,11 +140,11 @@ fn is_permitted(access: &Access, principal: &Principal, operations: &[Operation<
             && check(&now, principal, &RequiredPermission::Keys(needed.collect())).is_ok()
 }
 
-/// Submits the new watchers of one stream to the limits.
+/// Applies the limits to the new watchers of one stream.
 pub struct Watchers {
     account: Option<Arc<Account>>,
     is_internal: bool,
-    /// Its watchers share this.
+    /// The client (user and address) of the latest watcher, shared by that client's watchers.
     holder: Option<Arc<Holder>>,
 }
 
@@ -153,7 +154,8 @@ impl Watchers {
         Watchers { account: origin.account().cloned(), is_internal, holder: None }
     }
 
-    /// Lets in a watcher that `principal` is authorized for. It counts as a read.
+    /// Admits or rejects a watcher that `principal` is already authorized for. Creating it counts
+    /// as a read.
     pub async fn admit(
         &mut self,
         access: &Access,
@@ -166,8 +168,9 @@ impl Watchers {
         let is_limited = !self.is_internal && !is_exempt(&read);
         if is_limited && member.limiter().policy().judges_requests() {
             let turn = Box::pin(member.take_turn(client, &read, None, || true)).await;
-            // A client that reconnects names its revision, and would never ask again after a
-            // refusal. The hub pauses its watcher while a block lasts.
+            // Do not reject a watcher that has a start revision: its client may be resuming after a
+            // reconnect, and would not retry. Instead, the watch hub pauses the watcher while its
+            // client is blocked.
             if create.start_revision <= 0 {
                 turn?;
             }

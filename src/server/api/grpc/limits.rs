@@ -1,4 +1,4 @@
-//! `quoratepb.Limits`: lists, tries, adds and removes the rules of this member.
+//! `quoratepb.Limits`: lists, dry-runs, adds and removes the limit rules of this member.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,8 @@ use crate::state::limiter::{ActiveRule, LimitUse, Origin, Outcome};
 use crate::status;
 
 const OBSERVE_MAX: Duration = Duration::from_secs(60);
-/// A trial answers with lower bounds if its scans have not ended this long after the observation.
+/// How long a dry run waits for its key scans after it has finished observing requests. After this
+/// timeout, it returns the partial counts as lower bounds.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(60);
 const COUNT_POLL: Duration = Duration::from_millis(50);
 

@@ -1,8 +1,8 @@
 //! `v3lockpb.Lock`: clients queue under a name, and the first in the queue holds the lock.
 //!
 //! A client holds the lock as long as the key in its response exists, so it can make transactions
-//! conditional on that key. Each holder's key has a higher create revision than the previous one,
-//! which makes the revision a fencing token.
+//! conditional on that key. Each holder's key has a higher create revision than the previous
+//! holder's, which makes that revision a fencing token.
 
 use std::sync::Arc;
 

@@ -73,7 +73,8 @@ impl Maintenance {
         if leader.is_none() {
             errors.push("etcdserver: no leader".to_string());
         }
-        // After a lost quorum, an operator chooses the member with the highest index.
+        // Report where the WAL ends, because after a loss of quorum an operator has to choose the
+        // member with the highest index.
         if let Some(synced) = member.stalled_at().filter(|_| leader.is_none() || member.is_fenced())
         {
             errors.push(format!("the disk is stalled: the WAL ends at raft index {synced}"));

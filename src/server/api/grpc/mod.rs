@@ -1,18 +1,19 @@
 //! The gRPC services, one file or folder each, and the code that they share:
 //!
 //! - `call.rs` wraps every handler with metrics, authorization, the deadline and auditing.
-//!   `limited.rs` adds the blocks and rates of docs/limits.md.
+//!   `limited.rs` adds the client blocks and rate limits of docs/limits.md.
 //! - `unary.rs` is the fast path for frequent unary calls, which bypasses tonic.
-//!   `request_stream.rs` and `response_body.rs` do the same for watches and keep-alives.
+//!   `request_stream.rs` and `response_body.rs` bypass tonic for watches and keep-alives.
 //! - `tonic_routes.rs` serves all other calls through tonic.
-//! - `request_buffer.rs` reads ahead on request streams, and `response_stream.rs` counts and ends
-//!   response streams.
-//! - `applied_response.rs` completes the responses of writes, and `read/` runs reads.
+//! - `request_buffer.rs` reads ahead on request streams. `response_stream.rs` records the metrics
+//!   of response streams, and ends them early when necessary.
+//! - `applied_response.rs` fills in the response headers of writes, and `read/` runs reads.
 //!
 //! These terms come from admission control (docs/admission.md):
 //!
-//! - A *flow* is a user and a connection. Queues serve flows fairly.
-//! - A *lane* is a queue for reader threads or writes. Small and bulk work have separate lanes.
+//! - A *flow* is a pair of a user and a connection. Queues serve flows fairly.
+//! - A *lane* is a queue of reads that wait for a reader thread, or of writes. Small and bulk work
+//!   have separate lanes.
 //! - A *charge* counts bytes against the memory *account* of one connection.
 //! - A *reservation* takes bytes from a memory pool that all clients share.
 

@@ -1,4 +1,4 @@
-//! `quoratepb.Monitor`: the metrics, for a client that reaches only the port for gRPC.
+//! `quoratepb.Monitor`: serves the metrics to clients that can reach only the gRPC port.
 
 use std::sync::Arc;
 

@@ -25,8 +25,8 @@ use crate::auth::identity::Principal;
 use crate::state::limiter::Receipt;
 use crate::status;
 
-/// The request of `RangeStream`. It has its own type because it is validated more strictly than
-/// that of `Range`.
+/// The request of `RangeStream`. It has its own type because it is validated more strictly than a
+/// `Range` request.
 pub(super) struct ChunkedRange(pub(super) pb::RangeRequest);
 
 impl Authorize for ChunkedRange {
@@ -165,9 +165,9 @@ impl Chunks {
         if !request.count_only {
             request.limit = self.left.map_or(self.chunk_keys, |left| left.min(self.chunk_keys));
         }
-        // Only the last chunk reports the total count. So count the keys beyond a chunk only if the
-        // request's limit may make it the last. Any other last chunk has reached the end of the
-        // range, and knows the count anyway.
+        // Only the last chunk reports the total count. So count the keys beyond this chunk only if
+        // the request's limit may make it the last chunk. A chunk that is last because the range
+        // has ended has no further keys to count.
         let counts_rest = self.left.is_some_and(|left| left <= self.chunk_keys);
         let cutoff = Cutoff { bytes: CHUNK_BYTES, counts_rest };
         let answer = self.read(Query::Range(request, cutoff)).await?;
@@ -222,7 +222,7 @@ fn successor(key: &[u8]) -> Bytes {
 mod tests {
     use super::*;
 
-    /// The checks belong to the request type, so that even an unauthorized caller gets the
+    /// Validation is implemented on the request type, so that even an unauthorized caller gets the
     /// validation error first.
     #[test]
     fn the_request_itself_says_whether_it_can_be_answered_in_chunks() {

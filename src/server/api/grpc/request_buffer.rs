@@ -34,7 +34,8 @@ pub struct RequestBuffer {
 struct Buffer {
     bytes: BytesMut,
     charge: Charge,
-    /// Whether the body has ended. After `bytes`, the handler then gets `error`, if there is one.
+    /// Whether the body has ended. If so, the handler gets the remaining `bytes`, then `error` if
+    /// it is set.
     has_ended: bool,
     error: Option<Status>,
     /// Wakes the handler if it waits for bytes, or the reading task if it waits for space.
@@ -110,7 +111,7 @@ impl Body for RequestBuffer {
                 buffer.waiting = Some(cx.waker().clone());
                 return Poll::Pending;
             }
-            // Hand over the whole allocation, so that an idle stream holds no memory.
+            // Hand over the buffer's allocation too, so that an idle stream holds no memory.
             1..=PART_MAX => std::mem::take(&mut buffer.bytes),
             _ => buffer.bytes.split_to(PART_MAX),
         };

@@ -35,8 +35,8 @@ where
             let Some(part) = next(&mut body).await? else {
                 return Err(Status::internal("Unexpected EOF decoding stream."));
             };
-            // Allocate the whole message at once, with spare capacity for turning a put into its
-            // raft entry in place.
+            // Allocate space for the entire message at once, with spare capacity so that a put can
+            // be turned into its raft entry in place.
             parts.reserve(end - parts.len() + ROOM);
             parts.extend_from_slice(&part);
             end = end_of(&parts)?;

@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 use super::request_message::length_of;
 use crate::admission::metered_body::PREFIX;
 
-/// The largest chunk in which a body arrives, which is the payload of one HTTP/2 frame.
+/// The maximum size of one chunk of a request body, which is the payload of one HTTP/2 frame.
 pub(super) const PART_MAX: usize = 16 << 10;
 
 /// A stream of the uncompressed requests in a body, with the same errors as tonic's decoder. Do not

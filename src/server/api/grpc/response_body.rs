@@ -21,11 +21,11 @@ use crate::status;
 
 /// Hand a batch to hyper once it has this many bytes.
 const BATCH: usize = 32 << 10;
-/// A batch above this size contains a large response. It takes over the shared buffer's allocation,
-/// which avoids a copy and keeps that buffer small.
+/// A batch above this size contains a large response. Such a batch takes over the shared buffer's
+/// allocation, which avoids a copy and keeps the shared buffer small.
 const COPIED_MAX: usize = 2 * BATCH;
-/// A stream item of at least this many bytes skips the shared buffer if that is empty. Its length
-/// is known, so it can be encoded directly into its own allocation.
+/// A stream item of at least this many bytes bypasses the shared buffer if the buffer is empty. The
+/// item's length is known, so it can be encoded directly into its own allocation.
 const ALONE_MIN: usize = 4 << 10;
 
 thread_local! {
@@ -173,7 +173,7 @@ mod tests {
         assert!(body.is_end_stream() && body.frame().await.is_none());
     }
 
-    /// For example, the error for an oversized request has to be translated.
+    /// tonic's errors, such as the error for an oversized request, have to be translated to etcd's.
     #[tokio::test]
     async fn errors_of_the_library_end_a_stream_in_etcds_words() {
         let text = "Error, decoded message length too large: found 9 bytes, the limit is: 7 bytes";

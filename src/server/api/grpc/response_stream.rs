@@ -68,8 +68,9 @@ pub fn stopped_or_leaderless(
 }
 
 /// Like [`stopped_or_leaderless`], for watches. A member whose disk hangs (it is *fenced*) applies
-/// no changes. So it ends the stream of a client that requires a leader and is known to resume its
-/// watches at another member.
+/// no changes, so its watchers get no events. The future therefore also resolves if the member
+/// stays fenced, provided that the client requires a leader and is known to resume its watches on
+/// another member.
 pub fn stopped_or_unchanging(
     member: &Arc<Member>,
     origin: RequestContext<'_>,
@@ -121,7 +122,8 @@ fn stopped_or<E: Future<Output = Status> + Send>(
     }
 }
 
-/// Resolves once `holds`, which gets the leader or 0, has been true for [`NO_LEADER_TIMEOUTS`].
+/// Resolves once the predicate `holds` has been true for [`NO_LEADER_TIMEOUTS`] election timeouts
+/// in a row. Its argument is the leader's ID, or 0 if there is no leader.
 async fn stays(member: &Member, holds: impl Fn(MemberId) -> bool) {
     loop {
         member.leader_or_none_that(&holds).await;

@@ -16,8 +16,8 @@ use tonic::Code;
 /// alive.
 pub(super) const LARGE_VALUE: usize = 4 << 10;
 
-/// The part of a request that a log line shows. Every call holds one until it ends, so creating it
-/// for a small request allocates nothing.
+/// The part of a request that a log line shows. Every call holds an excerpt until it ends, so
+/// creating one for a small request must not allocate.
 pub enum Excerpt {
     Range(pb::RangeRequest),
     /// The request without its value, and the value's length.
@@ -29,8 +29,9 @@ pub enum Excerpt {
 }
 
 impl Excerpt {
-    /// The excerpt's keys normally point into the request buffer. The key of a large put is copied
-    /// instead, so that the raft entry or the next request can reuse that buffer.
+    /// Creates the excerpt of `request`. Its keys normally point into the request buffer. The key
+    /// of a large put is copied instead, so that the raft entry or the next request can reuse that
+    /// buffer.
     pub fn of(request: &dyn Any) -> Self {
         if let Some(put) = request.downcast_ref::<pb::PutRequest>() {
             let key = if put.value.len() >= LARGE_VALUE {

@@ -31,7 +31,8 @@ const CHUNK: usize = 32 * 1024;
 const SNAPSHOTS_MAX: usize = 8;
 /// The maximum number of running or waiting snapshots for one connection.
 const SNAPSHOTS_OF_CONNECTION_MAX: usize = 2;
-/// If a client reads nothing for this long while another waits for a slot, its snapshot is aborted.
+/// A snapshot is aborted if its client reads nothing for this long while another snapshot waits for
+/// a slot.
 const SNAPSHOT_STALL: Duration = Duration::from_secs(10);
 /// How often a waiting snapshot checks for a free slot.
 const SNAPSHOT_POLL: Duration = Duration::from_millis(100);
@@ -69,7 +70,7 @@ impl Snapshots {
         Some(ConnectionSlot { all: self.clone(), connection })
     }
 
-    /// Waits for a free slot, and aborts snapshots whose clients have stalled to get one.
+    /// Waits for a free slot. If all slots are taken, aborts a snapshot whose client has stalled.
     async fn enter(self: &Arc<Self>) -> Slot {
         loop {
             if let Some(slot) = self.try_enter() {
@@ -183,7 +184,7 @@ impl Drop for Slot {
     }
 }
 
-/// Exports the engine's whole content in bbolt's file format.
+/// Exports the engine's entire contents in bbolt's file format.
 async fn gather(
     member: Arc<Member>,
     dir: PathBuf,

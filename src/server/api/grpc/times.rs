@@ -1,4 +1,4 @@
-//! `quoratepb.Times`: when this member applied which revision.
+//! `quoratepb.Times`: maps revisions to the times at which this member applied them, and back.
 
 use std::sync::Arc;
 

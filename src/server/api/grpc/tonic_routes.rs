@@ -1,7 +1,7 @@
 //! Holds all gRPC services, and routes the calls that go through tonic.
 //!
 //! tonic sees the messages as raw bytes, and only a thin adapter around each handler knows their
-//! types. tonic's generated servers would compile its generic code again for each method.
+//! types. With tonic's generated servers, its generic code would be compiled once for each method.
 
 use std::future::ready;
 use std::sync::Arc;

@@ -141,7 +141,7 @@ fn status_name(code: Code) -> &'static str {
 }
 
 /// Whether `code` indicates a server error rather than a client error. In OpenTelemetry's
-/// conventions, only these mark a server span as failed.
+/// conventions, only server errors mark a server span as failed.
 fn is_fault(code: Code) -> bool {
     matches!(
         code,

@@ -161,8 +161,8 @@ impl StreamItem for Messages {
     }
 }
 
-/// Times how long a response takes to send. The connection polls for the next response only after
-/// it has accepted this one, so the time shows how slowly the client reads.
+/// Measures how long a response takes to send. The connection polls for the next response only
+/// after it has accepted the current one, so the duration shows how slowly the client reads.
 struct InFlightResponse {
     since: Instant,
     kind: ResponseKind,
@@ -211,9 +211,11 @@ pub struct ResponseStream {
     /// The labels for usage statistics. They are set when the first watcher is authorized.
     labels: Arc<OnceLock<Labels>>,
     end: BoxFuture<'static, Status>,
-    /// A response for several watchers, of which some have not had their message yet.
+    /// The remainder of a response that addresses several watchers: the messages that have not been
+    /// sent yet.
     rest: Option<(watch::Response, Arc<Encoded>)>,
-    /// The size of a batch of such messages in bytes. With 0, each item is a single message.
+    /// The batch size in bytes for the messages of such a multi-watcher response. With 0, each
+    /// stream item is a single message.
     batch_bytes: usize,
     in_flight: Option<InFlightResponse>,
     /// The task that reads the client's requests.
@@ -251,8 +253,8 @@ impl Stream for ResponseStream {
         if self.ended {
             return Poll::Ready(None);
         }
-        // The next response is usually ready, so one clock reading ends this measurement and starts
-        // the next.
+        // The next response is usually ready, so read the clock once, both to end the previous
+        // response's timing and to start the next.
         let now = self.in_flight.take().map(|in_flight| {
             let now = Instant::now();
             in_flight.taken(now, self.member.metrics());
@@ -283,8 +285,8 @@ impl Stream for ResponseStream {
 
 impl Drop for ResponseStream {
     fn drop(&mut self) {
-        // The task owns the request body, and would otherwise keep the client's side of the stream
-        // open.
+        // Abort the reader task. It owns the request body, and would otherwise keep the client's
+        // side of the stream open.
         self.reader.abort();
         self.stream.close();
     }
@@ -408,8 +410,8 @@ impl Watch {
                         let permission =
                             failover::in_stream(&access.member, moves_on, permission).await;
                         if permission.as_ref().is_err_and(status::is_not_serving) {
-                            // A cancelled watcher would be gone for good, but a stream is opened
-                            // again.
+                            // Fail the stream instead of cancelling the watcher. Clients reopen a
+                            // failed stream, but never recreate a cancelled watcher.
                             fail.send(status::no_connection()).ok();
                             return;
                         }
@@ -442,8 +444,8 @@ impl Watch {
                     _ => Ok(None),
                 };
                 let permission = permission.map_err(|status| cancel_reason(&status));
-                // Backpressure: this waits while the stream's outbox is full, so a client that does
-                // not read cannot pile up responses by sending requests.
+                // Backpressure: `ask` waits while the stream's outbox is full, so a client that
+                // does not read cannot accumulate responses by sending requests.
                 if !asking.ask(request, permission, flow).await {
                     return;
                 }

@@ -1,6 +1,6 @@
 //! The audit records of v3 calls. `call.rs` creates one for each call. A new method is always
-//! logged, unless [`class_of`] classifies it as a read or as routine, and it compiles only once
-//! `subject.rs` says which keys and names of its request the log shows.
+//! logged, unless [`class_of`] classifies it as a read or as routine. It does not compile until
+//! `subject.rs` defines which keys and names of its request are logged.
 
 mod revoked;
 mod subject;
@@ -41,7 +41,7 @@ impl Auditor {
         })
     }
 
-    /// Begins the record of a request.
+    /// Starts the audit record of a request.
     pub fn begin(
         self,
         access: &Access,
@@ -52,7 +52,7 @@ impl Auditor {
         let mut subject = Subject::default();
         request.describe(access, &mut subject);
         let class = match class_of(method, request, &subject) {
-            // The outer lock or election call has its own audit line.
+            // Inner reads are routine, because the outer lock or election call has its own line.
             Class::Read if self.is_internal => Class::Routine,
             class => class,
         };
@@ -60,7 +60,8 @@ impl Auditor {
         let service = service.rsplit('.').next().unwrap_or(service);
         let mut record = Record::new(&self.log, (service, name), class, self.client, subject);
         record.is_internal = self.is_internal;
-        // These calls ignore the auth token, and looking it up would extend its lifetime.
+        // Skip the user lookup for health checks and logins. They ignore the auth token, and a
+        // lookup would extend the token's lifetime.
         if !matches!(service, "Health") && method != Method::Authenticate {
             record.user = access.user_of(credentials);
         }
@@ -82,19 +83,20 @@ fn class_of(method: Method, request: &dyn Any, of: &Subject) -> Class {
     }
 }
 
-/// The record of a v3 request.
+/// The audit record of a v3 request.
 pub struct CallRecord(Record);
 
 impl CallRecord {
     /// # Errors
-    /// If the audit log is strict and cannot be written.
+    /// Fails if the audit log is in strict mode and cannot be written.
     pub fn check_writable(&mut self) -> Result<(), Status> {
         if self.0.admit() { Ok(()) } else { Err(status::audit_log_stalled()) }
     }
 
     /// Records that the caller is authorized, and that the request starts to run.
     pub fn run(&mut self, access: &Access, principal: &Principal) {
-        // The token may have been unknown to this member when the record was created.
+        // Fill in the user, because this member may not have known the token when the record was
+        // created.
         if self.0.user.is_none() {
             self.0.user = principal.user().map(str::to_owned);
         }
@@ -124,12 +126,13 @@ impl CallRecord {
         self.0.finish(outcome);
     }
 
-    /// Writes a line now, and another when the stream of `call` ends, because some streams check
-    /// permissions only while they read.
+    /// Audits a streaming call. Writes one line now and another when `call` ends, because some
+    /// streams check permissions only while they read data.
     pub fn follow(mut self: Box<Self>, access: &Access, call: &mut GrpcCall) {
         self.0.revision_before = None;
         self.0.start_stream();
-        // `InvalidArgument` reports a missing user, but also many other errors.
+        // A missing user is reported as `InvalidArgument`, like many other errors. So that code
+        // counts as a denial only if the caller is anonymous.
         let is_anonymous = self.0.user.is_none() && access.member.published().auth.enabled();
         call.when_done(Box::new(move |code| {
             let outcome = match code {
@@ -144,8 +147,8 @@ impl CallRecord {
     }
 }
 
-/// Authorizes one request of a stream with [`Access::let_in`]. Its audit record ends with that
-/// decision.
+/// Authorizes one request of a stream with [`Access::let_in`]. The audit record covers only the
+/// authorization, not the outcome of the request.
 ///
 /// # Errors
 /// The errors of [`Access::let_in`] and [`CallRecord::check_writable`].

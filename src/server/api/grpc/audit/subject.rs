@@ -21,8 +21,8 @@ macro_rules! by_type {
     };
 }
 
-/// A request, as the audit log shows it. Every call needs this of its request, so the compiler
-/// reports a method that is missing below.
+/// A request that can be described in the audit log. Every call requires this trait of its request
+/// type, so a method that is missing below causes a compile error.
 pub trait Audited: Any {
     /// Adds the request's keys and names to `subject`.
     fn describe(&self, access: &Access, subject: &mut Subject);
@@ -67,7 +67,7 @@ subjects! { |access, it|
         it.ending_lease(LeaseId(request.id), &access.member.published().leases)
     };
 
-    // The log has the key range of a search, but not its text, which may contain secrets.
+    // For a search, log the key range but not the search text, which may contain secrets.
     quoratepb::ScopeRequest => |request| span(it, request.span.as_ref());
     quoratepb::ListRequest => |request| span(it, request.span.as_ref());
     quoratepb::SizesRequest => |request| span(it, request.span.as_ref());
@@ -81,7 +81,8 @@ subjects! { |access, it|
     election::ResignRequest => |request| leader(it, Action::Delete, request.leader.as_ref());
 
     pb::AuthenticateRequest => |login| {
-        // A name that no user has may be a password that was typed in the wrong place.
+        // Log the name only if the user exists. An unknown name may be a password that was typed
+        // into the wrong field.
         if access.member.published().auth.user_roles(&login.name).is_ok() {
             it.text("target_user", &login.name);
         }
@@ -208,8 +209,8 @@ fn leader(subject: &mut Subject, action: Action, leader: Option<&election::Leade
     }
 }
 
-/// Adds the fields that only the response has. Returns the response's revision, if it is about
-/// keys.
+/// Adds the fields that are known only from the response to `record`. Returns the revision in the
+/// response's header, or `None` if the store's current revision is to be logged instead.
 pub(super) fn note_reply(record: &mut Record, reply: &dyn Any) -> Option<i64> {
     let it = &mut record.subject;
     let header = by_type! { reply,

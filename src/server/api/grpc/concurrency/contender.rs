@@ -1,4 +1,4 @@
-//! A client's key in the queue of a lock or an election, and the lease that it is attached to.
+//! A client's key in the queue of a lock or an election, and the lease that the key is attached to.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
@@ -62,7 +62,7 @@ impl Drop for Lease {
 enum Predecessor {
     /// The contender is first in the queue.
     Nobody,
-    /// The key, and a revision at which it was directly ahead.
+    /// The predecessor's key, and a revision at which it was directly ahead of the contender.
     Key(Bytes, i64),
     Unknown,
 }
@@ -79,14 +79,14 @@ pub struct Entry {
 /// The result of one attempt to join a queue.
 pub enum Attempt {
     Created(Entry),
-    /// An earlier call with the same lease has created the key. It is not this call's yet.
+    /// An earlier call with the same lease has created the key. This call has not claimed it yet.
     Found(Contender),
 }
 
 /// The result of waiting in a queue.
 pub enum WaitOutcome {
-    /// The contender is first. The header is from the read that showed this, or `None` if the
-    /// contender was first when it joined.
+    /// The contender is first in the queue. The header is from the response that showed this, or
+    /// `None` if the contender was already first when it joined.
     Head(Header),
     /// The contender's key is gone, because its lease has ended or a client has deleted it.
     Lost,
@@ -94,23 +94,23 @@ pub enum WaitOutcome {
 
 /// A client's position in a queue. Dropping it without [`Contender::keep`] deletes its key.
 ///
-/// Calls with the same lease share one key, even on different members, as in etcd. A client that
-/// repeats a call relies on that. The cleanup of its first call may be delayed for any time, and
-/// must not delete the key of the second. Three rules ensure that:
+/// As in etcd, calls with the same lease share one key, even on different members. A client that
+/// retries a call relies on this. The cleanup after its first call can be delayed indefinitely, and
+/// must not delete the key once the retry uses it. Three rules ensure that:
 ///
-/// 1. A call that finds the key *claims* it by writing it again. A cleanup deletes the key only if
-///    it still has the mod revision of its own call's claim.
-/// 2. A call wins only if the last claim is its own. Otherwise it claims the key once more.
-/// 3. A call that finds the key first in the queue never cleans up, because another call may have
-///    told its client that it holds the lock.
+/// 1. A call that finds an existing key *claims* it by writing it again. A cleanup deletes the key
+///    only if its mod revision is still the one that the cleanup's own call wrote.
+/// 2. A call wins only if it made the latest claim. Otherwise it claims the key again.
+/// 3. A call that finds the existing key at the head of the queue never deletes it, because another
+///    call may already have reported to the client that it holds the lock.
 pub struct Contender {
     caller: Caller,
     queue: Queue,
     pub key: Bytes,
     pub created: i64,
-    /// The revision at which this call has last written the key.
+    /// The revision at which this call last wrote the key, or 0 if it has not written it.
     claimed: i64,
-    /// The mod revision with which this call has last seen the key.
+    /// The key's mod revision when this call last read or wrote it.
     modified: i64,
     lease: Lease,
     ahead: Predecessor,
@@ -165,9 +165,9 @@ impl Contender {
         Ok(Attempt::Found(contender))
     }
 
-    /// Takes the key over from other calls, with a new `value` if there is one. Returns the
-    /// response header, or `None` if the key was deleted or written since this call has read it. So
-    /// a claim that is delayed takes nothing from a later call.
+    /// Takes the key over from other calls, and sets its value if `value` is given. Returns the
+    /// response header, or `None` if the key was deleted or written since this call read it. So a
+    /// delayed claim cannot take the key from a later call.
     async fn claim(&mut self, value: Option<Bytes>) -> Result<Option<Header>, Status> {
         let put = pb::PutRequest {
             key: self.key.clone(),
@@ -194,7 +194,8 @@ impl Contender {
         Ok(Some(reply.header))
     }
 
-    /// Claims a key that was found. `None` if another call or a cleanup came first.
+    /// Claims an existing key. Returns `None` if another call wrote it or a cleanup deleted it
+    /// first.
     pub async fn take_over(mut self, value: Option<Bytes>) -> Result<Option<Entry>, Status> {
         Ok(self.claim(value).await?.map(|header| Entry { contender: self, header }))
     }
@@ -257,7 +258,7 @@ impl Contender {
 
 impl Drop for Contender {
     fn drop(&mut self) {
-        // An abandoned lease is about to be revoked, which deletes the key anyway.
+        // If the lease is abandoned too, it is about to be revoked, which deletes the key anyway.
         if !self.abandoned || self.lease.abandoned {
             return;
         }

@@ -31,11 +31,11 @@ const READ_RETRY_DELAY: Duration = Duration::from_millis(25);
 /// The delay before a failed background cleanup is retried.
 const CLEANUP_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Converts the error of an inner call for the client of a lock or an election. As in etcd, it
-/// keeps its text, but its code becomes `Unknown`.
+/// Converts the error of an inner call for the client of a lock or an election. As in etcd, the
+/// error keeps its text, but its code becomes `Unknown`.
 pub fn to_unknown_status(status: Status) -> Status {
     match Kind::of(&status) {
-        // A cancelled watcher's text already names a code.
+        // Keep the status of a denied watcher unchanged, because its text already names a code.
         Some(Kind::Denied) if status.code() == Code::FailedPrecondition => status,
         Some(kind) => kind.status(Code::Unknown, status.message()),
         None => status,
@@ -46,7 +46,7 @@ pub fn to_unknown_status(status: Status) -> Status {
 fn is_transient(status: &Status) -> bool {
     match status.code() {
         Code::Unavailable => Kind::of(status) != Some(Kind::Stopped),
-        // Inner calls have no client deadline, so this means that no leader was found in time.
+        // Inner calls have no client deadline, so this code means that no leader was found in time.
         Code::DeadlineExceeded => true,
         _ => Kind::of(status) == Some(Kind::Overloaded),
     }
@@ -62,8 +62,8 @@ pub struct Caller {
 impl Caller {
     pub fn of(access: &Arc<Access>, origin: RequestContext<'_>) -> Caller {
         let mut metadata = origin.metadata.clone();
-        // The deadline and `hasleader` apply to the outer call. They must not abort the cleanup
-        // that runs after it has ended.
+        // The deadline and `hasleader` apply only to the outer call. Remove them, so that they do
+        // not abort the cleanup that runs after that call has ended.
         metadata.remove("grpc-timeout");
         metadata.remove("hasleader");
         let mut extensions = origin.extensions.clone();
@@ -121,7 +121,7 @@ impl Caller {
     }
 
     /// Retries `read` until it succeeds or fails permanently, so that a leader change does not fail
-    /// a call that waits in a queue. Only the client limits how long this takes.
+    /// a call that waits in a queue. There is no time limit other than the client's deadline.
     pub async fn retry<T, F>(&self, mut read: impl FnMut() -> F) -> Result<T, Status>
     where
         F: Future<Output = Result<T, Status>>,
@@ -161,8 +161,8 @@ impl Caller {
         })
     }
 
-    /// Waits until a key that existed at revision `seen` is deleted, or until a compaction has
-    /// removed that history.
+    /// Waits until a key that existed at revision `seen` is deleted. Also returns if the revisions
+    /// after `seen` have been compacted.
     pub async fn deletion(&self, key: Bytes, seen: i64) -> Result<(), Status> {
         let mut changes = self.watch(pb::WatchCreateRequest {
             key,
@@ -184,8 +184,8 @@ impl Caller {
         Ok(Lease::granted(self.clone(), granted.into_inner().id))
     }
 
-    /// Joins a queue, or takes over the position that this lease already has in it. A key that is
-    /// taken over keeps its value, unless there is a `value`.
+    /// Joins a queue, or takes over the key that this lease already has in the queue. An existing
+    /// key keeps its value, unless `value` is given.
     pub async fn enter(
         &self,
         queue: Queue,
@@ -241,7 +241,7 @@ impl Caller {
         self.delete_if(created_at(key, created)).await
     }
 
-    /// Deletes the key of `condition` if it holds.
+    /// Deletes the key that `condition` compares, if the condition is true.
     pub async fn delete_if(
         &self,
         condition: pb::Compare,
@@ -257,9 +257,9 @@ impl Caller {
         Ok(reply.header)
     }
 
-    /// Retries `undo` in the background until it succeeds or fails permanently, in which case
-    /// `what` is logged. There is no time limit, even without a leader, because a leftover key
-    /// blocks its queue for as long as its lease is renewed.
+    /// Retries `undo` in the background until it succeeds or fails permanently. A permanent failure
+    /// is logged with the message `what`. There is no time limit, even without a leader, because a
+    /// leftover key blocks its queue for as long as its lease is renewed.
     pub fn in_background<F>(
         &self,
         what: &'static str,
@@ -268,7 +268,8 @@ impl Caller {
     ) where
         F: Future<Output = Result<(), Status>>,
     {
-        // The client may retry on another member with the same key. If not, it ends with its lease.
+        // Skip the cleanup during shutdown, because the client may retry on another member with the
+        // same key. If it does not, the key is deleted when its lease ends.
         if self.access.member.is_stopping() {
             return;
         }
@@ -289,8 +290,8 @@ impl Caller {
 }
 
 /// A future that joins a queue, and finishes in the background if the client cancels. It has to
-/// finish, because only its result shows which key and lease to clean up. Spawning a task from the
-/// start would cost every lock two more iterations of the event loop.
+/// finish, because only its result shows which key and lease to clean up. Always spawning it as a
+/// task would cost every lock call two more iterations of the event loop.
 struct PendingEnqueue<T: 'static>(Option<BoxFuture<'static, Result<T, Status>>>);
 
 impl<T> Future for PendingEnqueue<T> {
@@ -312,8 +313,8 @@ impl<T> Drop for PendingEnqueue<T> {
     }
 }
 
-/// The protocol reports a cancelled watcher only as text. The watch service made that text from a
-/// status, so a denial is recognised here, for the audit log.
+/// Converts a watcher's `cancel_reason` back into a status. The watch protocol carries only the
+/// error text, so a denial is recognised by its text and marked for the audit log.
 fn status_of_cancel_reason(reason: String) -> Status {
     let denials = [
         status::permission_denied,

@@ -6,11 +6,11 @@
 //! name/07  create revision 15   waits until name/2a is deleted
 //! ```
 //!
-//! Each waiting client (a *contender*) has one key, which is named after its lease and attached to
-//! it. Keys are ordered by create revision. A contender watches only the key directly ahead, so a
-//! deletion wakes just one waiter. It then reads the queue again, because other keys may still be
-//! ahead. It wins only if a single read finds its own key and none ahead, so it notices if its
-//! lease has expired meanwhile.
+//! Each waiting client (a *contender*) has one key, which is named after the client's lease and
+//! attached to it. Keys are ordered by create revision. A contender watches only the key directly
+//! ahead, so a deletion wakes just one waiter. That waiter then reads the queue again, because
+//! other keys may still be ahead. It wins only if a single read finds its own key and no key ahead,
+//! so it notices if its lease has expired meanwhile.
 //!
 //! `queue.rs` builds the requests. `local_client.rs` sends them to this member's own services with
 //! the client's credentials, so the usual permissions, quotas and limits apply.

@@ -60,7 +60,7 @@ pub fn get(key: &Bytes) -> pb::RangeRequest {
     pb::RangeRequest { key: key.clone(), ..Default::default() }
 }
 
-/// Leaves the values out of a range.
+/// Turns a range request into a keys-only request.
 pub fn keys(range: pb::RangeRequest) -> pb::RangeRequest {
     pb::RangeRequest { keys_only: true, ..range }
 }

@@ -1,8 +1,8 @@
-//! `quoratepb.Inspect`: lists, sizes, searches and the versions of a key.
+//! `quoratepb.Inspect`: lists and searches keys, and reports their sizes and past versions.
 //!
-//! Each call returns one page, which it reads in slices on the bulk lane. Each slice checks the
-//! permission again. The server keeps no state between calls, so a client that stops paging costs
-//! nothing. A cancelled call stops after its current slice.
+//! Each call returns one page, which it reads in slices (bounded units of work) on the bulk lane.
+//! Each slice checks the permission again. The server keeps no state between calls, so a client
+//! that stops paging costs nothing. A cancelled call stops after its current slice.
 
 mod scan;
 
@@ -117,8 +117,8 @@ impl Caller {
             Ok(spans.map(|span| (&span).into()).collect())
         };
         let readable = permitted(Operation::Read)?;
-        // Fail instead of returning an empty list. The client would stop there, and the audit log
-        // would show no denial.
+        // Fail instead of returning an empty list. Otherwise the client would make no further call,
+        // and the audit log would show no denial.
         if readable.is_empty() {
             return Err(status::permission_denied());
         }

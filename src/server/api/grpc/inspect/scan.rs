@@ -12,8 +12,8 @@ use quorate_inspect::span::Span;
 use quorate_proto::quoratepb as pb;
 
 pub(super) trait Scan: Send + 'static {
-    /// Reads at revision `at`, and adds to `cost` until it reaches [`Cost::SLICE`]. A failed step
-    /// can be retried on a newer snapshot.
+    /// Reads one slice at revision `at`. Adds the work done to `cost`, and stops when `cost`
+    /// reaches [`Cost::SLICE`]. A failed step can be retried on a newer snapshot.
     fn step(
         &mut self,
         store: &Snapshot,
@@ -53,8 +53,8 @@ impl<P: Page> KeyScan<P> {
         self.rest = rest.and_then(|(rest, key)| rest.intersect(&Span::starting(&key)));
     }
 
-    /// Adds keys to the page until it reaches a directory that only needs counting, and returns
-    /// that directory's prefix.
+    /// Adds keys to the page. If the scan reaches a directory whose keys only have to be counted,
+    /// stops there and returns the directory's prefix.
     fn visit(
         &mut self,
         rest: &Span,

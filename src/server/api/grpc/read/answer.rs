@@ -31,7 +31,8 @@ const INLINE_GZIP_MAX: usize = 4 << 10;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Encoding {
     Grpc,
-    /// Cannot be sent in pieces, because the message begins with its compressed length.
+    /// Compressed gRPC. It cannot be sent in pieces, because the message begins with its compressed
+    /// length.
     GrpcGzip,
     Json,
     /// JSON in a single piece, for a WebSocket.
@@ -95,7 +96,7 @@ impl Gzip {
 
 /// An encoded response, and how its memory is accounted for.
 pub enum Encoded {
-    /// Not accounted for yet. The caller has to charge it to the connection.
+    /// The memory is not accounted for yet. The caller has to charge it to the connection.
     Small(Bytes),
     /// Holds a reservation in the shared response pool until the bytes are dropped.
     Reserved(Bytes),
@@ -111,7 +112,7 @@ fn attached(mut memory: Reservation, bytes: Bytes) -> Bytes {
 
 /// A response that is not encoded yet, and whose rows may still have to be read.
 pub struct Answer<R> {
-    /// Has no rows if `bulk` is [`Bulk::Rows`].
+    /// The response message. It has no rows if `bulk` is [`Bulk::Rows`].
     message: R,
     length: usize,
     cost: Cost,
@@ -123,7 +124,8 @@ enum Bulk<R> {
     Rows(Box<PendingRows<R>>),
 }
 
-/// Rows that the size pass has measured, but that are not part of the message yet.
+/// Rows that the first pass of a large read (the size pass) has measured, but that are not part of
+/// the message yet.
 struct PendingRows<R> {
     read: Box<BulkRead>,
     summary: QuerySummary,
@@ -246,8 +248,8 @@ async fn encode_rows(
         }
         Encoding::Json => Encoded::Pieces(pieces(read, layout, head, expansion)),
         Encoding::GrpcGzip => {
-            // Create the compressor with the first rows, so that a response holds no buffers while
-            // it waits for its reservation.
+            // Create the compressor only when the first rows arrive, so that a response holds no
+            // buffers while it waits for its memory reservation.
             let add = |(layout, gzip): &mut (Layout, Option<Gzip>), rows: Rows| {
                 let mut piece = Vec::with_capacity(memory_of(&rows));
                 layout.write(rows, &mut piece)?;
@@ -274,8 +276,7 @@ fn pieces(
 ) -> Responses<Bytes> {
     Box::pin(stream::try_unfold(Some((read.park(), layout, head)), move |state| async move {
         let Some((parked, mut layout, mut head)) = state else { return Ok(None) };
-        // Log the error here, because the client cannot be told the reason in the middle of a
-        // message.
+        // Log the error here, because it cannot be sent to the client in the middle of a message.
         let log =
             |status: &Status| tracing::warn!(error = status.message(), "aborted a long reply");
         let mut read = parked.await.inspect_err(log)?;

@@ -1,8 +1,9 @@
-//! Delivers the rows of a large read after its size pass, as fast as the client accepts them.
+//! Delivers the rows of a large read as fast as the client accepts them, after a first pass (the
+//! size pass) has measured them.
 //!
-//! The rows come from the buffer of the size pass, or are read again at the pinned revision. If a
-//! physical compaction waits for that pin, the read buffers its remaining rows and releases it.
-//! The invariant on reservations in `size_pass.rs` holds here too.
+//! The rows come from the buffer of the size pass, or are read again at a revision that is pinned
+//! against compaction. If a physical compaction waits for that pin, the read buffers its remaining
+//! rows and releases the pin. The invariant on reservations in `size_pass.rs` holds here too.
 
 use std::collections::VecDeque;
 
@@ -23,7 +24,7 @@ const PIECES_IN_FLIGHT: usize = 3;
 /// What the size pass has measured, in bytes of memory.
 #[derive(Default)]
 pub struct Sizes {
-    /// The rows that have not been delivered yet.
+    /// The total size of the rows that have not been delivered yet.
     pub rows: usize,
     pub largest_slice: usize,
     /// The peak memory of the sort, if the query has one.
@@ -38,11 +39,11 @@ pub enum RowSource {
     Store { pin: RevisionPin, sort: SortMemory },
 }
 
-/// The memory for sorting the rows a second time.
+/// The state of the memory reservation for sorting the rows again in the second pass.
 pub enum SortMemory {
     /// The query has no sort, or a tiny one.
     NotNeeded,
-    /// It has to be reserved before the first slice is read.
+    /// The memory has to be reserved before the first slice is read.
     Needed,
     Reserved,
 }
@@ -50,7 +51,7 @@ pub enum SortMemory {
 pub struct BulkRead {
     pub cursor: Cursor,
     source: RowSource,
-    /// Covers the buffered rows, or the sort.
+    /// The memory reservation for the buffered rows, or for the sort.
     memory: Reservation,
     pub sizes: Sizes,
 }
@@ -124,8 +125,9 @@ impl BulkRead {
         self.on_reader_thread(work).await.inspect(|(read, _)| read.set_idle(true))
     }
 
-    /// Returns the reservation for the next piece. A read that holds memory must not wait for more,
-    /// so it gets an empty one, and `self.memory` covers the piece until it is encoded.
+    /// Returns the memory reservation for the next piece. A read that already holds memory must not
+    /// wait for more. Such a read gets an empty reservation, and `self.memory` covers the piece
+    /// until it is encoded.
     async fn reserve_piece(&mut self, bytes: usize) -> Reservation {
         match &mut self.source {
             RowSource::Store { sort: SortMemory::NotNeeded, .. } => {
@@ -142,8 +144,9 @@ impl BulkRead {
         }
     }
 
-    /// Suspends the read until the returned future is polled. A slow client can delay that for a
-    /// long time, so a background task meanwhile reacts to compactions that wait for the pin.
+    /// Suspends the read until the returned future is polled. A slow client can delay that poll for
+    /// a long time. So if a compaction waits for the pin meanwhile, a background task tries to
+    /// buffer the remaining rows and release the pin.
     pub fn park(self: Box<Self>) -> BoxFuture<'static, Result<Box<Self>, Status>> {
         if let RowSource::Buffer(_) = self.source {
             return future::ok(self).boxed();
@@ -162,15 +165,16 @@ impl BulkRead {
         })
     }
 
-    /// Waits until a compaction sets a deadline for the pin. Returns memory for the remaining rows,
-    /// or `None` if it cannot be reserved before that deadline.
+    /// Waits until a compaction sets a deadline for releasing the pin. Returns a reservation for
+    /// the remaining rows, or `None` if the memory cannot be reserved before that deadline.
     fn reserve_rest_on_compaction(&self) -> impl Future<Output = Option<Reservation>> + Send {
         let BulkRead { cursor: Cursor { member, flow, .. }, source, memory, sizes } = self;
         async move {
             let RowSource::Store { pin, .. } = source else { return None };
             let deadline = pin.hurried().await;
             if sizes.rows <= memory.bytes() {
-                // The rows will replace the sort. Waiting could mean waiting for our own memory.
+                // Reserve without waiting, because the rows will replace the sort's memory. A wait
+                // could block on the memory that this read itself holds.
                 return Some(memory.pool().force(*flow, sizes.rows));
             }
             let scheduler = member.scheduler();

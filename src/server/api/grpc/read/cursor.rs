@@ -1,7 +1,7 @@
 //! The position of a large read, which advances one slice at a time on the bulk lane.
 //!
 //! Between slices, a read holds neither an MVCC snapshot nor an engine view, because a slow client
-//! would keep them from being freed. It only pins its revision, which holds back compaction.
+//! would keep them from being freed. The read only pins its revision against compaction.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -66,8 +66,8 @@ impl Cursor {
                 // A compaction has overridden the pin, so the rows may be incomplete, and a
                 // missing value does not mean corruption.
                 _ if !pin.holds() => Ok(None),
-                // With the pin intact, no compaction can have removed the value. Report damage,
-                // because `Member::read` would repeat the step after `Superseded`.
+                // With the pin intact, no compaction can have removed the value. So report
+                // `Damaged`, because `Superseded` would make `Member::read` retry the step.
                 Err(ReadError::Superseded(revision)) => Err(ReadError::Damaged(revision)),
                 stepped => stepped.map(Some),
             }

@@ -1,5 +1,5 @@
-//! Pre-encodes everything in a response except its rows, so that the rows can be filled in a few at
-//! a time.
+//! Pre-encodes everything in a response except its rows (the key-value pairs), so that the rows can
+//! be filled in a few at a time.
 
 use std::collections::VecDeque;
 
@@ -72,7 +72,7 @@ pub fn put_json(message: &impl Json, out: &mut Vec<u8>) -> Result<(), Status> {
     })
 }
 
-/// The parts of a response that have not been written yet, without the rows.
+/// The pre-encoded parts of a response that have not been written yet. The rows are not included.
 #[derive(Default)]
 pub struct Layout {
     is_json: bool,

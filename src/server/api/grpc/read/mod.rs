@@ -1,24 +1,26 @@
-//! Runs a client's read. Depending on its cost, it runs on the transport thread, on a reader thread
-//! for small reads, or in slices on the bulk lane.
+//! Runs a client's read. Depending on its cost, a read runs on the transport thread, on a reader
+//! thread of the small lane, or in slices (bounded units of work) on the bulk lane.
 //!
 //! # The path of a read
 //!
 //! 1. `Kv::range` (`grpc/kv.rs`) validates the request. A serializable read skips to step 4.
-//! 2. So does a read on a sole voter that has applied all committed entries. Otherwise
-//!    `Member::read_index` adds the read to the transport thread's next `Requests` message to raft.
+//! 2. If this member is the only voter and has applied all committed entries, the read also skips
+//!    to step 4. Otherwise `Member::read_index` adds the read to the transport thread's next
+//!    `Requests` message to raft.
 //! 3. All waiting reads share one read-index round (`actors/raft/read_index.rs`). The raft actor
-//!    replies once the applier has published that index.
+//!    replies once the applier has published the state at the read index.
 //! 4. The transport thread loads the published MVCC snapshot, and checks the permission against it.
-//! 5. The key index gives the key's revision. If the value is neither in the overlay nor in the
-//!    value cache, a reader thread repeats steps 4 and 5. It opens its engine view *after* it has
-//!    loaded the snapshot.
+//! 5. The key index gives the key's revision. If the value is neither in the overlay (recent
+//!    writes) nor in the value cache, a reader thread repeats steps 4 and 5. That thread opens its
+//!    engine view *after* it has loaded the snapshot.
 //!
-//! If a compaction removes the value in between, the read restarts from the newest snapshot. From
-//! step 4 on, a small read from memory waits for no mailbox and no lock.
+//! If a compaction removes the value between loading the snapshot and opening the view, the read
+//! restarts from the newest snapshot. From step 4 on, a small read from memory waits for no actor
+//! mailbox and no lock.
 //!
 //! A read that exceeds `Cost::SMALL` starts again in slices (`cursor.rs`). `size_pass.rs` measures
-//! the response, `bulk.rs` delivers its rows, and `answer.rs` encodes them with the help of
-//! `layout.rs`.
+//! the response, `bulk.rs` delivers its rows (the key-value pairs), and `answer.rs` encodes them
+//! with the help of `layout.rs`.
 
 mod answer;
 mod bulk;
@@ -78,7 +80,8 @@ enum EngineRead {
         /// Counts the rows against the connection until they reach the transport thread.
         _charge: Option<Charge>,
     },
-    /// The connection had no capacity for this many bytes, so the rows were dropped.
+    /// The connection's memory account had no capacity, so the rows were dropped. `bytes` is their
+    /// size.
     ConnectionFull { bytes: usize },
 }
 
@@ -89,8 +92,8 @@ fn permission_for(query: &Query) -> AccessRequest<'_> {
     }
 }
 
-/// Waits until the connection has capacity for a small response. This reserves nothing, so the
-/// caller must charge the response before its next await.
+/// Waits until the connection's memory account has capacity for a small response. This reserves
+/// nothing, so the caller must charge the response before its next await.
 async fn wait_for_capacity(account: Option<&Arc<Account>>) {
     if let Some(account) = account {
         account.wait_for_capacity().await;
@@ -169,9 +172,10 @@ impl<'c> Reader<'c> {
 
     /// Runs a small read on a reader thread.
     ///
-    /// Many reads of one connection can pass the capacity check before the first of them has a
-    /// result. So the reader thread checks again, and drops the result if the connection is full.
-    /// The read then waits for capacity, charges the size in advance, and runs once more.
+    /// Many reads of one connection can pass the capacity check before any of them has been
+    /// charged. So the reader thread checks again, and drops the result if the connection's memory
+    /// account is full. The read then waits for capacity, charges the size of the dropped result in
+    /// advance, and runs again.
     async fn read_from_engine(&mut self, query: &Query) -> Result<Attempt, Status> {
         let mut charge = None;
         loop {

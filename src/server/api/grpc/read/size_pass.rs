@@ -1,11 +1,12 @@
 //! The first pass of a large read, which measures the response.
 //!
-//! A gRPC message begins with its length, so nothing can be sent until all rows are counted. The
+//! A gRPC message begins with its length, so nothing can be sent until all rows are measured. The
 //! pass buffers the rows if they are few and memory is free. Otherwise `bulk.rs` reads them again.
-//! Storing value sizes in the key index would save this pass, but cost memory for every revision.
+//! Storing value sizes in the key index would make this pass unnecessary, but would cost memory for
+//! every revision.
 //!
-//! **Invariant**: a read never holds one reservation while it waits for another without a deadline.
-//! Otherwise reads could deadlock on each other's memory.
+//! **Invariant**: while a read holds a memory reservation, it never waits for another one without a
+//! deadline. Otherwise reads could deadlock on each other's memory.
 
 use std::collections::VecDeque;
 
@@ -26,8 +27,8 @@ use crate::status;
 
 /// Buffer at most this many bytes of rows. That is enough for one page of a Kubernetes list.
 pub const BUFFER_MAX: usize = 16 << 20;
-/// A read may use this many bytes without a reservation, since the call itself takes as much. So
-/// count-only ranges and locks never wait for memory.
+/// A read may use this many bytes without a reservation, because any call needs about that much
+/// memory anyway. So count-only ranges and locks never wait for memory.
 const UNRESERVED_MAX: usize = 4 << 10;
 /// A sort that runs out of memory restarts with this multiple of what it needed so far. Growing
 /// geometrically keeps the total repeated work linear.
@@ -37,7 +38,7 @@ struct SizePass {
     cursor: Cursor,
     pin: RevisionPin,
     mode: Mode,
-    /// Covers the buffered rows and the sort.
+    /// The memory reservation for the buffered rows and the sort.
     memory: Reservation,
     sizes: Sizes,
 }
@@ -51,7 +52,8 @@ enum Mode {
 
 enum Progress {
     Running(Box<SizePass>),
-    /// The pass has released all its memory, and is back at the first key.
+    /// The sort ran out of memory. The pass has released its reservation and rewound to the first
+    /// key.
     SortNeedsMemory(Box<SizePass>),
     Complete(Box<BulkRead>),
 }
@@ -75,8 +77,8 @@ pub(super) async fn run(
         Query::Range(range, _) => first_key(range),
         Query::Txn(txn) => first_key(txn),
     };
-    // Usage statistics normally count a read with its response. This guard counts a read that
-    // fails or is cancelled first, as the most expensive ones often are.
+    // Usage statistics normally record a read together with its response. This guard records a read
+    // that fails or is cancelled before it has a response, as the most expensive reads often do.
     let labels = labels_of(reader.account, key).with_user(reader.principal.user());
     let mut unfinished = UsageGuard { member, labels, usage: Usage::default() };
     loop {
@@ -99,7 +101,7 @@ pub(super) async fn run(
     }
 }
 
-/// Returns whether `memory` covers `bytes`, growing it if that needs no wait.
+/// Returns whether `memory` covers `bytes`, after growing it if that is possible without waiting.
 fn try_cover(memory: &mut Reservation, bytes: usize) -> bool {
     let held = memory.bytes();
     bytes <= held.max(UNRESERVED_MAX) || memory.try_grow(bytes - held)

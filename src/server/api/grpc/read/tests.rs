@@ -215,7 +215,7 @@ fn an_unread_list_keeps_its_rows_when_a_client_waits_for_a_compaction() {
                 let mut bytes = pieces.next().await.unwrap().unwrap().to_vec();
                 if is_compacted {
                     let pins = &access.member.shared().pins;
-                    // The clock stands still while this task runs, so the pin cannot expire.
+                    // Pause the clock, so that the pin cannot expire while this task runs.
                     tokio::time::pause();
                     pins.hurry(i64::MAX);
                     let (since, started) = (tokio::time::Instant::now(), Instant::now());
