@@ -8,10 +8,11 @@
 //! page          id u64 | flags u16 | count u16 | overflow u32 | elements | keys and values
 //! branch elem.  pos u32 | key bytes u32 | child page u64
 //! leaf elem.    flags u32 | pos u32 | key bytes u32 | value bytes u32
-//! bucket        root page u64 | sequence u64 | if root is 0: a whole leaf page
+//! bucket        root page u64 | sequence u64 | if root is 0: an inline leaf page
 //! meta          magic u32 | version u32 | page size u32 | flags u32 | root bucket 16 |
-//!               freelist u64 | high-water mark u64 | transaction u64 | FNV-1a of these u64
-//! freelist      ids u64..., ascending; from 65,535 ids on, count is 65,535 and the first u64 is the number of ids
+//!               freelist u64 | high-water mark u64 | transaction u64 | FNV-1a checksum u64
+//! freelist      page IDs u64..., ascending; with 65,535 or more IDs, count is 65,535 and the
+//!               first u64 is the actual number
 //! ```
 //!
 //! All numbers are little-endian. `pos` counts from the start of its element. Content that does not

@@ -5,9 +5,9 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | `db` | the tables, as buckets of a bbolt file; locked with `flock`, as etcd does, while it is open |
-//! | `db.tmp.checksums` | a checksum for each page; rebuilt if it is missing or of another database |
-//! | `db.tmp.reclaim` | an unfinished copy ([`Engine::reclaim`], first start); removed on opening, by etcd as well |
+//! | `db` | the tables, as buckets of a bbolt file; locked with `flock` while open, as in etcd |
+//! | `db.tmp.checksums` | a checksum for each page; rebuilt if it is missing or belongs to another database |
+//! | `db.tmp.reclaim` | an unfinished database, from [`Engine::reclaim`] or the first start; both this engine and etcd remove it on opening |
 //!
 //! A buffered commit stays in memory until the next durable commit or a clean shutdown, either of
 //! which makes all commits durable. Once dirty pages exceed half the cache size, they are written
@@ -320,8 +320,8 @@ impl Engine for Bbolt {
 impl Drop for Bbolt {
     fn drop(&mut self) {
         let committer = &mut self.writer.get_mut().committer;
-        // If the file has been replaced, a flush could rename its checksum log over that of the
-        // replacement.
+        // Skip the flush if the database file has been replaced, because the flush could overwrite
+        // the new file's checksum log.
         let is_replaced = matches!(
             committer.store().disk.verify_path(&self.data),
             Err(EngineError::Corrupt { .. })

@@ -1,8 +1,8 @@
 //! Makes older releases refuse to use the engine's data. They would change rows without updating
 //! the checksums, or export hidden rows.
 //!
-//! Every older release parses the members table or the storage version before it writes or exports,
-//! and prints the text that it fails to parse.
+//! The guard is text that these releases cannot parse. Each of them parses the members table or the
+//! storage version before it writes or exports, and prints the offending text.
 
 use bytes::Bytes;
 use engine_api::{Op, Table};

@@ -4,11 +4,11 @@
 //!
 //! ```ignore
 //! mod conformance {
-//!     // files under `dir`; called again on the same `dir` to reopen
+//!     // The engine keeps its files in `dir`. The suite calls the closure again to reopen it.
 //!     engine_conformance::suite!(|dir: &std::path::Path| crate::Disky::open(dir).unwrap());
 //! }
 //! mod in_memory {
-//!     // no files: the cases that reopen or crash show up as ignored
+//!     // The engine has no files, so the cases that reopen or crash it are ignored.
 //!     engine_conformance::suite!(|_: &std::path::Path| crate::Memory::new(), persistent: false);
 //! }
 //! ```

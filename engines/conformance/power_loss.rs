@@ -42,7 +42,8 @@ impl Loss<'_> {
         outcomes.expect("a disk can be built").all()
     }
 
-    /// Returns the batch number in the last mark of this kind before the crash point.
+    /// Returns the batch number in the last `kind` message that the traced program logged before
+    /// the crash point.
     fn last(&self, kind: &str) -> Option<u64> {
         let marks = self.log.marks().take_while(|(at, _)| *at < self.cut);
         marks.filter_map(|(_, mark)| number_in(mark, kind)).last()

@@ -1,12 +1,14 @@
 //! Works on fjall's journal files directly, to find the intact batches and to free the space of a
 //! flushed prefix.
 //!
-//! A journal `N.jnl` is a sequence of batches, with little-endian numbers:
+//! A journal `N.jnl` is a sequence of batches. Each field is shown with its size in bytes, and
+//! numbers are little-endian:
 //!
 //! ```text
-//! batch  1 | items 4 | seqno 8, the items, 3 | xxh3 of the items 8 | "FJL\x03"
-//! item   2 | kind 1 | compression 1 | keyspace 8 | key length 2 | value length 4 | stored length 4 | key | value
-//!        4 | keyspace 8                                                             (clears a keyspace)
+//! batch  tag=1 | item count 4 | seqno 8 | items... | tag=3 | xxh3 of the items 8 | "FJL\x03"
+//! item   tag=2 | kind 1 | compression 1 | keyspace 8 | key length 2 | value length 4 |
+//!                stored length 4 | key | value
+//!        tag=4 | keyspace 8    (clears a keyspace)
 //! ```
 //!
 //! The batches are followed by the end of the file, or by zeros that fjall has preallocated.

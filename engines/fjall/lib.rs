@@ -6,11 +6,11 @@
 //! | file | holds |
 //! |---|---|
 //! | `fjall/` | fjall's files: journals, and a tree for each table and for the engine's own rows |
-//! | `fjall.new/` | the same before it is complete (first start); removed on opening |
-//! | `mark` | the last batch that is durable |
-//! | `mark.new` | the same before it is complete (first start) |
-//! | `damaged-tail` | the end of a damaged journal, which was cut off |
-//! | `damaged-tail.new` | the same before it is complete |
+//! | `fjall.new/` | an incomplete `fjall/` during the first start; removed on opening |
+//! | `mark` | the number of the last durable batch |
+//! | `mark.new` | an incomplete `mark` during the first start |
+//! | `damaged-tail` | the bytes that were truncated from a damaged journal |
+//! | `damaged-tail.new` | an incomplete `damaged-tail` |
 //! | `lock` | nothing; locked by the process that has the engine open |
 //!
 //! Each batch is one batch in fjall's journal. Recovery applies it atomically, and only together
@@ -343,10 +343,10 @@ impl Fjall {
 
     /// Seals all memtables and schedules their flush.
     fn seal(&self, writer: &mut Writer) -> Result<(), EngineError> {
-        // Another thread may flush sealed memtables at any moment. A batch is then in the tables of
-        // some trees, but only in the journal for others, so the journal must be synced first. The
-        // mark must be synced too, or later damage to the journal could leave a batch partly
-        // applied.
+        // Sync the journal first, because another thread may flush sealed memtables at any moment.
+        // A batch can then be in the tables of some trees, but only in the journal for the
+        // remaining trees. The mark file must be synced too, or later damage to the journal could
+        // leave a batch partly applied.
         self.sync(writer)?;
         self.shared.seal();
         writer.unsealed = 0;
@@ -433,8 +433,8 @@ impl Engine for Fjall {
         space::reclaim(self)
     }
 
-    /// fjall cannot interrupt the compaction of a tree, so one that has started runs to completion.
-    /// Trees that are already compacted stay so.
+    /// fjall cannot interrupt the compaction of a tree, so a compaction that has started runs to
+    /// completion. Finished compactions are not undone.
     fn cancel_reclaim(&self) {
         self.shared.reclaiming.cancel();
     }

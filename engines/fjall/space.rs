@@ -85,7 +85,8 @@ pub(crate) fn reclaim(engine: &Fjall) -> Result<Reclaimed, EngineError> {
     shared.poison.check()?;
     check_space(engine, free_bytes(&shared.dir))?;
     let before = occupied(&shared.dir)?;
-    // Take the prefix before sealing, so that the sealed memtables cover all of it.
+    // Note where the journal ends before sealing the memtables. Flushing them then writes all rows
+    // up to that offset to tables, so that this prefix of the journal can be freed.
     let fill = beginning(&shared.dir)?;
     step(engine)?;
     shared.wait_until_flushed()?;
@@ -152,8 +153,9 @@ fn beginning(dir: &Path) -> Result<Option<Fill>, EngineError> {
     })
 }
 
-/// Frees a journal prefix whose rows have been flushed to tables. Records the intent in `mark`
-/// first, so that recovery repeats the overwrite after a crash.
+/// Frees a journal prefix whose rows have been flushed to tables, by overwriting it with sparse
+/// filler batches. Records the range in the mark file first, so that recovery can finish the
+/// overwrite after a crash.
 fn give_back(engine: &Fjall, fill: Fill) -> Result<(), EngineError> {
     let shared = &*engine.shared;
     let note = |fill| shared.mark.lock().fill(fill).map_err(|error| shared.stop_after(error));

@@ -167,8 +167,8 @@ impl Shared {
         while work.flushed < sealed {
             self.wait_for_flush(&mut work)?;
         }
-        // The last flush ended by sealing the memtable of our own tree, which is flushed before the
-        // next flush completes.
+        // Each flush ends by sealing the memtable of our own tree. Wait for that memtable too. It
+        // is written out before the next flush completes.
         let flushed = work.flushed;
         while work.flushed == flushed && self.own.sealed_memtable_count() > 0 {
             self.wait_for_flush(&mut work)?;
@@ -230,10 +230,10 @@ impl Shared {
         self.turn_over()
     }
 
-    /// Makes fjall clean up: it drops data that no snapshot needs, starts a new journal if the
-    /// current journal is large, and removes journals whose rows are all in tables. fjall does this
-    /// when it seals a memtable itself. So this seals the memtable of our own tree, which every
-    /// batch writes to.
+    /// Makes fjall clean up: drop data that no snapshot needs, start a new journal if the current
+    /// journal is large, and remove journals whose rows are all in tables. fjall cleans up whenever
+    /// it seals a memtable itself, so this function has it seal the memtable of our own tree, which
+    /// every batch writes to.
     fn turn_over(&self) -> Result<(), EngineError> {
         let mut work = self.work.lock();
         // fjall's thread syncs the journal and then flushes the sealed memtables. So only one may

@@ -6,12 +6,12 @@
 //!
 //! | bytes | holds |
 //! |---|---|
-//! | 0..8 | `qrtlmdb` and the version of this format, 2 |
-//! | 8..16 | sequence number; the greater of two is the newer |
+//! | 0..8 | the magic `qrtlmdb`, and the format version, 2 |
+//! | 8..16 | sequence number; higher is newer |
 //! | 16..24 | generation: the data file is `data-<generation>.mdb` |
 //! | 24..32 | length of the data file when the state was synced |
-//! | 32..168 | LMDB's meta page of that state without its page header |
-//! | 168..176 | FNV-1a of the bytes before |
+//! | 32..168 | LMDB's meta page for the state, without the page header |
+//! | 168..176 | FNV-1a checksum of the preceding bytes |
 //!
 //! - A single damaged slot loses nothing, because the other slot of its pair has the same state.
 //!   Opening repairs it.

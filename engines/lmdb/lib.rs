@@ -5,9 +5,9 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | `data-N.mdb` | the tables, under their bbolt names; `N` begins with the time and grows by 1 with each reclaim |
-//! | `data-N.mdb-lock` | LMDB's table of readers, 512 KiB; made anew on opening |
-//! | `head` | `N`, and the last durable state of that file: see the module `head` |
+//! | `data-N.mdb` | the tables, under their bbolt names; `N` starts as a timestamp, and each reclaim increments it |
+//! | `data-N.mdb-lock` | LMDB's reader table, 512 KiB; recreated on opening |
+//! | `head` | the current `N`, and the last durable state of its data file: see the module `head` |
 //! | `new.mdb` | the first data file before it is complete; removed on opening, as are data files that `head` does not name |
 //! | `lock` | nothing; locked by the process that has the engine open |
 //!

@@ -82,8 +82,7 @@ fn lock_path(path: &Path) -> PathBuf {
     name.into()
 }
 
-/// Removes a data file and its lock file. A process that has the data file open keeps it until it
-/// closes the file.
+/// Removes a data file and its lock file. A process that has the data file open can still use it.
 pub(crate) fn remove(path: &Path) -> Result<(), EngineError> {
     remove_if_there(path)?;
     remove_if_there(&lock_path(path))

@@ -8,16 +8,16 @@
 //!
 //! # The disk
 //!
-//! | | |
+//! | operation | guarantee after a power loss |
 //! |---|---|
-//! | `fsync`, `fdatasync`, `msync(MS_SYNC)` of a range | the bytes and the length of the file are on disk when it returns |
-//! | a write to a file opened with `O_DSYNC` or `O_SYNC` | its own bytes are on disk when it returns |
-//! | `fsync` of a directory | its names are on disk when it returns; see [`Metadata`] |
-//! | `sync`, `syncfs` | everything is on disk when it returns |
-//! | `sync_file_range`, `msync(MS_ASYNC)` | nothing |
-//! | unsynced writes | any subset survives, whatever the order; of a larger write any of its sectors of 512 bytes; the length can survive without the bytes, which then are zeros |
-//! | a sector | a version that it had since its last sync, never a mix and never garbage: damage to a file at rest is another subject |
-//! | shortening a file | is done before anything later of the same file |
+//! | `fsync`, `fdatasync`, `msync(MS_SYNC)` of a range | the file's data and length are durable when the call returns |
+//! | a write to a file opened with `O_DSYNC` or `O_SYNC` | the written bytes are durable when the call returns |
+//! | `fsync` of a directory | the directory's entries are durable when the call returns; see [`Metadata`] |
+//! | `sync`, `syncfs` | everything is durable when the call returns |
+//! | `sync_file_range`, `msync(MS_ASYNC)` | none |
+//! | unsynced writes | any subset of the written 512-byte sectors survives, regardless of order; a file's new length can survive without the data, which then reads as zeros |
+//! | writes to one sector | the sector holds one of its versions since the last sync, never a mix or garbage; corruption at rest is not modelled |
+//! | truncating a file | the truncation reaches the disk before any later change to that file |
 //!
 //! A call that is in progress at the power loss counts as unsynced. A sync covers the writes that
 //! had completed before it began. Some changes cannot be represented in the log and make the trace
@@ -46,8 +46,9 @@ pub use self::{
 /// The environment variable that gives the traced program the file descriptor for its marks.
 const MARK_FD: &str = "POWERLOSS_MARK_FD";
 
-/// Adds a mark to the log of this process's tracer. The mark is ordered after all system calls that
-/// have already returned. Does nothing if the process is not traced.
+/// Adds a mark, which is a message from the traced program, to the tracer's I/O log. The mark is
+/// ordered after all system calls that have already returned. Does nothing if the process is not
+/// traced.
 ///
 /// # Panics
 /// If the mark cannot be written, because a test must not continue without it.

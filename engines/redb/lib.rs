@@ -6,8 +6,8 @@
 //! | file | holds |
 //! |---|---|
 //! | `data.redb` | the tables, under their bbolt names, and the engine's own tables |
-//! | `values-N` | large values. `data.redb` has the number N; files with other numbers are removed on opening |
-//! | `data.redb.new` | an unfinished copy ([`Engine::reclaim`], first start); removed on opening |
+//! | `values-N` | large values; `data.redb` records the current N, and files with other numbers are removed on opening |
+//! | `data.redb.new` | an unfinished database, from [`Engine::reclaim`] or the first start; removed on opening |
 //! | `lock` | nothing; locked by the process that has the engine open |
 //!
 //! A buffered commit stays in memory until the next durable commit or a clean shutdown, either of
@@ -210,8 +210,8 @@ impl Engine for Redb {
         Ok(())
     }
 
-    /// Returns the disk usage of both files. redb's file can be longer than that, since redb
-    /// doubles its length when it needs space.
+    /// Returns the disk usage of redb's file and the value file. redb's file can be longer than the
+    /// space it occupies, since redb doubles the length whenever it needs more.
     fn size(&self) -> Result<u64, EngineError> {
         // Committed rows in memory will soon be in the file, so a quota must count them.
         let store = self.store();

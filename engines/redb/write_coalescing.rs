@@ -121,7 +121,8 @@ fn flush(turn: &mut Turn<'_, Pages>, file: &WriteBack) -> io::Result<()> {
         }
         write_run(&run, *start, file)?;
     }
-    // The pages are freed after the write lock is released, so that readers do not wait for that.
+    // Free the pages after releasing the write lock, so that readers do not wait for the
+    // deallocation.
     let _written = turn.with_upgraded(|waiting| {
         waiting.bytes = 0;
         std::mem::take(&mut waiting.pages)

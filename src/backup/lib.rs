@@ -1,15 +1,15 @@
 //! Continuous backup (docs/backup.md): committed entries and snapshots in an object store, and
 //! their replay.
 //!
-//! | module | does |
+//! | module | purpose |
 //! | --- | --- |
-//! | [`store`] | reaches S3, Azure or a directory |
-//! | [`frame`], [`payload`], [`keys`] | the bytes of objects, and their encryption |
-//! | [`catalog`] | finds out what a store holds |
-//! | `check` | checks what a restore of the newest state reads |
-//! | [`ship`] | writes histories, inside a member |
-//! | [`read`] | replays, verifies and restores them |
-//! | [`time`] | reads and prints moments |
+//! | [`store`] | accesses S3, Azure or a directory |
+//! | [`frame`], [`payload`], [`keys`] | encode and encrypt objects |
+//! | [`catalog`] | lists what a store holds |
+//! | `check` | checks the objects that a restore of the newest state needs |
+//! | [`ship`] | uploads histories from a running member |
+//! | [`read`] | replays, verifies and restores histories |
+//! | [`time`] | parses and formats times |
 //!
 //! The policies are pure functions in `quorate_core::backup`.
 //!

@@ -1,13 +1,13 @@
 //! `quorate bench`: measures any server of etcd's v3 API, alone or beside another server.
 //!
-//! | module | does |
+//! | module | purpose |
 //! |---|---|
-//! | `cli`, `options` | read the command line, and make a plan of it |
+//! | `cli`, `options` | parse the command line into a plan |
 //! | `session` | holds the threads and connections to a server, and runs slices of a load on them |
-//! | `workload`, `rate_limit` | say what a client does, and when |
-//! | `tally`, `outcome` | count, and print |
-//! | `engines`, `servers` | compare storage engines, alone or under a whole server |
-//! | `report` | the report that both share |
+//! | `workload`, `rate_limit` | decide which requests a client sends, and when |
+//! | `tally`, `outcome` | collect the measurements, and print the results |
+//! | `engines`, `servers` | compare storage engines, in isolation or inside a full server |
+//! | `report` | builds the report for both `engines` and `servers` |
 //!
 //! The client (`quorate-client`, `wire`) has to be cheap, because it shares the machine with the
 //! server. Each report includes the client's CPU time.
@@ -274,7 +274,7 @@ fn measure(plan: &Plan, common: &CommonOptions) -> Result<Vec<Outcome>, BenchErr
         if endpoints.is_empty() {
             continue;
         }
-        process::usage(pids)?; // reports a wrong process before the run, not after it
+        process::usage(pids)?; // Fail on a wrong PID before the run, not after it.
         let session = Session::open(endpoints, load.clone(), plan.shape.clone())?;
         let name = endpoints.iter().map(Endpoint::to_string).collect::<Vec<_>>().join(",");
         let kinds = plan.work.kinds().len();

@@ -258,8 +258,8 @@ pub struct Ratio {
     pub latency_p50: Option<f64>,
     pub latency_p99: Option<f64>,
     pub server_cpu_per_request: Option<f64>,
-    /// The same spread for CPU time. Each round includes both servers' turns, so that deferred work
-    /// counts too.
+    /// The minimum, median and maximum of the per-round ratios of CPU time. Each round includes
+    /// both servers' turns, so that deferred work counts too.
     pub server_cpu_rounds_min: Option<f64>,
     pub server_cpu_rounds_median: Option<f64>,
     pub server_cpu_rounds_max: Option<f64>,

@@ -92,7 +92,7 @@ mod tests {
         a.record(1, start, end);
         a.error("x".into(), start);
         let mut b = a.clone();
-        b.record(0, end, start); // a clock never runs backwards, but an event may beat its reply
+        b.record(0, end, start); // An end before the start still counts as a sample.
         b.unsent = 3;
         a.merge(&b);
         assert_eq!((a.kinds[0].len(), a.kinds[1].len()), (1, 2));

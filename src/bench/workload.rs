@@ -404,7 +404,7 @@ impl Client {
             Work::LeaseKeepAlive { stream_each } => {
                 let result = self.keep_alive(*stream_each).await;
                 if matches!(result, Err(WorkError::Call(_))) {
-                    self.stream = None; // the next ticket opens another
+                    self.stream = None; // The next request opens a new stream.
                 }
                 result?;
                 0

@@ -200,7 +200,7 @@ const fn flag(
 }
 
 /// Every flag: etcd's, then Quorate's own.
-#[rustfmt::skip] // one line a flag
+#[rustfmt::skip] // Keep each flag on one line.
 pub const FLAGS: &[Flag] = &[
     flag("name", Group::Member, Key::Same, |c| Slot::Text(&mut c.member.name), "Human-readable name of this member. Must match its entry in --initial-cluster."),
     flag("data-dir", Group::Member, Key::Same, |c| Slot::Path(&mut c.given.data_dir), "Directory for the WAL, snapshots and storage engine. Empty: <name>.etcd in the working directory."),

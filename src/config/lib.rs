@@ -9,7 +9,7 @@
 //! 2. [`validate`] checks the rules between fields, and derives values that depend on several
 //!    fields.
 //!
-//! A `Config` from [`load()`] has passed both steps. Zeros that stand for a default have been
+//! A `Config` from [`load()`] has passed both steps. Zeros that mean "use the default" have been
 //! replaced, so every field can be used as it is. Only the engine and its options may still depend
 //! on the data directory, which this crate does not read.
 

@@ -93,7 +93,7 @@ pub(super) fn validate(config: &mut Config, sources: &mut Sources) -> Result<(),
     for (flag, bytes) in
         [("apply-ahead-bytes", apply_ahead_bytes), ("disk-reserve-bytes", disk_reserve_bytes)]
     {
-        // So small a number is probably meant as MiB.
+        // A value below 1 MiB was probably meant as a number of MiB, so reject it.
         if (1..1 << 20).contains(&bytes) {
             let what = "want at least 1048576 bytes, or 0 to turn it off".to_owned();
             return Err(ConfigError::FlagValue { flag, value: bytes.to_string(), what });

@@ -57,8 +57,9 @@ impl Reserve {
         self.0.min(space.size / 4)
     }
 
-    /// The part of the reserve that the engine's free pages cannot replace. It is also the size of
-    /// the reserve file, which a member deletes at startup if it needs this much space.
+    /// The part of the reserve that must be free on the disk itself, rather than in the engine's
+    /// free pages. This is also the size of the reserve file, which a member deletes at startup if
+    /// it needs the space.
     pub fn floor(self, space: Space) -> u64 {
         self.on(space) / 2
     }
@@ -94,8 +95,8 @@ impl Reserve {
         self.room(usage) > self.floor(space) + margin
     }
 
-    /// Returns the delay until the next measurement, short enough that the remaining room cannot be
-    /// used up meanwhile.
+    /// Returns the delay until the next measurement, short enough that the remaining space cannot
+    /// be used up meanwhile.
     pub fn interval(self, usage: Usage) -> Duration {
         if self.0 == 0 {
             return INTERVAL_MAX;
@@ -144,9 +145,11 @@ pub enum Verdict {
     /// The alarm may be lifted.
     #[default]
     Room,
-    /// The member is short, and it is unknown whether a quorum has room. The alarm stays as it is.
+    /// This member is short of space, and does not know whether a quorum has enough space. The
+    /// alarm is left unchanged.
     Unknown,
-    /// No quorum has room. The member refuses writes, and raises the alarm if it is short itself.
+    /// No quorum has enough space. This member refuses writes, and raises the alarm if its own disk
+    /// is short of space.
     Full,
 }
 

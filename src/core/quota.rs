@@ -167,7 +167,7 @@ fn is_back(bound: Option<u64>, size: u64) -> bool {
     bound.is_none_or(|bound| u128::from(size) < below(bound))
 }
 
-/// Returns the bound after an alarm is lifted: the live bytes plus half of the quota `bound`.
+/// Returns the temporary quota that applies after an alarm is lifted.
 fn room(bound: u64, live: u64) -> u64 {
     live.saturating_add(bound / 2)
 }

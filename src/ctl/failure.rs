@@ -51,7 +51,7 @@ pub struct Failure {
     pub cause: Cause,
 }
 
-/// Why a command has failed, where its caller branches on that.
+/// Why a command has failed. Only the causes that callers handle specially are distinguished.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cause {
     Server(ServerError),
@@ -104,7 +104,7 @@ impl Failure {
         Failure { code: exit as u8, ..self }
     }
 
-    /// Rewrites the message with `tell`, for example to add context.
+    /// Rewrites the message with `reword`, for example to add context.
     pub fn reworded(self, reword: impl FnOnce(&str) -> String) -> Self {
         Failure { message: reword(&self.message), ..self }
     }

@@ -247,8 +247,8 @@ fn online(command: Command, globals: &Globals) -> Result<ExitCode, Failure> {
     }))
 }
 
-/// Runs `run` on a single-threaded runtime. The future is boxed because it contains every command,
-/// and would otherwise be compiled once for each of the runtime's ways to run it.
+/// Runs `run` on a single-threaded runtime. The future contains every command, so it is boxed.
+/// Unboxed, it would be compiled once for each of the runtime's code paths that poll a future.
 fn block_on(
     run: Pin<Box<dyn Future<Output = Result<(), Failure>> + '_>>,
 ) -> Result<ExitCode, Failure> {

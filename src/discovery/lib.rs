@@ -1,9 +1,9 @@
 //! Finds the members of a cluster that a machine is to join.
 //!
-//! | module | where the members are |
+//! | module | where the members are listed |
 //! | --- | --- |
 //! | [`v2`] | in a directory of another cluster's v2 API (`--discovery`) |
-//! | [`v3`] | below a key of another cluster (`--discovery-token`, `--discovery-endpoints`) |
+//! | [`v3`] | under a key prefix in another cluster (`--discovery-token`, `--discovery-endpoints`) |
 //! | [`srv`] | in SRV records of a DNS domain (`--discovery-srv`) |
 //!
 //! With the first two, the members of a new cluster write their names and URLs into a registry and

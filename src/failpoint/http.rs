@@ -1,12 +1,12 @@
 //! The HTTP endpoint for setting failpoints, compatible with gofail.
 //!
-//! | request | answer |
+//! | request | response |
 //! |---|---|
-//! | `GET /` | every point, a line each: `name=terms` |
-//! | `GET /NAME`, `GET /NAME/count` | its terms; how often they were done |
+//! | `GET /` | one `name=terms` line per failpoint |
+//! | `GET /NAME`, `GET /NAME/count` | the failpoint's terms; how often it has triggered |
 //! | `PUT /NAME`, terms as the body | 204 |
 //! | `PUT /failpoints`, `a=terms;b=terms` as the body | 204 |
-//! | `DELETE /NAME` | 204; nothing more happens there |
+//! | `DELETE /NAME` | 204; the failpoint is cleared |
 //!
 //! The endpoint runs on its own thread and shares nothing with the member, so it responds even if
 //! the member is stalled. Each connection carries a single request.

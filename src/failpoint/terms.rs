@@ -1,7 +1,7 @@
 //! Parses and evaluates the terms that a failpoint can be set to, in gofail's syntax.
 //!
 //! ```text
-//! terms  = term *("->" term)                 the first term whose conditions hold is done
+//! terms  = term *("->" term)                 the first term whose conditions hold is executed
 //! term   = *(count "*" / percent "%") action
 //! action = "off" / "panic" / "pause" / "print" / "return" [value] / "sleep" value
 //! value  = "(" [number / quoted text / "true" / "false"] ")"

@@ -131,7 +131,8 @@ impl<'a> Planner<'a> {
                 && let Some((revision, value)) = self.last_unmarked(&change).await?
             {
                 warning.unmarked_revision = revision;
-                // Keep the change's lease, because it is the only one that has been checked.
+                // Use the change's lease, because the lease of the older value has not been
+                // checked.
                 warning.unmarked = Some(Box::new(Value { lease: change.lease(), ..value }));
             }
             self.bytes += warning.memory();
@@ -332,16 +333,16 @@ impl Plan {
         &rest[..rest.partition_point(|it| it.key == key)]
     }
 
-    /// Returns the warnings of one risk about the keys that will be written.
+    /// Returns the warnings of kind `risk`, but only for keys that the plan will write.
     pub fn at_risk(&self, risk: Risk) -> impl Iterator<Item = &Warning> {
         let applies =
             move |it: &&Warning| it.risk == risk && find(&self.changes, &it.key).is_some();
         self.warnings.iter().filter(applies)
     }
 
-    /// Whether the plan restores everything that was requested. It does not if unreadable keys or
+    /// Whether the plan restores everything that was requested. Returns false if unreadable keys or
     /// encrypted objects could not be checked, or if Kubernetes will delete a restored object again
-    /// for its `deletionTimestamp`.
+    /// because of its `deletionTimestamp`.
     pub fn is_complete(&self) -> bool {
         self.summary.left_out() == 0
             && !self.restricted

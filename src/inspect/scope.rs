@@ -122,8 +122,8 @@ impl Inspector {
         }
     }
 
-    /// Returns the oldest readable revision. etcd has no cheap call for it, so it is found by
-    /// binary search.
+    /// Returns the oldest readable revision. Uses a binary search, because etcd has no cheap call
+    /// that reports this revision.
     pub(crate) async fn oldest(&self, scope: &Scope) -> Result<i64, Error> {
         if !self.is_compacted(scope, 1).await? {
             return Ok(1);

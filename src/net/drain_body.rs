@@ -16,10 +16,10 @@ const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A request body whose unread remainder is read and discarded when its service drops it.
 ///
-/// Otherwise hyper would close the connection, or reset the stream, right after the response. A
-/// client that is still sending would report the lost connection instead of the reason why its
-/// request was refused. h2 would also permanently charge a short DATA frame that crosses the reset
-/// to the connection's budget.
+/// Without draining, hyper would close the connection, or reset the stream, right after the
+/// response. A client that is still sending would report the lost connection instead of the reason
+/// why its request was refused. h2 would also permanently charge the connection's budget for a
+/// short DATA frame that is in flight during the reset.
 pub struct DrainOnDrop<B: Body<Data = Bytes> + Send + Unpin + 'static> {
     /// `None` only during `drop`.
     inner: Option<B>,

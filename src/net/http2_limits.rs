@@ -3,13 +3,13 @@
 //! h2 ends a connection with `ENHANCE_YOUR_CALM` when one of its counters overflows. Its defaults
 //! suit browsers, while a client of etcd may open or cancel thousands of streams at once.
 //!
-//! | GOAWAY says | h2 counts | limit |
+//! | GOAWAY reason | what h2 counts | limit |
 //! |---|---|---|
 //! | `too_many_data_frames` | DATA frames below 256 bytes, without END_STREAM, that no service has read | at least [`STREAMS_MAX`] |
-//! | `too_many_data_frames` | empty DATA frames that follow another on their stream | 100, fixed |
+//! | `too_many_data_frames` | empty DATA frames, except the first empty frame of each stream | 100, fixed |
 //! | `too_many_resets` | streams that the client has reset before hyper accepted them | [`STREAMS_MAX`] |
-//! | `too_many_internal_resets` | stream errors and refused streams, over the connection's life | [`STREAMS_MAX`] |
-//! | `too_many_continuations`, `header_list_way_too_large` | the frames and bytes of a header block | follows from [`HEADER_LIST_MAX`] |
+//! | `too_many_internal_resets` | stream errors and refused streams, over the connection's lifetime | [`STREAMS_MAX`] |
+//! | `too_many_continuations`, `header_list_way_too_large` | the frames and bytes of a header block | derived from [`HEADER_LIST_MAX`] |
 //!
 //! hyper does not expose two settings of h2, so they are set through the values that h2 derives
 //! them from:

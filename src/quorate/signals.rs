@@ -1,8 +1,8 @@
 //! Makes signals terminate a process that has no handlers for them, even if it is PID 1.
 //!
-//! Normally the kernel does this. But PID 1 of a namespace, such as a container's first process,
-//! receives only the signals that it has handlers for. While it waits for its cluster, for events
-//! or for a file, only SIGKILL could stop it.
+//! Normally the kernel terminates such a process. But PID 1 of a namespace, such as a container's
+//! first process, receives only the signals that it has handlers for. Without this module, only
+//! SIGKILL could stop a PID 1 that is waiting for its cluster, for events or for a file.
 
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
 

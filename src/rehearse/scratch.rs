@@ -174,7 +174,7 @@ fn default_dir(etcds: &[&PathBuf]) -> Result<TempDir, Stop> {
 /// Returns the devices on which a process named etcd holds a file lock. This finds etcd's file
 /// system even without its settings.
 fn locked_by_etcd() -> Vec<u64> {
-    // 1: FLOCK  ADVISORY  WRITE 4711 fe:00:1234 0 EOF
+    // A line looks like this: 1: FLOCK  ADVISORY  WRITE 4711 fe:00:1234 0 EOF
     let device = |line: &str| {
         let mut words = line.split_whitespace().skip(4);
         let name = fs::read_to_string(format!("/proc/{}/comm", words.next()?)).ok()?;

@@ -169,7 +169,7 @@ mod tests {
         if ahead == 0 {
             return needs::forbidden("this file system counts no reads");
         }
-        // Otherwise the kernel would read ahead into the holes.
+        // Disable the kernel's read-ahead, which would read into the holes.
         posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_RANDOM).unwrap();
         let mut bytes = vec![0; MIB as usize];
         let read = |place| file.read_exact_at(&mut bytes, place * MIB).unwrap();

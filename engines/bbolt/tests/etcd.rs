@@ -1,5 +1,5 @@
-//! A file that etcd and the engine use in turn: etcd writes it, the engine reads and changes it,
-//! and etcd continues with it.
+//! Tests in which etcd and the engine take turns on one database file: etcd creates the file, the
+//! engine reads and changes it, and etcd then opens it again.
 //!
 //! `etcdctl snapshot status` is the reference: it checks every page as bbolt does, and its hash
 //! covers all buckets, keys and values. `etcd` and `etcdctl` must be in PATH.

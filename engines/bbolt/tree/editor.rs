@@ -6,9 +6,9 @@
 //!
 //! ```text
 //! edit       merges the changes into a leaf, or passes them on to the children of a branch
-//! settle     joins a child that deletions have left small with the child beside it; an only child waits
-//!            until its parent has been joined
-//! place      cuts each changed child into pages and gives them numbers
+//! settle     merges a child that is underfull after deletions with a sibling; a child without
+//!            siblings waits until its parent has been merged
+//! place      splits each changed child into pages and allocates their page IDs
 //! ```
 
 use std::collections::BTreeMap;

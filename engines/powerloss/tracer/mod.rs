@@ -422,7 +422,7 @@ impl Tracer {
     fn look_at_mappings(&mut self) -> io::Result<()> {
         for (&file, shadow) in &mut self.shadows {
             let handle = &self.known[file.0 as usize].handle;
-            // A length change is ignored here, because the system call that caused it records it.
+            // Ignore a change in length, which is recorded for the system call that caused it.
             for (offset, data) in shadow.catch_up(handle)?.0 {
                 lock(&self.events).push(Event::Write { file, offset, data, durable: false });
             }

@@ -27,8 +27,8 @@ pub(crate) struct Pointer {
 }
 
 impl Pointer {
-    /// Whether `value` must go to the value file. A short value that looks like a pointer goes
-    /// there too, so that it is never mistaken for one.
+    /// Whether `value` must be stored in the value file. This includes a short value that looks
+    /// like a pointer, so that it is never mistaken for a pointer.
     pub(crate) fn is_needed(value: &[u8]) -> bool {
         value.len() >= LONG || Pointer::decode(value).is_some()
     }

@@ -9,7 +9,7 @@ use std::ops::Range;
 pub(super) struct FreeList {
     /// The length of each gap, keyed by its start.
     gaps: BTreeMap<u64, u64>,
-    /// The same gaps as (length, start).
+    /// The gaps again, as `(length, start)`, for lookups by length.
     by_length: BTreeSet<(u64, u64)>,
     end: u64,
 }

@@ -1,16 +1,16 @@
 //! Reads a backup, for tools. All calls block.
 //!
-//! | file | does |
+//! | file | purpose |
 //! | --- | --- |
-//! | `options.rs` | the flags that name a backup and a moment |
-//! | `download.rs` | runs the requests, ahead of their use |
+//! | `options.rs` | defines the flags that select a backup and a point in time |
+//! | `download.rs` | prefetches objects from the store |
 //! | `replica.rs` | loads a snapshot into an engine, and checks each replayed segment |
 //! | `replayer.rs` | applies entries to an engine |
-//! | `search.rs` | finds the entry that a time means |
-//! | `past.rs` | reads keys as they were |
-//! | `restore.rs` | makes a data directory or a snapshot file |
-//! | `summary.rs` | finds keys and flaws without a replay |
-//! | `verify.rs` | replays all, and finds bad objects |
+//! | `search.rs` | finds the log entry that corresponds to a time |
+//! | `past.rs` | reads keys as of a point in time |
+//! | `restore.rs` | creates a data directory or a snapshot file |
+//! | `summary.rs` | summarises a history without replaying it |
+//! | `verify.rs` | replays an entire history, and reports bad objects |
 
 mod download;
 mod options;

@@ -70,7 +70,8 @@ impl Checks {
 }
 
 impl Shipper {
-    /// Loads the newest check record, whichever member wrote it, unless it is already loaded.
+    /// Loads the newest check record that any member has written, unless the record is already
+    /// loaded.
     pub(super) async fn load_record(
         &self,
         history: History<'_>,

@@ -8,17 +8,17 @@
 //! Roles only avoid duplicate work. All entries are committed, so any member may upload them, and
 //! the conditional put resolves races.
 //!
-//! | file | does |
+//! | file | purpose |
 //! | --- | --- |
-//! | `attach.rs` | finds this cluster's history, or begins one |
-//! | `segments.rs` | ships entries |
-//! | `upkeep.rs` | takes snapshots and merges, and runs the next three, beside the segments |
-//! | `checks.rs` | checks the backup, and has flaws healed |
-//! | `retention.rs` | deletes what has expired |
-//! | `rivals.rs` | warns of another cluster with the same past |
-//! | `encryption.rs` | refuses to continue an encrypted backup in clear |
-//! | `snapshot.rs` | turns an engine's rows into parts |
-//! | `tap.rs` | takes the entries from the applier |
+//! | `attach.rs` | finds this cluster's history, or begins a new history |
+//! | `segments.rs` | uploads entries as segments |
+//! | `upkeep.rs` | takes snapshots, merges segments, and runs checks, retention and rival detection, all in the background |
+//! | `checks.rs` | checks the backup, and triggers the repair of flaws |
+//! | `retention.rs` | deletes expired objects |
+//! | `rivals.rs` | warns if another cluster with a common ancestor ships to this store |
+//! | `encryption.rs` | refuses to continue an encrypted backup in plaintext |
+//! | `snapshot.rs` | turns an engine's rows into the parts of a snapshot |
+//! | `tap.rs` | receives the entries from the applier |
 
 mod attach;
 mod checks;

@@ -1,5 +1,5 @@
-//! Takes snapshots, merges segments, and runs checks and retention. Segments never wait for any of
-//! this.
+//! Takes snapshots, merges segments, and runs checks and retention. These tasks never delay the
+//! shipping of segments.
 //!
 //! - A snapshot is due when the entries since the last one exceed both 64 MiB and a third of its
 //!   size. While there are writes, it is also due daily, or twice in a shorter retention period.

@@ -74,13 +74,14 @@ pub(super) fn endpoint(text: &str) -> Result<String, String> {
 }
 
 impl Location {
-    /// Creates a client without sending a request. `data_dir` is the member's data directory, or
-    /// `None` for a tool.
+    /// Creates a client for the store, without sending a request. `data_dir` is the member's data
+    /// directory, or `None` if the caller is a command-line tool.
     ///
     /// # Errors
     /// If the settings or the credentials are incomplete or invalid.
     pub fn open(&self, data_dir: Option<&Path>) -> Result<SharedStore, String> {
-        // A value from a file often ends in a line break.
+        // Trim environment variables, because a value that was read from a file often ends in a
+        // newline.
         let env = |name: &str| {
             Some(std::env::var(name).ok()?.trim().to_owned()).filter(|it| !it.is_empty())
         };
@@ -100,7 +101,8 @@ impl Location {
     }
 }
 
-/// Errors never quote the URL, which may contain a secret.
+/// Parses a store URL or an absolute path. Error messages never include the URL, because it may
+/// contain a secret.
 impl FromStr for Location {
     type Err = String;
 

@@ -79,8 +79,8 @@ pub struct Set {
 #[serde(deny_unknown_fields)]
 pub struct Run {
     pub subject: String,
-    /// Whether the subject loses all data when it stops. It only serves as an upper bound, and
-    /// other subjects are not ranked against it.
+    /// Whether the subject loses all data when it stops. Such a subject only serves as an upper
+    /// bound, and is left out of the ranking.
     #[serde(default)]
     pub reference: bool,
     pub outcome: Outcome,

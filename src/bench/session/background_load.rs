@@ -33,7 +33,7 @@ pub(super) async fn keep_compacting(
         if let Err(error) = compact_once(&mut channel, compact.keep, false, &mut compacted).await {
             tally.borrow_mut().error(format!("compaction: {error}"), Instant::now());
             if error.connection_lost() && channel.reconnect().await.is_err() {
-                return; // the clients notice it too, and end the run
+                return; // The clients also lose their connections, and end the run.
             }
         }
     }
@@ -97,7 +97,7 @@ impl MaintenanceTask {
                 Err(error) => {
                     tally.borrow_mut().error(format!("{name}: {error}"), now);
                     if error.connection_lost() && channel.reconnect().await.is_err() {
-                        return; // the clients notice it too, and end the run
+                        return; // The clients also lose their connections, and end the run.
                     }
                 }
             }

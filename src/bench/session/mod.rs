@@ -152,7 +152,7 @@ pub struct Session {
     reports: mpsc::Receiver<Report>,
     delivery: Arc<Delivery>,
     completed: Arc<AtomicU64>,
-    /// The request numbers used by all slices so far.
+    /// The first request number of the next slice. Earlier slices used the lower numbers.
     numbers: u64,
     /// The number of events that must have arrived by now.
     events: u64,
@@ -203,7 +203,8 @@ impl Session {
             let thread = std::thread::Builder::new()
                 .name(format!("bench-{thread}"))
                 .spawn(move || {
-                    // Otherwise the thread would measure its own wait for a CPU.
+                    // Request a short time slice, so that scheduling delay does not inflate the
+                    // measured latencies.
                     quorate_priority::prompt();
                     context.main(receiver)
                 })
@@ -329,7 +330,8 @@ impl Session {
                     slice.stop.store(true, Ordering::Relaxed);
                     return Err(error);
                 }
-                Report::Delivered => {} // of an earlier slice: more came than was waited for
+                // Ignore a late report from an earlier slice, which got more events than expected.
+                Report::Delivered => {}
                 _ => unreachable!("no thread was told anything else"),
             }
         }

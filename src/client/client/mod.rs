@@ -76,8 +76,8 @@ struct Subchannel {
 impl Subchannel {
     /// Returns an idle or a new channel, or `None` if there is no open connection.
     fn channel(&mut self) -> Option<Channel> {
-        // Another channel may have logged in while this one was idle. The server may reject the
-        // older token, and also the one that the channel would adopt next.
+        // Discard an idle channel if another channel has logged in since its last use. The server
+        // may reject both its old token and the token that it would adopt next.
         if let Some(idle) = self.idle.pop().filter(Channel::is_current) {
             return Some(idle);
         }

@@ -1,5 +1,5 @@
 //! Stores the plans that were shown to visitors. After a compaction, a plan may hold the last copy
-//! of its values, so it cannot be recomputed when it is confirmed.
+//! of its values, so the plan cannot be recomputed on confirmation.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,8 +4,8 @@
 //! holds least. On a tie, whoever has waited longest since their last grant goes first. The
 //! requests of a connection keep their order.
 //!
-//! If the chosen request does not fit, no other request overtakes it, or small requests would
-//! starve it. A request larger than the capacity is granted when nothing else is held.
+//! If the chosen request does not fit, later requests wait behind it, so that small requests cannot
+//! starve a large request. A request larger than the capacity is granted when nothing else is held.
 //!
 //! The amount that a slow client holds can be moved to an *overdraft*, where it still counts
 //! towards the limit of its flow, but not against the capacity.

@@ -1,9 +1,9 @@
 //! Rebuilds the membership from the snapshot and the raft log, and finds where an engine differs
 //! from it.
 //!
-//! The voters are stored in two places: in the engine's tables, and in the snapshot's configuration
-//! plus the conf changes after it. Raft and the other members rely on the latter, so the tables are
-//! checked against it at each start.
+//! The voters are stored in two places: in the engine's tables, and in the raft log (the snapshot's
+//! configuration plus the conf changes after it). Raft and the other members rely on the raft log,
+//! so the tables are checked against the log at each start.
 //!
 //! Older etcd releases leave wrong tables. 3.5.1 to 3.5.19 still list a promoted member as a
 //! learner, and 3.5 keeps client URLs only in its v2 store. A database restored by etcdctl 3.4

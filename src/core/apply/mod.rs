@@ -100,7 +100,8 @@ impl StateMachine {
     /// Returns all changes since the last cut as an engine batch, and the applied index that the
     /// batch records.
     pub fn cut(&mut self) -> (Batch, Index) {
-        // Reserve space for the meta rows below and for the mark of an index file.
+        // Reserve space for the meta rows below, and for the row that identifies a saved index
+        // file.
         let room = self.store.pending() + self.ops.len() + 4;
         let mut batch = Batch { ops: Vec::with_capacity(room) };
         self.store.take_batch(&mut batch);
@@ -118,9 +119,9 @@ impl StateMachine {
         (batch, self.applied)
     }
 
-    /// Returns an encoder that saves the store's index to a file. Adds a mark, which binds the file
-    /// to the engine, to `batch`; that batch must have just been cut. `before` is the mark of the
-    /// last complete file.
+    /// Returns an encoder that saves the store's index to a file. Adds a `Mark` to `batch`, which
+    /// must have just been cut. The mark is an ID that ties the file to this state of the engine.
+    /// `before` is the mark of the last complete file.
     ///
     /// Returns `None` if any keys refer to a missing lease. That lease may be granted later, and a
     /// restart would then attach the keys to it, but the file would lack these attachments.

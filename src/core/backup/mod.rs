@@ -6,16 +6,16 @@
 //!
 //! | module | decides |
 //! | --- | --- |
-//! | [`backlog`] | which entries wait to be shipped, and whether a history is this cluster's |
-//! | [`layout`] | the names of objects |
-//! | [`upkeep`] | when to take a snapshot, what to merge, and what retention deletes |
-//! | [`clock`] | which time retention goes by |
-//! | [`check`] | what a check of the backup remembers, and how much it may download |
-//! | [`choice`] | which history holds a moment, and how far a restore raises the revision |
-//! | [`times`] | which entry a time means, if a clock was wrong |
-//! | [`rivals`] | which other cluster runs on with the same past |
-//! | [`digest`] | what a replay is compared with |
-//! | [`redact`] | what must not leave the cluster |
+//! | [`backlog`] | which entries still have to be shipped, and whether a history belongs to this cluster |
+//! | [`layout`] | how objects are named |
+//! | [`upkeep`] | when to take a snapshot, which segments to merge, and what retention deletes |
+//! | [`clock`] | the current time for retention, even if the system date is wrong |
+//! | [`check`] | what state is kept between backup checks, and how much a check may download |
+//! | [`choice`] | which history covers a point in time, and how far a restore bumps the revision |
+//! | [`times`] | which entry corresponds to a time, even if a member's clock was wrong |
+//! | [`rivals`] | which other clusters, such as a restored copy, share an ancestor with this cluster |
+//! | [`digest`] | which digests a replay must reproduce |
+//! | [`redact`] | which secrets are removed from entries before they are shipped |
 
 pub mod backlog;
 pub mod check;

@@ -206,10 +206,10 @@ fn share_a_log(spans: &[Span], one: &HistoryId, other: &HistoryId) -> bool {
     line(spans, one).last() == line(spans, other).last()
 }
 
-/// Returns the histories that the retention of `own` deletes entirely, oldest first: those of the
-/// same raft log whose successor has been restorable since `cutoff`. A history begun by a restore,
-/// a conflict or a new cluster replaces nothing, because the earlier cluster may still be running,
-/// or may be the one that matters.
+/// Returns the histories that the retention of `own` deletes entirely, oldest first. These share a
+/// raft log with `own`, and have a successor that has been restorable since `cutoff`. A history
+/// begun by a restore, a conflict or a new cluster does not count as a successor, because the
+/// earlier cluster may still be running, or its data may be the data that matters.
 pub fn expired_histories<'a>(spans: &'a [Span], own: &HistoryId, cutoff: UnixMs) -> Vec<&'a Span> {
     let successor = line(spans, own).find_map(|id| {
         let span = spans.iter().find(|span| span.id == *id)?;

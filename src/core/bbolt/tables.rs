@@ -21,15 +21,16 @@ use crate::mvcc::saved_index::MARKS;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ExportTarget {
     /// A client, who may restore the file with another release. The file therefore omits the
-    /// downgrade record, and has the cluster version only if that [`outlives_restore`]. The storage
-    /// version is kept: 3.5 ignores it, and `etcdutl migrate` changes it for 3.6.
+    /// downgrade record, and has the cluster version only if [`outlives_restore`] is true for that
+    /// version. The storage version is kept: 3.5 ignores it, and `etcdutl migrate` changes it for
+    /// 3.6.
     Client,
     /// A member of this cluster. The file keeps the cluster version and the downgrade record.
     Member,
 }
 
-/// Writes the contents of `view` as a bbolt file; returns its length in bytes. The marks of saved
-/// index files are left out, because they apply only to this engine.
+/// Writes the contents of `view` as a bbolt file; returns its length in bytes. The row that
+/// identifies saved index files is left out, because those files belong to this engine only.
 pub fn write_tables(
     view: &dyn View,
     whom: ExportTarget,

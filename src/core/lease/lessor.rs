@@ -185,7 +185,7 @@ impl Lessor {
         self.sweep();
     }
 
-    /// Replaces the leases with those of a snapshot that has replaced the table, each given as
+    /// Replaces all leases after a snapshot has been installed. Each lease is given as
     /// `(id, ttl, remaining)`. A leader never receives a snapshot, so this also demotes the lessor.
     ///
     /// Below cluster version 3.6, a stored table lacks the checkpoints that other members still
@@ -400,8 +400,8 @@ impl Lessor {
         self.checkpoints.push(Reverse((at, id)));
     }
 
-    /// Returns the earliest valid timer, which is at a lease's deadline or retry time. Drops stale
-    /// timers and re-arms those of renewed leases on the way.
+    /// Returns the earliest valid timer, which is at a lease's deadline or retry time. While
+    /// searching, it drops stale timers and re-arms the timers of renewed leases.
     fn next_alarm(&mut self) -> Option<(Uptime, LeaseId)> {
         while let Some(&Reverse((at, id))) = self.alarms.peek() {
             match self.leases.get_mut(&id) {

@@ -56,7 +56,7 @@ fn a_key_follows_its_last_put_and_a_revoke_takes_only_what_is_attached() {
     for name in ["c", "a", "b", "d"] {
         table.attach(&key(name), LeaseId(1)).unwrap();
     }
-    table.attach(&key("a"), LeaseId(1)).unwrap(); // again: nothing changes
+    table.attach(&key("a"), LeaseId(1)).unwrap(); // Attaching again changes nothing.
     assert_eq!(keys_of(&table, 1), ["a", "b", "c", "d"]);
 
     table.attach(&key("b"), LeaseId(2)).unwrap();
@@ -314,7 +314,7 @@ fn checkpoints_come_every_interval_and_a_renewal_withdraws_them_first() {
     let mut lessor = leader(options);
     let id = LeaseId(1);
     lessor.granted(id, 1000, 0, at(0));
-    lessor.granted(LeaseId(2), 300, 0, at(0)); // not above the interval
+    lessor.granted(LeaseId(2), 300, 0, at(0)); // This TTL is too short for checkpoints.
     assert_eq!(lessor.next_deadline(), Some(at(300)));
     assert_eq!(lessor.checkpoints_due(at(299), 1000), []);
     assert_eq!(lessor.checkpoints_due(Uptime(300_001), 1000), [(id, 700)]);

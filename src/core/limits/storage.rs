@@ -12,10 +12,9 @@ use super::{Each, Excess, Measure, Rule, Tally};
 
 /// The multiple of a limit up to which overwrites may grow existing values.
 const OVERWRITE_SHARE: f64 = 1.25;
-/// An upper bound for the bytes that Kubernetes adds to an object when it marks it for deletion.
+/// An upper bound for the bytes that Kubernetes adds when it marks an object for deletion.
 const MARK_BYTES: u64 = 256;
-/// The remaining room is divided into this many parts, which is more than the members of any usual
-/// cluster.
+/// The remaining quota is divided into this many parts. No usual cluster has that many members.
 const ROOM_PARTS: f64 = 8.0;
 /// The smallest window of bytes in flight. A smaller one would delay ordinary writes near a limit.
 const WINDOW_BYTES_MIN: f64 = (2 << 20) as f64;
@@ -117,8 +116,8 @@ impl Reservations {
 
     /// Whether a further write to `name` should wait for those in flight.
     ///
-    /// No member sees another's writes in flight, so each could fill all the remaining room. Each
-    /// member therefore uses only a part of that room at a time.
+    /// No member sees another's writes in flight, so each could use up the entire remaining quota.
+    /// Each member therefore uses only a fraction of the remaining quota at a time.
     pub fn is_busy(&self, tally: &Tally, max: f64, name: &[u8]) -> bool {
         let window = ((max - tally.used(name) as f64) / ROOM_PARTS).max(WINDOW_BYTES_MIN);
         tally.scope().measure == Measure::Bytes

@@ -16,7 +16,8 @@ pub const BATCH_BYTES: usize = 4 << 20;
 pub struct Unbatched {
     pub writes: usize,
     pub bytes: usize,
-    /// Also set without writes, if only the applied index has advanced.
+    /// Whether there is anything to commit. This is true even without writes if the applied index
+    /// has advanced.
     pub is_dirty: bool,
     /// Whether something, such as a snapshot, is waiting for the next batch. The batch is then cut
     /// even if empty.

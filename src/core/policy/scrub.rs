@@ -43,8 +43,8 @@ pub enum Response {
     RepairLocally,
     /// Replaces the member's state with a copy from a peer.
     RepairFromPeer,
-    /// Keeps running and logs an error. The member could not restart if it stopped, and it may have
-    /// the only copy of the data.
+    /// Keeps running and logs an error. A stopped member could not restart, and this member may
+    /// have the only copy of the data.
     Report,
 }
 

@@ -1,7 +1,7 @@
 //! Decides when to take a raft snapshot.
 //!
 //! A snapshot becomes due after `--snapshot-count` entries, after a number of bytes, or on request.
-//! It is taken at the next durable batch, because it lets older WAL segments be deleted.
+//! A snapshot lets older WAL segments be deleted, so it is taken only at the next durable batch.
 
 use crate::types::Index;
 

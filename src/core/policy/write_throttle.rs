@@ -1,9 +1,9 @@
 //! Slows the applier down while the storage engine falls behind.
 //!
 //! If the applier only stopped at a hard limit, it would stay at that limit, and callers would wait
-//! out each long commit. Instead it pauses after each group of entries, for longer the more bytes
-//! are waiting for the engine. It then matches the engine's average speed, and there is room left
-//! for the changes that arrive during a long commit.
+//! out each long commit. Instead the applier pauses after each group of entries, and the pause
+//! grows with the bytes that are waiting for the engine. The applier then matches the engine's
+//! average speed, and leaves headroom for the changes that arrive during a long commit.
 
 use std::time::Duration;
 

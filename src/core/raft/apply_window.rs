@@ -1,8 +1,9 @@
 //! The rule for what a member may apply, and what it may write, ahead of its own WAL.
 //!
-//! A committed entry is on a majority's disks, so a member may apply it before its own WAL has it.
-//! An entry is *synced* once it is committed and in this member's WAL. Nothing else on the member's
-//! disk may depend on a later entry, or a restart would find the engine ahead of the WAL.
+//! A committed entry is on a majority's disks, so a member may apply the entry before writing it to
+//! its own WAL. An entry is *synced* once it is committed and in this member's WAL. Nothing else on
+//! the member's disk may depend on a later entry, or a restart would find the engine ahead of the
+//! WAL.
 //!
 //! ```text
 //! engine <= min(applied, synced)      applied <= handed out <= committed

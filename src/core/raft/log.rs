@@ -1,13 +1,13 @@
 //! The tail of the raft log in memory, where the raft crate reads it.
 //!
-//! It holds all entries that were handed to the disk, persisted or not, back to the index where
-//! [`Log::compact`] cut it. The caller limits its size, using [`Log::len`], [`Log::bytes`] and the
-//! applied index. An entry's data is the `Bytes` that was proposed or received, shared and never
-//! copied.
+//! The tail holds all entries that were handed to the disk, persisted or not, back to the index of
+//! the last [`Log::compact`]. The caller limits the tail's size, using [`Log::len`], [`Log::bytes`]
+//! and the applied index. An entry's data is the `Bytes` that was proposed or received, shared and
+//! never copied.
 //!
 //! ```text
 //! front (index, term)   first .......................... last
-//! the entry before      the entries held, without a gap
+//! precedes `first`      the entries in memory, contiguous
 //! ```
 
 use std::cell::Cell;

@@ -10,9 +10,9 @@
 //! 1. Feed inputs ([`Node::step`], [`Node::tick`], [`Node::propose`], ...), as many as are waiting.
 //! 2. While [`Node::has_output`], take an [`Node::output`]. Send `messages` at once. Hand
 //!    `entries`, `hard_state` and `snapshot` to the disk, and `committed` to the applier.
-//! 3. When the disk has all of output `number`, call [`Node::persisted`]. When the applier is done
-//!    with an entry, call [`Node::applied`]. Conf changes go through [`Node::apply_conf_change`]
-//!    before that.
+//! 3. When output `number` is fully on disk, call [`Node::persisted`]. When the applier is done
+//!    with an entry, call [`Node::applied`]. For a conf change, call [`Node::apply_conf_change`]
+//!    first.
 //!
 //! While its disk is behind, a driver calls [`Node::output_beside_disk`] instead of taking a full
 //! output. If a leader's disk stalls, another member becomes the leader (`disk_stall`).

@@ -1,7 +1,7 @@
 //! The restore and the accepted rollback that a member's raft log descends from.
 //!
-//! Both can keep the cluster ID and the member IDs, so those IDs cannot distinguish a current
-//! member from a former one.
+//! A restore or a rollback can keep the cluster ID and the member IDs, so those IDs cannot
+//! distinguish a current member from a former member.
 
 use engine_api::View;
 use serde::{Deserialize, Serialize};

@@ -14,7 +14,8 @@
 //!   has run before. To replace its data then: in addition, it holds no client data.
 //! - To delete the files of an earlier repair early: a donor is ready, nothing else frees enough
 //!   space, and newer files exist.
-//! - To truncate a torn tail that a full disk has no room to keep: a sync mark before the tail.
+//! - To truncate a torn tail when the disk is too full to save a copy of it: the WAL's sync mark is
+//!   before the tail.
 //! - To start on a copy of a running member's directory: it is the sole voter, the sync mark is a
 //!   copy, and the WAL has no hole.
 //! - To refuse a peer without a lineage as a former member: the peer's member list still has the
@@ -69,7 +70,8 @@ pub struct Finding {
     pub evidence: Evidence,
 }
 
-/// What has revealed the damage, where a repair or its advice depends on that.
+/// How the damage was detected. Only the cases that affect the repair or its advice are
+/// distinguished.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Evidence {
     /// The files pass their checksums, but are older than what the member has acknowledged.
@@ -83,7 +85,7 @@ pub enum Evidence {
     Other,
 }
 
-// A mark file holds only a finding's text, so these words are part of its format.
+// A damage marker file holds only a finding's text, so these words are part of the file format.
 const ROLLED_BACK: &str = "the data directory was rolled back";
 const FOUNDED_APART: &str = "this member has founded a cluster in an empty directory";
 const ALREADY_BOOTSTRAPPED: &str = "has already been bootstrapped";

@@ -16,7 +16,8 @@ use crate::types::{ClusterId, MemberId};
 pub enum Situation {
     /// The member's raft is running. For `is_listed`, see [`is_listed`].
     Running { is_listed: bool },
-    /// The member is damaged and has no intact WAL, so it may know only the peers that dial it.
+    /// The member is damaged and has no intact WAL, so it may know of no peers except through
+    /// incoming connections.
     WalLost,
     /// The member is damaged, but its WAL is intact. `has_run` is whether the peer lists it as a
     /// member that has run.
@@ -76,9 +77,9 @@ pub struct Founder<'a> {
 }
 
 impl Founder<'_> {
-    /// Whether another cluster may claim this member. That is so unless an operator has shown that
-    /// it is meant to be its own cluster, by restoring it, forcing a new cluster, or adding a
-    /// member.
+    /// Whether another cluster may claim this member. This is true unless an operator has shown
+    /// that the member is meant to form its own cluster, by restoring a backup, forcing a new
+    /// cluster, or adding a member.
     pub fn may_be_contested(&self) -> bool {
         self.founding == Some(Founding::Alone)
             && self.members.members().count() + self.members.removed().count() == 1
@@ -206,7 +207,8 @@ impl Receiver {
         claim: Claim,
         report: Option<Report>,
     ) -> Option<Finding> {
-        // Until the other copy has a quorum, this side may be the one that is serving.
+        // Ignore the peer's rollback until a quorum has continued from it, because this member's
+        // side may still be serving clients.
         if self.has_missed_rollback(claim.lineage) && claim.pending_rollback().is_none() {
             return Some(Finding::rollback(format_args!(
                 "member {peer} and a quorum have gone on from another copy, which an operator has accepted"
@@ -370,7 +372,7 @@ mod tests {
         assert_eq!(receiver(FOUNDED).judge(&source), Refuse(OtherRollback));
         source.claim.term = Term(901);
         assert!(matches!(receiver(FOUNDED).judge(&source), RolledBack(_)));
-        // A new member, and one that joined while it ran etcd.
+        // The logs of a new member, and of a member that joined while it ran etcd.
         for log_end in [at(0, 0), at(901, 7)] {
             assert_eq!(Receiver { log_end, ..receiver(FOUNDED) }.judge(&source), Admit);
         }

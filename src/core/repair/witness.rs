@@ -1,8 +1,8 @@
 //! What members remember of each other, to detect a data directory that was rolled back.
 //!
 //! A reported entry is committed, and synced in the member's WAL. Neither a crash nor a leader can
-//! remove it, and a repair installs a state that includes it. So a member that starts without an
-//! entry that it has reported has lost data.
+//! remove the entry, and a repair installs a state that includes it. So if a member starts without
+//! an entry that it has reported, the member has lost data.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -17,14 +17,14 @@ use crate::types::Uptime;
 
 /// The time between two samples.
 pub const SAMPLE_MS: u64 = 500;
-/// The widest interval that still counts as a known time. It leaves room for a late sample.
+/// The widest interval that still counts as a known time. It allows for a late sample.
 const WIDTH_MAX_MS: u64 = 3000;
 /// A larger jump of the system clock means that the earlier or the later times are wrong.
 const CLOCK_STEP_MAX_MS: u64 = 2000;
 /// The most marks, which take 3 MiB of memory. A full record drops its oldest eighth.
 const CAPACITY: usize = 1 << 17;
 
-/// A reading of both clocks, and of the applied state just after that.
+/// The uptime and the system time, and the applied state as read just after both clocks.
 #[derive(Clone, Copy, Debug)]
 pub struct Sample {
     pub uptime: Uptime,
@@ -148,9 +148,9 @@ impl RevisionTimes {
         (self.applied, self.is_following) = (now.applied, false);
     }
 
-    /// Records the last sample before a shutdown. A mark without new revisions keeps the idle time
-    /// before the shutdown known; otherwise it would fall into the wide interval of the next
-    /// start's catch-up.
+    /// Records the last sample before a shutdown. It adds a mark even without new revisions, so
+    /// that the idle time before the shutdown stays known. That time would otherwise fall into the
+    /// wide interval of the next start's catch-up.
     pub fn note_stop(&mut self, now: Sample, unnoticed_ms: u64) {
         self.note_applied(now);
         self.note_cut_off(unnoticed_ms);

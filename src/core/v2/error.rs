@@ -73,8 +73,8 @@ impl Error {
         json::text(&mut out, "message", self.code.message().as_bytes());
         let cause = self.cause.strip_prefix("/1").unwrap_or(&self.cause);
         if !cause.is_empty() {
-            // Invalid UTF-8 has already been replaced by U+FFFD. etcd writes it as an escape, so
-            // turn it back into invalid bytes.
+            // Invalid UTF-8 has already been replaced by U+FFFD. etcd writes invalid bytes as an
+            // escape sequence, so turn each U+FFFD back into an invalid byte.
             let parts: Vec<&[u8]> = cause.split('\u{fffd}').map(str::as_bytes).collect();
             json::text(&mut out, "cause", &parts.join(&0xff));
         }

@@ -29,8 +29,8 @@
 //! | path | holds |
 //! | --- | --- |
 //! | `/0` | members, removed members, the cluster version |
-//! | `/1` | the keys of clients, who do not see the `/1` |
-//! | `/2` | users and roles, once there are any |
+//! | `/1` | clients' keys; the `/1` prefix is hidden from clients |
+//! | `/2` | users and roles, if any exist |
 //!
 //! **Duties of the caller.** Members of etcd 3.6 and later, and of Quorate 0.1.0, exit when they
 //! apply an entry of the v2 API, and exit again at each restart. So no such entry, a `SYNC`

@@ -51,7 +51,7 @@ impl Path {
         Path::from_parts(&below(&[], text.as_ref()))
     }
 
-    /// Returns the path of a client's key, below `/1`. A `..` cannot escape from there.
+    /// Returns the path of a client's key, below `/1`. A `..` cannot escape from `/1`.
     pub fn of_client(key: &[u8]) -> Self {
         Path::from_parts(&below(&[SEPARATOR, b'1'], key))
     }

@@ -63,8 +63,9 @@ impl PublishedTree {
         self.numbering.has_begun
     }
 
-    /// Whether this member has missed client writes, because it applied them to a tree whose index
-    /// differed from the others'. Its tree must not be served, nor sent to other members.
+    /// Whether this member has missed client writes, because it applied them while its tree index
+    /// differed from the other members' index. Its tree must not be served, nor sent to other
+    /// members.
     pub fn is_astray(&self) -> bool {
         self.numbering.is_astray()
     }

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The counters of `/v2/stats/store`, in their order there.
+/// The counters of `/v2/stats/store`, in the order of that response.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Stats {

@@ -80,8 +80,8 @@ pub(super) struct Numbering {
 }
 
 impl Numbering {
-    /// Whether this member has missed client writes, because it applied them to a tree whose index
-    /// differed from the others'.
+    /// Whether this member has missed client writes, because it applied them while its tree index
+    /// differed from the other members' index.
     pub fn is_astray(self) -> bool {
         self.has_begun && !self.is_counted
     }

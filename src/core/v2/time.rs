@@ -38,7 +38,8 @@ impl Deadline {
         Timestamp(self.0.get())
     }
 
-    /// The seconds from `now` to the deadline, rounded up before it and rounded towards 0 after it.
+    /// The seconds from `now` to the deadline. Rounds up before the deadline, and towards 0 after
+    /// the deadline.
     pub fn seconds_left(self, now: Timestamp) -> i64 {
         let left = self.0.get().saturating_sub(now.0);
         left / SECOND + i64::from(left % SECOND > 0)

@@ -192,7 +192,7 @@ impl Tree {
     /// The directories that are missing above a path, the deepest first.
     ///
     /// # Errors
-    /// If a file is in the way.
+    /// If an ancestor of `path` is a file.
     pub(super) fn missing_above(&self, path: &Path) -> Result<Vec<Path>, Error> {
         let mut missing = Vec::new();
         let mut rest = path.parts();

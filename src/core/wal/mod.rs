@@ -4,7 +4,8 @@
 //! A segment is a sequence of frames, each a multiple of 8 bytes:
 //!
 //! ```text
-//! length word, 8 bytes LE   bits 0..56 the record's length L; bit 63 set and bits 56..59 = P if P > 0
+//! length word, 8 bytes LE   bits 0..56 are the record's length L;
+//!                           if P > 0, bit 63 is set and bits 56..59 are P
 //! record, L bytes           protobuf { type = 1, crc = 2, data = 3 }
 //! padding, P bytes          zeros up to the next multiple of 8
 //! ```

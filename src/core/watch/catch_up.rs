@@ -166,8 +166,8 @@ impl Hub {
         self.cursor = if scan.last < scan.current { scan.last + 2 } else { i64::MIN };
     }
 
-    /// Takes a watcher out of a scan. Returns whether it was still in the scan, in which case the
-    /// caller has to put it into a table.
+    /// Takes a watcher out of a scan. Returns whether the watcher was still in the scan. If so, the
+    /// caller has to put the watcher into a table.
     fn take_back(&mut self, scan: u64, slot: Slot) -> bool {
         match &mut self.watchers[slot as usize] {
             Some(watcher) if watcher.state == State::Reading(scan) => {

@@ -209,8 +209,8 @@ impl<'a> Payloads<'a> {
         Selection { batch, positions, format, count, size, is_scanned }
     }
 
-    /// Builds the payload for `selection`. It is encoded at once if it is small and `history` has
-    /// its previous values in memory.
+    /// Builds the payload for `selection`. A small payload is encoded at once if `history` has its
+    /// previous values in memory.
     pub(super) fn make(&mut self, selection: Selection, history: &dyn History) -> Payload {
         let selection = Arc::new(selection);
         let payload = match self.encode(&selection, history) {

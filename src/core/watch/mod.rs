@@ -18,8 +18,8 @@
 //! ```text
 //!              start <= current                       caught up
 //!   create ───────────────────────► ready ◄──────┐ ─────────────► synced
-//!      │                              │          │ room            │
-//!      │ start 0 or in the future     ▼ no room  │                 │ no room for an event
+//!      │                              │          │ capacity        │
+//!      │ start 0 or in the future     ▼ full     │                 │ stream is full
 //!      └───────────► synced         blocked ─────┘ ◄───────────────┘
 //! ```
 //!

@@ -157,7 +157,7 @@ fn encoded(response: &Response) -> Vec<u8> {
     bytes
 }
 
-/// Checks the encoding against that of each message by itself.
+/// Checks that the response's encoding equals its messages, each encoded separately.
 fn check_encoding(response: &Response) {
     let messages = messages(response);
     let mut expected = Vec::new();
@@ -551,7 +551,7 @@ impl History for Shrinking {
     }
 
     fn compact_revision(&self) -> i64 {
-        -1 // as it was when the call began
+        -1 // Report the state from before the compaction.
     }
 
     fn changes(

@@ -1,8 +1,9 @@
 //! The watchers of the same keys, in groups that get identical responses.
 //!
 //! Watchers are scattered in memory, and visiting each would take most of an event's time in the
-//! hub. So the hub decides only for the first watcher of a group, and copies the IDs of the others
-//! into its response. Groups are rebuilt at the first event after a watcher is added or removed.
+//! hub. So the hub builds a response only for the first watcher of a group, and adds the remaining
+//! watchers' IDs to that response. Groups are rebuilt at the first event after a watcher is added
+//! or removed.
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;

@@ -5,7 +5,7 @@ use super::index::Slot;
 use super::{Hub, Payload, Response, State, StreamId};
 use crate::admission::Cost;
 
-/// The bytes that a stream may have in flight however much the others hold.
+/// The bytes that a stream may always have in flight, however much memory other streams hold.
 pub const WINDOW_MIN: usize = Cost::SMALL.bytes as usize;
 /// The bytes that a stream may have in flight when memory is plentiful.
 pub(super) const WINDOW_MAX: usize = 16 << 20;
@@ -117,8 +117,8 @@ impl Hub {
     }
 
     /// Returns a stream whose watchers have begun to wait for capacity, or still wait after a
-    /// delivery. Only such a stream's deliveries must be reported at once; the others can wait
-    /// until just before the next call to the hub.
+    /// delivery. Only such a stream's deliveries must be reported at once. Other streams'
+    /// deliveries can wait until just before the next call to the hub.
     pub fn pop_starved(&mut self) -> Option<StreamId> {
         self.starved.pop_first()
     }

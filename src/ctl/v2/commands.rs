@@ -43,7 +43,7 @@ const AFTER: Flag = flag(&["after-index"], Value::Number, "watch after the given
 const ROLES: Flag = flag(&["roles"], Value::Text, "List of roles to grant or revoke");
 
 /// The global flags, which come before the command.
-#[rustfmt::skip] // one line a flag
+#[rustfmt::skip] // Keep each flag on one line.
 pub const GLOBALS: &[Flag] = &[
     flag(&["debug"], Value::Bool, "output cURL commands which can be used to reproduce the request"),
     flag(&["no-sync"], Value::Bool, "don't synchronize cluster information before sending request"),
@@ -63,7 +63,7 @@ pub const GLOBALS: &[Flag] = &[
     flag(&["version", "v"], Value::Bool, "print the version"),
 ];
 
-#[rustfmt::skip] // one line a flag, and mostly a command
+#[rustfmt::skip] // Keep each flag, and most commands, on one line.
 pub const COMMANDS: &[Command] = &[
     command("backup", "backup an etcd directory", " ", &[
         flag(&["data-dir"], Value::Text, "Path to the etcd data dir"),

@@ -77,8 +77,8 @@ struct Entries<'a, 'b> {
     sink: &'a mut Sink<'b>,
     line: &'a Cell<u64>,
     is_guess: bool,
-    /// The error for an invalid entry, with the line of its name. It is kept here because the
-    /// parser reads further before it fails.
+    /// The error for an invalid entry, with the line number of the entry's name. The error is
+    /// stored here because the parser reads further before failing.
     refused: &'a mut Option<String>,
 }
 

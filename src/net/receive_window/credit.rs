@@ -1,9 +1,9 @@
 //! The connection-level receive window that the client sees, which is smaller than h2's.
 //!
 //! h2 needs a large connection window, because every stream that waits for memory occupies part of
-//! it. A client that was granted all of it could send that much through wide stream windows before
-//! it learns that they have narrowed. So h2's window updates are intercepted here, and passed to
-//! the client in small portions.
+//! the window. A client that was granted the entire window could fill it through large stream
+//! windows, before learning that those have shrunk. So h2's window updates are intercepted here,
+//! and passed to the client in small portions.
 
 /// The maximum number of bytes that a client may send without a further window update.
 pub const CREDIT_MAX: usize = 4 << 20;

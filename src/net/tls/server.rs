@@ -151,7 +151,8 @@ pub struct AcceptedTls<IO> {
 /// A handshake that failed.
 #[derive(Debug)]
 pub struct HandshakeFailure {
-    /// The server name that the client sent by SNI. Empty if the handshake failed before that.
+    /// The server name that the client sent by SNI. Empty if the handshake failed before the name
+    /// was received.
     pub server_name: String,
     pub error: io::Error,
 }

@@ -243,8 +243,8 @@ async fn ask(
     Ok(Response::from_parts(parts, body))
 }
 
-/// Returns whether `status` means that the member is temporarily unable to serve. The v2 API also
-/// uses 500 for that.
+/// Returns whether `status` means that the member is temporarily unable to serve. On the v2 API,
+/// this includes 500.
 fn is_unable(path: &str, status: StatusCode) -> bool {
     status == StatusCode::SERVICE_UNAVAILABLE
         || status == StatusCode::INTERNAL_SERVER_ERROR && path.starts_with("/v2/")

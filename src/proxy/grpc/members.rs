@@ -73,7 +73,7 @@ impl Proxies {
 
     async fn registered(&self, upstreams: &Upstreams) -> Result<Vec<pb::Member>, ClientError> {
         let first = Bytes::from(format!("{}/", self.prefix));
-        let behind = Bytes::from(format!("{}0", self.prefix)); // `0` follows `/`
+        let behind = Bytes::from(format!("{}0", self.prefix)); // `0` follows `/` in ASCII.
         let (key, range_end) = self.namespace.range(&first, &behind);
         let request = pb::RangeRequest { key, range_end, serializable: true, ..Default::default() };
         let reply = upstreams.client().call(methods::RANGE, &request).await?;

@@ -1,7 +1,7 @@
 //! The deadline of a gRPC call (`grpc-timeout`).
 //!
-//! The proxy enforces the deadline itself, because a member does so only for calls that reach it.
-//! Shared watches and incomplete requests never do.
+//! The proxy enforces the deadline itself, because a member can only enforce the deadline of a call
+//! that it receives. Shared watches and incomplete requests never reach a member.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};

@@ -18,8 +18,8 @@ use quorate_core::repair::{DamageKind, Finding};
 
 use super::restart::Restart;
 
-/// How long the main thread gets to transfer leadership and restart. It may never do so, if it
-/// blocks on a lock that the crashed thread holds.
+/// How long the main thread gets to transfer leadership and restart. The main thread may never
+/// finish, because it may block on a lock that the crashed thread holds.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// If no exec has happened after this time, the crash terminates the process as usual.
 const EXEC_TIMEOUT: Duration = Duration::from_secs(20);
@@ -59,7 +59,8 @@ pub(super) fn watch_engine(files: PathBuf, restart: Arc<Restart>) -> io::Result<
         }
     })?;
     PIPE.set(pipe).map_err(|_| io::Error::other("this process has run a member before"))?;
-    // Otherwise, opening an engine would replace the SIGBUS handler that is installed below.
+    // Stop the engines from installing their own SIGBUS handler, which would replace the handler
+    // that is installed below.
     engine_shared::sigbus::leave_to_caller();
     let action =
         SigAction::new(SigHandler::SigAction(on_signal), SaFlags::SA_ONSTACK, SigSet::empty());

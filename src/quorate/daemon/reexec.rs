@@ -129,8 +129,8 @@ pub(super) fn exec(
             .collect(),
     };
     prctl::set_pdeathsig(main.parent_death).ok();
-    // Block the stop signals, or PID 1 would lose one that arrives before the new program has
-    // installed its handlers.
+    // Block the stop signals. PID 1 would otherwise lose a signal that arrives before the new
+    // program has installed its handlers.
     stop_signals().thread_block().ok();
     let mut args = std::env::args_os();
     Command::new(own_binary())

@@ -80,7 +80,7 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
     repair::report_history(&*process.disk, &process.config.member.data_dir);
     open::check_wal(&mut process)?;
     loop {
-        // The mark on disk may record more severe damage than `finding`.
+        // The damage marker on disk may record more severe damage than `finding`.
         finding = marks.read()?.into_iter().chain(finding).max_by_key(|finding| finding.kind);
         if let Some(finding) = finding {
             process.repair(finding).await?;

@@ -29,7 +29,7 @@ impl Direction {
     }
 }
 
-/// The progress of a client. Only the thread of its connection uses this.
+/// Tracks how fast a client sends and receives data. Only the thread of its connection uses this.
 #[derive(Default)]
 pub struct Progress {
     pub sending: Arc<SendState>,
@@ -77,7 +77,8 @@ impl Progress {
         self.sample()
     }
 
-    /// The pace at which the client frees `held` bytes.
+    /// Classifies the client's transfer rate in `direction`, relative to the `held` bytes of server
+    /// memory that the client ties up.
     pub fn pace(&self, direction: Direction, held: usize) -> Pace {
         self.detectors.lock()[direction as usize].pace(held)
     }

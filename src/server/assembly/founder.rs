@@ -1,4 +1,5 @@
-//! Lets a founding member take part in its cluster, or stops it if it turns out to have run before.
+//! Lets a founding member take part in its cluster, or stops a member that turns out to have run
+//! before.
 
 use std::sync::Arc;
 use std::time::Duration;

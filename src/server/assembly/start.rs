@@ -58,8 +58,8 @@ const SNAPSHOT_BYTES: usize = 256 << 20;
 pub struct PeerHandles {
     pub send: Recipient<peer_messages::Send>,
     pub members: Recipient<peer_messages::Members>,
-    /// The thread that raft runs on. In a real process this is the peer network's thread, or each
-    /// peer message would wake one more thread on both sides.
+    /// The thread that runs raft. In a real process this is the peer network's thread, which saves
+    /// a thread wake-up per peer message on both sides.
     pub thread: Box<dyn Thread>,
 }
 

@@ -2,6 +2,9 @@
 //! (docs/etcd/operations.md, "Bootstrap").
 //!
 //! The [`Plan`] depends on the configuration and on whether a log exists. Carrying it out yields an
+//! [`InitialLog`]: the IDs and the first entries of the raft log. A function here contacts other
+//! members or writes files only if its name says so. The remaining functions depend only on their
+//! arguments.
 //! [`InitialLog`]: the IDs and the first entries of the raft log. Only functions whose names
 //! indicate it contact other members or write files. All others decide from their arguments alone.
 

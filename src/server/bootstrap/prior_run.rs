@@ -218,7 +218,7 @@ impl InitialMember {
     }
 
     /// Returns whether `peer`, whose response is `cluster`, starts from the same state as this
-    /// member. Fails if this member is the one that is wrong.
+    /// member. Fails if they differ and this member has the wrong state.
     fn agrees(&self, peer: MemberId, cluster: &RemoteCluster) -> Result<bool, BootstrapError> {
         let own = self.members.iter().find(|member| member.id == self.own.0);
         let own_urls = own.map(cluster_info::peer_urls).unwrap_or_default();

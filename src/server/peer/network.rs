@@ -51,8 +51,8 @@ pub struct Attach {
     pub stream_writer: StreamWriter,
 }
 
-/// Registers the peer URLs that a sender has reported, so that messages can be sent to it before
-/// this member has applied the entry that adds it.
+/// Registers the peer URLs that a sender has reported, so that this member can reach the sender
+/// before applying the entry that adds the sender to the cluster.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct AddRemote {
@@ -75,8 +75,8 @@ pub struct Network {
 }
 
 impl Network {
-    /// `initial` are the members that this member learned of when it joined, before it has the raft
-    /// log.
+    /// `initial` are the members that this member learned of when joining, for use until it has the
+    /// raft log.
     pub fn new(net: Arc<PeerContext>, initial: Vec<(MemberId, Vec<Url>)>) -> Self {
         Network { net, initial, peers: HashMap::new(), remotes: HashSet::new() }
     }

@@ -159,7 +159,8 @@ fn check_post(
     let witnessed = witnessed.and_then(|text| text.parse().ok());
     let claim = headers::claim(request.headers());
     let admitted = match from {
-        // A removed member passes here, so that it later gets the 403 that stops it.
+        // Let a removed member pass this check, so that a later check can send the 403 that makes
+        // it stop.
         Some(from) if net.is_removed(from) => check_removed(net, from, claim),
         Some(from) => net.check_sender(from, claim, witnessed),
         None => Ok(()),
@@ -176,8 +177,8 @@ fn check_removed(net: &PeerContext, from: MemberId, claim: Claim) -> Result<(), 
     claim.lineage.restore.map_or(Ok(()), |_| net.check_restore(from, claim))
 }
 
-/// Returns 403 with etcd's text. A sender that receives it concludes that it was removed, and
-/// stops, so only removed members may get it.
+/// Returns 403 with etcd's text. The recipient concludes that it was removed, and stops, so this
+/// response must go only to removed members.
 fn forbidden(net: &PeerContext) -> Response {
     let json = "{\"message\":\"cannot process message from removed member\"}";
     let json_type = (header::CONTENT_TYPE, HeaderValue::from_static("application/json"));

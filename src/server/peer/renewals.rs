@@ -31,7 +31,8 @@ pub struct Renewal {
 #[derive(Default)]
 pub struct Renewals {
     waiting: Mutex<FxHashMap<ThreadId, Vec<Renewal>>>,
-    /// The first term whose leader is not known to lack the batch endpoint.
+    /// The first term in which to try the batch endpoint. A leader of an earlier term was found to
+    /// lack it.
     offered_from: AtomicU64,
 }
 

@@ -2,7 +2,7 @@
 //! different points in time (docs/repair.md, "Accepting a rollback").
 //!
 //! The chosen copy gets a final entry with a term above all others, so raft never prefers another
-//! log. Every other copy gets a damage mark, so it does not vote until a repair has replaced it.
+//! log. Every other copy is marked as damaged, and does not vote until a repair has replaced it.
 
 use std::time::Duration;
 

@@ -16,8 +16,8 @@
 //! 1. The member asks its peers for their state (`GET /quorate/repair`), and picks a healthy one as
 //!    the *donor*.
 //! 2. It asks the donor for a copy (`POST /quorate/repair`), with a random token.
-//! 3. The donor dials the member's registered peer URL, and has the token confirmed there
-//!    (`GET /quorate/repair/copy`).
+//! 3. The donor dials the member's registered peer URL, and checks that the server at that URL
+//!    confirms the token (`GET /quorate/repair/copy`).
 //! 4. If the member has lost its WAL, the donor proposes a *barrier* entry and waits until it is
 //!    applied. This is the same entry as for `etcdctl alarm list`, so it changes nothing and etcd
 //!    can read it.
@@ -205,7 +205,7 @@ impl Repair {
             Err(refusal) => refusal,
         };
         if !matches!(refusal, Refusal::Disk(_)) {
-            // If this fails, the mark stays.
+            // If the recheck fails, the member stays marked as damaged.
             self.with_dir(DamagedDir::recheck_engine).await.ok();
         }
         let remedy = self.remedy(&finding, &refusal, &cluster);

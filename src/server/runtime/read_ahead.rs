@@ -26,8 +26,8 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 /// Starts reading the files of an engine with `keys` keys, given `memory` available bytes. For a
 /// sole voter, it returns when they are read or the wait times out. Otherwise it returns at once.
 pub async fn read_ahead(files: Vec<PathBuf>, keys: usize, memory: u64, is_sole_voter: bool) {
-    // The other half is for the heap, which grows once the member serves, and for the cached pages
-    // of other processes.
+    // Fill only half of the memory. The rest is for the heap, which grows once the member serves,
+    // and for the cached pages of other processes.
     let reading = task(read(files, memory / 2));
     if is_sole_voter && tokio::time::timeout(patience(keys), reading).await.is_err() {
         tracing::info!("still reading the engine ahead; first reads may wait for the disk");

@@ -49,8 +49,8 @@ impl Liveness {
         self.reached.lock().len()
     }
 
-    /// Records whether `id` applies v2 requests. It reports this on every stream that it opens, so
-    /// a restart with another release is noticed.
+    /// Records whether member `id` applies v2 requests. A member reports this on every stream that
+    /// it opens, so a restart with another release is noticed.
     pub fn heard_v2(&self, id: MemberId, applies: bool) {
         self.apply_v2.lock().insert(id, applies);
     }

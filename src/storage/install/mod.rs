@@ -4,9 +4,9 @@
 //! is durable:
 //!
 //! ```text
-//! engine-redb.installing   filled, durable                        removed at start
-//! engine-redb.replaced     the old engine, out of the way         renamed back at start if there is
-//!                                                                 no engine-redb, else removed
+//! engine-redb.installing   the new engine   removed at startup
+//! engine-redb.replaced     the old engine   renamed back at startup if engine-redb is missing,
+//!                                           otherwise removed
 //! ```
 //!
 //! If an engine shares its directory with other files, only its own file is replaced, by renaming
@@ -112,9 +112,9 @@ impl Installer {
         self.home.is_some()
     }
 
-    /// Returns the engine's saved index file. An engine that shares its directory has none, because
-    /// other programs use its database file and would neither maintain nor remove the saved index's
-    /// marks in it.
+    /// Returns the file in which the key index is saved, or `None` if the engine shares its
+    /// directory with other programs. A saved index needs a row in the database that identifies it,
+    /// and those programs would neither update nor remove that row.
     pub fn index_file(&self) -> Option<IndexFile> {
         let home = self.home.as_ref().filter(|home| home.file.is_none())?;
         Some(IndexFile::beside(self.disk.clone(), &home.dir))
@@ -210,8 +210,9 @@ impl Installer {
         if let Some(file) = home.file {
             // Readers of the old engine keep using the old file after it is unlinked.
             let place = follow_links(&home.path()).map_err(FileError::at("find", &home.path()))?;
-            // Both database files keep their checksum files at every step. Opening the engine keeps
-            // the checksum file that matches.
+            // Move the new checksum file in first, under a second name. After a crash at any step,
+            // the database in place, old or new, still has its checksum file. Opening the engine
+            // keeps whichever checksum file matches.
             let checksums = beside(&aside.join(file), CHECKSUMS_SUFFIX);
             if self.exists(&checksums)? {
                 self.rename(&checksums, &beside(&place, NEXT_CHECKSUMS_SUFFIX))?;
@@ -282,7 +283,8 @@ impl Installer {
             },
             &mut |batch, durability| Ok(engine.commit(&batch, durability)?),
         )?;
-        // The tables of an older release may lack the term, a promotion or a removal.
+        // Repair the membership from the snapshot's metadata. A database from an older release may
+        // lack the applied entry's term, a learner's promotion or a member's removal.
         let stored =
             StoredState::read(&*engine.view()?, Membership::new(ClusterId(0), MemberId(0), 0))?;
         let membership_repair = membership_recovery::repair(&stored, false, snapshot, &[])

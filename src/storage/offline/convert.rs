@@ -4,11 +4,11 @@
 //! source's files are therefore copied first, and the copy is opened:
 //!
 //! ```text
-//! TO/member.converting/source/     a copy of the source's engine; gone in the end
+//! TO/member.converting/source/     a copy of the source's engine; deleted at the end
 //!                      engine-X/   the new engine
-//!                      wal/ snap/  as in the source
+//!                      wal/ snap/  copied from the source
 //!                      lock        held by the conversion
-//! TO/member                        the new name of member.converting, when all of it is on disk and compared
+//! TO/member                        member.converting, renamed once it is durable and verified
 //! ```
 
 use std::collections::BTreeMap;

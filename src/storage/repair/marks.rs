@@ -29,8 +29,8 @@ impl Marks {
     pub fn record(&self, finding: &Finding) -> Result<(), FileError> {
         crate::create_dir_durably(&*self.disk, &self.dir)?;
         let (path, text) = (self.path(finding.kind), format!("{finding}\n"));
-        // A rollback's marker is written atomically, because only its text distinguishes it from a
-        // checksum finding, and a crash must not leave it empty.
+        // Write a rollback's marker atomically, so that a crash cannot leave the file empty. Only
+        // the text distinguishes a rollback from a checksum finding.
         let new = self.dir.join("mark.new");
         let replace = || {
             write_durably(&*self.disk, &new, &text).is_ok() && self.disk.rename(&new, &path).is_ok()

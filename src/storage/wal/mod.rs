@@ -312,8 +312,8 @@ impl Wal {
         if self.tail().name.seq != seq {
             return Ok(());
         }
-        // Reopen the sync mark, because whatever removed or replaced the segment may have done the
-        // same to the mark's file.
+        // Reopen the sync mark file, because whatever removed or replaced the segment may have
+        // removed or replaced that file too.
         self.mark = MarkFile::open(&*self.disk, &self.dir)?;
         let outcome = self.cut();
         self.keep(outcome)

@@ -61,8 +61,8 @@ fn local(time: SystemTime) -> OffsetDateTime {
 
 /// Returns the local UTC offset at the given Unix time.
 ///
-/// The `time` crate refuses to look this up in a multi-threaded process, because another thread
-/// might change the environment concurrently. No thread of a member does so.
+/// The `time` crate refuses to look up the offset in a multi-threaded process, because another
+/// thread might change the environment concurrently. No thread of a member changes the environment.
 fn local_offset(unix_seconds: i64) -> UtcOffset {
     /// Time zones change their offset only on quarter-hour boundaries.
     const QUARTER: i64 = 900;

@@ -224,7 +224,7 @@ impl Family {
     fn render(&self, out: &mut String) {
         let series = self.series.read();
         if series.is_empty() {
-            return; // as in Go: no header without a sample
+            return; // As in Go, a metric without samples gets no header.
         }
         let help = self.help.read();
         if !help.is_empty() {
@@ -440,7 +440,7 @@ impl Registry {
     ) -> Option<Cell> {
         let family = self.family(&key.name_shared(), kind);
         if family.kind != kind {
-            return None; // a series of another type would spoil the whole page
+            return None; // A series of another type would make the entire page invalid.
         }
         let labels: Vec<_> = key.labels().map(|l| (clean_name(l.key()), l.value())).collect();
         let mut pairs: Vec<_> = labels.iter().map(|(k, v)| (k.as_str(), *v)).collect();
@@ -588,7 +588,7 @@ mod tests {
         metrics::with_local_recorder(&registry, || {
             metrics::describe_counter!("known_total", "second");
             metrics::counter!("known_total").increment(2);
-            metrics::gauge!("known_total").set(7.0); // of another type: ignored
+            metrics::gauge!("known_total").set(7.0); // Ignored, because the type differs.
             metrics::describe_histogram!("new.seconds", "made by a macro");
             metrics::histogram!("new.seconds", "z" => "1", "a" => "2").record(0.3);
         });

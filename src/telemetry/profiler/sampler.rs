@@ -1,9 +1,9 @@
 //! Samples the stacks of running threads, using a signal.
 //!
-//! The thread to sample receives SIGPROF. The handler can interrupt it anywhere, even inside the
-//! allocator, so it only copies the registers and the top of the stack into a slot. Another thread
-//! unwinds the copy later (stacks.rs). The unwinder therefore never reads a live stack, and cannot
-//! crash if it misinterprets one.
+//! The thread to sample receives SIGPROF. The signal can arrive anywhere, even inside the
+//! allocator, so the handler only copies the registers and the top of the stack into a slot.
+//! Another thread unwinds the copy later (stacks.rs). The unwinder therefore never reads a live
+//! stack, and cannot crash by misinterpreting a stack.
 //!
 //! For a CPU profile, each thread gets a timer on its own CPU clock, and the kernel sends the
 //! signal to that thread.

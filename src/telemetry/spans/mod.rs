@@ -7,11 +7,11 @@
 //! ```text
 //! etcdserverpb.KV/Put            the call, from its headers to its status      api/grpc/call.rs
 //! └─ put                         the request, with etcd's name and attributes  api/grpc/traced.rs
-//!    ├─ raft                     until the entry is given to the WAL           member/propose.rs
-//!    ├─ log                      until it is on this member's disk
-//!    ├─ commit                   until a majority has it
-//!    ├─ apply                    until it is applied
-//!    └─ reply                    until the call's thread has the answer
+//!    ├─ raft                     until the entry is handed to the WAL          member/propose.rs
+//!    ├─ log                      until the entry is on this member's disk
+//!    ├─ commit                   until a majority has the entry
+//!    ├─ apply                    until the entry is applied
+//!    └─ reply                    until the call's thread has the response
 //! ```
 //!
 //! `entry_timings` records when an entry reached each stage. The OpenTelemetry SDK, which

@@ -9,7 +9,8 @@ use crate::cluster::{Alarm, Cluster, Member, Status};
 const QUOTA_SHARE: f64 = 0.85;
 /// Defragmentation alone is enough if it brings the usage below this share of the limit.
 const ROOMY_SHARE: f64 = 0.7;
-/// A disk with more room than this never counts as nearly full, however large it is.
+/// A disk with more available bytes than this never counts as nearly full, however large the disk
+/// is.
 const DISK_ROOM_BYTES: f64 = (1 << 30) as f64;
 /// A member that is short of space has to free this much to recover, so shrinking a smaller
 /// database does not help.
@@ -63,8 +64,8 @@ impl Usage {
 
     fn is_cured_by_defragmentation(&self) -> bool {
         if self.full_disk.is_some() {
-            // The disk's room already includes free pages, so defragmenting only helps if the file
-            // is mostly free.
+            // The disk's available space already counts the engine's free pages, so defragmenting
+            // only helps if the file is mostly free.
             return self.free_share > ROOMY_SHARE;
         }
         let kept = 1.0 - self.free_share;
@@ -175,8 +176,8 @@ fn no_space(cluster: &Cluster, alarm: &Alarm) -> Problem {
         format!("The cluster refuses writes: {name} has no space"),
         "The alarm is NOSPACE.",
     );
-    // The remedy targets the fullest member, because the alarm may belong to one that is down or
-    // removed.
+    // The remedy targets the fullest member, because the member that raised the alarm may be down
+    // or removed.
     let share = |(member, status): &(&Member, &Status)| {
         let usage = Usage::of(member, status);
         let disk_share = usage.full_disk.map_or(0.0, |disk| 1.0 - disk.room / disk.size);

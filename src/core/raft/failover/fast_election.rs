@@ -21,9 +21,10 @@ const BACKING_TICKS: usize = 3;
 /// Returns the time by which a new leader extends every lease.
 ///
 /// A partitioned leader keeps renewing leases for up to two election timeouts. Without fast
-/// elections, one timeout has passed before it has a successor. With them, no time may have passed.
-/// A leader cannot tell whether a fast election has just happened: it may have missed one, or a
-/// voter may have granted its vote early. So it always assumes one.
+/// elections, one timeout passes before a successor is elected. With fast elections, a successor
+/// may be elected at once. A new leader cannot tell whether a fast election has just happened: it
+/// may have missed that election, or a voter may have granted its vote early. So the leader always
+/// assumes a fast election.
 pub fn lease_extension_ms(election_ms: u64, fast_elections: bool) -> u64 {
     if fast_elections { 2 * election_ms } else { election_ms }
 }

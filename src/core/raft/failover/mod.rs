@@ -6,9 +6,9 @@
 //! | [`PendingProposals`] | which writes were lost with their leader |
 //! | `FastElection` | when to replace a leader before the election timeout |
 //! | `Contacts` | whether this member is cut off from a quorum |
-//! | `Placement` | when a working leader hands over, and to whom |
-//! | `Probations` | which members have failed too recently to be given the leadership |
-//! | `MoveBackoff` | how often a slow disk may move the leadership |
+//! | `Placement` | when a healthy leader transfers leadership, and to which member |
+//! | `Probations` | which members have failed too recently to receive a leadership transfer |
+//! | `MoveBackoff` | how often a slow disk may trigger a leadership transfer |
 //! | [`Refusals`] | how long a member that cannot serve waits before it refuses a call |
 
 mod backoff;

@@ -1,8 +1,8 @@
 //! Tracks the callers that wait for their proposals, and proves when a proposal is lost.
 //!
-//! A plain `MsgProp` can never be proved lost, because any member may relay it in any later term.
-//! A *stamped* one carries a term T. Its receiver appends it only as the leader of T, and never
-//! relays it. A leader's own proposals are bound to its term in the same way.
+//! A plain `MsgProp` can never be proved lost, because any member may relay it in any later term. A
+//! *stamped* proposal carries a term T. The receiver appends the proposal only if it is the leader
+//! of T, and never relays it. A leader's own proposals are bound to its term in the same way.
 //!
 //! A stamped proposal's entry can therefore only have term T. Terms never decrease along the raft
 //! log, so a member that has applied an entry of a later term has applied all committed entries of

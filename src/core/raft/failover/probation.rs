@@ -40,8 +40,8 @@ impl Record {
 pub struct Probations {
     tick_ms: u64,
     by_member: BTreeMap<u64, Record>,
-    /// How long this member has been in contact with the cluster. It knows nothing about the
-    /// others' health before that.
+    /// How long this member has been in contact with the cluster. It knows nothing about earlier
+    /// failures of other members.
     observed_ms: u64,
 }
 

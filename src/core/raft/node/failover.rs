@@ -72,9 +72,9 @@ impl Failover {
         self.leader_changed(own, leader);
     }
 
-    /// Puts the predecessor of `leader` on probation, whether it has failed, stopped or was
-    /// drained, unless it has made way for a higher priority. Returns the predecessor, and how its
-    /// priority compares with the new leader's.
+    /// Puts the predecessor of `leader` on probation, whether it failed, stopped or was drained. A
+    /// predecessor with a lower priority than `leader` is exempt. Returns the predecessor, and how
+    /// its priority compares with the new leader's.
     fn leader_changed(&mut self, own: u64, leader: u64) -> Option<(u64, Ordering)> {
         let before = std::mem::replace(&mut self.predecessor, leader);
         if before == 0 || before == leader {

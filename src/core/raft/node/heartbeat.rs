@@ -18,17 +18,17 @@ impl Node {
         let log = &self.raw.raft.raft_log;
         let raftpb::Message { from, to, term, index, commit, .. } = *message;
         match kind {
-            // The leader would answer a heartbeat response with a snapshot if it has compacted the
-            // entry that it believes this member needs next. Treating the heartbeat as an outdated
-            // append makes the response report this member's commit index instead.
+            // A heartbeat response would make the leader send a snapshot, if the leader has
+            // compacted the entry that it expects this member to need next. Treat the heartbeat as
+            // an outdated append instead, so that the response reports this member's commit index.
             MessageType::MsgHeartbeat if self.announce_ticks > 0 && commit < self.start_index => {
                 *message =
                     raftpb::Message { r#type: MSG_APP, from, to, term, ..Default::default() };
                 return Ok(MessageType::MsgAppend);
             }
-            // A heartbeat carries no term for its commit index, and a rolled-back log may have a
-            // different entry there, so the index is ignored. A healthy follower loses nothing: it
-            // still needs the leader's first entry, and appends carry the commit index too.
+            // Ignore the heartbeat's commit index. It comes without a term, and a rolled-back log
+            // may have a different entry at that index. A healthy follower loses nothing: it still
+            // needs the leader's first entry, and appends carry the commit index too.
             MessageType::MsgHeartbeat if log.last_term() != term => {
                 self.acknowledged = self.acknowledged.max((term, commit));
                 message.commit = 0;

@@ -397,8 +397,8 @@ impl Node {
             None => self.removed |= member,
         }
         if !raft.promotable() && raft.state != StateRole::Follower {
-            // Otherwise the raft crate would keep its role and abort at the next commit, when it
-            // looks up its own progress.
+            // Step down, because this member is no longer a voter. The raft crate would keep the
+            // old role, and abort at the next commit when it looks up its own progress.
             raft.become_follower(raft.term, 0);
         }
         self.settle();
@@ -581,8 +581,7 @@ impl Node {
     }
 
     /// Whether this member is the leader, is the only voter, and has committed an entry of its
-    /// term. It then knows every commit, and nothing can commit without it, because another leader
-    /// would need its vote first.
+    /// term. Such a member knows of every commit, because another leader would need its vote first.
     pub fn decides_alone(&self) -> bool {
         self.is_leader() && self.raw.raft.prs().is_singleton() && self.committed_in_term()
     }

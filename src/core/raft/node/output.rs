@@ -229,8 +229,9 @@ impl Node {
     /// quorum.
     pub fn backlog_bytes(&self) -> usize {
         let log = &self.raw.raft.raft_log;
-        // A follower that has applied all it can must accept entries, however long its raft log is,
-        // because it may need them to learn of the next commit.
+        // On a follower with nothing left to apply, count only unpersisted entries. Such a follower
+        // must accept new entries however long its raft log is, because it may need them to learn
+        // of the next commit.
         let may_apply = log.applied < log.committed.min(log.persisted);
         let done = if may_apply || self.is_leader() { log.applied } else { log.persisted };
         self.raw.store().bytes_after(done) + log.unstable().entries_size

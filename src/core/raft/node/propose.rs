@@ -56,10 +56,10 @@ impl Node {
         !self.removed && (self.raw.raft.leader_id == 0 || self.raw.raft.lead_transferee.is_some())
     }
 
-    /// Whether proposals can be held for batching at no cost. That is so if this member leads other
-    /// voters, and its disk is writing entries that no majority has yet, because every member's
-    /// disk takes new entries only after these. A batch then costs each follower one append, one
-    /// fsync and one response.
+    /// Whether proposals can be held for batching without adding latency. This is true if this
+    /// member leads other voters, and is writing entries that no majority has persisted yet. New
+    /// entries would queue behind those entries on every member's disk anyway. A batch then costs
+    /// each follower one append, one fsync and one response.
     ///
     /// The wait ends when the write finishes, or when it commits if the other disks are quicker.
     /// Proposals are not held for a lagging disk.

@@ -4,10 +4,10 @@
 //! - in: `CatchUp` from the rule keeper, and from writes that are near a limit (member/limits.rs)
 //! - out: the ledger to the shared limiter
 //!
-//! The counter reads the MVCC history itself, so the write path sends it nothing. It pins the
-//! revision that it has reached, and recounts from scratch only if it loses that history, for
-//! example to a raft snapshot. It reads the engine, so it has its own thread. Without storage
-//! limits it is idle.
+//! The counter reads the MVCC history itself, so the write path sends it nothing. The counter pins
+//! the revision that it has reached, and recounts from scratch only if that history is lost, for
+//! example to a raft snapshot. It has its own thread, because it reads the engine. Without storage
+//! limits the counter is idle.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -37,7 +37,7 @@ use crate::socket::Addresses;
 pub const CALLS_MAX: usize = 1 << 15;
 /// The number of open calls per allowed connection, on a port with a high connection limit.
 pub const CALLS_PER_CONNECTION: usize = 2;
-/// A connection with fewer open calls is not closed to make room for the calls of others.
+/// A connection with fewer open calls than this is never closed to admit other connections' calls.
 const CALLS_BLAMED: usize = 1 << 10;
 
 /// An account reports its byte count to the budget once the count has changed by this much.

@@ -1,9 +1,9 @@
 //! `/debug/pprof/`: profiles of this process, for `go tool pprof` and every other tool that reads
 //! its format.
 //!
-//! The pages are those of a Go program, as far as they apply here. The others return 404 with the
-//! reason. All are served only with `--enable-pprof`, and then to every client that can reach the
-//! port.
+//! It serves the same pages as a Go program, as far as they apply here. The remaining pages return
+//! 404 with the reason. Pages are served only with `--enable-pprof`, and then to every client that
+//! can reach the port.
 
 use std::fmt::Write as _;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! The entry point of every request: gRPC, JSON, WebSocket handshakes, the v2 API and the pages.
 //!
 //! hyper passes every request on every port to [`Dispatcher::dispatch`], and there is no other path
-//! from a socket to a service. So a policy for all requests belongs there. A policy that depends on
-//! the v3 method and the caller belongs in `begin_call` of `grpc/call.rs`.
+//! from a socket to a service. So a policy for all requests belongs in that function. A policy that
+//! depends on the v3 method and the caller belongs in `begin_call` of `grpc/call.rs`.
 //!
 //! `dispatch` knows the path, the headers, and the client's address and certificate; the body is
 //! still unread. `begin_call` knows the method and the credentials, which `Access::principal` turns

@@ -1,9 +1,9 @@
 //! A v2 discovery service, through which the members of other clusters find each other.
 //!
-//! | request | answer |
+//! | request | response |
 //! | --- | --- |
 //! | `/new?size=3`, with any method | the URL of a new token for three members |
-//! | `/TOKEN`, `/TOKEN/...` | that of the v2 API for `/v2/keys/_etcd/registry/TOKEN`, `/v2/keys/_etcd/registry/TOKEN/...` |
+//! | `/TOKEN`, `/TOKEN/...` | the v2 API's response for `/v2/keys/_etcd/registry/TOKEN`, `/v2/keys/_etcd/registry/TOKEN/...` |
 //!
 //! An unused token expires. The first write below a token makes it permanent.
 

@@ -522,8 +522,8 @@ pub fn restore_node(
 ) -> Result<Node, DirectoryError> {
     let recovered = &mut found.recovered;
     if config.backup().is_some() {
-        // The snapshot's last entry is included, because the backup may end there and is then
-        // matched by that entry.
+        // Include the snapshot's last entry. The backup may end at that entry, which is then needed
+        // to match the backup with this log.
         found.log_tail = recovered.start_entry.iter().chain(&recovered.entries).cloned().collect();
     }
     let raft = raft::Config {

@@ -33,8 +33,8 @@ const FIRST_AFTER: Duration = Duration::from_secs(5);
 /// The maximum interval while members differ. A difference rules out maintenance, so its resolution
 /// must be noticed soon.
 const AFTER_DIFFERENCE: Duration = Duration::from_secs(300);
-/// The first comparison leaves out the keys of a larger store, so that a rolling restart stays
-/// cheap.
+/// In a store larger than this, the first comparison after a start skips the keys, so that a
+/// rolling restart stays cheap.
 const FIRST_BYTES_MAX: u64 = 64 << 20;
 /// The speed of the scrub after a difference.
 const SCRUB_BYTES_PER_S: f64 = (64 << 20) as f64;

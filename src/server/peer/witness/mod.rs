@@ -42,7 +42,7 @@ use crate::state::shared::Shared;
 
 /// The header with the receiver's last report, as recorded by the sender.
 pub const HEADER: &str = "X-Quorate-Witnessed";
-/// The header that a founder sends when it dials a member that it has never seen serve. Its value
+/// The header that a founder sends when dialling a member that it has never seen serve. The value
 /// is the founder's founding revision.
 pub(super) const NEW_HEADER: &str = "X-Quorate-Receiver-Is-New";
 
@@ -63,8 +63,8 @@ pub struct Witness {
     /// Whether fsync is enabled. Without it, a member may lose applied entries, so it sends no
     /// reports.
     syncs: bool,
-    /// Whether this member has applied an entry in this run. Until then its position may be that of
-    /// a backup.
+    /// Whether this member has applied an entry in this run. Until then, its applied position may
+    /// come from a backup.
     published: AtomicBool,
 }
 

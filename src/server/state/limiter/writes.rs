@@ -13,9 +13,9 @@ use tonic::Status;
 use super::policy::StorageLimit;
 use super::{ActiveRule, Limiter, Policy};
 
-/// A write is near a limit if it leaves less room than this. Far from a limit, an overwrite
-/// reserves its full size, and this margin keeps that overestimate from getting another write
-/// refused.
+/// A write is near a limit if it leaves fewer bytes than this below the limit. Far from a limit, an
+/// overwrite reserves its full size, which is an overestimate. This margin keeps the overestimate
+/// from causing another write to be refused.
 const NEAR_BYTES: f64 = (16 << 20) as f64;
 
 struct Reserved {

@@ -17,7 +17,8 @@ pub struct DiskState {
     peers: Mutex<BTreeMap<MemberId, (Notice, Uptime)>>,
     /// The disk monitor's last measurement, and its verdict.
     measured: Mutex<(Option<Usage>, Verdict)>,
-    /// Whether that verdict is `Full`. It is a separate atomic because every write reads it.
+    /// Whether the verdict in `measured` is `Full`. This is a separate atomic because every write
+    /// checks it.
     is_full: AtomicBool,
     overlay_bytes: AtomicU64,
     /// The number of snapshots that are being copied from the engine.

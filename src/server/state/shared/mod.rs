@@ -3,19 +3,19 @@
 //! State is shared only for reads, which bypass the actors' mailboxes, and for checks that have to
 //! work while an actor hangs. The names in backticks are fields of [`Shared`].
 //!
-//! | state | writers | why it is not a message |
+//! | state | writers | why it is shared instead of sent in messages |
 //! | --- | --- | --- |
 //! | `published`, its value cache | applier; readers and committer | Reads use it directly |
-//! | `pins` | long reads, watch hub, applier, compactor | A read pins before it begins |
-//! | `scheduler`, auth tokens | transport, watch hub, applier | Each read is admitted by them |
-//! | `limiter` | rule keeper, prefix counter, applier, transport, watch hub | Each call is judged by it |
+//! | `pins` | long reads, watch hub, applier, compactor | A read must pin its revision before it begins |
+//! | `scheduler`, auth tokens | transport, watch hub, applier | Every read needs them for admission |
+//! | `limiter` | rule keeper, prefix counter, applier, transport, watch hub | Every call is checked against the limits |
 //! | `sizes`, `measured` | committer, applier, monitor, defragmentation | Quota checks never wait |
 //! | `lifted_live` | applier, monitor | Quota checks never wait |
-//! | `disk` | disk monitor, applier, peer connections, exports | Their threads may hang on that disk |
+//! | `disk` | disk monitor, applier, peer connections, exports | The writers' threads may hang on the disk |
 //! | `raft` | raft | Health and leader checks work while raft or the WAL hangs |
 //! | `reachable`, `witnessed`, `same_restore` | peer connections | Handshakes never wait for raft |
 //! | `reclaiming` | defragmentation, applier, committer | It guards files during blocking work |
-//! | `exit` | any part that fails | It overtakes all mailboxes, so nothing more is acknowledged |
+//! | `exit` | any part that fails | A failure must bypass the mailboxes, so that nothing more is acknowledged |
 //!
 //! Three channels are bounded in bytes, which a mailbox cannot be, so their two ends share a
 //! counter: the channels to the watch hub (`hub_backlog`), to watchers (`watch_deliveries`,

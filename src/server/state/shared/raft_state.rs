@@ -155,8 +155,8 @@ impl Shared {
     /// every acknowledged write. Only a sole voter can know that.
     ///
     /// A write is acknowledged after its commit. A sole voter publishes each commit index before
-    /// any peer learns of it, so the index that is loaded here covers the write. It also clears
-    /// `decides_alone` before others can commit without it.
+    /// any peer learns of it, so the index that is loaded here covers the write. The voter also
+    /// clears `decides_alone` before other members can commit without its vote.
     pub fn is_current(&self) -> bool {
         // Load the flag first: the commit index has to be at least as new as the flag.
         self.raft.decides_alone.load(Ordering::Acquire) && self.apply_lag() == 0

@@ -37,7 +37,8 @@ pub static RESTORE: JobKind = JobKind { work: RESTORING, noun: "restore" };
 const NOTE: &str = "from.json";
 /// The directory for generated certificates, next to `member`.
 const FIXTURES: &str = "fixtures";
-/// The data directory's lock file. The final rename moves it to where a member expects it.
+/// The data directory's lock file. The final rename moves this file to the path that a member
+/// expects.
 const LOCK: &str = "lock";
 
 /// A target directory that is being filled. Dropping it unfinished restores the directory's

@@ -6,8 +6,8 @@
 //! DIR/member.restoring/snap/db      a copy of the backup, for the engine `bbolt`
 //!                      engine-X/    the rows of the backup, for another engine
 //!                      snap/        the snapshot that the WAL begins with
-//!                      wal/         the WAL, unless `--wal-dir` names another place
-//! DIR/member                         the new name of member.restoring
+//!                      wal/         the WAL, unless `--wal-dir` names another directory
+//! DIR/member                         member.restoring after the rename
 //! ```
 //!
 //! A separate thread computes the SHA-256 while the backup is copied and the new engine is opened.

@@ -5,8 +5,8 @@
 //! has caught up with another feed for the same range, the two are merged.
 //!
 //! **Invariant**: a feed has delivered all events below its `next` revision, and none from `next`
-//! on. A watcher needs the events from its own `from` revision on. So it can join any feed that has
-//! not passed `from` without missing an event, and events that it already has are filtered out.
+//! on. A watcher needs the events from its own `from` revision on. So a watcher misses no event if
+//! it joins a feed with `next <= from`. Events below `from` are filtered out.
 //!
 //! When the connection to the member is lost, each feed resumes from its `next` on another member.
 //! A watcher whose client stops reading is detached from its feed, and gets a new feed from its
