@@ -45,7 +45,8 @@ const FILES_INTERVAL: Duration = Duration::from_secs(600);
 const FILES_WARNING_PERCENT: u64 = 80;
 
 /// The sender is about to propose this member's NOSPACE alarm. The monitor lifts only alarms that
-/// were announced this way, not alarms that an operator has raised.
+/// were announced this way, not alarms that an operator has raised. A restart loses that
+/// distinction, so an alarm from before it counts as announced.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct QuotaExceeded(pub Limit);

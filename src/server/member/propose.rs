@@ -205,8 +205,8 @@ impl Member {
         Err(RequestError::OverQuota)
     }
 
-    /// Rejects a command early if the NOSPACE alarm would reject it when it is applied. Proposing
-    /// the command would only waste space in every member's WAL.
+    /// Rejects a command early if the NOSPACE alarm would reject it when it is applied, or if the
+    /// disk is full. Proposing the command would only waste space in every member's WAL.
     pub async fn check_alarm(self: &Arc<Self>, command: &Command) -> Result<(), RequestError> {
         let is_refused = || {
             let alarms = &self.shared.published.load().alarms;

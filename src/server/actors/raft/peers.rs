@@ -14,8 +14,8 @@ use crate::actors::peer_messages::Send;
 use crate::state::replication_stats::AppendStats;
 
 impl RaftActor {
-    /// Feeds a peer's message to the node. If the message proves that this member has lost WAL
-    /// entries, stops the member and returns false.
+    /// Feeds a peer's message to the node. If a trusted peer's message proves that this member has
+    /// lost WAL entries, stops the member and returns false.
     pub(super) fn step(&mut self, message: raftpb::Message) -> bool {
         let from = MemberId(message.from);
         match self.node.step(message) {
