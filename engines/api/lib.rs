@@ -20,7 +20,8 @@ use bytes::Bytes;
 
 pub use about::{About, OptionError, OptionKind, OptionSpec, Options, Reclaim, Survives};
 
-/// The tables: etcd's buckets, by their names in a bbolt file (docs/etcd/formats.md, "Buckets").
+/// The tables: etcd's buckets, by their names in a bbolt file (docs/internals/etcd/formats.md,
+/// "Buckets").
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Table {
     /// Revision key → `mvccpb.KeyValue`.

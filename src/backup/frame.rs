@@ -1,5 +1,5 @@
-//! The binary format of objects (docs/formats.md, "Continuous backup"). An object is one or more
-//! frames:
+//! The binary format of objects (docs/internals/formats.md, "Continuous backup"). An object is one
+//! or more frames:
 //!
 //! ```text
 //! magic | version u32 | header length u32 | payload length u32 | header (JSON) | payload | CRC-32C u32

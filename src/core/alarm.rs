@@ -1,5 +1,5 @@
 //! Alarms. A member raises an alarm of some type, and the raft log replicates it to every member
-//! (docs/etcd/api.md, "Alarms").
+//! (docs/internals/etcd/api.md, "Alarms").
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Decides from hashes whether the members hold the same data: docs/etcd/api.md, "Corruption
-//! checks".
+//! Decides from hashes whether the members hold the same data: docs/internals/etcd/api.md,
+//! "Corruption checks".
 //!
 //! Two hashes can be compared only if they were taken at the same revision, under the same compact
 //! revision. A hash that cannot be compared proves nothing: a member that is behind, or does not

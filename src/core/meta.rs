@@ -1,6 +1,6 @@
-//! The rows of an engine that record how far it has applied the raft log (docs/etcd/formats.md,
-//! "Keys of the meta bucket"). Every engine batch writes them together with the data of its
-//! entries.
+//! The rows of an engine that record how far it has applied the raft log
+//! (docs/internals/etcd/formats.md, "Keys of the meta bucket"). Every engine batch writes them
+//! together with the data of its entries.
 
 use quorate_proto::raftpb;
 

@@ -177,7 +177,8 @@ impl<'r> Writes<'r> {
     }
 }
 
-/// Finds keys that would be written twice in one revision: docs/etcd/api.md, "Duplicate keys".
+/// Finds keys that would be written twice in one revision: docs/internals/etcd/api.md, "Duplicate
+/// keys".
 fn intervals(ops: &[pb::RequestOp]) -> Result<Writes<'_>, CheckError> {
     let mut writes = Writes::default();
     for op in ops {

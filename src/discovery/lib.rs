@@ -8,7 +8,7 @@
 //!
 //! With the first two, the members of a new cluster write their names and URLs into a registry and
 //! wait until there are enough. [`Registry`] runs these steps, and [`roster`] interprets the
-//! records. docs/etcd/discovery.md describes the protocols.
+//! records. docs/internals/etcd/discovery.md describes the protocols.
 
 #![forbid(unsafe_code)]
 

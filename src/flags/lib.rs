@@ -1,5 +1,5 @@
-//! The rules for command lines that the server, the tools and the proxies share. `docs/flags.md`
-//! states them.
+//! The rules for command lines that the server, the tools and the proxies share.
+//! `docs/reference/flag-syntax.md` states them.
 //!
 //! All programs read values with [`value`], [`duration`] and [`address`]. Those that declare their
 //! flags with clap get the rules for every flag from [`command`].

@@ -2,8 +2,8 @@
 //! missing.
 //!
 //! Rust's test harness counts a test that returns early as passed. So each skip is appended to the
-//! file that `TEST_SKIPS` names, and `scripts/testing/summary` counts them. See docs/testing.md,
-//! "Skipped tests".
+//! file that `TEST_SKIPS` names, and `scripts/testing/summary` counts them. See
+//! docs/internals/testing.md, "Skipped tests".
 //!
 //! Only Quorate may substitute for a missing program. Another release of that program would behave
 //! differently, and a machine that has all programs, such as CI's, would never reveal that.

@@ -77,7 +77,7 @@ const FLAGS_HEAD: &str = "\
 # Server flags
 
 The flags of a member, as `quorate --help` lists them. [Commands](commands.md) has those of the
-tools and proxies, and the [rules for flags](../flags.md) say how values are written.
+tools and proxies, and the [rules for flags](flag-syntax.md) say how values are written.
 
 Each setting can also be an environment variable, or a key in the YAML file of `--config-file`:
 
@@ -113,7 +113,7 @@ fn the_page_of_flags_is_current() {
     let idle = code(idle.chain(IGNORED.iter().copied()).map(|name| format!("--{name}")));
     page += &format!("\n## Accepted without effect\n\n{idle}\n");
     page +=
-        "\nSee also the [settings of older releases](../flags.md#settings-of-older-releases).\n";
+        "\nSee also the [settings of older releases](flag-syntax.md#settings-of-older-releases).\n";
     check("flags.md", &page);
 }
 
@@ -180,7 +180,7 @@ const COMMANDS_HEAD: &str = "\
 The commands and flags of [ctl](#quorate-ctl), [console](#quorate-console), [utl](#quorate-utl),
 [bench](#quorate-bench), the [gateway](#quorate-gateway) and the [gRPC proxy](#quorate-grpc-proxy).
 The flags of a command also apply to its subcommands, and `--help` shows its usage line.
-[Server flags](flags.md) has the flags of a member, and the [rules for flags](../flags.md) say how
+[Server flags](flags.md) has the flags of a member, and the [rules for flags](flag-syntax.md) say how
 values are written. For `quorate local-cluster`, `quorate engines` and `ctl` with
 `ETCDCTL_API=2`, see their `--help`.
 ";

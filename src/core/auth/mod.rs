@@ -1,5 +1,5 @@
-//! Users, roles and role permissions, as replicated through the raft log (docs/etcd/api.md, "Users
-//! and roles").
+//! Users, roles and role permissions, as replicated through the raft log
+//! (docs/internals/etcd/api.md, "Users and roles").
 //!
 //! They can be changed while authentication is off, so a cluster can prepare them first. Each
 //! change raises the auth revision by 1 and leaves the revision of the keys alone.

@@ -1,5 +1,5 @@
-//! The names of backup objects (docs/formats.md, "Continuous backup"). An object whose name does
-//! not parse was not written by Quorate.
+//! The names of backup objects (docs/internals/formats.md, "Continuous backup"). An object whose
+//! name does not parse was not written by Quorate.
 
 use std::fmt;
 use std::str::FromStr;

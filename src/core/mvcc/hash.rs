@@ -1,4 +1,4 @@
-//! Hashes that all members and etcd agree on (docs/etcd/formats.md, "Hash of the keys").
+//! Hashes that all members and etcd agree on (docs/internals/etcd/formats.md, "Hash of the keys").
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};

@@ -509,7 +509,8 @@ mod tests {
         assert_eq!(index.superseded(8), 0);
     }
 
-    /// A naive reference model of a key's history, following docs/etcd/formats.md ("Key index").
+    /// A naive reference model of a key's history, following docs/internals/etcd/formats.md ("Key
+    /// index").
     struct Plain(Vec<(Revision, bool)>);
 
     impl Plain {

@@ -1,4 +1,4 @@
-//! Reads keys at a revision: docs/etcd/api.md, "Range".
+//! Reads keys at a revision: docs/internals/etcd/api.md, "Range".
 
 use std::cmp::Reverse;
 use std::ops::Bound;

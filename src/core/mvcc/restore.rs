@@ -1,4 +1,4 @@
-//! Rebuilds the index from the content of an engine (docs/etcd/formats.md, "Key index").
+//! Rebuilds the index from the content of an engine (docs/internals/etcd/formats.md, "Key index").
 
 use std::ops::{Bound, ControlFlow, Range};
 

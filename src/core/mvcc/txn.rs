@@ -1,4 +1,4 @@
-//! Executes writes: put, delete, transaction (docs/etcd/api.md, "Transactions").
+//! Executes writes: put, delete, transaction (docs/internals/etcd/api.md, "Transactions").
 
 use std::ops::Bound;
 

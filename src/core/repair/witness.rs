@@ -87,7 +87,7 @@ impl FromStr for Report {
     }
 }
 
-/// The reports that a member keeps (docs/formats.md, "Witness file").
+/// The reports that a member keeps (docs/internals/formats.md, "Witness file").
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Ledger {
     /// This member's own last applied entry. A raft log that does not reach it is new, or was

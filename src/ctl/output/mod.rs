@@ -1,4 +1,5 @@
-//! Prints responses in the formats of `--write-out`. docs/etcd/cli.md specifies the formats.
+//! Prints responses in the formats of `--write-out`. docs/internals/etcd/cli.md specifies the
+//! formats.
 
 mod json;
 mod messages;

@@ -3,8 +3,8 @@
 //!
 //! hyper acknowledges HTTP/2 pings without counting them. A [`Guard`] sits below hyper and reads
 //! the frame headers in both directions, to enforce gRPC's keepalive policy as etcd's server does:
-//! docs/etcd/api.md, "Limits". It keeps the nine-byte header of a frame and skips the payload. It
-//! recognises HTTP/1 connections by their first bytes and leaves them alone.
+//! docs/internals/etcd/api.md, "Limits". It keeps the nine-byte header of a frame and skips the
+//! payload. It recognises HTTP/1 connections by their first bytes and leaves them alone.
 //!
 //! The guard also rewrites requests that etcd serves and hyper would refuse, see `http2_authority`.
 //! The rewrite happens in place. Only a header block that is split across reads is copied, and

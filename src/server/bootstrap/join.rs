@@ -1,5 +1,5 @@
 //! Joins a running cluster. The member and cluster IDs come from that cluster, to which this member
-//! has already been added (docs/etcd/peers.md, "Joining a cluster").
+//! has already been added (docs/internals/etcd/peers.md, "Joining a cluster").
 
 use std::collections::BTreeMap;
 use std::io;

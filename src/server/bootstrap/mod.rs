@@ -1,5 +1,5 @@
 //! Decides how a member begins: it founds a cluster, joins a cluster, or continues its raft log
-//! (docs/etcd/operations.md, "Bootstrap").
+//! (docs/internals/etcd/operations.md, "Bootstrap").
 //!
 //! The [`Plan`] depends on the configuration and on whether a log exists. Carrying it out yields an
 //! [`InitialLog`]: the IDs and the first entries of the raft log. A function here contacts other

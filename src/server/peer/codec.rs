@@ -1,4 +1,4 @@
-//! The wire format of the two streams between members (docs/etcd/peers.md, "Streams").
+//! The wire format of the two streams between members (docs/internals/etcd/peers.md, "Streams").
 //!
 //! A message stream is a sequence of length-prefixed messages. A msgapp stream has a short form
 //! that omits what the reader already knows: the sender, the receiver, and the position of entries

@@ -1,4 +1,4 @@
-//! The peer port, and the network between members (docs/etcd/peers.md, "Paths").
+//! The peer port, and the network between members (docs/internals/etcd/peers.md, "Paths").
 //!
 //! [`network`] has a [`peer`] for every other member, and all of them share a [`context`].
 //! [`stream`], [`pipeline`] and [`snapshot`] carry messages to a peer, and [`codec`] encodes them.

@@ -1,5 +1,5 @@
 //! Transfers snapshots between members: the raft message and then the database, in one POST
-//! (docs/etcd/peers.md, "Snapshots").
+//! (docs/internals/etcd/peers.md, "Snapshots").
 //!
 //! A database is never held in memory in full. The sender streams it from a file, or directly from
 //! the engine if its disk has no space. The receiver writes it to a file as it arrives. Both use

@@ -1,4 +1,5 @@
-//! The on-disk write-ahead log, in etcd's file format (docs/etcd/formats.md, "Log records").
+//! The on-disk write-ahead log, in etcd's file format (docs/internals/etcd/formats.md, "Log
+//! records").
 //!
 //! A single `Wal` owns the tail segment. [`Wal::append`] buffers records. [`Wal::sync`]
 //! writes all buffered records and fsyncs them together. Records covered by a completed sync

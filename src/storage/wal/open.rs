@@ -119,8 +119,8 @@ pub struct InspectedWal {
 
 impl InspectedWal {
     /// Locks and reads the WAL in `dir`. `choose` receives the valid snapshot records in WAL order.
-    /// It returns the record to start from (docs/etcd/formats.md, "Starting point"), or the default
-    /// value to start from the beginning.
+    /// It returns the record to start from (docs/internals/etcd/formats.md, "Starting point"), or
+    /// the default value to start from the beginning.
     ///
     /// `near` is the expected index of the newest snapshot record. Older segments are skipped, so
     /// `choose` does not see their records, and damage in them is not detected. All segments are

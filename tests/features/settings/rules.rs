@@ -1,4 +1,4 @@
-//! Checks every flag of every command against the rules in docs/flags.md.
+//! Checks every flag of every command against the rules in docs/reference/flag-syntax.md.
 
 use std::any::TypeId;
 use std::path::PathBuf;

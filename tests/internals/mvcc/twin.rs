@@ -444,8 +444,8 @@ impl Twin {
             .collect()
     }
 
-    /// `HashKV` (docs/etcd/formats.md, "Hash of the keys") under a compaction at `compacted`, as if
-    /// all superseded revisions were gone.
+    /// `HashKV` (docs/internals/etcd/formats.md, "Hash of the keys") under a compaction at
+    /// `compacted`, as if all superseded revisions were gone.
     pub fn hash(&self, at: i64, compacted: i64) -> u32 {
         let kept = self.kept(at).into_iter().filter(|(_, tombstone)| !tombstone);
         self.hash_keeping(kept.map(|(revision, _)| revision).collect(), at, compacted)

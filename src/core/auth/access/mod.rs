@@ -1,5 +1,5 @@
-//! Decides which requests a user may make (docs/etcd/api.md, "Permissions"). No other file decides
-//! it.
+//! Decides which requests a user may make (docs/internals/etcd/api.md, "Permissions"). No other
+//! file decides it.
 //!
 //! [`need`] returns the permission that a call needs, and [`need_of_entry`] the permission that a
 //! log entry needs. [`AuthStore::check`] decides whether a caller has it. A transaction is

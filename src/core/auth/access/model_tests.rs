@@ -34,7 +34,8 @@ fn universe() -> BTreeSet<Vec<u8>> {
     keys().flat_map(|key| [next(&key), key]).collect()
 }
 
-/// Whether a range contains the key: the table of docs/etcd/api.md, "Key ranges", as code.
+/// Whether a range contains the key: the table of docs/internals/etcd/api.md, "Key ranges", as
+/// code.
 fn in_range(at: &[u8], key: &[u8], range_end: &[u8]) -> bool {
     match range_end {
         b"" => at == key,

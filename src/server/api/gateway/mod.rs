@@ -1,4 +1,4 @@
-//! The gRPC services as JSON over HTTP, below `/v3/`: docs/etcd/api.md, "JSON gateway".
+//! The gRPC services as JSON over HTTP, below `/v3/`: docs/internals/etcd/api.md, "JSON gateway".
 //!
 //! Each request is converted to the message that a gRPC client would have sent. The same service
 //! handles it in-process, and the response is encoded as JSON. There is no second connection and no

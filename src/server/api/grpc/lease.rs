@@ -1,4 +1,4 @@
-//! `etcdserverpb.Lease`. The section "Leases" of docs/etcd/api.md specifies each call.
+//! `etcdserverpb.Lease`. The section "Leases" of docs/internals/etcd/api.md specifies each call.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! `etcdserverpb.Maintenance`. The section "Maintenance" of docs/etcd/api.md specifies each call.
+//! `etcdserverpb.Maintenance`. The section "Maintenance" of docs/internals/etcd/api.md specifies
+//! each call.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! The plain HTTP pages about this member: version, metrics, debug variables, and the health
-//! endpoints (docs/etcd/operations.md, "HTTP pages").
+//! endpoints (docs/internals/etcd/operations.md, "HTTP pages").
 //!
 //! All futures here are `Send` and none is spawned, so the routers work on any runtime, including a
 //! single-threaded one.

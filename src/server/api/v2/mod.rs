@@ -1,5 +1,5 @@
 //! The v2 API: a tree of keys over plain HTTP, with its own endpoints for members, statistics,
-//! users and roles (docs/etcd/v2.md).
+//! users and roles (docs/internals/etcd/v2.md).
 //!
 //! A key request is parsed into a `Call`. Gets read this member's published tree, watches register
 //! with the applier, and everything else goes through the raft log. Statuses, headers and texts
