@@ -59,8 +59,8 @@ pub struct KeyRange<'a> {
 }
 
 impl<'a> KeyRange<'a> {
-    /// Interprets the `key` and `range_end` of a request (docs/internals/etcd/api.md, "Key ranges"). Returns
-    /// `None` if they select a single key.
+    /// Interprets the `key` and `range_end` of a request (docs/internals/etcd/api.md, "Key
+    /// ranges"). Returns `None` if they select a single key.
     pub fn of(key: &'a [u8], range_end: &'a [u8]) -> Option<Self> {
         match range_end {
             [] => None,

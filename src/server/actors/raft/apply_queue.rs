@@ -1,8 +1,9 @@
 //! Hands committed entries to the applier, in order and with backpressure.
 //!
 //! `Applied` would wake raft once more for each write, and as a rule nothing waits for it. So raft
-//! asks for no acknowledgement of an `Apply` that is the only one in flight, and reads the published
-//! applied index when it next runs. If something begins to wait meanwhile, it sends `Acknowledge`.
+//! asks for no acknowledgement of an `Apply` that is the only one in flight, and reads the
+//! published applied index when it next runs. If something begins to wait meanwhile, it sends
+//! `Acknowledge`.
 
 use std::collections::VecDeque;
 
@@ -98,8 +99,8 @@ impl RaftActor {
             self.request_ack();
             let normal = raftpb::EntryType::EntryNormal as i32;
             let has_conf_change = apply.entries.iter().any(|entry| entry.r#type != normal);
-            // The node has to get `ConfChanged` before it learns that the entry is applied, and only
-            // the mailbox keeps that order.
+            // The node has to get `ConfChanged` before it learns that the entry is applied, and
+            // only the mailbox keeps that order.
             let is_plain = !has_conf_change && apply.snapshot.is_none();
             if is_plain && !is_awaited && self.applies.in_flight.len() == 1 {
                 apply.wants_ack = false;

@@ -18,7 +18,7 @@ use super::concurrency::{Caller, Changes, Queue, WaitOutcome, parse, to_unknown_
 use super::deadline::Deadline;
 use super::response_stream::{AbortableStream, MeteredStream, Responses, stopped_or_leaderless};
 use crate::access::Access;
-use crate::status::{self, Kind};
+use crate::status::Kind;
 
 #[derive(Clone)]
 pub struct Election(pub Arc<Access>);

@@ -40,7 +40,8 @@ pub struct Loop {
     ready: Arc<Ready>,
     /// The thread does no work before this time.
     pub stopped_until: Cell<Option<Instant>>,
-    /// How often the thread has run out of work. A real thread would sleep then, and need a wake-up.
+    /// How often the thread has run out of work. A real thread would sleep then, and need a
+    /// wake-up.
     pub sleeps: Cell<u64>,
 }
 

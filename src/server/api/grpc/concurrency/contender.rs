@@ -10,7 +10,7 @@ use super::local_client::Caller;
 use super::queue::{
     Queue, created_at, first_of, get, keys, kvs_of, modified_at, op, parse, revision,
 };
-use crate::status::{self, Kind};
+use crate::status::Kind;
 
 /// The lease of a contender's key.
 ///
