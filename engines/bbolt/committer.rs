@@ -5,8 +5,8 @@
 //! durable commit did not write, and syncs again. So after a power loss, at least one meta page is
 //! intact and all pages reachable from it are as they were synced. The invariant is:
 //!
-//! > no page that the last durable version reaches is written over before the next version is
-//! durable.
+//! > No page that the last durable version reaches is overwritten before the next version is
+//! > durable.
 //!
 //! Only durable commits increase the transaction ID in the file, so consecutive durable commits
 //! never share a meta page. Pages of buffered commits may be written early to free memory, because

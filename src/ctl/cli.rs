@@ -118,8 +118,8 @@ pub enum Command {
 
     /// Show how a key or a prefix has changed since a revision or a time
     ///
-    /// + marks a key that was added, - one that was deleted, and ~ one whose value or lease has
-    /// changed.
+    /// An added key has the mark +, a deleted key has -, and a key with another value or lease
+    /// has ~.
     #[command(
         override_usage = "diff [flags] <key> (--rev <revision> | --at <time>) [--from <backup>]"
     )]

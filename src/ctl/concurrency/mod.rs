@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::lease::Renewal;
 use crate::output::tell;
 use crate::session::Session;
