@@ -41,6 +41,8 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 const VERSION_INTERVAL: Duration = Duration::from_secs(4);
 /// How often open file descriptors are counted.
 const FILES_INTERVAL: Duration = Duration::from_secs(600);
+/// The value cache is freed after a whole such interval without a read or a write.
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// Warn when this percentage of the file descriptor limit is in use.
 const FILES_WARNING_PERCENT: u64 = 80;
 
@@ -358,6 +360,9 @@ impl Actor for Monitor {
         ctx.run_interval(EXPIRY_INTERVAL, Self::expire_v2);
         ctx.run_interval(VERSION_INTERVAL, Self::negotiate_version);
         ctx.run_interval(FILES_INTERVAL, Self::count_files);
+        ctx.run_interval(IDLE_INTERVAL, |this, _| {
+            this.shared.published.load_full().value_cache.clear_if_idle();
+        });
     }
 }
 

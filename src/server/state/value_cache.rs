@@ -6,7 +6,8 @@
 //! empty cache.
 //!
 //! Eviction uses the CLOCK algorithm. A full cache admits a value from a read only on its second
-//! miss within a short time, so a large list evicts nothing.
+//! miss within a short time, so a large list evicts nothing. Written values that nobody has read
+//! have a small share, so the cache grows with the data that is read, and not with the writes.
 //!
 //! No thread waits for a shard's lock, because its holder may have a low priority. A locked shard
 //! counts as a miss.
@@ -30,19 +31,30 @@ const CAPACITY_MAX: usize = 48 << 20;
 const SHARDS: usize = 32;
 /// The overhead of an entry: its slots in the map and the queue, and a reference count.
 const ENTRY_BYTES: usize = 128;
-/// Values of at least this size may use only 1/`LARGE_PART` of the capacity, since a hit saves
-/// about the same time for any size.
+/// The size from which a value counts as large.
 const LARGE: usize = 2 << 10;
-const LARGE_PART: usize = 6;
+/// [`Class::Written`] and [`Class::Large`] may each use 1/`PART` of the capacity.
+const PART: usize = 6;
 /// The number of recent misses that a shard remembers.
 const MISSES: usize = 64;
 
+/// Each class has its own eviction queue.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Class {
+    /// A small value from a write. If it is read before its eviction, it moves to `Small`.
+    Written,
+    Small,
+    /// These have a small share, since a hit saves about the same time for any size.
+    Large,
+}
+
 struct Entry {
     value: KeyValueBytes,
+    class: Class,
     was_read: AtomicBool,
 }
 
-/// The entries of a size class, oldest first. It may still list removed entries.
+/// The entries of a class, oldest first. It may still list removed entries.
 #[derive(Default)]
 struct Queue {
     revisions: VecDeque<Revision>,
@@ -52,29 +64,30 @@ struct Queue {
 #[derive(Default)]
 struct Shard {
     entries: FxHashMap<Revision, Entry>,
-    small: Queue,
-    large: Queue,
+    /// By [`Class`].
+    queues: [Queue; 3],
     /// Hashes of the last revisions that were not admitted.
     misses: VecDeque<u64>,
 }
 
+impl Class {
+    fn of(value: &[u8], if_small: Class) -> Class {
+        if value.len() < LARGE { if_small } else { Class::Large }
+    }
+}
+
 impl Shard {
-    fn queue(&mut self, length: usize) -> &mut Queue {
-        if length < LARGE { &mut self.small } else { &mut self.large }
-    }
-
     fn bytes(&self) -> usize {
-        self.small.bytes + self.large.bytes
+        self.queues.iter().map(|queue| queue.bytes).sum()
     }
 
-    /// Returns the queue that has to shrink before a value of this length fits, or `None` if it
-    /// fits already.
-    fn full_queue(&mut self, length: usize, capacity: usize) -> Option<&mut Queue> {
+    /// The class that has to shrink before a value of this class and length fits.
+    fn full_class(&self, class: Class, length: usize, capacity: usize) -> Option<Class> {
         let bytes = length + ENTRY_BYTES;
-        if length >= LARGE && self.large.bytes + bytes > capacity / LARGE_PART {
-            return Some(&mut self.large);
+        if class != Class::Small && self.queues[class as usize].bytes + bytes > capacity / PART {
+            return Some(class);
         }
-        (self.bytes() + bytes > capacity).then_some(&mut self.small)
+        (self.bytes() + bytes > capacity).then_some(Class::Small)
     }
 
     /// Records a miss, and returns whether the same revision also missed recently.
@@ -88,37 +101,52 @@ impl Shard {
         false
     }
 
-    fn insert(&mut self, revision: Revision, value: &[u8], capacity: usize) {
-        let bytes = value.len() + ENTRY_BYTES;
-        if bytes > capacity / LARGE_PART || self.entries.contains_key(&revision) {
+    /// Inserts the bytes that `own` returns for `value`. They must not keep a larger buffer alive.
+    fn insert(
+        &mut self,
+        revision: Revision,
+        class: Class,
+        value: &Bytes,
+        own: fn(&Bytes) -> Bytes,
+        capacity: usize,
+    ) {
+        if value.len() + ENTRY_BYTES > capacity / PART || self.entries.contains_key(&revision) {
             return;
         }
-        while let Some(queue) = self.full_queue(value.len(), capacity) {
-            let Some(oldest) = queue.revisions.pop_front() else { return };
-            let Some(entry) = self.entries.get_mut(&oldest) else { continue };
-            let length = entry.value.0.len();
-            match std::mem::take(entry.was_read.get_mut()) {
-                true => self.queue(length).revisions.push_back(oldest),
-                false => self.remove(oldest),
+        while let Some(full) = self.full_class(class, value.len(), capacity) {
+            let Some(oldest) = self.queues[full as usize].revisions.pop_front() else { return };
+            if self.entries.get(&oldest).is_some_and(|entry| entry.class == full)
+                && let Some(entry) = self.remove(oldest)
+                && entry.was_read.into_inner()
+            {
+                self.push(oldest, Class::of(&entry.value.0, Class::Small), entry.value);
             }
         }
-        let queue = self.queue(value.len());
-        queue.revisions.push_back(revision);
-        queue.bytes += bytes;
-        // Copy the value, which may otherwise keep a larger buffer alive.
-        let value = KeyValueBytes(Bytes::copy_from_slice(value));
-        self.entries.insert(revision, Entry { value, was_read: AtomicBool::new(false) });
+        self.push(revision, class, KeyValueBytes(own(value)));
     }
 
-    fn remove(&mut self, revision: Revision) {
-        let Some(Entry { value, .. }) = self.entries.remove(&revision) else { return };
-        self.queue(value.0.len()).bytes -= value.0.len() + ENTRY_BYTES;
-        if self.small.revisions.len() + self.large.revisions.len() > 2 * self.entries.len() {
-            for queue in [&mut self.small, &mut self.large] {
+    fn push(&mut self, revision: Revision, class: Class, value: KeyValueBytes) {
+        let queue = &mut self.queues[class as usize];
+        queue.revisions.push_back(revision);
+        queue.bytes += value.0.len() + ENTRY_BYTES;
+        self.entries.insert(revision, Entry { value, class, was_read: AtomicBool::new(false) });
+    }
+
+    fn remove(&mut self, revision: Revision) -> Option<Entry> {
+        let entry = self.entries.remove(&revision)?;
+        self.queues[entry.class as usize].bytes -= entry.value.0.len() + ENTRY_BYTES;
+        let listed: usize = self.queues.iter().map(|queue| queue.revisions.len()).sum();
+        if listed > 2 * self.entries.len() {
+            for queue in &mut self.queues {
                 queue.revisions.retain(|revision| self.entries.contains_key(revision));
             }
         }
+        Some(entry)
     }
+}
+
+fn copy(value: &Bytes) -> Bytes {
+    Bytes::copy_from_slice(value)
 }
 
 /// Caches values by revision. It stores nothing until it is given a budget.
@@ -131,6 +159,8 @@ pub struct ValueCache {
     unread: AtomicUsize,
     /// The revisions that the last batch has superseded.
     superseded: Mutex<Vec<Revision>>,
+    /// Whether there was a lookup or a write since [`ValueCache::clear_if_idle`].
+    is_active: AtomicBool,
 }
 
 impl ValueCache {
@@ -148,13 +178,14 @@ impl ValueCache {
     /// that they supersede are evicted one batch later, because watchers may still need them as
     /// `prev_kv`.
     pub fn keep_written(&self, batch: &Batch, store: &Snapshot) {
+        self.is_active.store(true, Relaxed);
         let mut superseded = self.superseded.lock();
         for revision in superseded.drain(..) {
-            self.change(revision, |shard, _| shard.remove(revision));
+            self.change(revision, |shard, _| drop(shard.remove(revision)));
         }
         for op in &batch.ops {
             // Stop filling the cache under a write-only workload.
-            if self.unread.load(Relaxed) >= self.capacity.load(Relaxed) {
+            if self.unread.load(Relaxed) >= self.capacity.load(Relaxed) / PART {
                 return;
             }
             let Op::Put { table: Table::Key, key, value } = op else { continue };
@@ -163,10 +194,26 @@ impl ValueCache {
             let previous = changed.and_then(|stored| store.find(stored.key, revision.main - 1));
             superseded.extend(previous.map(|previous| previous.modified));
             if !is_tombstone {
-                self.change(revision, |shard, capacity| shard.insert(revision, value, capacity));
+                // The store gives a large value an allocation of its own, which can be shared.
+                let class = Class::of(value, Class::Written);
+                let own = if class == Class::Large { Bytes::clone } else { copy };
+                self.change(revision, |shard, capacity| {
+                    shard.insert(revision, class, value, own, capacity);
+                });
             }
             self.unread.fetch_add(value.len() + ENTRY_BYTES, Relaxed);
         }
+    }
+
+    /// Frees all entries, unless the cache was used since the previous call.
+    pub fn clear_if_idle(&self) {
+        if self.is_active.swap(false, Relaxed) {
+            return;
+        }
+        for mut shard in self.shards.iter().filter_map(RwLock::try_write) {
+            self.used.fetch_sub(std::mem::take(&mut *shard).bytes(), Relaxed);
+        }
+        self.unread.store(0, Relaxed);
     }
 
     fn shard(&self, revision: Revision) -> &RwLock<Shard> {
@@ -188,6 +235,9 @@ impl ReadCache for ValueCache {
         if self.unread.load(Relaxed) > 0 {
             self.unread.store(0, Relaxed);
         }
+        if !self.is_active.load(Relaxed) {
+            self.is_active.store(true, Relaxed);
+        }
         let shard = self.shard(revision).try_read()?;
         let entry = shard.entries.get(&revision)?;
         entry.was_read.store(true, Relaxed);
@@ -196,8 +246,10 @@ impl ReadCache for ValueCache {
 
     fn keep(&self, revision: Revision, value: &KeyValueBytes) {
         self.change(revision, |shard, capacity| {
-            if shard.full_queue(value.0.len(), capacity).is_none() || shard.missed_again(revision) {
-                shard.insert(revision, &value.0, capacity);
+            let class = Class::of(&value.0, Class::Small);
+            let fits = shard.full_class(class, value.0.len(), capacity).is_none();
+            if fits || shard.missed_again(revision) {
+                shard.insert(revision, class, &value.0, copy, capacity);
             }
         });
     }
@@ -232,6 +284,11 @@ mod tests {
         assert!(cache.used_bytes() <= BUDGET);
     }
 
+    fn read_from_engine(cache: &ValueCache, mains: Range<i64>) {
+        let value = KeyValueBytes(vec![0; SHORT].into());
+        mains.for_each(|main| cache.keep(Revision::main(main), &value));
+    }
+
     fn hits(cache: &ValueCache, mains: Range<i64>) -> usize {
         mains.filter_map(|main| cache.get(Revision::main(main))).count()
     }
@@ -254,7 +311,7 @@ mod tests {
         let miss_twice = |mains: Range<i64>| {
             mains.clone().chain(mains).for_each(|main| cache.keep(Revision::main(main), &value));
         };
-        write(&cache, 0..2048, SHORT);
+        read_from_engine(&cache, 0..2048);
         miss_twice(5000..10_000);
         assert_eq!(hits(&cache, 0..2048), 2048);
         miss_twice(3000..3100);
@@ -262,12 +319,47 @@ mod tests {
     }
 
     #[test]
-    fn writes_evict_unread_values_first_and_nothing_while_nobody_reads() {
+    fn writes_that_nobody_reads_take_only_their_part() {
         let cache = cache();
-        write(&cache, 0..5000, SHORT);
-        assert_eq!(hits(&cache, 0..1024), 1024);
-        write(&cache, 5000..6024, SHORT);
-        assert_eq!([0..1024, 1024..5000, 5000..6024].map(|of| hits(&cache, of)), [1024, 0, 1024]);
+        for first in (0..5000).step_by(100) {
+            // Lookups of other revisions keep the cache from ignoring writes.
+            assert_eq!(hits(&cache, 9000..9001), 0);
+            write(&cache, first..first + 100, SHORT);
+        }
+        assert!(cache.used_bytes() <= BUDGET / PART);
+        assert_eq!([0..4600, 4700..5000].map(|of| hits(&cache, of)), [0, 300]);
+    }
+
+    #[test]
+    fn written_values_stay_once_they_are_read() {
+        let cache = cache();
+        for first in (0..1500).step_by(100) {
+            write(&cache, first..first + 100, SHORT);
+            assert_eq!(hits(&cache, first..first + 100), 100);
+        }
+        assert_eq!(hits(&cache, 0..1500), 1500);
+    }
+
+    #[test]
+    fn a_large_written_value_is_shared() {
+        let (cache, mut batch, revision) = (cache(), Batch::default(), Revision::main(2));
+        let value = Bytes::from(vec![0; LARGE]);
+        batch.put(Table::Key, revision_key(revision, false), value.clone());
+        cache.keep_written(&batch, Store::default().now());
+        assert_eq!(cache.get(revision).unwrap().0.as_ptr(), value.as_ptr());
+    }
+
+    #[test]
+    fn only_an_idle_cache_is_cleared() {
+        let cache = cache();
+        write(&cache, 0..100, SHORT);
+        for _ in 0..3 {
+            cache.clear_if_idle();
+            assert_eq!(hits(&cache, 0..100), 100);
+        }
+        cache.clear_if_idle();
+        cache.clear_if_idle();
+        assert_eq!((cache.used_bytes(), hits(&cache, 0..100)), (0, 0));
     }
 
     #[test]
@@ -280,13 +372,14 @@ mod tests {
         }
         assert_eq!([0..500, 500..502].map(|of| hits(&cache, of)), [0, 2]);
         assert!(cache.used_bytes() < 3 * ENTRY_BYTES);
-        assert!(cache.shards.iter().all(|shard| shard.read().small.revisions.len() <= 2));
+        let written = |shard: &Shard| shard.queues[Class::Written as usize].revisions.len();
+        assert!(cache.shards.iter().all(|shard| written(&shard.read()) <= 2));
     }
 
     #[test]
     fn large_values_leave_most_small_ones_alone() {
         let cache = cache();
-        write(&cache, 0..2048, SHORT);
+        read_from_engine(&cache, 0..2048);
         for main in 3000..4000 {
             assert_eq!(hits(&cache, main..main + 1), 0);
             write(&cache, main..main + 1, 5000);
