@@ -1,5 +1,8 @@
-//! Configures how the kernel manages this process's memory.
+//! Configures how the allocator and the kernel manage this process's memory.
 
+use std::time::Duration;
+
+use actix::Arbiter;
 use nix::errno::Errno;
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
 
@@ -11,6 +14,21 @@ use super::error::StartError;
 pub(super) fn use_small_pages() {
     // A failure is ignored, because it only costs memory.
     nix::sys::prctl::set_thp_disable(true).ok();
+}
+
+/// Makes each of these threads return its free pages to the kernel every few seconds. mimalloc does
+/// so only during allocations, so an idle member would keep the memory of its last burst.
+pub(super) fn release_periodically(arbiters: &[Arbiter]) {
+    const INTERVAL: Duration = Duration::from_secs(5);
+    for arbiter in arbiters {
+        arbiter.spawn(async {
+            loop {
+                tokio::time::sleep(INTERVAL).await;
+                // SAFETY: the call touches only free memory, and any thread may make it.
+                unsafe { libmimalloc_sys::mi_collect(false) };
+            }
+        });
+    }
 }
 
 /// Prevents this process's memory from being swapped out, including the engine's memory map or

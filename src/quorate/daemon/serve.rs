@@ -124,6 +124,7 @@ impl Daemon {
         self.arbiters
             .start("checks")
             .spawn_fn(move || assembly::start_checks(&config, &checks, monitor));
+        super::memory::release_periodically(&self.arbiters.0);
         let ended = tokio::select! {
             signal = signals.next() => ExitReason::Signal(signal),
             reason = self.exits.recv() => self.ended(reason),
