@@ -1,72 +1,16 @@
-//! Measures the effect of limits. The tests print figures, and assert nothing about timing.
+//! Measures how far a flood exceeds a byte limit. The test prints its figures.
 //!
-//! `cargo test --release --test server limits::measured -- --ignored --nocapture --test-threads=1`
+//! `cargo test --test server limits::measured -- --ignored --nocapture`
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_proto::authpb::permission::Type;
-use tokio::time::{interval, sleep};
 
-use super::{Ctl, Rules, assert_refused};
-use crate::kit::login::{Session, User, secured_with};
+use super::{Rules, assert_refused};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
 use crate::kit::scenario::with_own_cluster;
-use crate::kit::server::{Kind, said};
-
-#[tokio::test]
-#[ignore = "a measurement"]
-async fn the_p99_of_a_light_client_beside_a_flood_at_ten_times_its_limit() {
-    const USERS: &[User] =
-        &[("light", &[(Type::Write, "/", "0")]), ("flood", &[(Type::Write, "/", "0")])];
-    const PHASE: Duration = Duration::from_secs(10);
-    // A debug build needs a whole CPU for 2,000 calls a second, whatever it does with them.
-    const PER_TICK: usize = if cfg!(debug_assertions) { 1 } else { 10 };
-    let limit = 20 * PER_TICK;
-    let rules = Rules::new(&format!("- {{name: users, user: flood, writes-per-second: {limit}}}"));
-    let (member, _root) = secured_with(Kind::Redb, &[&rules.flag()], USERS).await;
-    let light = Session::of(member.api(), "light").await;
-    let flood = std::sync::Arc::new(Session::of(member.api(), "flood").await);
-    let mut latencies = [Vec::new(), Vec::new()];
-    for phase in 0..8 {
-        let flood = flood.clone();
-        let flooding = tokio::spawn(async move {
-            let (mut ticks, mut puts) =
-                (interval(Duration::from_millis(5)), tokio::task::JoinSet::new());
-            if phase % 2 == 0 {
-                return;
-            }
-            loop {
-                ticks.tick().await;
-                for flood in std::iter::repeat_n(flood.clone(), PER_TICK) {
-                    puts.spawn(async move { flood.put("/flood", &"v".repeat(1000)).await });
-                }
-                while puts.try_join_next().is_some() {}
-            }
-        });
-        let began = Instant::now();
-        while began.elapsed() < PHASE {
-            let asked = Instant::now();
-            light.put("/light", "v").await.unwrap();
-            latencies[phase % 2].push(asked.elapsed());
-            sleep(Duration::from_millis(5)).await;
-        }
-        flooding.abort();
-    }
-    let [alone, beside] = latencies.map(|mut all| {
-        all.sort();
-        all[all.len() * 99 / 100]
-    });
-    println!(
-        "p99 alone {alone:?}, beside the flood {beside:?}: {:.2}",
-        beside.div_duration_f64(alone)
-    );
-    assert_ne!(
-        Ctl::at(member.client_port).with("--user=root:root-secret").rule("users").await["refused"],
-        0
-    );
-}
+use crate::kit::server::said;
 
 #[test]
 #[ignore = "a measurement"]
