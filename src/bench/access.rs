@@ -10,10 +10,10 @@ use serde::Serialize;
 /// Login and TLS. An endpoint that begins with `https://` speaks TLS without any flag.
 #[derive(Args, Serialize, Debug, Clone)]
 pub struct Access {
-    /// User to log in as, on every connection
+    /// User to authenticate as on every connection
     #[arg(long, value_name = "NAME:PASSWORD")]
     pub user: Option<Credentials>,
-    /// CA certificates that verify servers [default: those of the system]
+    /// CA certificates for verifying servers [default: the system's CA certificates]
     #[arg(long, value_name = "FILE")]
     pub cacert: Option<PathBuf>,
     /// Client certificate, for mTLS
@@ -24,10 +24,10 @@ pub struct Access {
     // unique names.
     #[arg(long = "key", value_name = "FILE", requires = "cert")]
     pub key_file: Option<PathBuf>,
-    /// Believe every server, for TLS
+    /// Do not verify the server's TLS certificate
     #[arg(long)]
     pub insecure_skip_tls_verify: bool,
-    /// Speak no TLS to an endpoint without https:// unless a flag for TLS is given
+    /// Connect without TLS to endpoints that lack https://, unless a TLS flag is given
     #[arg(long, default_value = "true")]
     pub insecure_transport: bool,
 }

@@ -8,11 +8,11 @@ use super::engines::{EnginesArgs, worker};
 use super::options::Command;
 use super::servers::ServerArgs;
 
-/// Measures a server of etcd's v3 API, or two servers side by side; or storage engines.
+/// Benchmarks an etcd v3 API server, compares two servers, or compares storage engines.
 ///
-/// Each client sends its next request when it has the reply to the last request (closed loop). With
-/// --rate, requests are due at even intervals instead. Latency then counts from the time at which a
-/// request was due, so a stall of the server shows in all requests that it delayed.
+/// By default, each client waits for a response before it sends its next request (closed loop).
+/// With --rate, requests are scheduled at even intervals instead. Latency is then measured from the
+/// scheduled time, so a server stall shows in every request that it delayed.
 #[derive(Parser, Debug)]
 #[command(name = "quorate bench", bin_name = "quorate bench", disable_version_flag = true)]
 pub struct Cli {
@@ -28,11 +28,11 @@ pub enum Program {
     One(Command),
     /// Compare the storage engines on this machine
     Engines(EnginesArgs),
-    /// Compare this program with each engine, and other servers
+    /// Compare Quorate on each storage engine, and optionally other servers
     Server(ServerArgs),
-    /// Show reports of engines and server, written as JSON, together
+    /// Combine and show JSON reports from 'bench engines' and 'bench server'
     Report(ReportArgs),
-    /// The process that has one engine, for `engines`
+    /// Run the worker process for one engine (used internally by 'bench engines')
     #[command(name = worker::WORD, hide = true)]
     Worker,
 }
@@ -40,7 +40,7 @@ pub enum Program {
 /// Which reports, and how they are shown.
 #[derive(Args, Debug, Clone)]
 pub struct ReportArgs {
-    /// Files that `engines` or `server` has written with --json
+    /// Reports written by 'bench engines' or 'bench server' with --json
     #[arg(required = true)]
     pub files: Vec<PathBuf>,
     /// Write all reports as a single HTML page

@@ -17,22 +17,22 @@ use super::workload::{Keys, RangeShape, Reads, STAMP, WatchLayout, Work};
 pub enum Command {
     /// Put a key with each request
     Put(Put),
-    /// Read a key or a range with each request; a reply without any key is an error
+    /// Read a key or a range with each request; an empty result counts as an error
     Range(Range),
     /// Put several keys in a transaction
     TxnPut(TxnPut),
-    /// Put to watched keys as fast as possible, and count what the watchers get
+    /// Put to watched keys as fast as possible, and count the events that watchers receive
     Watch(Watch),
-    /// Put to watched keys at a modest rate, and measure how long an event takes from the put's
-    /// start
+    /// Put to watched keys at a modest rate, and measure the time from the start of each put to its
+    /// event
     WatchLatency(Watch),
     /// Renew leases; each client has a lease of its own
     LeaseKeepalive(LeaseKeepalive),
     /// Grant leases; they are revoked after the measurement
     LeaseGrant(BasicOptions),
-    /// Lock and unlock in turn; each client has a lock of its own
+    /// Acquire and release locks repeatedly; each client has its own lock
     Lock(BasicOptions),
-    /// Read and put keys of one key space
+    /// Run a mix of reads and puts on the same key space
     Mixed(Mixed),
 }
 
@@ -45,7 +45,7 @@ pub struct CommonOptions {
     #[command(flatten)]
     #[serde(flatten)]
     pub access: Access,
-    /// TCP connections
+    /// Number of TCP connections
     #[arg(
         long,
         visible_alias = "connections",
@@ -53,20 +53,20 @@ pub struct CommonOptions {
         value_parser = value_parser!(u32).range(1..)
     )]
     pub conns: u32,
-    /// Clients, spread over the connections
+    /// Number of clients, spread over the connections
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..))]
     pub clients: u32,
-    /// Threads of the benchmark itself; connections are spread over them
+    /// Number of benchmark threads; connections are spread over them
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..=256))]
     pub threads: u32,
-    /// Requests in all [default: 10000; 1000 for watch and watch-latency]
+    /// Total number of requests [default: 10000; 1000 for watch and watch-latency]
     #[arg(long, visible_alias = "put-total", value_parser = value_parser!(u64).range(1..))]
     pub total: Option<u64>,
-    /// Run for this time instead of a number of requests, such as 30s
+    /// Run for this duration, such as 30s, instead of a fixed number of requests
     #[arg(long, conflicts_with = "total", value_parser = duration)]
     #[serde(serialize_with = "in_seconds")]
     pub duration: Option<Duration>,
-    /// Load the server this long before measuring
+    /// Apply load for this long before measuring
     #[arg(long, value_parser = duration)]
     #[serde(serialize_with = "in_seconds")]
     pub warmup: Option<Duration>,
@@ -74,29 +74,30 @@ pub struct CommonOptions {
     /// watch-latency]
     #[arg(long, visible_alias = "put-rate", value_parser = rate)]
     pub rate: Option<f64>,
-    /// Where the random choices begin; the same seed makes the same requests
+    /// Random seed; the same seed generates the same requests
     #[arg(long, default_value_t = 0)]
     pub seed: u64,
     /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
-    /// A second cluster to compare with: both get the whole load, in turns (A B B A...)
+    /// Endpoints of a second cluster to compare with. Each cluster receives the full load, in
+    /// alternating rounds (A B B A...)
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub versus: Vec<Endpoint>,
-    /// Turns into which the load is cut when comparing
+    /// Number of rounds to split the load into, with --versus
     #[arg(long, default_value_t = 10, requires = "versus", value_parser = value_parser!(u32).range(1..))]
     pub rounds: u32,
-    /// Processes of the server, to report its CPU time, context switches, writes and memory
+    /// Process IDs of the server, for reporting its CPU time, context switches, writes and memory
     #[arg(long, value_name = "PID", value_delimiter = ',')]
     pub server_pid: Vec<u32>,
-    /// Processes of the second server
+    /// Process IDs of the --versus server
     #[arg(long, value_name = "PID", value_delimiter = ',', requires = "versus")]
     pub versus_pid: Vec<u32>,
-    /// Longest time to connect, also again after a connection is lost; 0 stands for a day
+    /// Timeout for connecting and reconnecting; 0 means one day
     #[arg(long, default_value = "5s", value_parser = duration)]
     #[serde(serialize_with = "in_seconds")]
     pub dial_timeout: Duration,
-    /// Give up when nothing completes for this long
+    /// Abort if no request completes for this long
     #[arg(long, default_value = "30s", value_parser = duration)]
     #[serde(serialize_with = "in_seconds")]
     pub stall_timeout: Duration,
@@ -105,13 +106,13 @@ pub struct CommonOptions {
 /// Which keys, and how large their values are.
 #[derive(Args, Serialize, Debug, Clone)]
 pub struct KeyOptions {
-    /// Bytes of a key
+    /// Key size in bytes
     #[arg(long, default_value_t = 8, value_parser = value_parser!(u32).range(1..))]
     pub key_size: u32,
-    /// Different keys [default: 1; with --sequential-keys as many as their size allows]
+    /// Number of distinct keys [default: 1; with --sequential-keys, as many as --key-size allows]
     #[arg(long, value_parser = value_parser!(u64).range(1..))]
     pub key_space_size: Option<u64>,
-    /// One key after the other instead of at random
+    /// Use keys in sequential order instead of at random
     #[arg(long)]
     pub sequential_keys: bool,
 }
@@ -119,7 +120,7 @@ pub struct KeyOptions {
 /// The options of keys and values.
 #[derive(Args, Serialize, Debug, Clone)]
 pub struct ValueOptions {
-    /// Bytes of a value
+    /// Value size in bytes
     #[arg(long, default_value_t = 8, value_parser = value_parser!(u32).range(..=1 << 30))]
     pub val_size: u32,
 }
@@ -131,7 +132,7 @@ pub struct CompactOptions {
     #[arg(long, value_parser = duration)]
     #[serde(serialize_with = "in_seconds")]
     pub compact_interval: Option<Duration>,
-    /// Revisions that a compaction keeps
+    /// Number of recent revisions that each compaction keeps
     #[arg(long, default_value_t = 1000, value_parser = value_parser!(i64).range(0..))]
     pub compact_index_delta: i64,
 }
@@ -140,9 +141,9 @@ pub struct CompactOptions {
 #[derive(ValueEnum, Serialize, Debug, Clone, Copy, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
 pub enum MaintenanceOp {
-    /// Compact each second, all but the revisions that --compact-index-delta keeps
+    /// Compact every second, keeping the last --compact-index-delta revisions
     Compaction,
-    /// Defragment each endpoint, again a second later
+    /// Defragment each endpoint, and repeat after one second
     Defragment,
 }
 
@@ -151,7 +152,7 @@ pub enum MaintenanceOp {
 pub enum Consistency {
     /// Linearizable
     L,
-    /// Serializable: from the member's own state
+    /// Serializable: served from the member's local state
     S,
 }
 
@@ -169,22 +170,22 @@ pub struct Put {
     #[command(flatten)]
     #[serde(flatten)]
     pub compact: CompactOptions,
-    /// Do this over and over in the second half of each turn. The result shows the puts of both
-    /// halves apart. A turn ends when its last defragmentation has ended
+    /// Run this maintenance operation repeatedly during the second half of each round. Puts are
+    /// reported separately for each half. A round lasts until its last defragmentation finishes
     #[arg(long, value_enum, value_delimiter = ',', conflicts_with_all = ["compact_interval", "logins"])]
     pub during: Vec<MaintenanceOp>,
-    /// Logins per second beside the puts, on connections of their own
+    /// Logins per second to run alongside the puts, on separate connections
     #[arg(long, requires = "user", value_parser = rate)]
     pub logins: Option<f64>,
 }
 
 #[derive(Args, Serialize, Debug, Clone)]
 pub struct Range {
-    /// The key to read, or where the range begins; without it keys of the key space, as put writes
-    /// them
+    /// Key to read, or start of the range (default: keys from the key space that 'bench put'
+    /// writes)
     #[arg(conflicts_with_all = ["key_space_size", "sequential_keys", "populate", "range_keys"])]
     pub key: Option<String>,
-    /// Where the range ends (exclusive)
+    /// End of the range (exclusive)
     pub end: Option<String>,
     #[command(flatten)]
     #[serde(flatten)]
@@ -198,18 +199,18 @@ pub struct Range {
     /// Write all keys of the key space first
     #[arg(long)]
     pub populate: bool,
-    /// Neighbours in the key space that a request reads
+    /// Number of consecutive keys that each request reads
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u64).range(1..))]
     pub range_keys: u64,
     #[arg(long, value_enum, default_value = "l")]
     pub consistency: Consistency,
-    /// Most keys in a reply; 0 for no limit
+    /// Maximum number of keys in a response; 0 for no limit
     #[arg(long, default_value_t = 0, value_parser = value_parser!(u64).range(..=i64::MAX as u64))]
     pub limit: u64,
-    /// Ask for no values
+    /// Request only keys, without values
     #[arg(long)]
     pub keys_only: bool,
-    /// Ask for the number of keys alone
+    /// Request only the number of keys
     #[arg(long)]
     pub count_only: bool,
 }
@@ -225,7 +226,7 @@ pub struct TxnPut {
     #[command(flatten)]
     #[serde(flatten)]
     pub values: ValueOptions,
-    /// Puts in a transaction; a server allows 128 unless it is configured otherwise
+    /// Number of puts per transaction; servers allow up to 128 by default
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u64).range(1..))]
     pub txn_ops: u64,
     #[command(flatten)]
@@ -238,25 +239,26 @@ pub struct Watch {
     #[command(flatten)]
     #[serde(flatten)]
     pub common: CommonOptions,
-    /// Watchers in all, spread evenly over the watched keys [default: 1000; 100 for watch-latency]
+    /// Total number of watchers, spread evenly over the watched keys [default: 1000; 100 for
+    /// watch-latency]
     #[arg(long, value_parser = value_parser!(u64).range(1..))]
     pub watchers: Option<u64>,
-    /// Streams that carry the watchers
+    /// Number of watch streams that the watchers share
     #[arg(long, default_value_t = 10, value_parser = value_parser!(u64).range(1..))]
     pub streams: u64,
-    /// Different keys that are watched and put
+    /// Number of distinct keys to watch and put
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u64).range(1..))]
     pub watched_key_total: u64,
-    /// Ask for the previous value with each event
+    /// Request the previous value with each event
     #[arg(long)]
     pub prev_kv: bool,
-    /// Bytes of a key
+    /// Key size in bytes
     #[arg(long, default_value_t = 32, value_parser = value_parser!(u32).range(1..))]
     pub key_size: u32,
-    /// Bytes of a value; its first 16 carry the time of the put
+    /// Value size in bytes; the first 16 bytes hold the put's timestamp
     #[arg(long, default_value_t = 32, value_parser = value_parser!(u32).range(STAMP as i64..=1 << 30))]
     pub val_size: u32,
-    /// Put one watched key after the other instead of at random
+    /// Put the watched keys in sequential order instead of at random
     #[arg(long)]
     pub sequential_keys: bool,
 }
@@ -292,7 +294,7 @@ pub struct Mixed {
     /// Write all keys of the key space first
     #[arg(long)]
     pub populate: bool,
-    /// Reads for each write
+    /// Number of reads per write
     #[arg(long, default_value_t = 1.0, value_parser = rate)]
     pub rw_ratio: f64,
     #[arg(long, value_enum, default_value = "l")]

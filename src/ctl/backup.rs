@@ -25,18 +25,19 @@ const BYTES_MAX: usize = 1 << 30;
 
 #[derive(Args, Clone, Debug)]
 pub struct BackupFlags {
-    /// Backup with earlier states, as in the members' --backup-to: file:///DIR, s3://BUCKET/PREFIX
-    /// or az://CONTAINER/PREFIX
+    /// Backup to read earlier states from, as given to the members' --backup-to: file:///DIR,
+    /// s3://BUCKET/PREFIX or az://CONTAINER/PREFIX
     // This is a string because clap would echo an invalid URL, which may contain a secret.
     #[arg(long, value_name = "string")]
     pub from: Option<String>,
     /// File with the private key of an encrypted backup; may be repeated
     #[arg(long, value_name = "string")]
     pub private_key: Vec<PathBuf>,
-    /// History of the backup, as `utl backup list` names it; by default the one that has the moment
+    /// ID of the backup history to read, as shown by 'utl backup list' (default: the history that
+    /// contains the requested revision or time)
     #[arg(long, value_name = "string")]
     pub history: Option<String>,
-    /// Directory with room for a copy of the backup's database; by default $TMPDIR or /var/tmp
+    /// Directory for a temporary copy of the backup's database (default: $TMPDIR or /var/tmp)
     #[arg(long, value_name = "string")]
     pub temp_dir: Option<PathBuf>,
 }

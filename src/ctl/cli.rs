@@ -74,7 +74,7 @@ pub const GROUPS: [(&str, &[&str]); 6] = [
 
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Drop the revisions before a revision
+    /// Compact the key history, discarding revisions older than the given one
     #[command(override_usage = "compaction [flags] <revision>")]
     Compaction(CompactionArgs),
     /// Delete a key, or the keys in [key, range_end)
@@ -88,9 +88,9 @@ pub enum Command {
     Lease(LeaseCommand),
     /// Write a key
     ///
-    /// Without <value>, the value is read from standard input: `cat file | etcdctl put key`.
+    /// Without <value>, the value is read from standard input: cat file | etcdctl put key
     ///
-    /// A value that begins with - stands behind --: `etcdctl put key -- -1`.
+    /// If the value begins with -, put -- before it: etcdctl put key -- -1
     #[command(override_usage = "put [flags] <key> [value]")]
     Put(PutArgs),
     /// Run several requests as a single transaction
@@ -111,118 +111,118 @@ pub enum Command {
     Txn(TxnArgs),
     /// Print changes of keys as they happen
     ///
-    /// The command behind -- runs for each change, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,
-    /// ETCD_WATCH_KEY and ETCD_WATCH_VALUE in its environment.
+    /// A command given after -- runs for each event, with ETCD_WATCH_REVISION,
+    /// ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and ETCD_WATCH_VALUE in its environment.
     #[command(override_usage = "watch [flags] <key> [range_end] [-- command [arguments]]")]
     Watch(WatchArgs),
 
     /// Show how a key or a prefix has changed since a revision or a time
     ///
-    /// An added key has the mark +, a deleted key has -, and a key with another value or lease
-    /// has ~.
+    /// Added keys are marked with +, deleted keys with -, and keys whose value or lease changed
+    /// with ~.
     #[command(
         override_usage = "diff [flags] <key> (--rev <revision> | --at <time>) [--from <backup>]"
     )]
     Diff(DiffArgs),
-    /// Show which prefixes, keys or Kubernetes kinds take the space
+    /// Show space usage by prefix, key or Kubernetes kind
     ///
-    /// Sizes are the bytes of keys and values at one revision. The database also holds free pages,
-    /// and the older revisions that --history adds up.
+    /// Sizes count the bytes of keys and values at one revision. The database also holds free pages
+    /// and older revisions. Use --history to count the older revisions too.
     #[command(override_usage = "du [flags] [prefix]")]
     Du(DuArgs),
-    /// Print one revision of a prefix as JSON Lines, YAML or JSON, which import reads
+    /// Print the keys under a prefix at one revision, as JSON Lines, YAML or JSON for import
     #[command(override_usage = "export [flags] <prefix> > <file>")]
     Export(ExportArgs),
     /// List the revisions that changed a key or a prefix, the newest first
     #[command(override_usage = "history [flags] <key>")]
     History(HistoryArgs),
-    /// Write the keys of a file: an export, a YAML or JSON map, or the JSON of etcdctl or Consul
+    /// Import keys from a file: an export, a YAML or JSON map, or JSON output of etcdctl or Consul
     ///
-    /// It checks the whole file, shows the difference and asks first. The file - is standard input.
-    /// The exit code is 7 if a key of the file is not written.
+    /// Validates the entire file, shows the diff and asks for confirmation before writing. Use - to
+    /// read from standard input. The exit code is 7 if any key in the file is not written.
     #[command(override_usage = "import [flags] <file>")]
     Import(ImportArgs),
     /// List the keys and directories below a prefix, or search them
     #[command(override_usage = "ls [flags] [prefix]")]
     Ls(LsArgs),
-    /// Put a key or a prefix back as it was at a revision or a time
+    /// Restore a key or a prefix to its state at an earlier revision or time
     ///
-    /// It shows the difference and asks first. Then it writes in transactions of up to 128 keys, so
-    /// the whole is not atomic. Keys that had a lease are left out, and so are keys that change
-    /// meanwhile.
+    /// Shows the diff and asks for confirmation. The writes use transactions of up to 128 keys, so
+    /// the revert as a whole is not atomic. Keys that had a lease are skipped, as are keys that
+    /// change while the command runs.
     ///
-    /// It takes back all later changes of these keys. To take back one revision, use undo.
+    /// All later changes to the selected keys are reverted. To reverse a single revision, use undo.
     #[command(
         override_usage = "revert [flags] <key> (--rev <revision> | --at <time>) [--from <backup>]"
     )]
     Revert(RevertArgs),
-    /// Take back the changes of a revision, or of a range such as 812..815, and nothing else
+    /// Undo only the changes made by one revision, or by a range such as 812..815
     ///
-    /// It shows the difference and asks first. A key that has changed since is a conflict, and is
-    /// left alone. With a key or a prefix, changes of other keys stay. The exit code is 7 if
-    /// something is not restored.
+    /// Shows the diff and asks for confirmation. A key that was modified again later is a conflict,
+    /// and is skipped. If a key or a prefix is given, only changes to those keys are undone. The
+    /// exit code is 7 if any key is not restored.
     #[command(override_usage = "undo [flags] <revision>[..<revision>] [key]")]
     Undo(UndoArgs),
 
     /// List and disarm alarms
     #[command(subcommand)]
     Alarm(AlarmCommand),
-    /// Give the free space of members back to their disks
+    /// Defragment members' databases to release free space to the file system
     #[command(override_usage = "defrag [flags]")]
     Defrag(DefragArgs),
-    /// Say what is wrong with a cluster of etcd or Quorate, and what to do
+    /// Diagnose problems in an etcd or Quorate cluster, and suggest fixes
     ///
-    /// It reads the status and the metrics of each member, changes nothing, and prints no value.
-    /// The exit code is 1 if something needs action, and with --strict also if a part of its health
-    /// is unknown.
+    /// Reads each member's status and metrics. It changes nothing and never prints stored values.
+    /// The exit code is 1 if a problem needs action or, with --strict, if any aspect of the
+    /// cluster's health is unknown.
     #[command(override_usage = "doctor [flags]")]
     Doctor(DoctorArgs),
-    /// Prepare the cluster for an older release
+    /// Prepare the cluster for a downgrade to an older release
     // etcdctl accepts the abbreviation `do`, which `doctor` would make ambiguous.
     #[command(subcommand, alias = "do")]
     Downgrade(DowngradeCommand),
     /// Show health, status and hash of servers
     Endpoint(EndpointArgs),
-    /// List, add and remove limits by prefix, user and address
+    /// List, add and remove limits per key prefix, user or client address
     ///
-    /// Only Quorate has this command. It asks every member. While authentication is on, it needs
-    /// the role root.
+    /// Works only with Quorate, and contacts every member. Requires the root role if authentication
+    /// is enabled.
     #[command(subcommand)]
     Limit(LimitCommand),
     /// List, add, change and remove members
     #[command(subcommand)]
     Member(MemberCommand),
-    /// Make another member the leader
+    /// Transfer leadership to another member
     #[command(override_usage = "move-leader [flags] <member id>")]
     MoveLeader(MoveLeaderArgs),
-    /// Say whether members may be stopped without costing the quorum
+    /// Check whether members can be stopped without losing quorum
     ///
-    /// It watches a cluster of etcd or Quorate for --stable-for. The exit code is 0 if the sound
-    /// voters without those named are a quorum, and no member differs or lacks a connection.
-    /// Otherwise it is 1.
+    /// Observes an etcd or Quorate cluster for the --stable-for period. The exit code is 0 if the
+    /// remaining healthy voters form a quorum, no member's data differs, and all running members
+    /// are connected to each other. Otherwise it is 1.
     #[command(override_usage = "ok-to-stop [flags] <member name or id>...")]
     OkToStop(OkToStopArgs),
     /// Save, inspect and restore backups
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
-    /// Show the users, addresses and key prefixes that cost each member the most
+    /// Show the users, addresses and key prefixes that put the most load on each member
     ///
-    /// The figures cover the last 30 to 60 seconds. Cost weighs requests, visited keys, and bytes
-    /// in both directions. While authentication is off, a user is the name in the client's
-    /// certificate. A prefix is the first two directories of a key. Connections and watchers are
-    /// those that are open now.
+    /// The figures cover the last 30 to 60 seconds. Cost is a weighted sum of requests, keys
+    /// visited, and bytes sent and received. If authentication is disabled, users are identified by
+    /// the name in their client certificate. A prefix is the first two directories of a key. The
+    /// connection and watcher counts show those currently open.
     ///
-    /// Only Quorate has this command. While authentication is on, it needs the role root.
+    /// Works only with Quorate. Requires the root role if authentication is enabled.
     #[command(override_usage = "top [flags]")]
     Top(TopArgs),
 
-    /// Take part in an election, or watch it
+    /// Campaign in an election, or observe it
     #[command(override_usage = "elect [flags] <election> [proposal]")]
     Elect(ElectArgs),
     /// Hold a lock, or run a command while holding it
     ///
-    /// The command has ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment. etcdctl ends with its
-    /// exit code.
+    /// The command runs with ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment. etcdctl exits with
+    /// the command's exit code.
     #[command(override_usage = "lock [flags] <lock> [-- command [arguments]]")]
     Lock(LockArgs),
 
@@ -248,13 +248,13 @@ pub enum Command {
     ///   PowerShell:  etcdctl completion powershell | Out-String | Invoke-Expression
     #[command(override_usage = "completion <bash|zsh|fish|powershell>", verbatim_doc_comment)]
     Completion(CompletionArgs),
-    /// Explain a command
+    /// Show help for a command
     #[command(override_usage = "help [command]")]
     Help { command: Vec<OsString> },
     /// Copy keys to another cluster, and keep the copy up to date
     #[command(override_usage = "make-mirror [flags] <destination>")]
     MakeMirror(MirrorArgs),
-    /// List the flags that all commands have
+    /// List the global flags
     // etcdctl accepts the abbreviation `o`, which `ok-to-stop` would make ambiguous.
     #[command(override_usage = "options", alias = "o")]
     Options,

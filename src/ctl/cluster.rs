@@ -80,7 +80,7 @@ impl Reply for pb::AlarmResponse {
 
 #[derive(Args, Debug)]
 pub struct DefragArgs {
-    /// All members of the cluster, not only --endpoints
+    /// Defragment all cluster members, not only --endpoints
     #[arg(long)]
     pub cluster: bool,
 }
@@ -166,10 +166,10 @@ impl Reply for MoveLeaderReply {
 
 #[derive(Subcommand, Debug)]
 pub enum DowngradeCommand {
-    /// End the downgrade
+    /// Cancel the downgrade
     #[command(override_usage = "cancel [flags]")]
     Cancel,
-    /// Begin a downgrade: members of the older release may join from now on
+    /// Start a downgrade, which allows members running the older release to join
     #[command(override_usage = "enable [flags] <version>")]
     Enable { version: Vec<OsString> },
     /// Check that the cluster can be downgraded

@@ -21,10 +21,10 @@ pub struct DoctorArgs {
     /// Compare the members' data with HashKV, which pauses the writes of an etcd member
     #[arg(long)]
     hash: bool,
-    /// List the largest prefixes, which reads all data
+    /// List the largest prefixes (reads all data)
     #[arg(long)]
     prefixes: bool,
-    /// Also fail if a part of the cluster's health is unknown
+    /// Also fail if any aspect of the cluster's health is unknown
     #[arg(long)]
     strict: bool,
     #[command(flatten)]

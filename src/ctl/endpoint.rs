@@ -19,7 +19,7 @@ use crate::values::{GoDuration, size};
 pub struct EndpointArgs {
     #[command(subcommand)]
     command: EndpointCommand,
-    /// Ask all members of the cluster, not only --endpoints
+    /// Query all cluster members, not only --endpoints
     #[arg(long, global = true)]
     pub cluster: bool,
 }
@@ -29,10 +29,10 @@ enum EndpointCommand {
     /// Print a hash over all keys up to a revision
     #[command(override_usage = "hashkv [flags]")]
     Hashkv(HashArgs),
-    /// Check that each server can change the cluster
+    /// Check the health of each endpoint
     #[command(override_usage = "health [flags]")]
     Health,
-    /// Print version, size and place in the cluster of each server
+    /// Print each endpoint's version, database size and raft status
     ///
     /// The columns are: endpoint, id, version, storage version, size, size in use, percentage not
     /// in use, quota, is leader, is learner, raft term, raft index, raft applied index, errors,
@@ -43,7 +43,7 @@ enum EndpointCommand {
 
 #[derive(Args, Debug)]
 struct HashArgs {
-    /// Last revision that counts; 0 stands for the newest
+    /// Revision to hash up to; 0 for the latest
     #[arg(long, value_name = "int", default_value_t = 0)]
     rev: i64,
 }

@@ -33,7 +33,7 @@ pub struct Globals {
         default_value = "127.0.0.1:2379"
     )]
     pub endpoints: Vec<String>,
-    /// Say on standard error which settings are in effect
+    /// Print the effective settings to standard error
     #[arg(long, global = true)]
     pub debug: bool,
     /// Output format: fields, json, protobuf, simple or table
@@ -42,31 +42,32 @@ pub struct Globals {
     /// Print keys, values and ids as hexadecimal digits
     #[arg(long, global = true)]
     pub hex: bool,
-    /// Longest time to connect to a server and to log in
+    /// Timeout for connecting to a server and authenticating
     #[arg(long, global = true, value_name = "duration", value_parser = duration, default_value = "2s")]
     pub dial_timeout: Duration,
-    /// Longest time for a short command
+    /// Timeout for short-running commands
     #[arg(long, global = true, value_name = "duration", value_parser = duration, default_value = "5s")]
     pub command_timeout: Duration,
-    /// Pause between pings to a server (10s at least); 0 sends none
+    /// Interval between keepalive pings (raised to at least 10s); 0 disables them
     #[arg(long, global = true, value_name = "duration", value_parser = duration, default_value = "2s")]
     pub keepalive_time: Duration,
-    /// Longest time for the answer to a ping
+    /// Timeout for the response to a keepalive ping
     #[arg(long, global = true, value_name = "duration", value_parser = duration, default_value = "6s")]
     pub keepalive_timeout: Duration,
-    /// Largest request in bytes; 0 stands for 2 MiB
+    /// Maximum request size in bytes; 0 means 2 MiB
     #[arg(long, global = true, value_name = "int", value_parser = size_limit, default_value_t = 0)]
     pub max_request_bytes: usize,
-    /// Largest reply in bytes; 0 stands for 2 GiB
+    /// Maximum response size in bytes; 0 means 2 GiB
     #[arg(long, global = true, value_name = "int", value_parser = size_limit, default_value_t = 0)]
     pub max_recv_bytes: usize,
-    /// Speak without TLS to endpoints that have no scheme, unless another flag for TLS is set
+    /// Connect without TLS to endpoints that have no scheme, unless another TLS flag is set
     #[arg(long, global = true, default_value = "true")]
     pub insecure_transport: bool,
-    /// Accept servers without TLS from --discovery-srv
+    /// Accept non-TLS endpoints found by --discovery-srv
     #[arg(long, global = true, default_value = "true")]
     pub insecure_discovery: bool,
-    /// Trust every server's certificate: an attacker on the network can read and change everything
+    /// Do not verify the server's TLS certificate. An attacker on the network can then read and
+    /// modify all traffic
     #[arg(long, global = true)]
     pub insecure_skip_tls_verify: bool,
     /// File with the client certificate, for mTLS
@@ -78,7 +79,7 @@ pub struct Globals {
     /// File with the CA certificates that verify servers
     #[arg(long, global = true, value_name = "string", value_parser = value_parser!(OsString))]
     pub cacert: Option<OsString>,
-    /// Token to send instead of a user and a password
+    /// JWT to authenticate with, instead of a user name and password
     #[arg(
         long,
         global = true,
@@ -87,7 +88,7 @@ pub struct Globals {
         hide_default_value = true
     )]
     pub auth_jwt_token: String,
-    /// User to log in as, also as name:password; without a password, it is asked for
+    /// User to authenticate as, given as name or name:password; prompts for a missing password
     #[arg(
         long,
         global = true,
@@ -105,7 +106,7 @@ pub struct Globals {
         hide_default_value = true
     )]
     pub password: String,
-    /// Domain whose SRV records name the servers
+    /// Domain to query for SRV records that list the endpoints
     #[arg(
         short = 'd',
         long,
@@ -115,7 +116,7 @@ pub struct Globals {
         hide_default_value = true
     )]
     pub discovery_srv: String,
-    /// Suffix of the service's name in these records
+    /// Suffix of the SRV service name to query with --discovery-srv
     #[arg(
         long,
         global = true,
@@ -124,7 +125,7 @@ pub struct Globals {
         hide_default_value = true
     )]
     pub discovery_srv_name: String,
-    /// Explain the command
+    /// Show help for the command
     #[arg(short, long, global = true, hide = true)]
     pub help: bool,
     /// Whether --command-timeout was given: a snapshot has no time limit of its own.

@@ -23,21 +23,21 @@ const FIRST_ANSWER: Duration = Duration::from_secs(5);
 
 #[derive(Subcommand, Debug)]
 pub enum LeaseCommand {
-    /// Make a lease
+    /// Grant a lease
     #[command(override_usage = "grant [flags] <seconds>")]
     Grant { seconds: Vec<OsString> },
-    /// Renew a lease until it ends
+    /// Keep a lease alive by renewing it continuously
     #[command(override_usage = "keep-alive [flags] <lease id>")]
     KeepAlive(KeepAliveArgs),
     /// List the leases
     #[command(override_usage = "list [flags]")]
     List,
-    /// End leases, and delete their keys
+    /// Revoke leases, and delete their keys
     ///
     /// A lease that does not exist is reported, and the others are still revoked.
     #[command(override_usage = "revoke [flags] <lease id>...")]
     Revoke { id: Vec<OsString> },
-    /// Print how long a lease still lives
+    /// Print a lease's remaining TTL
     #[command(override_usage = "timetolive [flags] <lease id>")]
     Timetolive(TimeToLiveArgs),
 }
@@ -45,7 +45,7 @@ pub enum LeaseCommand {
 #[derive(Args, Debug)]
 pub struct KeepAliveArgs {
     id: Vec<OsString>,
-    /// Renew it a single time
+    /// Renew the lease once and exit
     #[arg(long)]
     once: bool,
 }
@@ -53,7 +53,7 @@ pub struct KeepAliveArgs {
 #[derive(Args, Debug)]
 pub struct TimeToLiveArgs {
     id: Vec<OsString>,
-    /// Print its keys as well
+    /// Also print the keys attached to the lease
     #[arg(long)]
     keys: bool,
 }

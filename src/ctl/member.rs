@@ -16,7 +16,7 @@ use crate::values::unsigned;
 
 #[derive(Subcommand, Debug)]
 pub enum MemberCommand {
-    /// Add a member, and print the settings that it starts with
+    /// Add a member, and print the settings to start it with
     #[command(override_usage = "add [flags] <name>")]
     Add(AddArgs),
     /// List the members
@@ -24,7 +24,7 @@ pub enum MemberCommand {
     /// The columns are: id, status, name, peer URLs, client URLs, is learner.
     #[command(override_usage = "list [flags]")]
     List(ListArgs),
-    /// Give a learner a vote
+    /// Promote a learner to a voting member
     #[command(override_usage = "promote [flags] <member id>")]
     Promote { id: Vec<OsString> },
     /// Remove a member
@@ -34,15 +34,16 @@ pub enum MemberCommand {
     Remove { id: Vec<OsString> },
     /// Replace a member by a new one, step by step
     ///
-    /// It adds a learner, prints its settings, waits until it keeps up, and promotes it. Then it
-    /// removes the old member. After an interruption, the same command goes on with the next step.
+    /// Adds the new member as a learner, prints its settings, waits for it to catch up, and
+    /// promotes it. Then removes the old member. If interrupted, run the same command again to
+    /// resume.
     #[command(override_usage = "replace [flags] <old name or id> <new name> --peer-urls <urls>")]
     Replace(ReplaceArgs),
-    /// Run a command that restarts a member, for each member in turn
+    /// Perform a rolling restart by running a restart command for each member in turn
     ///
-    /// It takes the learners, the followers, and then the leader. Before and after each, all
-    /// members have to be sound. The command has QUORATE_MEMBER, QUORATE_MEMBER_ID and
-    /// QUORATE_MEMBER_HOST in its environment.
+    /// Restarts the learners first, then the followers, then the leader. All members must be
+    /// healthy before and after each restart. The command runs with QUORATE_MEMBER,
+    /// QUORATE_MEMBER_ID and QUORATE_MEMBER_HOST in its environment.
     #[command(override_usage = "roll [flags] -- <command> [arguments]")]
     Roll(RollArgs),
     /// Change the peer URLs of a member
@@ -53,17 +54,17 @@ pub enum MemberCommand {
 #[derive(Args, Debug)]
 pub struct AddArgs {
     name: Vec<OsString>,
-    /// URLs at which the other members reach it, separated by commas
+    /// Comma-separated peer URLs of the new member
     #[arg(long, value_name = "string", default_value = "")]
     peer_urls: String,
-    /// Add it without a vote
+    /// Add the member as a non-voting learner
     #[arg(long)]
     learner: bool,
 }
 
 #[derive(Args, Debug)]
 pub struct ListArgs {
-    /// l: as the cluster agrees; s: as this member knows, which may be old
+    /// Read consistency: l (linearizable) or s (serializable, may be stale)
     #[arg(long, value_name = "string", default_value = "l")]
     consistency: String,
 }
@@ -71,7 +72,7 @@ pub struct ListArgs {
 #[derive(Args, Debug)]
 pub struct UpdateArgs {
     id: Vec<OsString>,
-    /// The new URLs, separated by commas
+    /// Comma-separated new peer URLs of the member
     #[arg(long, value_name = "string", default_value = "")]
     peer_urls: String,
 }

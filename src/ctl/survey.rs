@@ -12,7 +12,7 @@ use crate::globals::Globals;
 
 #[derive(Args, Clone, Debug)]
 pub struct MetricsUrls {
-    /// The metrics URLs of etcd members that have --listen-client-http-urls, in any order
+    /// Metrics URLs, in any order, for etcd members that run with --listen-client-http-urls
     #[arg(long, value_name = "strings", value_delimiter = ',', value_parser = metrics_url)]
     pub metrics_urls: Vec<Endpoint>,
 }

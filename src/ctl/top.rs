@@ -14,10 +14,10 @@ use crate::values::binary_size;
 
 #[derive(Args, Debug)]
 pub struct TopArgs {
-    /// Ask all members of the cluster, not only --endpoints
+    /// Query all cluster members, not only --endpoints
     #[arg(long)]
     pub cluster: bool,
-    /// Most rows in each list; 0 for all that the member tracks
+    /// Maximum number of rows in each list; 0 shows every row that the member tracks
     #[arg(long, value_name = "int", default_value_t = 10)]
     limit: u32,
 }

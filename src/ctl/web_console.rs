@@ -25,16 +25,16 @@ const PROGRAM: &str = "quorate console";
 /// shell aliases for `ctl` still work.
 const IDLE: [&str; 5] = ["debug", "hex", "max_recv_bytes", "max_request_bytes", "write_out"];
 
-/// Serve a web console on loopback, for any cluster of Quorate or etcd
+/// Serve a web console for any Quorate or etcd cluster on a loopback address
 ///
-/// It prints the address to open, and runs until it is interrupted. The address holds a secret:
-/// whoever has it acts with the credentials of these flags.
+/// Prints the URL to open, and runs until interrupted. The URL contains a secret: anyone who has it
+/// can act with the credentials given to this command.
 #[derive(Parser, Debug)]
 #[command(name = "console")]
 struct Cli {
     #[command(flatten)]
     globals: Globals,
-    /// Loopback address or port to serve on; port 0 takes a free one
+    /// Loopback address or port to listen on; port 0 picks a free port
     #[arg(long, value_name = "string", value_parser = loopback, default_value = "127.0.0.1:0")]
     listen: SocketAddr,
     #[command(flatten)]

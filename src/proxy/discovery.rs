@@ -8,7 +8,7 @@ use quorate_net::dns;
 /// The flags about DNS.
 #[derive(clap::Args, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Srv {
-    /// Domain whose SRV records name the members, instead of --endpoints
+    /// Domain to query for SRV records that list the members, instead of using --endpoints
     #[arg(
         long = "discovery-srv",
         value_name = "DOMAIN",
@@ -16,7 +16,7 @@ pub struct Srv {
         hide_default_value = true
     )]
     pub domain: String,
-    /// Suffix to the name of the SRV service
+    /// Suffix of the SRV service name to query with --discovery-srv
     #[arg(
         long = "discovery-srv-name",
         value_name = "NAME",
@@ -24,7 +24,7 @@ pub struct Srv {
         hide_default_value = true
     )]
     pub service: String,
-    /// Accept records of members that speak no TLS
+    /// Accept SRV records of members that do not use TLS
     #[arg(long)]
     pub insecure_discovery: bool,
 }

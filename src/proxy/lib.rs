@@ -32,7 +32,7 @@ pub enum Program {
     /// Forward TCP connections to members
     #[command(subcommand)]
     Gateway(GatewayCommand),
-    /// Serve the v3 API in front of members
+    /// Proxy the v3 gRPC API to members
     #[command(subcommand)]
     GrpcProxy(GrpcProxyCommand),
 }

@@ -82,10 +82,11 @@ struct Cli {
     /// The member's pod manifest, such as /etc/kubernetes/manifests/etcd.yaml
     #[arg(long, value_name = "string")]
     manifest: Option<PathBuf>,
-    /// The member's data directory, if its settings do not say where it is on this machine
+    /// The member's data directory, if its settings do not give the path on this machine
     #[arg(long, value_name = "string")]
     data_dir: Option<PathBuf>,
-    /// Snapshot file to use instead of a new snapshot; etcd is then called only with --endpoints
+    /// Use this snapshot file instead of taking a new snapshot; etcd is then contacted only if
+    /// --endpoints is given
     #[arg(long, value_name = "string")]
     snapshot: Option<PathBuf>,
     /// How long to replay and compare etcd's writes
@@ -94,16 +95,16 @@ struct Cli {
     /// Also compare with etcd's HashKV, which pauses the writes of that member
     #[arg(long)]
     hash: bool,
-    /// etcd binary to start on the result, to prove the way back
+    /// etcd binary to start on the migrated copy, to verify that rolling back works
     #[arg(long, value_name = "string")]
     etcd: Option<PathBuf>,
-    /// Directory for the copy; by default one that is neither on tmpfs nor on etcd's file system
+    /// Directory for the copy (default: a directory on neither tmpfs nor etcd's file system)
     #[arg(long, value_name = "string")]
     scratch: Option<PathBuf>,
-    /// Most MiB a second to copy and replay; 0 for no limit
+    /// Maximum rate for copying and replaying, in MiB per second; 0 for no limit
     #[arg(long, value_name = "int", default_value_t = 50)]
     write_rate: u32,
-    /// Also fail if a step was not made
+    /// Also fail if a step was skipped
     #[arg(long)]
     strict: bool,
     #[command(flatten)]

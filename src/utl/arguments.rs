@@ -16,10 +16,10 @@ use super::dump_logs::LogsArgs;
 #[derive(Parser, Debug)]
 #[command(name = "utl", disable_version_flag = true)]
 pub struct Cli {
-    /// How the result is written: simple, json, fields or table
+    /// Output format: simple, json, fields or table
     #[arg(short = 'w', long, value_name = "FORMAT", default_value = "simple", global = true)]
     pub write_out: String,
-    /// How long to wait for a process that uses the files; 0s waits for ever
+    /// How long to wait for another process to release the files; 0s waits indefinitely
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration, global = true)]
     pub timeout: Duration,
     #[command(subcommand)]
@@ -30,44 +30,45 @@ pub struct Cli {
 #[allow(clippy::large_enum_variant)]
 #[derive(Subcommand, Debug)]
 pub enum Task {
-    /// Describe and restore backups
+    /// Inspect and restore snapshot files
     #[command(subcommand)]
     Snapshot(SnapshotTask),
-    /// List, verify, restore and read a continuous backup, as --backup-to writes it
+    /// List, verify, restore and read a continuous backup written by --backup-to
     #[command(subcommand)]
     Backup(BackupTask),
     /// Hash the keys of a backup or a data directory, as members do to compare their data
     Hashkv(HashkvArgs),
-    /// Give the free space of a data directory back to the file system
+    /// Defragment a data directory to release free space to the file system
     Defrag(DefragArgs),
-    /// Give a data directory the storage version of another release
+    /// Migrate a data directory to the storage version of another release
     Migrate(MigrateArgs),
-    /// Read all of a data directory, and say what is damaged and what to do
+    /// Check an entire data directory for damage, and suggest repairs
     Check(CheckArgs),
-    /// Continue a stopped cluster whose members were all put back to copies, such as VM snapshots
+    /// Recover a stopped cluster after all members were rolled back to copies, such as VM snapshots
     ///
-    /// Without --from, it shows the last term and index of this copy, and changes nothing. Choose a
-    /// copy, as a rule the newest. Then run it with the same --from on every member, and start them
-    /// in any order. Writes that the chosen copy lacks are lost.
+    /// Without --from, shows the last term and index of this member's copy, and changes nothing.
+    /// Choose one member's copy, usually the newest. Then run this command with the same --from on
+    /// every member, and start the members in any order. Writes missing from the chosen copy are
+    /// lost.
     AcceptRollback(AcceptRollbackArgs),
     /// Search audit logs: who changed or deleted a key, and when
     ///
-    /// Give it the files of all members, rotated and gzipped ones too. It prints the requests that
-    /// match all flags, oldest first, and warns of holes in the logs. With -w json, it prints their
-    /// lines as they are.
+    /// Pass the logs of all members, including rotated and gzipped files. Prints the requests that
+    /// match all filters, oldest first, and warns about gaps in the logs. With -w json, prints the
+    /// matching log lines unchanged.
     Audit(AuditArgs),
     /// Show the WAL (write-ahead log) of a data directory
     ///
-    /// With -w json, each entry is a JSON object in a line of its own, with its keys and values in
-    /// base64. Passwords are left out.
+    /// With -w json, prints one JSON object per line for each entry, with keys and values in
+    /// base64. Passwords are omitted.
     DumpLogs(LogsArgs),
     /// Show the tables of a data directory or a backup
     #[command(subcommand)]
     DumpDb(DbCommand),
-    /// Storage engines
+    /// Manage storage engines
     #[command(subcommand)]
     Engine(EngineTask),
-    /// Print a script that completes commands and flags in a shell
+    /// Print a shell completion script
     ///
     /// bash: source <(quorate utl completion bash)
     Completion(CompletionArgs),
@@ -79,14 +80,15 @@ pub enum Task {
 #[allow(clippy::large_enum_variant)]
 #[derive(Subcommand, Debug)]
 pub enum SnapshotTask {
-    /// Make the data directory of a new cluster's member from a backup
+    /// Restore a backup to a data directory for a member of a new cluster
     ///
-    /// The directory gets its name when all of it is on disk. Each member of the new cluster is
-    /// restored from the same file, with the same --initial-cluster and --initial-cluster-token.
+    /// The directory is renamed into place only once it is completely on disk. Restore every member
+    /// of the new cluster from the same file, with the same --initial-cluster and
+    /// --initial-cluster-token.
     Restore(RestoreArgs),
     /// Check a backup, and print its hash, revision, number of keys, size and storage version
     Status {
-        /// The backup
+        /// Backup file
         #[arg(value_name = "FILE")]
         files: Vec<PathBuf>,
     },
@@ -94,31 +96,31 @@ pub enum SnapshotTask {
 
 #[derive(Args, Debug)]
 pub struct RestoreArgs {
-    /// The backup; or a copy of etcd's `db`, with --skip-hash-check; or the data directory of a
-    /// member that does not run
+    /// Backup file, copy of etcd's db file (with --skip-hash-check), or data directory of a stopped
+    /// member
     #[arg(value_name = "FILE")]
     pub files: Vec<PathBuf>,
     #[command(flatten)]
     pub member: MemberArgs,
-    /// Take a file whose SHA-256 is missing or wrong
+    /// Accept a file whose SHA-256 checksum is missing or wrong
     #[arg(long)]
     pub skip_hash_check: bool,
-    /// How far to raise the revision, so that it does not go back for clients; needs
+    /// Amount to raise the revision by, so that clients never see it decrease; requires
     /// --mark-compacted
     #[arg(long, value_name = "REVISIONS", default_value_t = 0)]
     pub bump_revision: u64,
-    /// Mark all revisions of the backup as compacted, so that watchers of the old cluster start
-    /// anew
+    /// Mark all revisions of the backup as compacted, so that watchers of the old cluster have to
+    /// resynchronise
     #[arg(long)]
     pub mark_compacted: bool,
-    /// Storage engine of the new directory. With `bbolt`, etcd starts on it too; `quorate engines`
-    /// lists the engines
+    /// Storage engine of the new directory. With bbolt, etcd can use the directory too. Run
+    /// 'quorate engines' to list the engines
     #[arg(long, value_name = "NAME", default_value = "bbolt")]
     pub engine: String,
     /// Options of the engine
     #[arg(long, value_name = "NAME=VALUE,...", default_value = "")]
     pub engine_options: String,
-    /// Without effect, for scripts that were written for etcdutl
+    /// No effect: accepted for compatibility with etcdutl
     #[arg(long, value_name = "BYTES", default_value_t = 0, hide = true)]
     pub initial_memory_map_size: u64,
 }
@@ -129,7 +131,7 @@ pub const DEFAULT_TOKEN: &str = "etcd-cluster";
 /// The member that a restore makes.
 #[derive(Args, Clone, Debug)]
 pub struct MemberArgs {
-    /// Data directory to make; by default the member's name and .etcd
+    /// Data directory to create (default: the member's name followed by .etcd)
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// WAL directory, if the member will be started with --wal-dir
@@ -141,7 +143,7 @@ pub struct MemberArgs {
     /// Members of the new cluster
     #[arg(long, value_name = "NAME=URL,...", default_value = "default=http://localhost:2380")]
     pub initial_cluster: String,
-    /// Token of the new cluster, which keeps it apart from the old cluster
+    /// Token of the new cluster, which distinguishes it from the old cluster
     #[arg(long, value_name = "TOKEN", default_value = DEFAULT_TOKEN)]
     pub initial_cluster_token: String,
     /// Peer URLs of this member
@@ -167,27 +169,27 @@ pub struct HashkvArgs {
 
 #[derive(Args, Debug)]
 pub struct DefragArgs {
-    /// Data directory of a member that does not run
+    /// Data directory of a stopped member
     #[arg(long, value_name = "DIR")]
     pub data_dir: PathBuf,
 }
 
 #[derive(Args, Debug)]
 pub struct MigrateArgs {
-    /// Data directory of a member that does not run
+    /// Data directory of a stopped member
     #[arg(long, value_name = "DIR")]
     pub data_dir: PathBuf,
-    /// Release whose version the directory gets, 3.5 or later
+    /// Release to migrate the storage version to, 3.5 or later
     #[arg(long, value_name = "X.Y")]
     pub target_version: String,
-    /// Set the version even if the WAL has entries that the release does not know
+    /// Set the version even if the WAL has entries that the target release does not support
     #[arg(long)]
     pub force: bool,
 }
 
 #[derive(Args, Debug)]
 pub struct CheckArgs {
-    /// Data directory of a member that does not run
+    /// Data directory of a stopped member
     #[arg(value_name = "DIR")]
     pub dir: PathBuf,
     /// WAL directory, if the member was started with --wal-dir
@@ -199,11 +201,11 @@ pub struct CheckArgs {
 pub struct AcceptRollbackArgs {
     #[command(flatten)]
     pub place: CheckArgs,
-    /// Name or ID of the member whose copy the cluster continues from
+    /// Name or ID of the member whose copy the cluster recovers from
     #[arg(long, value_name = "MEMBER")]
     pub from: Option<String>,
-    /// Raise the named copy's revision by this much at its next start, so that watchers list again;
-    /// use 1000000000
+    /// Raise the revision of the --from copy by this amount at its next start, so that watchers
+    /// resynchronise (recommended: 1000000000)
     #[arg(long, value_name = "REVISIONS", default_value_t = 0, alias = "bump-revision",
         value_parser = clap::value_parser!(u64).range(..=quorate_core::repair::bump::AMOUNT_MAX))]
     pub force_new_cluster_bump_amount: u64,
@@ -217,29 +219,30 @@ pub struct CompletionArgs {
 
 #[derive(Subcommand, Debug)]
 pub enum EngineTask {
-    /// Copy the data directory of a stopped member into another engine
+    /// Copy the data directory of a stopped member, converting it to another storage engine
     ///
-    /// The source is only read. The new directory also gets the WAL and the snapshots, so that the
-    /// member can continue on it. At the end, every row of both engines is read and compared, and
-    /// both must have the same HashKV. If the command is interrupted at any point, run it again.
+    /// The source is not modified. The WAL and the snapshots are copied too, so that the member can
+    /// restart on the new directory. At the end, every row is compared between the two engines, and
+    /// their HashKV results must match. If the command is interrupted at any point, run it again.
     Convert(ConvertArgs),
 }
 
 #[derive(Args, Debug)]
 pub struct ConvertArgs {
-    /// Data directory to read; its member must not run
+    /// Data directory to read; its member must be stopped
     #[arg(long, value_name = "DIR")]
     pub from_dir: PathBuf,
     /// WAL directory, if the member was started with --wal-dir
     #[arg(long, value_name = "DIR")]
     pub from_wal_dir: Option<PathBuf>,
-    /// Options without which the engine of the source refuses its files
+    /// Options that the source engine needs to open its files
     #[arg(long, value_name = "NAME=VALUE,...", default_value = "")]
     pub from_engine_options: String,
-    /// Data directory to make; absent, empty, or left by an interrupted conversion
+    /// Data directory to create; if it exists, it must be empty or left over from an interrupted
+    /// conversion
     #[arg(long, value_name = "DIR")]
     pub to_dir: PathBuf,
-    /// Engine of the new directory; `quorate engines` lists the engines
+    /// Storage engine of the new directory; run 'quorate engines' to list the engines
     #[arg(long, value_name = "NAME")]
     pub engine: String,
     /// Options of the new engine

@@ -23,18 +23,18 @@ const NOW: UnixMs = UnixMs::MAX;
 
 #[derive(Args, Clone, Debug)]
 pub struct BackupArgs {
-    /// The backup, as in the members' --backup-to: file:///DIR, s3://BUCKET/PREFIX or
+    /// Backup location, as given to the members' --backup-to: file:///DIR, s3://BUCKET/PREFIX or
     /// az://CONTAINER/PREFIX
     #[arg(long, value_name = "URL", env = "QUORATE_BACKUP_TO", hide_env_values = true, value_parser = UrlParser)]
     pub from: Location,
     /// File with the private key of an encrypted backup; may be repeated
     #[arg(long, value_name = "FILE")]
     pub private_key: Vec<PathBuf>,
-    /// The history to read, as `backup list` names it; by default the one that has the moment
+    /// ID of the backup history to read, as shown by 'backup list' (default: the history that
+    /// contains the requested revision or time)
     #[arg(long, value_name = "ID")]
     pub history: Option<HistoryId>,
-    /// Directory with room for a copy of the database while it is read; by default $TMPDIR or
-    /// /var/tmp
+    /// Directory for a temporary copy of the backup's database (default: $TMPDIR or /var/tmp)
     #[arg(long, value_name = "DIR")]
     pub temp_dir: Option<PathBuf>,
 }
@@ -94,14 +94,14 @@ impl BackupArgs {
 #[derive(Args, Clone, Copy, Default, Debug)]
 #[group(multiple = false)]
 pub struct MomentArgs {
-    /// The state at this revision
+    /// Use the state at this revision
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
     pub revision: Option<i64>,
-    /// The state at this time, such as "2026-12-24 18:00", "yesterday 6:00 PM",
+    /// Use the state at this time, such as "2026-12-24 18:00", "yesterday 6:00 PM",
     /// 2026-12-24T17:00:00Z, @1798131600 or "10m ago"
     #[arg(long, value_name = "TIME", value_parser = MomentArgs::past_time_or_now)]
     pub at: Option<UnixMs>,
-    /// The state after this entry of the raft log; needs --history
+    /// Use the state after the raft log entry with this index; requires --history
     #[arg(long, value_name = "N", requires = "history")]
     pub index: Option<u64>,
 }

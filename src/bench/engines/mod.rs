@@ -41,18 +41,18 @@ const SILENCE: Duration = Duration::from_secs(900);
 
 /// Measures storage engines on this machine.
 ///
-/// Each engine gets the same rows through the interface that the server uses, in a process of its
-/// own. All rows are checked at the end. Files are in a new directory below --dir, which is
-/// removed.
+/// Each engine runs in its own process and receives the same rows, through the interface that the
+/// server uses. All rows are verified at the end. Files go to a temporary directory under --dir,
+/// which is removed afterwards.
 #[derive(Args, Debug, Clone)]
 pub struct EnginesArgs {
-    /// Engines by name, or all that are built in
+    /// Names of the engines to measure, or "all" for every built-in engine
     #[arg(long, value_name = "NAME", value_delimiter = ',', default_value = "all")]
     pub engine: Vec<String>,
-    /// Sizes of the database [default: 100000,1000000; 2000 with --quick]
+    /// Database sizes, in keys [default: 100000,1000000; 2000 with --quick]
     #[arg(long, value_delimiter = ',', value_parser = value_parser!(u64).range(100..=1_000_000_000))]
     pub keys: Vec<u64>,
-    /// Bytes of a value
+    /// Value sizes in bytes
     #[arg(
         long,
         value_name = "BYTES",
@@ -61,17 +61,17 @@ pub struct EnginesArgs {
         value_parser = value_parser!(u64).range(1..=1 << 20)
     )]
     pub value_size: Vec<u64>,
-    /// Longest time of one workload; loading, compacting and deleting take what they need [default:
-    /// 3s; 200ms with --quick]
+    /// Time limit for each workload, except loading, compacting and deleting, which run to
+    /// completion [default: 3s; 200ms with --quick]
     #[arg(long, value_parser = duration)]
     pub duration: Option<Duration>,
-    /// An option of an engine; may be given again
+    /// Set an engine option; may be repeated
     #[arg(long, value_name = "ENGINE.OPTION=VALUE")]
     pub option: Vec<String>,
-    /// Where the rows begin; the same seed makes the same rows
+    /// Random seed; the same seed generates the same rows
     #[arg(long, default_value_t = 0)]
     pub seed: u64,
-    /// A small run that shows whether all works; its figures say little
+    /// Run a short smoke test, whose results are not representative
     #[arg(long)]
     pub quick: bool,
     #[command(flatten)]
@@ -84,7 +84,7 @@ pub struct Output {
     /// Directory on the disk to be measured
     #[arg(long, default_value = ".")]
     pub dir: PathBuf,
-    /// Write the report as JSON; - for standard output, instead of the table
+    /// Write the report as JSON to this file; - prints it to standard output instead of the table
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
     /// Write the report as one HTML page

@@ -35,27 +35,28 @@ use workload::Scale;
 /// The timeout for connecting to a server.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Measures this program with each storage engine, and other servers beside it, under the same
-/// load.
+/// Measures Quorate on each storage engine, and optionally other servers, under the same load.
 ///
-/// Servers of this program are started on free ports of the loopback device, with data below --dir,
-/// and ended afterwards. Servers given by --versus are only talked to; their keys 0000000000000000
-/// and so on are overwritten.
+/// The Quorate servers are started on free loopback ports, with their data under --dir, and are
+/// stopped afterwards. Servers given with --versus must already be running. The benchmark
+/// overwrites their keys, starting at 0000000000000000.
 #[derive(Args, Debug, Clone)]
 pub struct ServerArgs {
-    /// Engines by name, or all that are built in, or none
+    /// Names of the engines to measure, "all" for every built-in engine, or "none"
     #[arg(long, value_name = "NAME", value_delimiter = ',', default_value = "all")]
     pub engine: Vec<String>,
-    /// Other servers of etcd's v3 API, each a single endpoint, with a name for the report if wanted
+    /// Other etcd v3 API servers to measure, each as one endpoint with an optional name for the
+    /// report
     #[arg(long, value_name = "[NAME=]HOST:PORT", value_delimiter = ',', value_parser = versus)]
     pub versus: Vec<ExternalServer>,
-    /// Their processes, in the same order, to report their CPU time and memory
+    /// Process IDs of the --versus servers, in the same order, for reporting their CPU time and
+    /// memory
     #[arg(long, value_name = "PID", value_delimiter = ',', requires = "versus")]
     pub versus_pid: Vec<u32>,
-    /// Different keys [default: 10000; 200 with --quick]
+    /// Number of distinct keys [default: 10000; 200 with --quick]
     #[arg(long, value_delimiter = ',', value_parser = value_parser!(u64).range(1..=100_000_000))]
     pub keys: Vec<u64>,
-    /// Bytes of a value
+    /// Value sizes in bytes
     #[arg(
         long,
         value_name = "BYTES",
@@ -64,19 +65,20 @@ pub struct ServerArgs {
         value_parser = value_parser!(u64).range(1..=1 << 20)
     )]
     pub value_size: Vec<u64>,
-    /// Clients of the workloads with many
+    /// Number of clients in the concurrent workloads
     #[arg(long, default_value_t = 100, value_parser = value_parser!(u32).range(1..=10_000))]
     pub clients: u32,
-    /// Time of each workload on each server, all rounds together [default: 5s; 200ms with --quick]
+    /// Duration of each workload on each server, summed over all rounds [default: 5s; 200ms with
+    /// --quick]
     #[arg(long, value_parser = duration)]
     pub duration: Option<Duration>,
-    /// Turns into which that time is cut [default: 5; 2 with --quick]
+    /// Number of rounds to split --duration into [default: 5; 2 with --quick]
     #[arg(long, value_parser = value_parser!(u32).range(1..=1000))]
     pub rounds: Option<u32>,
-    /// Where the random choices begin
+    /// Random seed
     #[arg(long, default_value_t = 0)]
     pub seed: u64,
-    /// A small run that shows whether all works; its figures say little
+    /// Run a short smoke test, whose results are not representative
     #[arg(long)]
     pub quick: bool,
     #[command(flatten)]

@@ -29,7 +29,7 @@ pub enum RoleCommand {
     /// Print the permissions of a role
     #[command(override_usage = "get [flags] <role>")]
     Get { name: Vec<OsString> },
-    /// Let a role read or write keys
+    /// Grant a role permission to read or write keys
     #[command(
         override_usage = "grant-permission [flags] <role> <read|write|readwrite> <key> [range_end]"
     )]
@@ -37,7 +37,7 @@ pub enum RoleCommand {
     /// List the roles
     #[command(override_usage = "list [flags]")]
     List { args: Vec<OsString> },
-    /// Take the permission for keys from a role
+    /// Revoke a role's permission on keys
     #[command(override_usage = "revoke-permission [flags] <role> <key> [range_end]")]
     RevokePermission(PermissionArgs),
 }
@@ -48,7 +48,7 @@ pub struct PermissionArgs {
     /// All keys that begin with <key>
     #[arg(long)]
     prefix: bool,
-    /// <key> and all keys behind it
+    /// All keys greater than or equal to <key>, in byte order
     #[arg(long)]
     from_key: bool,
 }

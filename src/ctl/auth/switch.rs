@@ -13,13 +13,13 @@ use crate::session::Session;
 
 #[derive(Subcommand, Debug)]
 pub enum AuthCommand {
-    /// Let everybody in
+    /// Disable authentication
     #[command(override_usage = "disable [flags]")]
     Disable { args: Vec<OsString> },
-    /// Let only users in; the user root has to exist
+    /// Enable authentication; the root user must exist
     #[command(override_usage = "enable [flags]")]
     Enable { args: Vec<OsString> },
-    /// Print whether only users are let in
+    /// Print whether authentication is enabled
     #[command(override_usage = "status [flags]")]
     Status { args: Vec<OsString> },
 }

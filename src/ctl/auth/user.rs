@@ -25,7 +25,7 @@ pub enum UserCommand {
     /// Print the roles of a user
     #[command(override_usage = "get [flags] <name>")]
     Get(GetArgs),
-    /// Give a role to a user
+    /// Grant a role to a user
     #[command(override_usage = "grant-role [flags] <name> <role>")]
     GrantRole { names: Vec<OsString> },
     /// List the users
@@ -34,7 +34,7 @@ pub enum UserCommand {
     /// Change the password of a user
     #[command(override_usage = "passwd [flags] <name>")]
     Passwd(PasswordArgs),
-    /// Take a role from a user
+    /// Revoke a role from a user
     #[command(override_usage = "revoke-role [flags] <name> <role>")]
     RevokeRole { names: Vec<OsString> },
 }
@@ -42,13 +42,13 @@ pub enum UserCommand {
 #[derive(Args, Debug)]
 pub struct AddArgs {
     name: Vec<OsString>,
-    /// Ask for the password twice; with =false, standard input begins with it
+    /// Prompt for the password twice; with --interactive=false, read it from standard input
     #[arg(long, default_value = "true")]
     interactive: bool,
-    /// The password
+    /// Password of the new user
     #[arg(long, value_name = "string", default_value = "")]
     new_user_password: String,
-    /// The user logs in by the common name of its certificate alone
+    /// Create a user without a password, who can authenticate only by certificate common name
     #[arg(long)]
     no_password: bool,
 }
@@ -56,7 +56,7 @@ pub struct AddArgs {
 #[derive(Args, Debug)]
 pub struct GetArgs {
     name: Vec<OsString>,
-    /// Print the permissions of its roles as well
+    /// Also print the permissions of the user's roles
     #[arg(long)]
     detail: bool,
 }
@@ -64,7 +64,7 @@ pub struct GetArgs {
 #[derive(Args, Debug)]
 pub struct PasswordArgs {
     name: Vec<OsString>,
-    /// Ask for the password twice; with =false, standard input begins with it
+    /// Prompt for the password twice; with --interactive=false, read it from standard input
     #[arg(long, default_value = "true")]
     interactive: bool,
 }

@@ -24,20 +24,20 @@ const AFTERWARDS: Duration = Duration::from_secs(30);
 
 #[derive(Subcommand, Debug)]
 pub enum CheckCommand {
-    /// Measure the memory that the first server needs for many keys
+    /// Write many keys, and measure the memory usage of the first endpoint
     #[command(override_usage = "datascale [flags]")]
     Datascale(DatascaleArgs),
-    /// Write for a minute, and judge throughput and latency
+    /// Write for one minute, and check throughput and latency
     #[command(override_usage = "perf [flags]")]
     Perf(PerfArgs),
 }
 
 #[derive(Args, Debug)]
 pub struct PerfArgs {
-    /// s, m, l or xl: 150, 1000, 8000 or 15000 writes per second
+    /// Workload size: s, m, l or xl (150, 1000, 8000 or 15000 writes per second)
     #[arg(long, value_name = "string", default_value = "s")]
     load: String,
-    /// Prefix of the keys that are written, and deleted afterwards
+    /// Prefix for the test keys, which are deleted afterwards
     #[arg(long, value_name = "string", default_value = "/etcdctl-check-perf/")]
     prefix: OsString,
     #[command(flatten)]
@@ -46,10 +46,10 @@ pub struct PerfArgs {
 
 #[derive(Args, Debug)]
 pub struct DatascaleArgs {
-    /// s, m, l or xl: 10000, 100000, 1000000 or 3000000 keys of 1 KiB
+    /// Workload size: s, m, l or xl (10000, 100000, 1000000 or 3000000 keys of 1 KiB)
     #[arg(long, value_name = "string", default_value = "s")]
     load: String,
-    /// Prefix of the keys that are written, and deleted afterwards
+    /// Prefix for the test keys, which are deleted afterwards
     #[arg(long, value_name = "string", default_value = "/etcdctl-check-datascale/")]
     prefix: OsString,
     #[command(flatten)]

@@ -26,7 +26,7 @@ const EXPIRED: &str = "elect: session expired";
 #[derive(Args, Debug)]
 pub struct ElectArgs {
     words: Vec<OsString>,
-    /// Print each leader, and take no part
+    /// Observe the election without campaigning, and print each leader
     #[arg(short, long)]
     listen: bool,
 }

@@ -22,10 +22,10 @@ const EXPIRED: &str = "mutex: session is expired";
 #[derive(Args, Debug)]
 pub struct LockArgs {
     words: Vec<OsString>,
-    /// Seconds after which the lock is free if this process dies
+    /// Session TTL in seconds, after which the lock is released if this process dies
     #[arg(long, value_name = "int", default_value_t = 10)]
     ttl: i64,
-    /// If the lock is lost, end the command's process group, and exit with 75
+    /// If the lock is lost, terminate the command's process group and exit with code 75
     #[arg(long)]
     kill_on_loss: bool,
 }

@@ -20,7 +20,7 @@ pub struct DiffArgs {
     /// Revision of the later state; 0 for the newest
     #[arg(long, value_name = "int", default_value_t = 0)]
     to_rev: i64,
-    /// Time of the later state, in the forms of --at
+    /// Time of the later state, in the same formats as --at
     #[arg(long, value_name = "string", value_parser = times::parse)]
     to_at: Option<i64>,
     #[command(flatten)]

@@ -16,19 +16,19 @@ use crate::values::binary_size;
 pub struct DuArgs {
     #[command(flatten)]
     tree: TreeArgs,
-    /// Levels of directories, up to 16; 0 for only the total
+    /// Number of directory levels to show, up to 16; 0 shows only the total
     #[arg(long, value_name = "int", default_value_t = 1)]
     depth: u32,
-    /// Also add up the old revisions that a compaction would free, which reads them all
+    /// Also count the old revisions that a compaction would free (reads all of them)
     #[arg(long)]
     history: bool,
-    /// Add up by Kubernetes kind
+    /// Group sizes by Kubernetes kind
     #[arg(long)]
     kinds: bool,
     /// List the largest keys
     #[arg(long)]
     largest: bool,
-    /// Most lines below a directory, or of --largest; up to 1000
+    /// Maximum number of entries per directory, or of keys with --largest; up to 1000
     #[arg(long, value_name = "int", default_value_t = 20)]
     limit: u32,
 }

@@ -22,15 +22,15 @@ use crate::signal::{Signal, interrupted};
 
 #[derive(Args, Debug)]
 pub struct PlanArgs {
-    /// Leave this key of the plan alone; may be repeated
+    /// Exclude this key from the planned changes; may be repeated
     #[arg(long, value_name = "string")]
     exclude: Vec<OsString>,
     #[command(flatten)]
     show: ShowArgs,
-    /// Print the whole difference, and change nothing
+    /// Print the full diff without changing anything
     #[arg(long)]
     pub dry_run: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
 }
@@ -48,10 +48,12 @@ impl PlanArgs {
 /// How earlier values are restored.
 #[derive(Args, Debug)]
 pub struct RestoreArgs {
-    /// Also restore keys whose lease still lives, and delete leased keys; this can revive a lock
+    /// Also restore keys whose lease has not expired, and delete leased keys; this can bring back a
+    /// released lock
     #[arg(long)]
     with_leases: bool,
-    /// Take Kubernetes objects that have a deletionTimestamp from the last revision without it
+    /// Restore Kubernetes objects that have a deletionTimestamp from their last revision without
+    /// that field
     #[arg(long)]
     unmarked: bool,
 }

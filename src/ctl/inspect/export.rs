@@ -34,17 +34,17 @@ impl From<FileFormat> for Format {
 #[derive(Args, Debug)]
 pub struct ExportArgs {
     words: Vec<OsString>,
-    /// Changes nothing: the argument is always a prefix
+    /// No effect: the argument is always a prefix
     #[arg(long, hide = true)]
     prefix: bool,
-    /// jsonl has a line for each key; yaml and json are one map of keys to values, without leased
-    /// keys
+    /// File format: jsonl writes one line per key; yaml and json write a single map of keys to
+    /// values, and omit leased keys
     #[arg(long, value_name = "string", default_value = "jsonl", ignore_case = true)]
     format: FileFormat,
     /// Revision to read; 0 for the newest
     #[arg(long, value_name = "int", default_value_t = 0)]
     rev: i64,
-    /// Time to read: "2026-12-24 18:00", 2026-12-24T17:00:00Z or "10m ago"
+    /// Export the state at this time: "2026-12-24 18:00", 2026-12-24T17:00:00Z or "10m ago"
     #[arg(long, value_name = "string", value_parser = times::parse)]
     at: Option<i64>,
     #[command(flatten)]

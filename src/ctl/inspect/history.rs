@@ -18,16 +18,16 @@ use crate::output::{Format, print, tell};
 pub struct HistoryArgs {
     #[command(flatten)]
     keys: KeyArgs,
-    /// Newest revision to list; 0 for the newest of all
+    /// List changes up to this revision; 0 for the current revision
     #[arg(long, value_name = "int", default_value_t = 0)]
     rev: i64,
-    /// Time of the newest revision to list: "2026-12-24 18:00", 2026-12-24T17:00:00Z or "10m ago"
+    /// List changes up to this time: "2026-12-24 18:00", 2026-12-24T17:00:00Z or "10m ago"
     #[arg(long, value_name = "string", value_parser = times::parse)]
     at: Option<i64>,
-    /// Print the values of Kubernetes Secrets; JSON always has them
+    /// Print the values of Kubernetes Secrets; JSON output always includes them
     #[arg(long)]
     show_secrets: bool,
-    /// Most revisions; 0 for all
+    /// Maximum number of revisions to list; 0 for no limit
     #[arg(long, value_name = "int", default_value_t = 20)]
     limit: u64,
 }

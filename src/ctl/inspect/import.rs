@@ -21,41 +21,42 @@ use crate::values::{warn_of_pruned, warn_of_separators};
 #[derive(Args, Debug)]
 pub struct ImportArgs {
     words: Vec<OsString>,
-    /// jsonl, yaml or json; by default, the beginning of the file tells
+    /// File format: jsonl, yaml or json (default: detected from the content)
     #[arg(long, value_name = "string", ignore_case = true)]
     format: Option<FileFormat>,
-    /// Take only the file's keys with this prefix
+    /// Import only the keys with this prefix
     #[arg(long, value_name = "string")]
     prefix: Option<OsString>,
-    /// Write the keys with this prefix in place of --prefix, or of the prefix that was exported
+    /// Replace each key's source prefix with this one. The source prefix is --prefix, or else the
+    /// export's prefix
     #[arg(long, value_name = "string")]
     dest_prefix: Option<OsString>,
-    /// Delete the keys of the prefix that the file lacks; leased keys are left alone. Implies
-    /// --strict
+    /// Delete keys under the prefix that are not in the file, except leased keys. Implies --strict
     #[arg(long)]
     prune: bool,
-    /// Write nothing if the plan deletes more keys than this
+    /// Abort without writing if the import would delete more than this many keys
     #[arg(long, value_name = "uint")]
     max_deletes: Option<u64>,
-    /// Leave keys alone that have changed in this cluster since the export, as conflicts
+    /// Treat keys changed in this cluster since the export as conflicts, and do not overwrite them
     #[arg(long)]
     strict: bool,
-    /// Write this key although it has changed since the export; may be repeated
+    /// Overwrite this key even if it has changed since the export; may be repeated
     #[arg(long, value_name = "string")]
     overwrite: Vec<OsString>,
-    /// Write all keys that have changed since the export
+    /// Overwrite keys even if they have changed since the export
     #[arg(long)]
     overwrite_all: bool,
-    /// With --dry-run, exit with 8 if the store differs from the file
+    /// With --dry-run, exit with code 8 if the stored keys differ from the file
     #[arg(long)]
     exit_code: bool,
-    /// Only create the keys that are missing now
+    /// Only create keys that do not currently exist
     #[arg(long)]
     only_missing: bool,
-    /// Also write the keys that had a lease; they get none, and never expire
+    /// Also import keys that had a lease. They are written without a lease, and never expire
     #[arg(long)]
     drop_leases: bool,
-    /// Accept output of etcdctl in which all values are empty, which looks like that of --keys-only
+    /// Accept etcdctl output in which all values are empty. By default it is refused, because it
+    /// looks like --keys-only output
     #[arg(long)]
     empty_values: bool,
     #[command(flatten)]

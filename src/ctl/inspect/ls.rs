@@ -18,10 +18,10 @@ use crate::values::binary_size;
 pub struct LsArgs {
     #[command(flatten)]
     tree: TreeArgs,
-    /// List all keys below the prefix, not directories
+    /// List all keys under the prefix, instead of grouping them into directories
     #[arg(short, long)]
     recursive: bool,
-    /// Also print size, revision, version and lease of keys, and the number of keys in directories
+    /// Also print each key's size, revision, version and lease, and each directory's key count
     #[arg(short, long)]
     long: bool,
     /// List the keys below the prefix that contain this text
@@ -30,10 +30,10 @@ pub struct LsArgs {
     /// Where --search looks: keys, values or both
     #[arg(long = "in", value_name = "string", default_value = "keys")]
     within: Place,
-    /// Let --search take upper and lower case as equal
+    /// Make --search case-insensitive
     #[arg(long)]
     ignore_case: bool,
-    /// Most lines; 0 for all
+    /// Maximum number of lines to print; 0 for no limit
     #[arg(long, value_name = "int", default_value_t = 0)]
     limit: u64,
 }

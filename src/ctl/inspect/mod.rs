@@ -29,7 +29,7 @@ use crate::values::bytes;
 /// How the bytes of keys are typed.
 #[derive(Args, Debug)]
 pub struct Spelling {
-    /// Read \xNN and \\ in keys as these commands print them
+    /// Interpret \xNN and \\ in key arguments as escapes, as used in this command's output
     #[arg(long)]
     escaped: bool,
 }
@@ -53,7 +53,7 @@ pub struct ShowArgs {
     /// Print only the keys that differ
     #[arg(long)]
     keys_only: bool,
-    /// Print the values of Kubernetes Secrets; JSON always has them
+    /// Print the values of Kubernetes Secrets; JSON output always includes them
     #[arg(long)]
     show_secrets: bool,
 }
@@ -120,10 +120,10 @@ impl KeyArgs {
 #[derive(Args, Debug)]
 pub struct TreeArgs {
     words: Vec<OsString>,
-    /// Changes nothing: the argument is always a prefix
+    /// No effect: the argument is always a prefix
     #[arg(long, hide = true)]
     prefix: bool,
-    /// What separates the directories of a key
+    /// Separator between the directories in a key
     #[arg(long, value_name = "string", default_value = "/")]
     delimiter: OsString,
     /// Revision to read; 0 for the newest

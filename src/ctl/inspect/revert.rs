@@ -17,13 +17,13 @@ pub struct RevertArgs {
     keys: KeyArgs,
     #[command(flatten)]
     source: SourceArgs,
-    /// Also delete the keys that the earlier state lacks
+    /// Also delete keys that did not exist in the earlier state
     #[arg(long)]
     delete_newer: bool,
-    /// Only create the keys that are missing now
+    /// Only create keys that do not currently exist
     #[arg(long)]
     only_missing: bool,
-    /// Exit with 7 if something is not restored, also if the plan leaves it out
+    /// Exit with code 7 if any key is not restored, including keys that the plan skips
     #[arg(long)]
     strict: bool,
     #[command(flatten)]

@@ -17,10 +17,10 @@ pub struct UndoArgs {
     // The first word is the revision.
     #[command(flatten)]
     keys: KeyArgs,
-    /// Write this key although it has changed since; may be repeated
+    /// Overwrite this key even if it was modified again later; may be repeated
     #[arg(long, value_name = "string")]
     overwrite: Vec<OsString>,
-    /// Write all keys that have changed since
+    /// Overwrite keys even if they were modified again later
     #[arg(long)]
     overwrite_all: bool,
     #[command(flatten)]

@@ -25,10 +25,10 @@ pub struct DelArgs {
     /// Print the deleted keys and values
     #[arg(long)]
     pub prev_kv: bool,
-    /// <key> and all keys behind it
+    /// All keys greater than or equal to <key>, in byte order
     #[arg(long)]
     pub from_key: bool,
-    /// Delete the keys in [key, range_end) without a pause
+    /// Delete the keys in [key, range_end) without the warning and safety delay
     #[arg(long = "range")]
     pub whole_range: bool,
 }

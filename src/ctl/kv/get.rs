@@ -17,49 +17,49 @@ use crate::values::bytes;
 #[derive(Args, Debug)]
 pub struct GetArgs {
     pub range: Vec<OsString>,
-    /// l: as the cluster agrees; s: as this member knows, which may be old
+    /// Read consistency: l (linearizable) or s (serializable, may be stale)
     #[arg(long, value_name = "string", default_value = "l")]
     pub consistency: String,
-    /// ASCEND or DESCEND
+    /// Sort order: ASCEND or DESCEND
     #[arg(long, value_name = "string", default_value = "")]
     pub order: String,
     /// Sort by CREATE, KEY, MODIFY, VALUE or VERSION
     #[arg(long, value_name = "string", default_value = "")]
     pub sort_by: String,
-    /// Largest number of results; 0 stands for all
+    /// Maximum number of results; 0 for no limit
     #[arg(long, value_name = "int", default_value_t = 0)]
     pub limit: i64,
     /// All keys that begin with <key>
     #[arg(long)]
     pub prefix: bool,
-    /// <key> and all keys behind it
+    /// All keys greater than or equal to <key>, in byte order
     #[arg(long)]
     pub from_key: bool,
-    /// The keys as they were at a revision
+    /// Read the keys at this revision
     #[arg(long, value_name = "int", default_value_t = 0)]
     pub rev: i64,
-    /// Leave out the values
+    /// Get only the keys, without values
     #[arg(long)]
     pub keys_only: bool,
-    /// Only count, with --write-out=fields
+    /// Get only the number of keys; requires --write-out=fields
     #[arg(long)]
     pub count_only: bool,
-    /// Leave out the keys, with --write-out=simple
+    /// Print only the values; requires --write-out=simple
     #[arg(long)]
     pub print_value_only: bool,
-    /// Smallest create revision
+    /// Only keys with at least this create revision
     #[arg(long, value_name = "int", default_value_t = 0)]
     pub min_create_rev: i64,
-    /// Largest create revision
+    /// Only keys with at most this create revision
     #[arg(long, value_name = "int", default_value_t = 0)]
     pub max_create_rev: i64,
-    /// Smallest mod revision
+    /// Only keys with at least this mod revision
     #[arg(long, value_name = "int", default_value_t = 0)]
     pub min_mod_rev: i64,
-    /// Largest mod revision
+    /// Only keys with at most this mod revision
     #[arg(long, value_name = "int", default_value_t = 0)]
     pub max_mod_rev: i64,
-    /// Receive the result in parts
+    /// Stream the result in chunks
     #[arg(long)]
     pub stream: bool,
 }

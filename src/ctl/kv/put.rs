@@ -15,16 +15,16 @@ use crate::values::{bytes, signed};
 #[derive(Args, Debug)]
 pub struct PutArgs {
     pub pair: Vec<OsString>,
-    /// Lease that the key is attached to, in hexadecimal digits
+    /// ID of the lease to attach the key to, in hexadecimal
     #[arg(long, value_name = "string", default_value = "0")]
     pub lease: OsString,
-    /// Print the key and value that were there before
+    /// Print the previous key and value
     #[arg(long)]
     pub prev_kv: bool,
-    /// Keep the value of the key
+    /// Keep the key's current value
     #[arg(long)]
     pub ignore_value: bool,
-    /// Keep the lease of the key
+    /// Keep the key's current lease
     #[arg(long)]
     pub ignore_lease: bool,
 }

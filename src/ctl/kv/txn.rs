@@ -20,7 +20,7 @@ use crate::parser::{explain, with_rules};
 #[derive(Args, Debug)]
 pub struct TxnArgs {
     ignored: Vec<std::ffi::OsString>,
-    /// Ask for each part
+    /// Prompt for each part of the transaction
     #[arg(short, long)]
     interactive: bool,
 }

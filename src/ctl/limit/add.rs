@@ -28,51 +28,52 @@ pub struct AddArgs {
     /// How long the rule lasts, such as 30m, 1h or 7d; at most 30d
     #[arg(long = "for", value_name = "string")]
     duration: Option<String>,
-    /// Name of the rule, which replaces a temporary rule of that name; by default it is derived
-    /// from the other flags
+    /// Name of the rule (default: derived from the other flags). An existing temporary rule with
+    /// this name is replaced
     #[arg(long, value_name = "string")]
     name: Option<String>,
-    /// Apply only to keys that begin with this
+    /// Apply only to keys with this prefix
     #[arg(long, value_name = "string")]
     prefix: Vec<OsString>,
-    /// Apply only to this user, or to this name in a client certificate; --user is the login, as
-    /// always
+    /// Apply only to this user or client certificate name. Not to be confused with --user, which
+    /// authenticates this command
     #[arg(long, value_name = "string")]
     client: Vec<OsString>,
     /// Apply only to this IP address or network
     #[arg(long, value_name = "string")]
     address: Vec<OsString>,
-    /// Count each directory, user or address separately
+    /// Apply the limit separately to each directory, user or address
     #[arg(long, value_name = "string")]
     each: Option<String>,
-    /// Refuse reads and writes, and pause the watches; with --prefix, deletes pass
+    /// Reject reads and writes, and pause watches; with --prefix, deletes are still allowed
     #[arg(long)]
     block: bool,
-    /// Block even what causes more than half of all work, or limit all requests together
+    /// Allow a rule that blocks more than half of the recent load, or that limits all requests
+    /// together
     #[arg(long)]
     force: bool,
-    /// enforce, or warn to count without refusing
+    /// Rule mode: enforce, or warn to count violations without rejecting requests
     #[arg(long, value_name = "string")]
     mode: Option<String>,
-    /// Most bytes of current keys and values, such as 512Mi, or 25% of the quota
+    /// Maximum total size of current keys and values, such as 512Mi, or 25% (of the quota)
     #[arg(long, value_name = "string")]
     max_bytes: Option<String>,
-    /// Most current keys; 0 refuses all creations
+    /// Maximum number of current keys; 0 rejects all new keys
     #[arg(long, value_name = "string")]
     max_keys: Option<String>,
-    /// Most reads a second on each member
+    /// Maximum reads per second on each member
     #[arg(long, value_name = "string")]
     reads_per_second: Option<String>,
-    /// Most writes a second on each member
+    /// Maximum writes per second on each member
     #[arg(long, value_name = "string")]
     writes_per_second: Option<String>,
-    /// Most bytes of responses a second on each member
+    /// Maximum response bytes per second on each member
     #[arg(long, value_name = "string")]
     read_bytes_per_second: Option<String>,
-    /// Most bytes of puts a second on each member
+    /// Maximum bytes put per second on each member
     #[arg(long, value_name = "string")]
     write_bytes_per_second: Option<String>,
-    /// Most open watches on each member
+    /// Maximum number of open watches on each member
     #[arg(long, value_name = "string")]
     max_watches: Option<String>,
 }

@@ -24,10 +24,11 @@ const TRIAL_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Args, Debug)]
 pub struct ListArgs {
-    /// Try the rules of this limits file instead
+    /// Evaluate the rules in this limits file, without enforcing them, instead of listing the
+    /// active rules
     #[arg(long, value_name = "string")]
     file: Option<PathBuf>,
-    /// With --file: how long to observe requests, if the file has rates or blocks; at most 1m
+    /// How long to observe requests if --file has rate limits or blocking rules; at most 1m
     #[arg(long, value_name = "duration", default_value = "5s", value_parser = quorate_flags::value::duration)]
     observe: Duration,
 }

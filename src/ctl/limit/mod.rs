@@ -36,10 +36,10 @@ pub enum LimitCommand {
     ///   limit add --prefix /registry/reports.kyverno.io/ --max-keys 50000 --for 24h
     #[command(override_usage = "add [flags] --for <duration>", verbatim_doc_comment)]
     Add(Box<add::AddArgs>),
-    /// Show the rules of all members, and their use
+    /// Show every member's rules and their current usage
     ///
-    /// With --file, it shows what the rules of that file would refuse now. The members count the
-    /// stored keys, and observe the requests for a while. They refuse nothing by these rules.
+    /// With --file, shows what the rules in that file would reject now. The members count the
+    /// stored keys and observe requests for a while, but do not enforce those rules.
     #[command(override_usage = "list [flags]")]
     List(list::ListArgs),
     /// Remove a temporary rule from every member

@@ -24,11 +24,11 @@ const TELL_EVERY: Duration = Duration::from_secs(5);
 
 #[derive(Args, Debug)]
 pub struct ObserverArgs {
-    /// How long members have to be sound; a lost connection can take 5s to show
+    /// How long members must stay healthy; a lost connection can take 5s to detect
     #[arg(long, value_name = "duration", value_parser = duration, default_value = "10s")]
     stable_for: Duration,
-    /// Also refuse if anything is not proved, such as the certificates of etcd, or room in the
-    /// quota
+    /// Also fail if any check cannot be confirmed, such as etcd's peer certificates or free space
+    /// in the quota
     #[arg(long)]
     strict: bool,
     #[command(flatten)]

@@ -18,7 +18,7 @@ use crate::values::{GoDuration, duration};
 #[derive(Args, Debug)]
 pub struct OkToStopArgs {
     members: Vec<String>,
-    /// How long to wait for the answer to become yes
+    /// How long to keep checking until the members are safe to stop
     #[arg(long, value_name = "duration", value_parser = duration, default_value = "0s")]
     wait: Duration,
     #[command(flatten)]

@@ -28,13 +28,13 @@ const RETRY_FOR: Duration = Duration::from_secs(30);
 #[derive(Args, Debug)]
 pub struct ReplaceArgs {
     words: Vec<String>,
-    /// URLs at which the other members reach the new one, separated by commas
+    /// Comma-separated peer URLs of the new member
     #[arg(long, value_name = "string", default_value = "")]
     peer_urls: String,
-    /// The old member is lost for good: remove it first
+    /// Remove the old member first, because it is permanently lost
     #[arg(long)]
     gone: bool,
-    /// How long each step may take, the start of the new member too
+    /// Timeout for each step, including the wait for the new member to start
     #[arg(long, value_name = "duration", value_parser = duration, default_value = "10m")]
     wait: Duration,
     #[command(flatten)]

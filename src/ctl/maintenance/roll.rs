@@ -20,16 +20,16 @@ use crate::values::{GoDuration, duration};
 pub struct RollArgs {
     #[arg(last = true)]
     command: Vec<OsString>,
-    /// Member to begin with; those before it are left out. Needs --last
+    /// Start at this member, skipping those before it. Requires --last
     #[arg(long, value_name = "string")]
     from: Option<String>,
-    /// Member to end with; by default the leader
+    /// Member to restart last (default: the leader)
     #[arg(long, value_name = "string")]
     last: Option<String>,
-    /// Roll a cluster of one or two voters, which does not serve meanwhile
+    /// Allow rolling a cluster of one or two voters, which is unavailable during the restarts
     #[arg(long)]
     allow_downtime: bool,
-    /// How long the command may run, and then how long a member may take to catch up
+    /// Timeout for the command, and separately for the member to catch up afterwards
     #[arg(long, value_name = "duration", value_parser = duration, default_value = "10m")]
     wait: Duration,
     #[command(flatten)]

@@ -34,23 +34,23 @@ const REPORT: Duration = Duration::from_secs(30);
 #[derive(Args, Debug)]
 pub struct MirrorArgs {
     destination: Vec<OsString>,
-    /// Copy the keys that begin so
+    /// Mirror only the keys with this prefix
     #[arg(long, value_name = "string", default_value = "")]
     prefix: OsString,
-    /// Copy no older keys, but the changes from this revision on
+    /// Skip the initial copy, and mirror changes starting at this revision
     #[arg(long, value_name = "int", default_value_t = 0)]
     rev: i64,
-    /// Largest number of requests in a transaction at the destination
+    /// Maximum number of operations per transaction at the destination
     #[arg(long, value_name = "uint", default_value_t = 128)]
     max_txn_ops: usize,
-    /// Put this in the place of --prefix
+    /// Replace --prefix with this prefix in the destination's keys
     #[arg(long, value_name = "string", default_value = "")]
     dest_prefix: OsString,
-    /// Put nothing in the place of --prefix
+    /// Strip --prefix from the destination's keys
     #[arg(long)]
     no_dest_prefix: bool,
-    /// After the first copy, delete the keys of the destination's prefix that the source lacks;
-    /// leased keys stay
+    /// After the initial copy, delete keys under the destination prefix that are not in the source,
+    /// except leased keys
     #[arg(long)]
     prune: bool,
     /// File with the client certificate for the destination (mTLS)
@@ -62,11 +62,11 @@ pub struct MirrorArgs {
     /// File with the CA certificates that verify the destination
     #[arg(long, value_name = "string", value_parser = value_parser!(OsString))]
     dest_cacert: Option<OsString>,
-    /// Speak without TLS to a destination that has no scheme, unless another flag for its TLS is
-    /// set
+    /// Connect without TLS to a destination that has no scheme, unless another destination TLS flag
+    /// is set
     #[arg(long, default_value = "true")]
     dest_insecure_transport: bool,
-    /// User at the destination, also as name:password; without a password, it is asked for
+    /// User at the destination, given as name or name:password; prompts for a missing password
     #[arg(long, value_name = "string", default_value = "")]
     dest_user: String,
     /// Password of --dest-user

@@ -33,10 +33,10 @@ pub enum SnapshotCommand {
     ///   etcdctl snapshot save backup.db
     #[command(override_usage = "save [flags] <file>", verbatim_doc_comment)]
     Save { file: Vec<OsString> },
-    /// Make a data directory from a file: the same as `quorate utl snapshot restore`
+    /// Restore a snapshot file to a data directory (same as 'quorate utl snapshot restore')
     #[command(override_usage = "restore [flags] <file>")]
     Restore(OfflineArgs),
-    /// Describe a file: the same as `quorate utl snapshot status`
+    /// Print the status of a snapshot file (same as 'quorate utl snapshot status')
     #[command(override_usage = "status [flags] <file>")]
     Status(OfflineArgs),
 }

@@ -29,19 +29,20 @@ pub struct WatchArgs {
     /// Whether `--` ends the command line, so that no command follows it.
     #[arg(skip)]
     is_bare: bool,
-    /// Read watches from standard input: watch [flags] <key> [range_end] [-- command], and progress
+    /// Read commands from standard input: "watch [flags] <key> [range_end] [-- command]" or
+    /// "progress"
     #[arg(short, long)]
     interactive: bool,
     /// All keys that begin with <key>
     #[arg(long)]
     prefix: bool,
-    /// First revision to print; 0 stands for the next
+    /// Revision to start watching from; 0 for the next revision
     #[arg(long, value_name = "int", default_value_t = 0)]
     rev: i64,
-    /// Print the key and value that were there before
+    /// Also print the previous key and value
     #[arg(long)]
     prev_kv: bool,
-    /// Print now and then how far the watch has come
+    /// Print periodic progress notifications from the server
     #[arg(long)]
     progress_notify: bool,
 }

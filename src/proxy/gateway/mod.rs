@@ -40,7 +40,7 @@ pub struct Options {
     /// No effect: clients check the certificates of members themselves
     #[arg(long, value_name = "FILE", default_value = "", hide_default_value = true)]
     pub trusted_ca_file: String,
-    /// How often members that could not be reached are tried again; 0 stands for 5m
+    /// Interval between retries of unreachable members; 0 means 5m
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = duration)]
     pub retry_delay: Duration,
 }

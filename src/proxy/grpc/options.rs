@@ -29,74 +29,75 @@ pub struct Options {
     /// Addresses of the members
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', default_value = "127.0.0.1:2379")]
     pub endpoints: Vec<String>,
-    /// How often the addresses are taken from the member list; 0: never
+    /// Interval for refreshing the endpoints from the member list; 0 disables it
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = duration)]
     pub endpoints_auto_sync_interval: Duration,
     #[command(flatten)]
     pub srv: Srv,
-    /// A second address for metrics and health alone, as a URL
+    /// Additional URL to listen on, which serves only metrics and health checks
     #[arg(long, value_name = "URL", default_value = "", hide_default_value = true)]
     pub metrics_addr: String,
-    /// Address of this proxy in member lists; empty: clients get the list of the members
+    /// Address to advertise for this proxy in member lists; if empty, clients get the cluster's own
+    /// member list
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:23790")]
     pub advertise_client_url: String,
-    /// Prefix of the keys with which proxies register; all proxies of a cluster share it
+    /// Key prefix under which proxies register; must be the same for all proxies of a cluster
     #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
     pub resolver_prefix: String,
-    /// Seconds after which the entry of a proxy that has died ends
+    /// TTL in seconds of the proxy's registration, which expires if the proxy dies
     #[arg(long, value_name = "SECONDS", default_value_t = 0, allow_negative_numbers = true)]
     pub resolver_ttl: i64,
-    /// Prefix of all keys that clients see. Locks and elections are outside
+    /// Prefix to add to all keys that clients use. It does not apply to locks and elections
     #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
     pub namespace: String,
     /// Directory for the certificate of --auto-tls
     #[arg(long, value_name = "DIR", default_value = "default.proxy")]
     pub data_dir: PathBuf,
-    /// Largest request to members, in bytes; 0 stands for 2 MiB
+    /// Maximum size of a request to members, in bytes; 0 means 2 MiB
     #[arg(long, value_name = "BYTES", value_parser = size_limit, default_value_t = 1_572_864)]
     pub max_send_bytes: usize,
-    /// Largest reply of members, in bytes; 0 stands for the default
+    /// Maximum size of a response from members, in bytes; 0 means the default
     #[arg(long, value_name = "BYTES", value_parser = size_limit, default_value_t = 2_147_483_647)]
     pub max_recv_bytes: usize,
-    /// Time between pings to members with open streams; 0: no pings
+    /// Interval between keepalive pings to members with open streams; 0 disables them
     #[arg(long, value_name = "TIME", default_value = PINGS, value_parser = duration)]
     pub dial_keepalive_time: Duration,
-    /// Longest wait for the answer to such a ping
+    /// Timeout for a member's response to a keepalive ping
     #[arg(long, value_name = "TIME", default_value = "20s", value_parser = duration)]
     pub dial_keepalive_timeout: Duration,
     /// No effect: connections without streams need no pings
     #[arg(long)]
     pub permit_without_stream: bool,
-    /// No effect: clients may ping as they like
+    /// No effect: clients may ping at any rate
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = duration)]
     pub grpc_keepalive_min_time: Duration,
-    /// Time without a message after which a client is pinged; 0: never
+    /// Idle time after which the proxy pings a client; 0 disables these pings
     #[arg(long, value_name = "TIME", default_value = "2h", value_parser = duration)]
     pub grpc_keepalive_interval: Duration,
-    /// Longest wait for the answer to such a ping; 0: any
+    /// Timeout for a client's response to a keepalive ping; 0 for no timeout
     #[arg(long, value_name = "TIME", default_value = "20s", value_parser = duration)]
     pub grpc_keepalive_timeout: Duration,
-    /// Open calls of a client's connection; at most 16384, which 0 stands for
+    /// Maximum concurrent streams per client connection, capped at 16384; 0 means 16384
     #[arg(long, value_name = "NUMBER", default_value_t = u32::MAX)]
     pub max_concurrent_streams: u32,
     #[command(flatten)]
     pub members: MemberTls,
     #[command(flatten)]
     pub clients: ClientTls,
-    /// Serializable reads never show an older revision than reads before them
+    /// Ensure that serializable reads never return an older revision than earlier reads
     #[arg(long)]
     pub experimental_serializable_ordering: bool,
-    /// Own the keys that clients read, by keys with this prefix, and answer further reads from
-    /// memory. All clients that write have to use such proxies
+    /// Enable leasing: cache the keys that clients read, and record their ownership under this
+    /// prefix. All clients that write must use a leasing proxy
     #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
     pub experimental_leasing_prefix: String,
-    /// Log each call
+    /// Log every gRPC call
     #[arg(long)]
     pub experimental_enable_grpc_logging: bool,
-    /// No effect yet: the proxy has no profiles
+    /// No effect: the proxy does not support profiling yet
     #[arg(long)]
     pub enable_pprof: bool,
-    /// Log more
+    /// Enable debug logging
     #[arg(long)]
     pub debug: bool,
 }
@@ -104,8 +105,8 @@ pub struct Options {
 /// TLS to members.
 #[derive(clap::Args, Clone, Debug)]
 pub struct MemberTls {
-    /// Client certificate for members (mTLS). It must have no common name, which members could take
-    /// for a user
+    /// Client certificate for connecting to members (mTLS). It must not have a common name, because
+    /// members could treat that as a user name
     #[arg(long, value_name = "FILE", default_value = "", hide_default_value = true, value_parser = path)]
     pub cert: PathBuf,
     /// Private key of --cert
@@ -114,7 +115,7 @@ pub struct MemberTls {
     /// CA certificates that verify members
     #[arg(long, value_name = "FILE", default_value = "", hide_default_value = true, value_parser = path)]
     pub cacert: PathBuf,
-    /// Trust every member. For tests only
+    /// Do not verify the members' TLS certificates. For testing only
     #[arg(long)]
     pub insecure_skip_tls_verify: bool,
 }
@@ -128,7 +129,7 @@ pub struct ClientTls {
     /// Private key of --cert-file
     #[arg(long, value_name = "FILE", default_value = "", hide_default_value = true, value_parser = path)]
     pub key_file: PathBuf,
-    /// CA certificates that verify clients. Setting it requires client certificates (mTLS)
+    /// CA certificates for verifying clients. If set, clients must present a certificate (mTLS)
     #[arg(long, value_name = "FILE", default_value = "", hide_default_value = true, value_parser = path)]
     pub trusted_ca_file: PathBuf,
     /// Serve TLS with a self-signed certificate
@@ -137,13 +138,13 @@ pub struct ClientTls {
     /// Certificate revocation list (CRL) for clients
     #[arg(long, value_name = "FILE", default_value = "", hide_default_value = true, value_parser = path)]
     pub client_crl_file: PathBuf,
-    /// Cipher suites for TLS 1.2, by Go's names
+    /// TLS 1.2 cipher suites, using Go's names for them
     #[arg(long, value_name = "SUITE", value_delimiter = ',')]
     pub listen_cipher_suites: Vec<String>,
-    /// Lowest version: TLS1.2 or TLS1.3
+    /// Minimum TLS version: TLS1.2 or TLS1.3
     #[arg(long, value_name = "VERSION", default_value = "TLS1.2")]
     pub tls_min_version: String,
-    /// Highest version; empty: the newest
+    /// Maximum TLS version (default: the newest supported)
     #[arg(long, value_name = "VERSION", default_value = "", hide_default_value = true)]
     pub tls_max_version: String,
     /// Years for which the certificate of --auto-tls is valid

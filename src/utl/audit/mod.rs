@@ -27,34 +27,35 @@ pub struct AuditArgs {
     /// Audit logs, plain or gzipped; - is standard input
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
-    /// Changes of this key, also by a range or the end of a lease
+    /// Only changes to this key, including range deletes and lease expiry or revocation
     #[arg(long, value_name = "KEY", conflicts_with = "prefix")]
     key: Option<OsString>,
-    /// Changes of keys with this prefix
+    /// Only changes to keys with this prefix
     #[arg(long, value_name = "PREFIX")]
     prefix: Option<OsString>,
     /// Read \xNN and \\ in --key and --prefix as escapes
     #[arg(long)]
     escaped: bool,
-    /// Changes of this kind
+    /// Only changes of this kind
     #[arg(long, value_name = "KIND", value_parser = ["put", "delete"])]
     op: Option<String>,
-    /// The request that made this revision
+    /// Only the request that created this revision
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
     rev: Option<i64>,
-    /// With --rev: also the later revisions up to this one
+    /// With --rev, match all revisions from --rev up to this one
     #[arg(long, value_name = "N", requires = "rev")]
     to_rev: Option<i64>,
-    /// Requests of this user, or of a certificate with this Common Name
+    /// Only requests by this user, or by a client certificate with this Common Name
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// Requests from this time on, such as "2026-12-24 18:00" or "10m ago"
+    /// Only requests since this time, such as "2026-12-24 18:00" or "10m ago"
     #[arg(long, value_name = "TIME", value_parser = time::parse_past)]
     since: Option<UnixMs>,
-    /// Requests up to this time
+    /// Only requests up to this time
     #[arg(long, value_name = "TIME", value_parser = time::parse)]
     until: Option<UnixMs>,
-    /// Also requests that changed nothing: reads, refusals, and deletes that found no key
+    /// Include requests that changed nothing: reads, rejected requests, and deletes that matched no
+    /// key
     #[arg(long)]
     all: bool,
     /// Print only this many of the newest matches; 0 prints all

@@ -23,13 +23,13 @@ use crate::quote::{Escapes, quoted};
 
 #[derive(Args, Debug)]
 pub struct Selection {
-    /// Only keys that begin with it; by default all
+    /// Select only keys with this prefix (default: all keys)
     #[arg(value_name = "PREFIX", default_value = "")]
     prefix: OsString,
-    /// Only the key PREFIX itself
+    /// Treat PREFIX as an exact key
     #[arg(long)]
     exact: bool,
-    /// Print no values
+    /// Print only the keys, without values
     #[arg(long)]
     keys_only: bool,
 }
@@ -42,7 +42,7 @@ pub struct ShowArgs {
     moment: MomentArgs,
     #[command(flatten)]
     keys: Selection,
-    /// Print only the values, as they are: with --exact, a single one to put back
+    /// Print only the values, unescaped if redirected. With --exact, the output can be piped to put
     #[arg(long)]
     print_value_only: bool,
 }
@@ -52,10 +52,10 @@ pub struct ShowArgs {
 pub struct DiffArgs {
     #[command(flatten)]
     backup: BackupArgs,
-    /// The earlier moment, such as "2026-12-24 18:00" or "10m ago"
+    /// Time of the earlier state, such as "2026-12-24 18:00" or "10m ago"
     #[arg(long, value_name = "TIME", value_parser = MomentArgs::past_time)]
     since: Option<UnixMs>,
-    /// The earlier moment, as a revision
+    /// Revision of the earlier state
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
     since_revision: Option<i64>,
     #[command(flatten)]

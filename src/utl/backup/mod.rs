@@ -24,23 +24,23 @@ use crate::signals::note_signals;
 #[allow(clippy::large_enum_variant)]
 #[derive(Subcommand, Debug)]
 pub enum BackupTask {
-    /// Show the moments that can be restored, and the gaps between them
+    /// List the points in time that can be restored, and the gaps between them
     List(BackupArgs),
     /// Replay the backup, and compare it with the digests that the cluster has recorded
     ///
-    /// It reads all histories, unless --history or a moment is given. The exit code is 1 if an
-    /// object is damaged, missing or foreign.
+    /// Verifies all histories, unless --history, --revision, --at or --index is given. The exit
+    /// code is 1 if a backup object is damaged, is missing, or does not belong where it is stored.
     Verify(verify::VerifyArgs),
-    /// Make the data directory of a new cluster's member, or a snapshot file
+    /// Restore to a data directory for a member of a new cluster, or to a snapshot file
     ///
-    /// Run it for one member. It prints the commands for the others. The revision is raised above
-    /// all that clients may have seen, so that watchers list again.
+    /// Run this command for one member, and it prints the commands for the other members. The
+    /// revision is raised above any that clients may have seen, so that watchers resynchronise.
     Restore(restore::RestoreArgs),
-    /// Print keys as they were at a moment
+    /// Print keys as they were at a revision or time
     Show(keys::ShowArgs),
-    /// Print the keys that differ between two moments
+    /// Print the keys that differ between two revisions or times
     Diff(keys::DiffArgs),
-    /// Make a key pair for --backup-public-key, and print the public key
+    /// Generate a key pair for --backup-public-key, and print the public key
     Keygen(keygen::KeygenArgs),
 }
 

@@ -30,34 +30,35 @@ pub struct RestoreArgs {
     moment: MomentArgs,
     #[command(flatten)]
     member: MemberArgs,
-    /// Storage engine of the new directory; by default that of the cluster in the backup
+    /// Storage engine of the new directory (default: the engine of the backed-up cluster)
     #[arg(long, value_name = "NAME")]
     engine: Option<String>,
     /// Options of the engine
     #[arg(long, value_name = "NAME=VALUE,...", default_value = "")]
     engine_options: String,
-    /// How far to raise the revision; by default above all that clients may have seen. 0 keeps
-    /// revision and history
+    /// Amount to raise the revision by (default: enough to exceed any revision that clients may
+    /// have seen). 0 keeps the revision and the key history
     #[arg(long, value_name = "REVISIONS")]
     bump_revision: Option<u64>,
-    /// ID of the history that the new cluster begins; by default a new one. It also replaces the
-    /// default cluster token
+    /// Backup history ID for the new cluster (default: a newly generated ID). The ID also replaces
+    /// the default cluster token
     #[arg(long, value_name = "ID")]
     new_history: Option<HistoryId>,
-    /// Write a file for `snapshot restore` and etcdutl, instead of a data directory
+    /// Write a snapshot file for 'snapshot restore' or etcdutl, instead of a data directory
     #[arg(long, value_name = "FILE", conflicts_with_all = ["MemberArgs", "engine", "new_history"])]
     snapshot_file: Option<PathBuf>,
-    /// Replay the backup but make nothing, and print the flags that restore this very state
+    /// Replay the backup without restoring it, and print the flags that restore exactly this state
     #[arg(long)]
     dry_run: bool,
-    /// Succeed without a restore if the data directory has a member, as for an init container
+    /// Exit successfully without restoring if the data directory already holds a member; useful in
+    /// an init container
     #[arg(long)]
     skip_existing: bool,
-    /// Go on although the replay differs from the digests that the cluster has recorded; checksums
-    /// still count
+    /// Continue even if the replayed state does not match the digests that the cluster recorded;
+    /// checksums are still verified
     #[arg(long)]
     skip_hash_check: bool,
-    /// Without effect, as a raised revision always marks those below as compacted
+    /// No effect: raising the revision always marks earlier revisions as compacted
     #[arg(long, hide = true)]
     mark_compacted: bool,
 }

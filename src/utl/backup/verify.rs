@@ -21,7 +21,7 @@ pub struct VerifyArgs {
     backup: BackupArgs,
     #[command(flatten)]
     moment: MomentArgs,
-    /// Read only what a restore of the newest state needs
+    /// Verify only the objects needed to restore the newest state
     #[arg(long)]
     newest: bool,
 }

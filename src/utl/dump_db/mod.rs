@@ -20,11 +20,11 @@ use quorate_storage::offline::job::Job;
 pub enum DbCommand {
     /// List the buckets
     ListBucket(PathArgs),
-    /// Show the rows of a bucket, the last first
+    /// Show the rows of a bucket in reverse order
     IterateBucket(BucketArgs),
-    /// Show the revisions of keys page by page, also in a damaged file
+    /// Show key revisions by scanning the database page by page; works on damaged files too
     ScanKeys(ScanArgs),
-    /// Hash the rows that are equal on all members
+    /// Hash the database, excluding member-specific rows
     Hash(PathArgs),
 }
 
@@ -45,14 +45,14 @@ pub struct BucketArgs {
     /// Number of rows to show; 0 shows all
     #[arg(long, value_name = "ROWS", default_value_t = 0)]
     limit: u64,
-    /// Show the fields of the rows
+    /// Decode each row and show its fields
     #[arg(long)]
     decode: bool,
 }
 
 #[derive(Args, Debug)]
 pub struct ScanArgs {
-    /// Data directory of the engine `bbolt` or of etcd, or database file
+    /// Database file, or data directory of etcd or of the bbolt engine
     #[arg(value_name = "DIR or FILE")]
     path: PathBuf,
     /// First revision to show

@@ -37,25 +37,24 @@ pub struct LogsArgs {
     /// WAL directory, if the member was started with --wal-dir
     #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
-    /// Name of the .snap file to begin behind; without it, the newest
+    /// Show the entries after this .snap file (default: the newest snapshot)
     #[arg(long, value_name = "NAME", conflicts_with = "start_index")]
     start_snap: Option<String>,
-    /// First index to show, whatever the snapshots are
+    /// First index to show, regardless of snapshots
     #[arg(long, value_name = "INDEX")]
     start_index: Option<u64>,
-    /// Index to stop before
+    /// Index to stop at (exclusive)
     #[arg(long, value_name = "INDEX", default_value_t = u64::MAX, hide_default_value = true)]
     end_index: u64,
-    /// Kinds of entries to show: Normal, ConfigChange, Request (of the v2 API),
-    /// InternalRaftRequest, or IRR and the name of a request, such as IRRPut, IRRTxn, IRRLeaseGrant
+    /// Entry types to show: Normal, ConfigChange, Request (v2 API), InternalRaftRequest, or IRR
+    /// followed by a request name, such as IRRPut, IRRTxn or IRRLeaseGrant
     #[arg(long, value_name = "KIND,...", default_value = "Normal,ConfigChange")]
     entry_type: String,
-    /// Program that explains the data of entries: it gets a line of hexadecimal digits for each,
-    /// and answers STATUS|TEXT
+    /// Program that decodes entry data. It reads one hex-encoded line per entry, and replies with a
+    /// line of the form STATUS|TEXT
     #[arg(long, value_name = "COMMAND", default_value = "")]
     stream_decoder: String,
-    /// Show every record of the WAL, also records that later records have replaced, as text and
-    /// with passwords
+    /// Show every WAL record as text, including superseded records. Passwords are not hidden
     #[arg(long)]
     raw: bool,
 }
