@@ -403,8 +403,8 @@ impl Committer {
         }
         self.write(&[&meta.encode(transaction % 2)], transaction % 2)?;
         self.sync()?;
-        // A new log has no record for the older meta, so it is created after the meta page is
-        // synced. Otherwise a torn meta page would be reported as damage.
+        // Create a new log only after the meta page is synced. The new log has no record for the
+        // older meta, so a torn meta page would otherwise be reported as damage.
         if !self.log.is_begun() && self.unsummed.is_empty() {
             self.log.record(meta, &written, &self.store.checksums)?;
         }

@@ -121,8 +121,8 @@ impl PageAllocator {
 
     /// Returns the number of pages that the newest version uses, including the meta pages.
     pub(crate) fn pages_in_use(&self) -> u64 {
-        // A wrong stored freelist lists pages that are in use, and those count twice once they are
-        // replaced.
+        // The subtraction saturates because a corrupt freelist may list pages that are in use. Once
+        // such a page is replaced, it counts as unused twice.
         self.pages.saturating_sub(self.pages_unused())
     }
 

@@ -157,7 +157,7 @@ struct Recorder {
     writes_left: AtomicI64,
     sync_fails: AtomicBool,
     bytes_read: AtomicUsize,
-    /// The engine whose reclaim is cancelled as soon as it creates its file.
+    /// The engine whose reclaim is cancelled as soon as the reclaim creates its file.
     cancels: OnceLock<Weak<Bbolt>>,
 }
 

@@ -19,8 +19,8 @@ pub(crate) const ROOT: &[u8] = HIDDEN;
 
 pub(crate) const VERSION: u8 = 1;
 
-/// The maximum number of entries in a node. It is a trade-off: a change rewrites an entire leaf,
-/// but each leaf takes memory.
+/// The maximum number of entries in a node. A change rewrites an entire leaf, which favours small
+/// leaves, but each leaf takes memory, which favours large ones.
 pub(crate) const ENTRIES_MAX: usize = 64;
 
 /// Only tables whose keys clients cannot choose have hidden rows.

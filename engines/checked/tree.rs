@@ -96,7 +96,7 @@ impl Target {
 pub(crate) struct Node {
     pub id: u64,
     pub sum: u64,
-    /// 0 for a leaf.
+    /// The node's height in the tree, which is 0 for a leaf.
     pub height: u8,
     /// The cached entries. Only set for a branch.
     pub content: OnceLock<Box<Content>>,

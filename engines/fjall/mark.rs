@@ -1,8 +1,8 @@
 //! The mark file, which stores the number of the last durable batch next to fjall's files.
 //!
-//! fjall treats any damaged batch as the torn tail of its journal. It drops that batch and all
-//! later ones, even if they had been synced. The mark distinguishes the two cases, because recovery
-//! must find the batch that the mark names.
+//! fjall treats any damaged batch as the torn tail of its journal, and drops that batch and all
+//! later ones, even if they had been synced. The mark distinguishes damage from a torn tail,
+//! because recovery must find the batch that the mark names.
 //!
 //! The file has two sectors, which are written alternately, so a crash can tear only one. The
 //! sectors have 4 KiB, the largest unit that disks write at once, because two marks in the same

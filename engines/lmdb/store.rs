@@ -451,7 +451,7 @@ fn translate(doing: &str, path: &Path, error: heed::Error) -> EngineError {
 
 /// A consistent snapshot of a file.
 pub(crate) struct Snapshot {
-    // The transaction belongs to the store, so it must be dropped first.
+    // The transaction belongs to the store, so this field must be dropped before the store.
     read: ReadTxn,
     store: Arc<Store>,
 }

@@ -18,8 +18,9 @@ const RECLAIMED_SIZE: &str = "reclaimed_size";
 /// The format of a file that has only ever stored values inline and unsplit. Release 0.2.0 reads
 /// only this format.
 const WHOLE_VALUES: u64 = 1;
-/// The format of a file that has ever stored a pointer to the value file. Format 2 split values
-/// into parts, but had no pointers. In format 3, no two values shared a sector.
+/// The format of a file that has ever stored a pointer to the value file. Format 2 added values
+/// that are split into parts, and format 3 added pointers. Format 4 lets several values share a
+/// sector of the value file.
 const POINTERS: u64 = 4;
 
 pub(crate) struct MetaRecord {

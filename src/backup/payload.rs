@@ -26,7 +26,7 @@ pub struct Entries {
     pub learners_max: u64,
 }
 
-/// The fields are those of [`AppliedEntry`].
+/// A log entry with the same fields as [`AppliedEntry`].
 #[derive(Clone, PartialEq, Message)]
 pub struct Entry {
     #[prost(message, required, tag = "1")]

@@ -140,7 +140,8 @@ impl WatchStream {
         }
     }
 
-    /// Checks and counts the events in a response that this run caused.
+    /// Checks and counts the events of a watch response, skipping events that this run's writes did
+    /// not cause.
     fn receive(
         &mut self,
         message: Bytes,

@@ -212,7 +212,8 @@ pub struct Load {
     /// The random bytes that values are sliced from.
     pool: Bytes,
     pub seed: u64,
-    /// Watched values start with this number, which distinguishes them from those of other runs.
+    /// A number that starts every watched value, to distinguish this run's values from the values
+    /// of other runs.
     pub mark: u64,
     pub epoch: Instant,
 }

@@ -16,7 +16,7 @@ pub struct Backup {
     pub interval_text: String,
     pub retention_text: String,
     pub public_key: String,
-    /// 0 lets the member choose.
+    /// The memory limit for entries that wait to be shipped. With 0, the member chooses the limit.
     pub backlog_bytes: u64,
     pub interval: Duration,
     /// `None` keeps the backup for ever.

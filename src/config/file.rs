@@ -83,8 +83,8 @@ pub(super) fn parse(
         let is_urls = matches!(slot, Slot::Urls(_));
         slot.set_value(value).map_err(|refusal| match refusal {
             Refusal::Form(what) if is_urls && value.is_string() => ConfigError::FileUrls {
-                // etcd's message names the wrong key here. It is kept, because people search for
-                // etcd's text.
+                // etcd's message names the wrong key here. We repeat the mistake, because people
+                // search for etcd's text.
                 key: match setting.key {
                     "advertise-client-urls" => "advertise-peer-urls",
                     key => key,

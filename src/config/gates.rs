@@ -58,9 +58,9 @@ impl Stage {
 }
 
 gates! {
-    /// Sets every alpha gate that is not set by name.
+    /// Sets every alpha gate that is not set individually.
     AllAlpha = Alpha, false;
-    /// Sets every beta gate that is not set by name.
+    /// Sets every beta gate that is not set individually.
     AllBeta = Beta, false;
     /// The leader compares compaction hashes.
     CompactHashCheck = Alpha, false;

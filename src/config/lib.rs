@@ -97,7 +97,7 @@ impl Config {
         &self.given.extra
     }
 
-    /// Returns those settings for modification.
+    /// Returns a mutable reference to the settings that have no field or method in `Config`.
     pub fn extra_mut(&mut self) -> &mut Extra {
         &mut self.given.extra
     }
@@ -108,8 +108,8 @@ impl Config {
         self.extra().wal_direct_io && !self.storage.unsafe_no_fsync
     }
 
-    /// Whether the client ports serve the web console. By default they do if no other machine can
-    /// reach the member.
+    /// Whether the web console is served on the client ports. By default, the console is served
+    /// only if no other machine can reach the member.
     pub fn console(&self) -> bool {
         self.extra().enable_console
             && (self.extra().console_beyond_loopback || self.is_on_loopback())
@@ -204,7 +204,7 @@ pub type Member = MemberSettings;
 pub struct Raft {
     /// One raft tick and one heartbeat, in milliseconds; > 0.
     pub heartbeat_ms: u64,
-    /// In milliseconds; at least 5 heartbeats, at most 50000.
+    /// The election timeout in milliseconds: at least 5 heartbeats, and at most 50000.
     pub election_ms: u64,
     /// Skip most of the first election wait after a start.
     pub initial_election_tick_advance: bool,
@@ -241,7 +241,8 @@ pub const TRANSPORT_THREADS_MAX: u64 = 256;
 /// The addresses of listeners, and the limits of a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Listen {
-    /// Like every URL list here, sorted as strings and without duplicates.
+    /// The URLs to listen on for peers. Every URL list in this struct is sorted as strings and has
+    /// no duplicates.
     pub peer_urls: Vec<Url>,
     pub client_urls: Vec<Url>,
     /// If not empty, HTTP is served here and `client_urls` serve gRPC alone.
@@ -416,7 +417,7 @@ pub struct Discovery {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Proxy {
     pub mode: ProxyMode,
-    /// How long a member is left out after a failure.
+    /// How long the proxy sends a member no requests after that member has failed.
     pub failure_wait_ms: u64,
     /// How often the members are looked up.
     pub refresh_interval_ms: u64,
@@ -462,7 +463,7 @@ pub struct Auth {
     pub token: AuthToken,
     /// The seconds after which an unused simple token expires; > 0.
     pub token_ttl_s: u64,
-    /// 4..=31.
+    /// The bcrypt cost of password hashes, from 4 to 31.
     pub bcrypt_cost: u32,
 }
 

@@ -307,7 +307,7 @@ pub(super) fn features(config: &Config) -> Result<(), ConfigError> {
 }
 
 /// Checks that `LeaseCheckpointPersist` is only enabled with `LeaseCheckpoint`. As in etcd since
-/// 3.6, checkpoints are persisted whether or not it is enabled.
+/// 3.6, checkpoints are persisted even without `LeaseCheckpointPersist`.
 fn gates(config: &Config) -> Result<(), ConfigError> {
     let checkpoint = config.gates.enabled(Gate::LeaseCheckpoint);
     let persist = config.gates.enabled(Gate::LeaseCheckpointPersist);

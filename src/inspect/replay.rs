@@ -28,8 +28,8 @@ const VALUE_BYTES_MAX: usize = 256;
 const PROGRESS_EVERY: Duration = Duration::from_millis(25);
 /// The timeout for a watch that makes no progress.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Old etcd releases send a progress notification before all events have been sent. On those, a
-/// watch counts as complete only after this long without an event.
+/// Old etcd releases send a progress notification before all events have been sent. With such a
+/// release, a watch counts as complete only after this long without an event.
 const SILENCE_OF_OLD_RELEASES: Duration = Duration::from_secs(1);
 
 pub(crate) struct Replay<'a> {

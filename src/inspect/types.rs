@@ -116,7 +116,7 @@ pub struct KeyInfo {
     pub mod_revision: i64,
     #[serde(with = "decimal")]
     pub version: i64,
-    /// 0 if the key has no lease.
+    /// The ID of the key's lease, or 0 if it has none.
     #[serde(with = "decimal")]
     pub lease: i64,
 }
@@ -346,7 +346,7 @@ pub struct Selection {
 /// invalidate it. Its lists are sorted by key.
 #[derive(Clone, Default, Debug)]
 pub struct Plan {
-    /// A key that has changed since this revision will be left alone.
+    /// Applying the plan skips any key that has changed since this revision.
     pub base: i64,
     pub summary: Summary,
     /// `before` is the key at `base`, and `after` is what it will be. Read the values through

@@ -42,7 +42,8 @@ pub fn generate(proto: &Path, out: &Path) -> Result<(), Box<dyn Error>> {
     fs::write(out.join("json.rs"), json::generate(&descriptors))?;
     tonic_prost_build::configure()
         .bytes(".")
-        // `connect.rs` provides the clients' `connect` instead, behind a feature.
+        // Do not generate the clients' `connect` functions. `connect.rs` defines them behind a
+        // Cargo feature.
         .build_transport(false)
         // Range responses carry the stored bytes without parsing them. See `KeyValueBytes`.
         .extern_path(".mvccpb.KeyValue", "crate::KeyValueBytes")

@@ -11,8 +11,8 @@ use tokio::net::{TcpListener, TcpStream};
 
 /// The interval of TCP keepalive probes, which detect a vanished machine.
 const PROBE: Duration = Duration::from_secs(15);
-/// How long a member's machine may leave data unacknowledged (`TCP_USER_TIMEOUT`). An idle
-/// connection is probed for just as long.
+/// How long a member's machine may leave data or keepalive probes unacknowledged before the
+/// connection is dropped (`TCP_USER_TIMEOUT`).
 const VANISHED: Duration = Duration::from_secs(150);
 /// The delay after a failed `accept`, which usually means that too many files are open.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);

@@ -1,4 +1,4 @@
-//! The order of the steps, and what each needs from those before it.
+//! The order of the steps, and what each step needs from earlier steps.
 
 use std::path::{Path, PathBuf};
 

@@ -83,8 +83,8 @@ fn replay(
         check_signal()?;
         store.replay(slice::from_ref(&entry), members, Timestamp(0))?;
     }
-    // etcd persists the commit index of its last entries only together with the next entries, so
-    // those may still look uncommitted.
+    // Replay the entries that still look uncommitted too. etcd persists a new commit index only
+    // when it writes further entries.
     for entry in tail.pending() {
         if store.tree().index() < end {
             store.replay(slice::from_ref(entry), members, Timestamp(0))?;

@@ -267,7 +267,7 @@ impl ListenerTls {
                 (String::new(), None, ended.to_string())
             }
         };
-        // Names that cannot be read are left out.
+        // If the certificate's alternative names cannot be parsed, log the warning without them.
         let names = leaf.and_then(|leaf| Sans::of(&leaf).ok()).unwrap_or_default();
         let ips: Vec<String> = names.ips.iter().map(ToString::to_string).collect();
         tracing::warn!(

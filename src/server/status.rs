@@ -160,7 +160,8 @@ statuses! {
     proposal_dropped = Unknown "raft proposal dropped" as Overloaded;
 }
 
-/// Go's own error, and none of etcd's, so it keeps its code in the reply to a lock.
+/// Returns Go's context error. It is not an etcd error, so the lock and election services keep its
+/// code instead of changing the code to `Unknown`.
 pub fn deadline_exceeded() -> Status {
     Status::deadline_exceeded("context deadline exceeded")
 }

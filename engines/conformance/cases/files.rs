@@ -42,8 +42,8 @@ pub fn buffered_survives_an_orderly_drop<E: Engine>(open: impl Fn(&Path) -> E) {
     }
 }
 
-/// Not part of [`suite!`](crate::suite), because other projects run the suite on their own engines.
-/// Only Quorate's engines guarantee this behaviour.
+/// Checks the file modes described below. Only Quorate's engines guarantee these modes, so this
+/// case is not part of [`suite!`](crate::suite), which other projects run on their own engines.
 ///
 /// New files are accessible only to their owner, and opening the engine restricts existing files
 /// too. Files that other programs read keep their modes, because an operator may have set the modes
@@ -70,7 +70,7 @@ pub fn only_the_owner_may_use_the_files<E: Engine>(open: impl Fn(&Path) -> E) {
     assert_eq!(get(&engine, Table::Key, b"k").unwrap(), "v");
 }
 
-/// Not part of [`suite!`](crate::suite), because an engine need not implement
+/// This case is not part of [`suite!`](crate::suite), because an engine need not implement
 /// [`row_files`](Engine::row_files).
 ///
 /// Checks that the row files contain both small and large values, even after a reclaim has replaced
@@ -89,7 +89,7 @@ pub fn the_row_files_have_the_rows<E: Engine>(open: impl Fn(&Path) -> E) {
     let mut content = Vec::new();
     for (path, _) in engine.row_files().iter().flat_map(|path| modes(path)) {
         assert!(!path.to_string_lossy().ends_with("lock"), "{}", path.display());
-        // Reading a directory fails, so it counts as empty.
+        // `fs::read` fails on a directory, which then counts as empty.
         content.extend(fs::read(path).unwrap_or_default());
     }
     for value in values {
@@ -112,8 +112,8 @@ fn modes(dir: &Path) -> Vec<(PathBuf, u32)> {
     modes
 }
 
-/// Not part of [`suite!`](crate::suite), because only Quorate's engines guarantee this error
-/// message.
+/// Checks the error for an engine that is in use. Only Quorate's engines guarantee its text, so
+/// this case is not part of [`suite!`](crate::suite).
 ///
 /// An open engine cannot be opened a second time, even after a reclaim has swapped its files. The
 /// error names the directory.

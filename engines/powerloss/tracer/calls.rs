@@ -72,7 +72,7 @@ pub(super) fn stops() -> Vec<SyscallFilter> {
 
 /// A system call in progress, with the data needed to record it on exit.
 pub(super) enum Call {
-    /// A write at `offset`. If `whole` is set, it is the number of bytes written, regardless of the
+    /// A write at `offset`. `whole`, if set, is the number of bytes written, regardless of the
     /// call's return value.
     Write {
         file: Node,

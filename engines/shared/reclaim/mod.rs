@@ -220,7 +220,7 @@ pub struct CommittedView<'v> {
     pub changed: DirtyKeys,
 }
 
-/// How far the copy has got. It covers all tables before `ORDER[table]`, and the keys of
+/// The progress of the copy. All tables before `ORDER[table]` have been copied, as have the keys of
 /// `ORDER[table]` up to and including `key`.
 #[derive(Default)]
 struct Position {

@@ -2,7 +2,7 @@
 //! flaws.
 //!
 //! A new snapshot repairs most flaws, because a restore then reads nothing older. A snapshot cannot
-//! replace the origin or the newest segment, so a flaw in those needs a new history.
+//! replace the origin or the newest segment, so a flaw in either object needs a new history.
 
 use std::time::Duration;
 
@@ -33,8 +33,8 @@ pub(super) struct Pace {
     budget: Budget,
     earned: Instant,
     flaws_in_a_row: u32,
-    /// The earliest time of the next check. It limits a store that corrupts every upload to one
-    /// snapshot per interval.
+    /// The earliest time of the next check. If a store corrupts every upload, this delay limits the
+    /// member to one new snapshot per interval.
     not_before: Instant,
 }
 

@@ -1,9 +1,11 @@
 //! Takes snapshots, merges segments, and runs checks and retention. These tasks never delay the
 //! shipping of segments.
 //!
-//! - A snapshot is due when the entries since the last one exceed both 64 MiB and a third of its
-//!   size. While there are writes, it is also due daily, or twice in a shorter retention period.
-//! - A merge turns 64 segments into one object, and 64 of those into another, up to about 8 MiB.
+//! - A snapshot is due when the entries since the last snapshot exceed both 64 MiB and a third of
+//!   that snapshot's size. While there are writes, a snapshot is also due daily, or twice in a
+//!   shorter retention period.
+//! - A merge turns 64 segments into one object, and 64 such objects into a larger one, up to about
+//!   8 MiB.
 //! - Retention runs hourly. It keeps the newest intact snapshot that is older than the retention
 //!   period, and everything after it.
 

@@ -6,8 +6,8 @@ use std::borrow::Cow;
 use object_store::path::Path;
 use quick_xml::escape::{escape, unescape};
 
-/// Replaces the invalid parts of a name. Quorate's names never contain it, so such an object is
-/// left alone.
+/// The replacement for the invalid parts of a name. Quorate's own object names never contain this
+/// character, so Quorate ignores an object with a sanitised name.
 pub(crate) const UNREADABLE: &str = "\u{fffd}";
 
 /// Converts a path segment to a form that the library accepts.

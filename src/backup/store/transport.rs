@@ -65,7 +65,7 @@ impl Transport {
 
     /// Creates the transport for the service that issues a role's credentials. That service may be
     /// public even if the store is private, so `ca_file` adds to the system's CAs. If the service
-    /// `is_local`, no proxy is used, because it would fetch the role of the proxy's machine.
+    /// `is_local`, no proxy is used, because a proxy would fetch the role of its own machine.
     pub fn to_role(is_local: bool, ca_file: Option<&Path>) -> Result<Self, String> {
         let added = ca_file.map(certificates).transpose()?.unwrap_or_default();
         let builder = builder(!is_local).https_only(!is_local).tls_certs_merge(added);

@@ -84,7 +84,7 @@ pub struct Run {
     #[serde(default)]
     pub reference: bool,
     pub outcome: Outcome,
-    /// The measures. For a failed run, those taken before the failure.
+    /// The run's measurements. A failed run has only the measurements taken before the failure.
     pub measures: Vec<Measure>,
     pub samples: Vec<Sample>,
 }

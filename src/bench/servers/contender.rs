@@ -27,7 +27,8 @@ pub struct Contender {
     pub sampler: Sampler,
     /// The maximum disk space that the server's files may use.
     pub disk_bytes_max: u64,
-    /// The first failure, after which the server is left out.
+    /// The server's first failure. A server that has failed is skipped for the rest of the
+    /// benchmark.
     failed: Option<String>,
 }
 

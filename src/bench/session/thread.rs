@@ -56,7 +56,7 @@ impl Context {
         }
     }
 
-    /// Sends a report to the session. It is dropped if the session has already failed.
+    /// Sends a report to the session. The report is dropped if the session has already failed.
     fn report(&self, report: Report) {
         let _nobody_waits = self.reports.send(report);
     }

@@ -23,7 +23,8 @@ use super::stream::Stream;
 pub use forward::Route;
 pub(crate) use probe::EndpointHealth;
 
-/// The backoff for an endpoint after its first failure. It doubles with each consecutive failure.
+/// The backoff for an endpoint after its first failure. The backoff doubles with each consecutive
+/// failure.
 const PAUSE_FIRST: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The maximum number of idle channels that are kept per server.

@@ -1,7 +1,7 @@
 //! A client for etcd's v2 API: JSON over HTTP/1.1, with or without TLS.
 //!
-//! A [`Client`] sends any [`Request`] to a cluster, such as those for members, users, roles and
-//! statistics. [`Keys`] builds on it to read, write and watch keys.
+//! A [`Client`] sends any [`Request`] to a cluster, for example to manage members, users and roles,
+//! or to read statistics. [`Keys`] builds on the client to read, write and watch keys.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {

@@ -32,8 +32,8 @@ use crate::error::{Code, Error};
 use crate::host::{Host, Visitor};
 use crate::{BoxError, Response, cluster, json};
 
-/// The maximum number of concurrent requests, beyond which they wait. It is needed because their
-/// JSON does not count towards a member's memory budget.
+/// The maximum number of concurrent requests. Further requests wait. The limit is needed because
+/// the requests' JSON does not count towards a member's memory budget.
 const REQUESTS_MAX: usize = 16;
 /// The maximum body size. It fits a base64 value of 3 MiB, twice the default of
 /// `--max-request-bytes`.
@@ -86,8 +86,8 @@ impl Api {
         let mut visitor = session::visitor(&*self.host, &head, token)?;
         visitor.serializable = local.is_some();
         match dispatch(local.unwrap_or(route), &self.plans, &visitor, &body)?.await {
-            // A write keeps its own error, because it says whether the write may have been applied,
-            // which matters more.
+            // A write keeps its original error, which matters more because it says whether the
+            // write may have been applied.
             Err(error) if !matches!(route, "put" | "delete") => {
                 Err(cluster::leader::explain(&visitor, error).await)
             }

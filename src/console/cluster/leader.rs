@@ -10,7 +10,7 @@ use crate::connections::Server;
 use crate::error::{Code, Error};
 use crate::host::Visitor;
 
-/// Whether at least one of the visitor's servers responds, and none of those has a leader.
+/// Whether at least one of the visitor's servers responds, and no responding server has a leader.
 pub async fn is_leaderless(visitor: &Visitor) -> bool {
     let mut answers: FuturesUnordered<_> =
         visitor.servers.iter().map(|server| has_leader(visitor, server)).collect();

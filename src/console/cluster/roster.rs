@@ -165,8 +165,8 @@ impl Asked<'_> {
 }
 
 impl Roster {
-    /// Reads the member list from the visitor's own servers. Later calls prefer those to the
-    /// advertised URLs, which are unreachable through a tunnel.
+    /// Reads the member list from the visitor's own servers. Later calls prefer these servers to
+    /// the advertised URLs, which are unreachable through a tunnel.
     pub async fn read(visitor: &Visitor) -> Result<Self, Error> {
         let answers = join_all(visitor.servers.iter().map(|it| identify(visitor, it))).await;
         let asked = Asked { visitor, answers: visitor.servers.iter().zip(answers).collect() };

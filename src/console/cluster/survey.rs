@@ -315,7 +315,7 @@ async fn scrape(visitor: &Visitor, server: &Server, id: Id) -> Result<Metrics, N
         Ok(metrics) => metrics,
         Err(why) => scrape_elsewhere(visitor, server, id).await.ok_or(why)?,
     };
-    // etcd has no metric for certificate expiry, so it is taken from the TLS connection.
+    // etcd has no metric for certificate expiry, so take the expiry from the TLS connection.
     if metrics.certificates.is_empty()
         && let Some(expires) = server.client.certificate().and_then(|der| expiry(&der))
     {

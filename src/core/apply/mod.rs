@@ -51,7 +51,7 @@ pub struct StateMachine {
     pub now: v2::Timestamp,
     applied: Index,
     term: Term,
-    /// The changes since the last cut, except those to the `key` table.
+    /// The changes since the last cut, except changes to the `key` table.
     ops: Batch,
     /// Whether the next batch has anything to record.
     dirty: bool,
@@ -143,10 +143,10 @@ impl StateMachine {
 
     /// Applies the next entry. Returns `None` if the engine already holds the entry.
     ///
-    /// `values` reads the values that the store has handed to the engine, so it must be opened
-    /// after the last call of [`Store::committed`]. `has_waiter` returns whether a caller on this
-    /// member is waiting for a given request ID. The engine's `sizes` are checked against `quota`
-    /// only for such requests.
+    /// `values` reads the values that the store has handed to the engine, so this reader must be
+    /// opened after the last call of [`Store::committed`]. `has_waiter` returns whether a caller on
+    /// this member is waiting for a given request ID. The engine's `sizes` are checked against
+    /// `quota` only for such requests.
     ///
     /// # Errors
     /// Every error is fatal: the member must stop.

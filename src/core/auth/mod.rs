@@ -225,9 +225,9 @@ impl AuthStore {
 
     /// Whether `user` still has the password that had `stamp` at `revision`.
     ///
-    /// An unchanged auth revision is sufficient. It must be, because each etcd 3.4 member generated
-    /// its own salt, so members migrated from that data have different stamps for the same
-    /// password.
+    /// If the auth revision is unchanged, the stamps are not compared. Each etcd 3.4 member
+    /// generated its own salt, so members migrated from that data have different stamps for the
+    /// same password.
     pub fn has_password(&self, user: &str, stamp: Stamp, revision: u64) -> bool {
         revision == self.revision
             || self.users.get(user).is_some_and(|user| Stamp::of(&user.password) == stamp)

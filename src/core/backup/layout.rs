@@ -72,7 +72,7 @@ pub struct LogName {
     /// Equals `first` for a segment. A segment's name cannot include its end, because all members
     /// that continue a history must race for the same name.
     pub last: u64,
-    /// 0 for a segment, and one more with each merge.
+    /// The merge level: 0 for a segment, and one higher with each merge.
     pub level: u8,
 }
 

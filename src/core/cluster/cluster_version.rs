@@ -71,7 +71,7 @@ pub fn may_change(decided: Option<Version>, target: Option<Version>, own: Versio
 }
 
 /// Whether names, client URLs and versions must be written as requests of the v2 API: members
-/// before 3.5 panic on the newer requests, and members from 3.7 on panic on those of the v2 API.
+/// before 3.5 panic on the newer requests, and members from 3.7 on panic on v2 requests.
 ///
 /// A cluster whose decided version is below 3.5 may have such a member, even if the member did not
 /// answer now. Version 3.0 proves nothing: every cluster begins with it if some members were absent

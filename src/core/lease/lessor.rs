@@ -190,8 +190,8 @@ impl Lessor {
     ///
     /// Below cluster version 3.6, a stored table lacks the checkpoints that other members still
     /// have in memory. If such a member became leader, it would expire a lease early although the
-    /// lease was renewed here. The first renewal therefore withdraws any checkpoint. It does so at
-    /// every cluster version, because the version may have risen since the checkpoint.
+    /// lease was renewed here. The first renewal therefore withdraws any checkpoint. This happens
+    /// at every cluster version, because the version may have risen since the checkpoint.
     pub fn restored(&mut self, leases: impl IntoIterator<Item = (LeaseId, i64, i64)>) {
         self.demote();
         let interval_ms = self.options.checkpoint_interval_ms;

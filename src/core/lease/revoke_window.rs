@@ -5,7 +5,7 @@ use crate::types::{LeaseId, Uptime};
 
 /// The most revokes in flight, and so the most that a client's write has to wait behind.
 pub const REVOKES_IN_FLIGHT: usize = 64;
-/// No further revoke starts while those in flight delete this many keys.
+/// No further revoke starts while the revokes in flight cover at least this many keys.
 const KEYS_IN_FLIGHT: usize = 1000;
 /// The most revokes per tick if the cluster has an etcd member; this is etcd's own rate. etcd
 /// fsyncs its database for each revoke, and a leader does not learn how far a follower has applied.

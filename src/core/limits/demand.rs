@@ -1,4 +1,5 @@
-//! Breaks a request into operations, and finds the names under which a rule charges them.
+//! Breaks a request into operations, and finds the name (a prefix, directory, user or address) to
+//! which a rule charges each operation.
 
 use std::borrow::Cow;
 use std::net::IpAddr;

@@ -4,9 +4,9 @@
 //! the ledger scans each prefix once, and then follows the MVCC history. It looks up the old size
 //! of a changed key in the store, so it needs no per-key memory.
 //!
-//! **Invariant**: a tally has the exact sums of the keys below its cursor, after all changes below
-//! `next`. During a scan the sums are therefore lower bounds, so a refusal based on them is always
-//! correct.
+//! **Invariant**: a tally has the exact sums for the keys that sort before its cursor, and these
+//! sums include every change with a revision older than `next`. During a scan the sums are
+//! therefore lower bounds, so a refusal based on them is always correct.
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -57,13 +57,15 @@ pub fn stored_bytes(
     store.find(key, at).map(|found| bytes_at(store, values, found.modified)).transpose()
 }
 
-/// The usage of one scope, by name. A clone shares its memory.
+/// The usage of one scope, summed per *name*. A key's name is its directory if the limit applies
+/// per directory, and otherwise the scope's prefix. Clones of a tally share memory.
 #[derive(Clone, Debug)]
 pub struct Tally {
     scope: Arc<Scope>,
     sums: OrdMap<Arc<[u8]>, u64>,
-    /// The total usage of the names that did not fit into `sums`. While it is not 0, no name is
-    /// added, because some of that name's keys could be counted here.
+    /// The total usage of the names that did not fit into `sums`. While this total is not 0, `sums`
+    /// accepts no new name: some keys of that name may already be counted here, so its sum would be
+    /// too low.
     uncounted: u64,
     /// The first key that is not scanned yet. `None` after the scan.
     cursor: Option<Arc<[u8]>>,

@@ -161,7 +161,7 @@ impl Buckets {
         }
     }
 
-    /// Forgets the names that are idle, and the calls that no longer wait.
+    /// Removes the buckets of idle names, and the calls that no longer wait.
     pub fn tidy(&mut self, now: Duration) {
         self.by_name.retain(|_, bucket| {
             bucket.advance(now);

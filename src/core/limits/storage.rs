@@ -114,7 +114,7 @@ impl Reservations {
         (tally.used(growth.name) + in_flight + growth.amount) as f64
     }
 
-    /// Whether a further write to `name` should wait for those in flight.
+    /// Whether a further write to `name` should wait for the writes in flight.
     ///
     /// No member sees another's writes in flight, so each could use up the entire remaining quota.
     /// Each member therefore uses only a fraction of the remaining quota at a time.

@@ -3,8 +3,8 @@
 
 use bytes::{Bytes, BytesMut};
 
-/// The size of a shared allocation. It is freed with its last slice, so one slice can pin this many
-/// bytes.
+/// The size of a shared allocation. An allocation is freed only with its last slice, so one slice
+/// can pin this many bytes.
 const SHARED: usize = 4096;
 /// A key or value larger than this gets its own allocation.
 const SHORT: usize = SHARED / 4;

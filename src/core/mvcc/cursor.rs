@@ -39,7 +39,7 @@ impl Meter {
     }
 }
 
-/// The keys of a request that exist at main revision `at`.
+/// The keys in a request's range, as of main revision `at`.
 #[derive(Clone, Copy)]
 pub(super) struct Keys<'a> {
     pub store: &'a Snapshot,

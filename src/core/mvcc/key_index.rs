@@ -136,8 +136,8 @@ pub struct KeyIndex {
     /// The create revision of the oldest generation, whose first put may have been compacted. For a
     /// later generation, the create revision is read from the slot of its first put.
     created: i64,
-    /// A copy of the newest change's version. It saves a put the likely cache miss of reading that
-    /// slot.
+    /// A copy of the newest change's version, so that a put need not read that change's slot, which
+    /// would probably miss the CPU cache.
     newest_version: AtomicI64,
 }
 

@@ -5,7 +5,8 @@
 
 use crate::types::Index;
 
-/// Writing this many v2 nodes takes a few milliseconds, so they do not delay a snapshot.
+/// A v2 tree with up to this many nodes does not delay a snapshot, because writing the tree takes
+/// only a few milliseconds.
 const FEW_V2_NODES: u64 = 2000;
 /// With this many entries between snapshots for each further v2 node, snapshots cost 1 % of the
 /// entries' CPU time.

@@ -57,7 +57,8 @@ impl ApplyWindow {
         self.handed_out + 1
     }
 
-    /// Takes the entries that have become synced, and returns those that were not handed out early.
+    /// Takes newly synced entries, and returns the ones that have not already been handed to the
+    /// applier.
     pub(super) fn sync(&mut self, mut entries: Vec<Entry>) -> Vec<Entry> {
         let Some(last) = entries.last() else { return entries };
         self.synced = Position { term: Term(last.term), index: Index(last.index) };

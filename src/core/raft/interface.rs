@@ -167,7 +167,7 @@ pub struct LeaderChange {
 pub struct Output {
     /// The number to pass to `Node::persisted` once `snapshot`, `entries` and `hard_state` are on
     /// disk, or `None` if nothing has to be synced. A `hard_state` without a number has only a new
-    /// commit index. Raft recovers this index after a crash, so it may reach the disk late.
+    /// commit index. That index may reach the disk late, because raft recovers it after a crash.
     pub number: Option<u64>,
     /// The entries to persist. They replace the raft log from the first of them on.
     pub entries: Vec<raftpb::Entry>,

@@ -227,9 +227,10 @@ impl raft::Storage for Log {
         Ok(self.last())
     }
 
-    /// Returns the offered snapshot. A snapshot that ends before the raft log begins would leave
-    /// its receiver with a gap, and a receiver refuses a snapshot whose membership does not include
-    /// it. In both cases this requests a newer snapshot instead.
+    /// Returns the offered snapshot, or requests a new one if the offer is unusable. That is the
+    /// case if nothing has been offered yet, if the offer ends before the raft log begins (which
+    /// would leave a gap), if it is older than `request_index`, or if its membership lacks the
+    /// receiver `to` (which would refuse it).
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let index = self.offered();
         let members = self.offer.get_metadata().get_conf_state();

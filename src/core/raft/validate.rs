@@ -39,8 +39,8 @@ pub enum StepError {
     BadConfChange { index: u64, source: ConfChangeError },
     #[error("snapshot at {index}: {what}")]
     BadSnapshot { index: u64, what: &'static str },
-    /// The leader has committed entries that this member acknowledged and no longer has. Its raft
-    /// log was lost or cut, so it must stop serving.
+    /// The leader has committed entries that this member acknowledged and no longer has. This
+    /// member's raft log was lost or cut, so the member must stop serving.
     #[error(
         "commit index {commit} is beyond the last entry {last}: this member's log was truncated or lost"
     )]
@@ -252,8 +252,8 @@ pub(super) fn admit(
     let current = message.term == facts.term;
     let followed = message.term > facts.term || (current && !facts.leading);
     match kind {
-        // The sender retries a stamped proposal once its term is over, so it must not be appended
-        // in any later term.
+        // The sender retries a stamped proposal once the stamped term is over, so the original must
+        // not be appended in any later term.
         MsgPropose if message.term != 0 && !(current && facts.leading) => Ok(Verdict::Drop),
         MsgHeartbeat if followed && message.commit > facts.last => {
             Err(StepError::CommitBeyondLog { commit: message.commit, last: facts.last })

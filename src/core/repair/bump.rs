@@ -11,7 +11,7 @@ use crate::types::{Index, Term};
 /// The bump amount in the commands suggested to operators. A cluster at 10,000 writes a second
 /// takes a day to use this many revisions.
 pub const ADVISED_AMOUNT: u64 = 1_000_000_000;
-/// The largest bump. It leaves room for thousands of recoveries in a revision's 63 bits.
+/// The largest bump. A revision's 63 bits have room for thousands of bumps of this size.
 pub const AMOUNT_MAX: u64 = 1_000_000_000_000_000;
 
 /// A bump that an operator has requested, and that the next start has to apply.

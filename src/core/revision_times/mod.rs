@@ -109,7 +109,7 @@ impl RevisionTimes {
     }
 
     /// Records a sample of a member that has a leader and nothing to apply. Returns false if the
-    /// member is not idle or may have missed something. It then needs a read index and
+    /// member is not idle or may have missed something. The caller then needs a read index and
     /// [`Self::confirm`].
     #[must_use]
     pub fn note_idle(&mut self, now: Sample) -> bool {
@@ -122,7 +122,8 @@ impl RevisionTimes {
         self.is_following
     }
 
-    /// Records that the member has no leader. It may already have been cut off for `unnoticed_ms`.
+    /// Records that the member has no leader. The member may already have been cut off for
+    /// `unnoticed_ms`.
     pub fn note_cut_off(&mut self, unnoticed_ms: u64) {
         if std::mem::take(&mut self.is_following) {
             self.presumed = self.presumed.saturating_sub_unsigned(unnoticed_ms).max(self.confirmed);

@@ -28,7 +28,8 @@ impl Store {
     /// order; `now` is this member's own time.
     ///
     /// # Errors
-    /// If the request is refused. It still counts as applied, and has changed nothing in the tree.
+    /// Fails if the request is refused. A refused request still counts as applied, and has changed
+    /// nothing in the tree.
     pub fn apply(&mut self, request: &V2Request, now: Timestamp) -> Result<Reply, Error> {
         let path = Path::new(&request.path);
         if matches!(&*request.method, "PUT" | "POST" | "DELETE") && !path.is_of_members() {

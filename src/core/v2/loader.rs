@@ -19,9 +19,9 @@ pub(super) struct Loader {
 }
 
 impl Loader {
-    /// Adds a node. A snapshot can contain a path twice, because it replaces every invalid UTF-8
-    /// byte with the same character. The later node then wins, except that a file never replaces a
-    /// directory, whose children would lose their parent.
+    /// Adds a node. A snapshot can contain a path twice, because its encoding replaces every
+    /// invalid UTF-8 byte with the same character. The later node then wins, except that a file
+    /// never replaces a directory, whose children would lose their parent.
     pub fn put(&mut self, path: Path, node: Node) {
         if self.count % LEAF >= LEAF / 2 || self.deferred.iter().any(|(other, _)| *other == path) {
             self.deferred.push_back((path, node));

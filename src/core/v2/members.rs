@@ -137,8 +137,8 @@ impl Store {
         }
     }
 
-    /// Applies a conf change, unless it is refused. It is validated against the members in the
-    /// tree, because an engine written by etcd may already hold later changes.
+    /// Applies a conf change, unless it is refused. The change is validated against the members in
+    /// the tree, because an engine written by etcd may already hold later changes.
     pub fn follow_change(&mut self, change: &raftpb::ConfChange) {
         let mut members = self.members();
         let id = MemberId(change.node_id);

@@ -1,6 +1,6 @@
 //! Serialises the store in etcd's JSON format, as held in `.snap` files.
 //!
-//! The JSON takes as much memory as the tree, so it is written and read in chunks.
+//! The JSON takes as much memory as the tree, so the JSON is written and read in chunks.
 
 use std::borrow::Cow;
 use std::io;

@@ -140,9 +140,9 @@ impl Hub {
         (readers, index)
     }
 
-    /// Lets other scans run after the first step of `scan` has found a large revision. Watchers
-    /// that do not need that revision return to `ready`. Returns the streams of the remaining
-    /// watchers; the scan may be dropped once these streams are closed.
+    /// Lets other scans run after `scan` has found a revision whose events do not fit into its
+    /// first step. Watchers that do not need that revision return to `ready`. Returns the streams
+    /// of the remaining watchers; the scan may be dropped once these streams are closed.
     pub fn set_aside(&mut self, scan: &Scan) -> Vec<StreamId> {
         self.allow_next_scan(scan);
         let mut streams = Vec::new();
@@ -193,8 +193,8 @@ impl Hub {
                 continue;
             }
             let is_sent = matched.is_empty() || {
-                // The stream had capacity when the scan began, so it gets at least one response.
-                // Otherwise its synced watchers could use up that capacity every time.
+                // Send at least one response, because the stream had capacity when the scan began.
+                // Otherwise the stream's synced watchers could use up that capacity every time.
                 let has_room = served.insert(stream) || self.has_capacity(stream);
                 let room = if has_room { usize::MAX } else { 0 };
                 self.tell(slot, scan.current, matched, &mut payloads, room, history)

@@ -205,8 +205,8 @@ struct Stream {
     /// drained since.
     last_out: usize,
     blocked: BTreeSet<(u64, Slot)>,
-    /// The scan of a large revision, for which the stream's other unsynced watchers wait, because
-    /// each such scan holds memory.
+    /// The running scan, if any, of a revision whose events did not fit into one scan step. The
+    /// stream's other unsynced watchers wait for this scan, because each such scan holds memory.
     large_scan: Option<u64>,
     /// The number of watchers that requested progress notices.
     notified: usize,

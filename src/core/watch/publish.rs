@@ -52,8 +52,9 @@ impl Hub {
             for group in touched.drain(..) {
                 let first = self.watcher_mut(group.first);
                 let (stream, matched) = (first.stream, std::mem::take(&mut first.matched));
-                // `room` caps the memory of a new payload. A larger revision would shrink the
-                // windows of all streams, so it is left to a scan, which can wait for memory.
+                // `room` caps the memory of a new payload. A larger payload would shrink the
+                // windows of all streams, so its revision is left to a scan, which can wait for
+                // memory.
                 let room =
                     if self.has_capacity(stream) { WINDOW_MIN.max(self.spare / 2) } else { 0 };
                 if self.tell(group.first, main, matched, &mut payloads, room, history) {

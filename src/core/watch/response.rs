@@ -128,7 +128,7 @@ impl<E> Response<E> {
     }
 }
 
-/// The length of the field `watch_id`. Like every field, it is left out if it is 0.
+/// Returns the encoded length of the field `watch_id`. Protobuf omits a field whose value is 0.
 fn id_len(id: i64) -> usize {
     if id == 0 { 0 } else { int64::encoded_len(WATCH_ID, &id) }
 }

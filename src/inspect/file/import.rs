@@ -29,7 +29,8 @@ pub struct ImportRequest {
     pub drop_leases: bool,
     /// Accepts output of etcdctl in which no key has a value.
     pub empty_values: bool,
-    /// Deletes the keys of the prefix that the file lacks, and changes no key that has a lease.
+    /// Deletes every key under the prefix that is missing from the file. Keys with a lease are
+    /// never changed.
     pub prune: bool,
 }
 

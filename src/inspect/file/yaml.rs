@@ -189,7 +189,7 @@ pub fn parse(mut text: Text<'_>, is_guess: bool, sink: &mut Sink<'_>) -> Result<
         None
     });
     for event in Parser::new_from_iter(letters.fuse()) {
-        // A read error looks like EOF to the parser, so it has to be checked first.
+        // Check for a read error first, because the parser sees such an error as EOF.
         failure.take().map_or(Ok(()), Err)?;
         let (event, span) =
             event.map_err(|it| format!("line {}: {}", it.marker().line(), message(&it.info())))?;

@@ -240,9 +240,9 @@ impl Resolver {
     ///
     /// A negative answer (NXDOMAIN or no records) from a later server is accepted only once the
     /// first server has failed, because a public standby for a slow internal server knows no
-    /// internal names. It is accepted at once if a later server has records of another type for the
-    /// name, which sets `standby_knows`. Otherwise every host without an IPv6 address would wait
-    /// for a dead first server to time out.
+    /// internal names. The negative answer is accepted at once if a later server has records of
+    /// another type for the name, which sets `standby_knows`. Otherwise every host without an IPv6
+    /// address would wait for a dead first server to time out.
     async fn query(
         &self,
         name: &str,

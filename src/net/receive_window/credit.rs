@@ -2,8 +2,8 @@
 //!
 //! h2 needs a large connection window, because every stream that waits for memory occupies part of
 //! the window. A client that was granted the entire window could fill it through large stream
-//! windows, before learning that those have shrunk. So h2's window updates are intercepted here,
-//! and passed to the client in small portions.
+//! windows, before learning that the stream windows have shrunk. So h2's window updates are
+//! intercepted here, and passed to the client in small portions.
 
 /// The maximum number of bytes that a client may send without a further window update.
 pub const CREDIT_MAX: usize = 4 << 20;

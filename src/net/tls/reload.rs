@@ -1,9 +1,9 @@
 //! Checks the TLS files for changes when a client connects, and rebuilds the state that is derived
 //! from them.
 //!
-//! A check calls `stat` on each file and reads those that changed. It is due one second after the
-//! last check. The first connection after that starts it on a blocking thread, and concurrent
-//! connections wait for the same check.
+//! A check calls `stat` on each file and reads the files that changed. The next check is due one
+//! second later. The first connection after that time starts the check on a blocking thread, and
+//! concurrent connections wait for the same check.
 //!
 //! So no connection is accepted with files that are more than a second out of date, an idle member
 //! does no work, and a connection storm costs one check per second. A hung disk delays a handshake

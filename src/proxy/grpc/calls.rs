@@ -316,8 +316,7 @@ impl Calls {
         call.forward(methods::LEASE_REVOKE).await
     }
 
-    /// Forwards `LeaseTimeToLive`, and returns only those of the lease's keys that are in the
-    /// namespace.
+    /// Forwards `LeaseTimeToLive`, and removes the keys outside the namespace from the response.
     pub(crate) async fn time_to_live(&self, call: &Call<'_>) -> Answer {
         let reply = call.forward(methods::LEASE_TIME_TO_LIVE).await?;
         if self.namespace.is_all() {

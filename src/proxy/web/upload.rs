@@ -1,8 +1,8 @@
 //! A replayable streaming request, whose client keeps sending while a member already responds, as
 //! in a watch.
 //!
-//! The start of the request is buffered until a member has accepted it. If a member refuses the
-//! request, it is replayed to another member.
+//! The start of the request is buffered until a member has accepted it. A request that one member
+//! refuses is replayed to another member.
 
 use std::pin::Pin;
 use std::sync::Arc;

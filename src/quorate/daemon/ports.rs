@@ -146,8 +146,8 @@ pub(super) fn connections_max() -> Result<usize, StartError> {
     spare_files().map(|files| files - peer_share(files))
 }
 
-/// Returns the connection limit of the peer port. It is separate, so that clients cannot lock peers
-/// out.
+/// Returns the connection limit of the peer port. The peer port has its own limit, so that clients
+/// cannot lock peers out.
 pub(super) fn peer_connections_max() -> Result<usize, StartError> {
     spare_files().map(|files| PEER_CONNECTIONS_MIN + peer_share(files))
 }

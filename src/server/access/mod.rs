@@ -6,11 +6,11 @@
 //! the raft log.
 //!
 //! A method can be served only if its request type declares where it is authorised (`AuthorizeAt`).
-//! The check at apply uses the user name and auth revision in the entry. It matches etcd's exactly,
-//! because members that decided differently would diverge.
+//! The check at apply uses the user name and auth revision in the entry. This check matches etcd's
+//! exactly, because members that decided differently would diverge.
 //!
 //! Permissions are merged into intervals when users or roles change, so the check of a put
-//! allocates nothing. With authentication off, it is a single branch.
+//! allocates nothing. With authentication off, the check is a single branch.
 
 mod denial_log;
 mod login;
@@ -179,9 +179,9 @@ impl Access {
     /// Returns the caller that `credentials` identify, or `None` if this member does not know the
     /// token.
     fn known(&self, credentials: Credentials<&str>) -> Option<Principal> {
-        // As in etcd, the auth revision is read before the token is looked up. If a later revision
-        // invalidates the token, the caller's revision is then too old for every state in which the
-        // token is invalid.
+        // Read the auth revision before looking up the token, as etcd does. If the token is
+        // invalidated after the lookup, the caller then carries an auth revision from before that
+        // change, and is refused as outdated.
         let now = self.member.published();
         if !now.auth.enabled() {
             return Some(Principal::NOBODY);
@@ -198,8 +198,8 @@ impl Access {
     }
 
     /// Waits until this member has applied the login that issued `token`. Returns false if the
-    /// token refers to no login, or if the wait fails. A `NotServing` error is returned to the
-    /// caller, because another member may still accept the token.
+    /// token refers to no login, or if the wait fails. The exception is `NotServing`, which is
+    /// returned as an error so that the client can try its token on another member.
     async fn login_applied(&self, token: &str) -> Result<bool, Status> {
         // If another member has already responded to the login, its entry was committed before this
         // call, so a read index covers it. Waiting for the index in the token would be wrong,

@@ -321,8 +321,8 @@ impl Peer {
         undelivered(&self.net, self.id, held);
     }
 
-    /// Handles the peer's response that this member was removed. It is ignored unless the peer is a
-    /// member.
+    /// Handles the peer's response that this member was removed. The response is ignored unless the
+    /// peer is a member.
     pub(super) fn told_of_removal(&self, error: &dyn std::error::Error) {
         if self.dial {
             self.net.removed(self.id, error);

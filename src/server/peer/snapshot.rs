@@ -11,7 +11,8 @@
 //!
 //! 1. The leader's peer receives a `MsgSnap` from raft.
 //! 2. The applier commits all applied entries to the engine (`actors/applier/snapshot_export.rs`).
-//!    A single view of the engine is written as a bbolt file. It may be newer than raft's offer.
+//!    A single view of the engine is written as a bbolt file. The view may be newer than raft's
+//!    offer.
 //! 3. The receiver stores the file as `INDEX.snap.db`, and passes the message to raft.
 //! 4. If raft accepts it, the WAL writer writes the `.snap` file, the WAL record and the hard
 //!    state, and syncs each in this order.

@@ -51,8 +51,8 @@ impl<'a> Cluster<'a> {
         let is_always_alone =
             survey.is_sole_voter() && survey.members.len() + survey.removed.len() == 1;
         if finding.is_founded_apart() {
-            // The member's directory was empty when it founded a cluster, so the IDs in it may not
-            // be those of its real cluster.
+            // The member's directory was empty when the member founded a cluster, so the stored IDs
+            // may not belong to the member's real cluster.
             survey = Survey { is_empty: true, ..Survey::default() };
         } else if finding.is_rollback()
             && is_always_alone
@@ -214,9 +214,9 @@ impl<'a> Cluster<'a> {
 
     /// Returns the accepted rollback whose copy can repair `finding` without a barrier, if any.
     ///
-    /// A barrier makes up for lost votes and acknowledgements, and the operator has given up those
-    /// from before the accepted copy. So no barrier is needed unless something shows that the
-    /// cluster has made progress since.
+    /// A barrier makes up for lost votes and acknowledgements. By accepting a copy, the operator
+    /// has given up all votes and acknowledgements from before the acceptance. So no barrier is
+    /// needed unless something shows that the cluster has made progress since.
     fn accepted_copy(&self, finding: &Finding) -> Option<AcceptedRollback> {
         let is_named = |it: &AcceptedRollback| {
             self.awaits().map_or(finding.is_rollback(), |id| id == it.source)

@@ -44,7 +44,7 @@ pub struct PeerState {
     /// The witness reports that this member has recorded, by member ID.
     #[serde(default)]
     pub witnessed: Vec<(u64, String)>,
-    /// The mounts that those members have reported.
+    /// The mounts that the members in `witnessed` have reported.
     #[serde(default)]
     pub mounts: Vec<(MemberId, Mounts)>,
     #[serde(default)]

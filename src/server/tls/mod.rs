@@ -274,7 +274,7 @@ impl Server {
     /// Performs the handshake. The caller enforces the timeout, see [`HANDSHAKE_TIMEOUT`].
     ///
     /// # Errors
-    /// Returns why the other side was refused. It has already been sent a TLS alert.
+    /// Returns why the other side was refused. A TLS alert has already been sent to that side.
     pub async fn accept<IO>(&self, io: IO) -> Result<AcceptedTls<IO>, HandshakeFailure>
     where
         IO: AsyncRead + AsyncWrite + Unpin,

@@ -494,7 +494,7 @@ impl Wal {
         prepared.file.sync_data().map_err(FileError::at("sync", &prepared.path))?;
         self.disk.rename(&prepared.path, &path).map_err(FileError::at("rename", &prepared.path))?;
         self.disk.sync_dir(&self.dir).map_err(FileError::at("sync", &self.dir))?;
-        // The lock belongs to the open file, so it survives the rename.
+        // The lock belongs to the open file, so the lock survives the rename.
         self.segments.push_back(Segment { name, path, file: prepared.file });
         self.tail_at = header_bytes;
         self.tail_zeroed = prepared.zeroed;

@@ -24,8 +24,8 @@ const READ_BYTES: usize = 256 << 10;
 pub struct RecoveredWal {
     /// The member ID and the cluster ID.
     pub metadata: walpb::Metadata,
-    /// The last hard state in the WAL, or all zero if there is none. Its commit index can be behind
-    /// the engine's applied index, because it is synced only together with other records.
+    /// The last hard state in the WAL, or all zero if there is none. Its commit index is synced
+    /// only together with other records, and so can be behind the engine's applied index.
     pub hard_state: raftpb::HardState,
     /// The entry at the index of `start`, if the WAL holds it.
     pub start_entry: Option<raftpb::Entry>,

@@ -14,8 +14,7 @@ use super::Metrics;
 const RECENT: Duration = Duration::from_secs(3600);
 /// The maximum number of clients tracked. Beyond it, the certificate that expires last is evicted.
 const CLIENTS_MAX: usize = 1024;
-/// How long before its expiry a certificate or CA is logged. These thresholds match those of the
-/// alerts.
+/// How long before its expiry a certificate or CA is logged. The alerts use the same thresholds.
 const LEAF_WARNING_S: i64 = 7 * 86_400;
 const CA_WARNING_S: i64 = 30 * 86_400;
 

@@ -781,8 +781,8 @@ impl KindTable {
 
 macro_rules! request_kinds {
     ($($kind:ident)*) => {
-        /// The kind of a request or log entry. The names are those of the fields in
-        /// `InternalRaftRequest`, and of a few kinds that are not in the raft log.
+        /// The kind of a request or log entry. The kinds are named after the fields of
+        /// `InternalRaftRequest`, except for a few kinds that are not in the raft log.
         #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
         pub enum RequestKind {
             $($kind,)*

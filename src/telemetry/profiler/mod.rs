@@ -102,7 +102,7 @@ fn counted(stacks: &Stacks, names: &BTreeMap<i32, String>, found: &[ThreadStack]
     builder.pack()
 }
 
-/// The number of threads by name.
+/// Returns the number of threads that have each thread name.
 pub fn thread_counts(encoding: Encoding) -> Vec<u8> {
     let mut names = BTreeMap::<String, i64>::new();
     for name in other_threads().into_values() {

@@ -1,5 +1,5 @@
-//! Formats matches as human-readable text. Keys and names come from clients, so they are all
-//! escaped.
+//! Formats the audit entries that match a search as human-readable text. Keys, user names and role
+//! names come from clients, so they are all escaped.
 
 use jiff::Timestamp;
 use quorate_inspect::span::prefix_end;

@@ -72,7 +72,8 @@ impl Window {
         for member in &cluster.members {
             let (name, start_time) = (member.called(), member.start_time());
             let status = cluster.inside().find(|(it, _)| it.id == member.id).map(|(_, it)| it);
-            // etcd derives its start time from the wall clock, so it can move by a second.
+            // etcd derives its start time from the wall clock, so the reported start time can move
+            // by a second.
             let has_restarted = |old: &Streak| {
                 old.start_time.zip(start_time).is_some_and(|(old, new)| new - old > 1.5)
             };

@@ -106,8 +106,8 @@ impl Model {
         let asked: Vec<Vec<u8>> =
             universe().into_iter().filter(|at| in_range(at, key, range_end)).collect();
         if asked.is_empty() {
-            // Another test records etcd's result for empty ranges. It never permits more than the
-            // result for the start key alone.
+            // Another test records etcd's result for empty ranges. etcd never permits an empty
+            // range unless it permits the start key alone.
             let operation = if write { Operation::Write } else { Operation::Read };
             let ranges = self.store.permitted[&caller.username].ranges(operation);
             return granted(self.may(caller, write, key) && ranges.cover(key, range_end));

@@ -141,8 +141,8 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Adds the next leaf. Returns `None` if the leaf is malformed, or its keys do not all come
-    /// after those of the previous leaf.
+    /// Adds the next leaf. Returns `None` if the leaf is malformed, or if its keys do not all sort
+    /// after the previous leaf's keys.
     pub fn add(&mut self, saved: &SavedLeaf<'_>) -> Option<()> {
         let histories = saved.histories.iter().map(|history| history.read().map(Arc::new));
         let leaf = Leaf::checked(&saved.block, histories.collect::<Option<_>>()?)?;

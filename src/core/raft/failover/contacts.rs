@@ -43,15 +43,16 @@ impl Contacts {
         self.dropped.insert(id, 0);
     }
 
-    /// Whether a quorum remains without the links that have just gone down. If not, the network has
-    /// failed rather than the leader, which may be reachable again in a moment.
+    /// Whether this member and the voters whose links have not gone down recently form a quorum. If
+    /// they do not, the likely cause is a network failure, and the leader may be reachable again in
+    /// a moment.
     pub fn has_steady_quorum(&self) -> bool {
         let steady = self.silent.keys().filter(|id| !self.dropped.contains_key(id)).count();
         2 * (steady + 1) > self.silent.len() + 1
     }
 
-    /// Resets the silence counters on a new leader, because as a follower it did not hear from
-    /// other followers.
+    /// Resets the silence counters when this member becomes leader. Followers send each other no
+    /// messages, so the counts from its time as a follower mean nothing.
     pub fn elected(&mut self) {
         self.silent.clear();
     }

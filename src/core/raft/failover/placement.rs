@@ -2,8 +2,9 @@
 //! higher priority.
 //!
 //! A member is *late* at a tick if its disk still lacks an entry that was committed at the previous
-//! tick. That shows that a faster quorum exists, and needs no new message type, so it also works
-//! with etcd members. A leader is not late while it applies such entries ahead of its disk.
+//! tick. Lateness shows that a faster quorum exists. Detecting it needs no new message type, and so
+//! works with etcd members too. A leader is not late while it applies such entries ahead of its
+//! disk.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -101,7 +101,8 @@ impl Node {
             });
         } else if let Some(last) = self.pending.back_mut() {
             // A new commit index alone need not be on disk. But acknowledging `number` to the raft
-            // crate also acknowledges all earlier outputs, so it has to wait for them.
+            // crate also acknowledges all earlier outputs, so defer the acknowledgement until they
+            // are persisted.
             last.covers = number;
         } else {
             self.raw.on_persist_ready(number);

@@ -181,7 +181,8 @@ impl Handler<ConfChanged> for RaftActor {
         }
         self.publish_status();
         match answer {
-            // No peer is left to repeat the commit index after a crash, so it is synced first.
+            // Sync the commit index before replying, because no peer is left to repeat that index
+            // after a crash.
             Some((proposer, result)) if self.is_sole_voter() => {
                 let synced = self.deps.wal.send(SyncCommit(None)).into_actor(self);
                 ctx.spawn(synced.map(move |_, _, _| proposer.answer(result)));

@@ -164,7 +164,7 @@ impl RaftActor {
             self.step(message);
         }
         if self.node.is_fenced() {
-            // Hold this member's own writes. It cannot apply them while fenced, so they would take
+            // Hold this member's own writes. A fenced member cannot apply them, so they would take
             // effect without a reply.
             return;
         }

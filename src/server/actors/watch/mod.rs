@@ -106,7 +106,7 @@ struct Delivered;
 #[rtype(result = "()")]
 pub struct Close(pub StreamId);
 
-/// The scan of a large revision is done.
+/// Reports a finished scan of a revision whose events did not fit into one scan step.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Scanned(Scan, Reservation);
@@ -124,8 +124,8 @@ pub const NO_FLOW: Flow = Flow { user: u64::MAX, connection: u64::MAX };
 struct Stream {
     responses: outbox::Sender,
     flow: Flow,
-    /// Keeps the scan of a large revision running. The scan is abandoned once all of its streams
-    /// have dropped their senders.
+    /// Keeps alive the scan of a revision whose events did not fit into one scan step. The scan is
+    /// abandoned once every stream that waits for it has dropped this sender.
     large_scan: Option<mpsc::Sender<()>>,
     /// Resumes the task that reads the client's requests. Set while that task waits for capacity.
     reader: Option<oneshot::Sender<()>>,
@@ -276,21 +276,21 @@ impl WatchHub {
         self.update_hub(ctx);
         self.hub.end_scan(scan, &self.retention.history());
         self.send_responses(Some(&Arc::new(memory)));
-        // Refresh the hub's estimate of free memory. The hub has deducted payloads that the scan's
-        // reservation already covers.
+        // Correct the hub's estimate of free memory. The hub has just deducted the scan's payloads
+        // from the estimate, although the scan's reservation had already accounted for them.
         self.update_hub(ctx);
         self.run_effects(ctx);
     }
 
-    /// Queues a one-byte reservation while the memory pool is overdrawn, because stalled
-    /// connections are closed only while a reservation is waiting. With very many streams, even
-    /// minimum windows can overdraw the pool.
+    /// Gets stalled connections closed while the memory pool is overdrawn. They are closed only
+    /// while a reservation is waiting, so this queues a one-byte reservation. With very many
+    /// streams, even minimum windows can overdraw the pool.
     fn wait_out_overdraft(&mut self, ctx: &mut Context<Self>) {
         let pool = &self.shared.scheduler.watch;
         if !self.is_overdrawn && pool.used() > pool.capacity() {
             self.is_overdrawn = true;
-            // Use a flow that holds no memory, so that only other flows count as blocking the
-            // reservation.
+            // Every flow that holds memory has to count as blocking this reservation, so reserve
+            // under a separate flow that holds none.
             let (pool, flow) = (pool.clone(), Flow { connection: u64::MAX - 1, ..NO_FLOW });
             let room = async move { drop(pool.reserve(flow, 1).await) };
             ctx.spawn(room.into_actor(self).map(|(), this, _| this.is_overdrawn = false));

@@ -222,8 +222,8 @@ impl Account {
         Some(CallGuard(self.clone()))
     }
 
-    /// Waits until this connection should be closed. The connection's own task must poll this
-    /// future, because it also runs the stall detection.
+    /// Waits until this connection should be closed. This future also runs the stall detection, so
+    /// the connection's own task must poll it.
     pub async fn ended(&self) -> CloseMode {
         while self.stays() {
             self.end_changed().await;

@@ -28,7 +28,7 @@ pub async fn websocket() -> Extensions {
     let io = TokioIo::new(tokio::io::join(SAMPLE, tokio::io::sink()));
     let mut builder = http1::Builder::new();
     builder.preserve_header_case(true).half_close(true).header_read_timeout(None);
-    // After a failure the names are in title case, which is valid too.
+    // Ignore a failure: the header names are then sent in title case, which is valid too.
     builder.serve_connection(io, keep).await.ok();
     parsed.into_inner().unwrap_or_default()
 }

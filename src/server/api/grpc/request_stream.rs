@@ -53,8 +53,8 @@ where
             {
                 let request = Q::decode(message);
                 buffer.advance(PREFIX + length);
-                // Free the buffer when it is empty or has grown for a large request. Copying the
-                // remainder is cheap, because it is less than one frame.
+                // Free the buffer when it is empty or has grown for a large request. The remainder
+                // is less than one frame, so copying it is cheap.
                 if buffer.is_empty() || length > PART_MAX {
                     *buffer = BytesMut::from(&buffer[..]);
                 }

@@ -154,8 +154,8 @@ impl Check {
             Check::NonLearner if member.is_learner() => Err("not supported for learner".into()),
             Check::DataCorruption | Check::NonLearner => Ok(()),
             Check::SerializableRead => member.read(true).await,
-            // A sole member still serves reads while its disk hangs. It is not ready, though,
-            // because every write would block.
+            // A sole member still serves reads while its disk hangs. The member is not ready,
+            // though, because every write would block.
             Check::LinearizableRead => {
                 member.log_disk().await?;
                 member.read(false).await

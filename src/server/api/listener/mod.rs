@@ -80,8 +80,8 @@ impl Options {
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(120);
 /// TCP keep-alive on accepted connections.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
-/// The limit on unsent bytes in a gRPC client's socket (`TCP_NOTSENT_LOWAT`). It is low because a
-/// small response has to queue behind those bytes.
+/// The limit on unsent bytes in a gRPC client's socket (`TCP_NOTSENT_LOWAT`). The limit is low
+/// because a small response has to queue behind the unsent bytes.
 const UNSENT_MAX: u32 = 128 << 10;
 
 /// The services of a listener.

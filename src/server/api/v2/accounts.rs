@@ -214,7 +214,8 @@ async fn enable(member: &Arc<Member>, method: &Method) -> Answer {
             if accounts.are_enabled() {
                 return Err(AccountError::Enabled.into());
             }
-            // Without a quorum, the member does not know whether a user exists.
+            // If the linearizable read fails, report that there is no root user: without a quorum,
+            // the member cannot confirm that one exists.
             let newest = newest(member).await.map_err(|_| AccountError::NoRootUser)?;
             if Accounts(&newest).check_enable()? {
                 let guest = put_role(&Role::unlimited(GUEST), false);
@@ -318,7 +319,8 @@ async fn put_a_user(access: &Arc<Access>, name: &str, sent: SentUser) -> Answer 
         Ok(user) if is_update || roles.is_empty() => {
             (user.changed(hash, &grant, &revoke)?, true, StatusCode::OK)
         }
-        // If the user exists, the entry fails when it is applied, regardless of the lookup above.
+        // Propose a creation even if the lookup above found the user. The entry fails at apply if
+        // the user exists by then.
         _ => {
             let status = if roles.is_empty() { StatusCode::CREATED } else { StatusCode::OK };
             let roles = (!roles.is_empty()).then_some(roles);

@@ -22,7 +22,7 @@ use crate::state::limiter::{Holder, Receipt, WatchTicket};
 const POLL: Duration = Duration::from_millis(100);
 
 /// Returns the 429 response for a request that a limit rejected. The v2 API has no error code for
-/// this, so it uses the code of an internal error, which makes clients retry later.
+/// this, so the response has the code of an internal error, which makes clients retry later.
 pub fn refusal(status: &Status) -> Response {
     let mut response = refused(&Error::of_request(Code::RaftInternal, status.message()));
     *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;

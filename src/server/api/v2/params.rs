@@ -44,7 +44,7 @@ impl Call {
     ) -> Result<Self, Error> {
         let path = Path::of_client(key);
         // Only PUT and POST are limited. A POST creates its key one level deeper, and etcd may have
-        // created deeper keys still, so those must stay readable and deletable.
+        // created deeper keys still. Such keys must stay readable and deletable.
         let is_too_deep =
             matches!(*method, Method::PUT | Method::POST) && path.depth() >= Path::DEPTH_MAX;
         let is_read = matches!(*method, Method::GET | Method::HEAD);

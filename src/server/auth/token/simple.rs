@@ -71,8 +71,7 @@ impl SimpleTokens {
 
     fn shard(&self, token: &str) -> &RwLock<Shard> {
         let hash = BuildHasherDefault::<FxHasher>::default().hash_one(token);
-        // The shard is picked by other hash bits than those that pick the bucket within the shard's
-        // map.
+        // Pick the shard with hash bits that the shard's map does not use to pick a bucket.
         &self.shards[(hash >> 32) as usize % self.shards.len()]
     }
 

@@ -27,7 +27,8 @@ const QUESTION_MAX: usize = 1 << 10;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The bytes that the requesting member reads for a slice.
 pub(super) const SLICE_BYTES: usize = 1 << 20;
-/// A peer may read more, because it may still hold rows that the requesting member has compacted.
+/// The most bytes that a peer reads for a slice. A peer may still hold rows that the requesting
+/// member has compacted, so its limit is higher.
 const PEER_SLICE_BYTES: usize = 4 * SLICE_BYTES;
 
 #[derive(Serialize, Deserialize)]

@@ -44,7 +44,7 @@ pub struct RaftView {
     /// A copy of `leader` for tasks that wait for a change. It is set just before they are woken,
     /// so that new callers do not overtake them.
     announced: AtomicU64,
-    /// Wakes those tasks.
+    /// Wakes the tasks that wait for a change of leader.
     changed: Notify,
     times: Mutex<Times>,
 }

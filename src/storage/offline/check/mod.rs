@@ -236,8 +236,8 @@ fn check_agreement(
     }
 }
 
-/// Checks those files of the snapshot `start` that are needed by an engine with the applied index
-/// `applied`.
+/// Checks the files of the snapshot `start`, skipping any that an engine at index `applied` does
+/// not need.
 fn check_start(dir: &Path, wal: &Path, start: &walpb::Snapshot, applied: u64, report: &mut Report) {
     let snapshots = snapshots_of(dir);
     if let Err(error) = check_newest_snapshot(&snapshots, wal, start, applied, report) {

@@ -195,7 +195,8 @@ fn while_checked<T>(
         let checked = checking.map(|checking| checking.join().expect("the thread does not panic"));
         (done, checked)
     });
-    // For a corrupt file, a SHA-256 mismatch is the clearest error, so it takes precedence.
+    // For a corrupt file, a SHA-256 mismatch is the clearest error, so the mismatch takes
+    // precedence.
     if !failed.load(Ordering::Relaxed) {
         checked.transpose()?;
     }

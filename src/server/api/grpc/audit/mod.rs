@@ -1,6 +1,6 @@
 //! The audit records of v3 calls. `call.rs` creates one for each call. A new method is always
-//! logged, unless [`class_of`] classifies it as a read or as routine. It does not compile until
-//! `subject.rs` defines which keys and names of its request are logged.
+//! logged, unless [`class_of`] classifies it as a read or as routine. A new method does not compile
+//! until `subject.rs` defines which keys and names of its request are logged.
 
 mod revoked;
 mod subject;
