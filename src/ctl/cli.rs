@@ -198,7 +198,7 @@ pub enum Command {
     /// Check whether members can be stopped without losing quorum
     ///
     /// Observes an etcd or Quorate cluster for the --stable-for period. The exit code is 0 if the
-    /// remaining healthy voters form a quorum, no member's data differs, and all running members
+    /// remaining sound voters form a quorum, no member's data differs, and all running members
     /// are connected to each other. Otherwise it is 1.
     #[command(override_usage = "ok-to-stop [flags] <member name or id>...")]
     OkToStop(OkToStopArgs),

@@ -24,7 +24,7 @@ const TELL_EVERY: Duration = Duration::from_secs(5);
 
 #[derive(Args, Debug)]
 pub struct ObserverArgs {
-    /// How long members must stay healthy; a lost connection can take 5s to detect
+    /// How long members must stay sound; a lost connection can take 5s to detect
     #[arg(long, value_name = "duration", value_parser = duration, default_value = "10s")]
     stable_for: Duration,
     /// Also fail if any check cannot be confirmed, such as etcd's peer certificates or free space
