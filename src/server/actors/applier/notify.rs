@@ -14,6 +14,7 @@ use crate::actors::peer_messages::Members;
 use crate::actors::raft::{Applied, ConfChanged, Requests};
 use crate::actors::request::{Proposal, ProposalResult};
 use crate::actors::transport::ReplyBatch;
+use crate::runtime::spawn::blocking;
 
 impl Applier {
     /// Notifies the other actors. This runs before any caller gets its reply, so that a caller's
@@ -36,6 +37,10 @@ impl Applier {
                     effects.events,
                     effects.compactions.last().map(|last| (last.at, shared.pins.pin())),
                 ));
+            } else if written.keys > Cost::SLICE.keys {
+                // Freeing this many events takes milliseconds, which no caller should wait for.
+                let events = effects.events;
+                drop(blocking(move || drop(events)));
             }
         }
         for scheduled in effects.compactions {

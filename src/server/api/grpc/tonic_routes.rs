@@ -222,6 +222,8 @@ impl Decoder for BytesCodec {
     type Error = Status;
 
     fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(message.copy_to_bytes(message.remaining())))
+        // A slice would pin tonic's buffer of 8 KiB for as long as a lock or a campaign waits.
+        let bytes = message.copy_to_bytes(message.remaining());
+        Ok(Some(if bytes.len() < 4 << 10 { Bytes::copy_from_slice(&bytes) } else { bytes }))
     }
 }
