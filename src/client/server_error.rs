@@ -54,7 +54,10 @@ impl ServerError {
     pub fn of(message: &str) -> Option<Self> {
         // The refusal by a limit quotes a key or a name, which a client chooses.
         let (message, _quoted) = message.split_once("refused by limit ").unwrap_or((message, ""));
-        ALL.iter().find(|(_, text)| message.contains(text)).map(|(error, _)| *error)
+        // The maintenance calls of etcd 3.4 and 3.5 send auth errors with another prefix.
+        let respelled = message.strip_prefix("auth: ").map(|rest| format!("etcdserver: {rest}"));
+        let matches = |text: &str| message.contains(text) || respelled.as_deref() == Some(text);
+        ALL.iter().find(|(_, text)| matches(text)).map(|(error, _)| *error)
     }
 
     /// Like [`ServerError::of`], for decisions that repeat a write: the whole message has to match.
@@ -79,6 +82,7 @@ mod tests {
         let reason = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
         assert_eq!(ServerError::of(reason), Some(ServerError::PermissionDenied));
         assert_eq!(ServerError::exactly(reason), None);
+        assert_eq!(ServerError::of("auth: user name is empty"), Some(ServerError::UserEmpty));
         let refusal = r#"refused by limit a: prefix "/etcdserver: no leader/" would exceed"#;
         assert_eq!(ServerError::of(refusal), None);
     }

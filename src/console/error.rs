@@ -101,12 +101,19 @@ impl Error {
 
     /// Wraps a server's error message. A known message overrides `code` and adds a hint.
     pub fn of_server(code: Code, message: &str) -> Self {
-        let server_error = ServerError::of(message);
-        let error = match server_error.and_then(advice) {
+        match ServerError::of(message) {
+            Some(error) => Error::known(error, code, message),
+            None => Error::new(code, message),
+        }
+    }
+
+    /// Creates the error for a known cause, in any words. `code` applies if there is no advice.
+    pub fn known(cause: ServerError, code: Code, message: impl Display) -> Self {
+        let error = match advice(cause) {
             Some((code, hint)) => Error::new(code, message).hint(hint),
             None => Error::new(code, message),
         };
-        Error { server_error, ..error }
+        Error { server_error: Some(cause), ..error }
     }
 
     pub fn is(&self, error: ServerError) -> bool {
@@ -189,7 +196,7 @@ impl From<quorate_inspect::Error> for Error {
         use quorate_inspect::Error as Inspect;
         match error {
             Inspect::Call(failed) => (*failed).into(),
-            Inspect::Denied => Error::of_server(Code::Denied, &error.to_string()),
+            Inspect::Denied => Error::known(ServerError::PermissionDenied, Code::Denied, error),
             Inspect::Watch(_) => Error::of_server(Code::Unavailable, &error.to_string()),
             Inspect::Compacted { .. } => Error::new(Code::Compacted, error),
             Inspect::Invalid(_) | Inspect::Future { .. } | Inspect::TooLarge { .. } => {

@@ -1,7 +1,7 @@
 //! Leases and their keys.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use quorate_client::methods;
+use quorate_client::{ServerError, methods};
 use quorate_proto::etcdserverpb as pb;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -55,7 +55,11 @@ pub async fn list(visitor: &Visitor, request: ListRequest) -> Result<Value, Erro
 
 pub async fn one(visitor: &Visitor, LeaseRequest { id }: LeaseRequest) -> Result<Value, Error> {
     let Some(mut lease) = read(visitor, id, true).await? else {
-        return Err(Error::of_server(Code::NotFound, "requested lease not found"));
+        return Err(Error::known(
+            ServerError::LeaseNotFound,
+            Code::NotFound,
+            "requested lease not found",
+        ));
     };
     lease.keys.sort_unstable();
     let keys: Vec<_> = lease.keys.iter().take(KEYS_MAX).map(|key| Base64::of(key)).collect();

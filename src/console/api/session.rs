@@ -175,7 +175,9 @@ pub fn visitor(host: &dyn Host, head: &Parts, shown: Option<&str>) -> Result<Vis
     let Some(shown) = shown else { return Ok(host.visitor(head, None)) };
     let (name, token) = shown.split_once(':').unwrap_or(("", shown));
     let token = HeaderValue::from_str(token).ok().filter(|token| !token.is_empty());
-    let token = token.ok_or_else(|| Error::of_server(Code::Login, "invalid auth token"))?;
+    let token = token.ok_or_else(|| {
+        Error::known(ServerError::InvalidAuthToken, Code::Login, "invalid auth token")
+    })?;
     let name = BASE64_URL_SAFE_NO_PAD.decode(name).ok().and_then(|it| String::from_utf8(it).ok());
     let user = name.filter(|name| !name.is_empty()).or_else(|| user_of_jwt(&token));
     Ok(Visitor { user, ..host.visitor(head, Some(token)) })

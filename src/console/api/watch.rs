@@ -15,7 +15,7 @@ use http::request::Parts;
 use http_body_util::Full;
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
-use quorate_client::{CallError, methods, spawn};
+use quorate_client::{CallError, ServerError, methods, spawn};
 use quorate_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc};
@@ -241,7 +241,7 @@ async fn follow(
         if response.compact_revision != 0 {
             let oldest = response.compact_revision;
             let message = format!("the history before revision {oldest} has been compacted");
-            break Error::of_server(Code::Compacted, &message);
+            break Error::known(ServerError::Compacted, Code::Compacted, message);
         } else if response.canceled {
             break Error::of_server(Code::Failed, &response.cancel_reason);
         } else if response.created {

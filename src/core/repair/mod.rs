@@ -80,7 +80,7 @@ pub enum Evidence {
     FoundedApart,
     /// The cluster knows the member, but its directory is empty.
     AlreadyBootstrapped,
-    /// The WAL ends before its sync mark.
+    /// The WAL ends before its sync mark, or that mark cannot be read.
     SyncMark,
     Other,
 }

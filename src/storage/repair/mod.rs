@@ -74,11 +74,16 @@ impl FileError {
 impl WalError {
     /// The damage that this error shows, if any.
     pub fn finding(&self) -> Option<Finding> {
-        if matches!(self, Self::Truncated { .. }) {
-            return Some(Finding::of_wal(Evidence::SyncMark, self));
+        match self {
+            Self::Truncated { .. } => Some(Finding::of_wal(Evidence::SyncMark, self)),
+            Self::Io(error)
+                if error.is_unreadable() && error.path.ends_with(crate::wal::SYNC_MARK) =>
+            {
+                Some(Finding::of_wal(Evidence::SyncMark, self))
+            }
+            Self::Io(error) if error.is_unreadable() => Some(Finding::new(DamageKind::Wal, self)),
+            _ => self.is_damage().then(|| Finding::new(DamageKind::Wal, self)),
         }
-        let is_unreadable = matches!(self, Self::Io(error) if error.is_unreadable());
-        (self.is_damage() || is_unreadable).then(|| Finding::new(DamageKind::Wal, self))
     }
 }
 
