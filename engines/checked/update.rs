@@ -67,7 +67,8 @@ impl<'e> Update<'e> {
         self.finish(&batch.ops)
     }
 
-    /// Extends the trees over about `bytes` bytes of unchecked rows, and at least one row.
+    /// Adds checksums for the next rows that have none: about `bytes` bytes of keys and values, and
+    /// at least one row.
     pub fn migrate(mut self, bytes: u64) -> Result<(Root, Batch), EngineError> {
         let mut left = bytes.max(1);
         // The largest table comes last, so that the applied index and the users are covered early.

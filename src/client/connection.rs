@@ -48,7 +48,8 @@ struct Windows {
 
 /// A large range or a burst of events must never wait for a window update.
 const FAST: Windows = Windows { stream: 8 << 20, connection: 64 << 20 };
-/// A thousand streams can fill their windows without stalling the other streams.
+/// The windows for slow readers. The connection window holds 1,024 stream windows, so about a
+/// thousand stalled streams do not block the others.
 const SLOW: Windows = Windows { stream: 512 << 10, connection: 512 << 20 };
 
 /// The delay between attempts to reconnect.
@@ -137,9 +138,9 @@ impl Dialer {
         Dialer(Arc::new(Inner { windows: SLOW, ..Inner::clone(&self.0) }))
     }
 
-    /// Returns a dialer for long-lived [`Client`](crate::Client)s. When a server fails a call, or a
-    /// caller cancels one, all these clients try that server last until it answers a background
-    /// read.
+    /// Returns a dialer for long-lived `Client`s, which share endpoint health. A failed or
+    /// cancelled call marks its server as suspect. The clients prefer other servers until a
+    /// background probe of the suspect succeeds.
     pub fn with_probes(&self) -> Self {
         Dialer(Arc::new(Inner { suspects: Some(Arc::default()), ..Inner::clone(&self.0) }))
     }
@@ -265,8 +266,9 @@ where
         .enable_push(false)
         .initial_window_size(windows.stream)
         .initial_connection_window_size(windows.connection)
-        // The windows already bound the buffered data. With its own budget, h2 would close the
-        // shared connection if a few streams had many short unread messages.
+        // Disable h2's budget for DATA frames, which would close the shared connection if a few
+        // streams had many short unread messages. The flow-control windows already bound the
+        // buffered data.
         .data_frame_budget(usize::MAX)
         // h2 counts a response that arrives long after its call was cancelled as a stream error,
         // and never lowers the count.

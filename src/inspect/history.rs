@@ -14,8 +14,8 @@ use crate::{Error, Event, History, HistoryRequest, Inspector, Keys, Revision, Va
 
 /// The maximum number of events that are listed per revision.
 const EVENTS_MAX: usize = 10;
-/// Replaying up to this many revisions with a watch is cheap enough to do without the caller
-/// requesting another page.
+/// Finding a deletion takes a watch replay. If the retained history has more revisions than this,
+/// `walk` ends a non-empty page instead, and leaves the replay to the next request.
 const CHEAP_REPLAY: i64 = 10_000;
 
 impl Revision {

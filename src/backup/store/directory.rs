@@ -74,7 +74,8 @@ impl Directory {
                 "it shares its disk with the member, and leaves the last GiB to it: free some space, or choose another disk",
             ));
         }
-        // The history's directory is private, because the root may be accessible to all users.
+        // Create the object's top-level directory (one for each backup history) with mode 0700,
+        // because the root may be accessible to all users.
         name.split_once('/').map_or(Ok(()), |(history, _)| create_private(&self.root.join(history)))
     }
 }

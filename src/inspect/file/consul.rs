@@ -17,8 +17,8 @@ use super::text::Text;
 struct Row {
     #[serde(alias = "Key")]
     key: String,
-    /// Required, because only this field identifies the row as Consul's, and thus its value as
-    /// base64.
+    /// `visit_seq` rejects a row without this field. Only `flags` shows that the row comes from
+    /// Consul, and therefore that its value is base64-encoded.
     #[serde(alias = "Flags")]
     flags: Option<u64>,
     #[serde(alias = "Value", deserialize_with = "Option::deserialize")]

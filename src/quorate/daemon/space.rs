@@ -11,8 +11,8 @@ fn reserve(config: &Config) -> Reserve {
     Reserve(config.extra().disk_reserve_bytes)
 }
 
-/// Whether the WAL's disk is so full that the WAL must save space from the start, before the disk
-/// monitor runs.
+/// Whether the WAL's disk is so full that the WAL must be opened in space-saving mode, with small
+/// segments and no spare one. The disk monitor is not running yet.
 pub(super) fn is_wal_low(config: &Config) -> bool {
     let space = space_for(&OsDisk, &config.member.wal_dir());
     space.is_some_and(|space| reserve(config).is_low(space, false))

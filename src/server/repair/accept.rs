@@ -88,8 +88,8 @@ impl StoppedCopy {
         join_all(urls.map(check)).await.into_iter().collect()
     }
 
-    /// Marks this member to wait for the copy of `source`. Its files are kept until that copy has
-    /// arrived.
+    /// Marks this member's data as damaged, to be replaced with the data of `source`. The local
+    /// files are kept until the replacement has arrived.
     pub fn give_way(&self, source: MemberId) -> Result<(), AcceptError> {
         let marks = self.dir.marks();
         if marks
@@ -106,8 +106,8 @@ impl StoppedCopy {
         Ok(())
     }
 
-    /// Refuses a copy with any damage other than a rollback. Removes the sync mark of a live copy,
-    /// which would otherwise count as damage.
+    /// Fails if the data has any damage other than a rollback. If the directory was copied from a
+    /// running member, removes the sync mark, which is ahead of the WAL and would count as damage.
     pub fn prepare_source(&self) -> Result<(), AcceptError> {
         let DamagedDir { disk, wal_dir, .. } = &self.dir;
         self.end.as_ref().map_err(|error| AcceptError::Damaged(error.to_string()))?;

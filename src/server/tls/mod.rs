@@ -201,8 +201,8 @@ impl Server {
         let urls: [&[Url]; 2] = [&listen.client_urls, &listen.client_http_urls];
         let settings = Settings::of(config, TlsRole::Client, &urls, metrics)?;
         if let Some(unused) = settings.client_certificate() {
-            // This certificate is validated but never presented, because the gateway calls its
-            // services without a connection.
+            // `--client-cert-file` is validated but never presented, because the JSON gateway calls
+            // the gRPC services in-process instead of dialling them.
             unused.check(&settings.policy)?;
         }
         Self::with(&settings)

@@ -7,11 +7,12 @@
 //! writeback.
 //!
 //! The mark distinguishes a hole in the WAL from a torn tail. The segment's bytes alone cannot,
-//! because the sectors of an unsynced write reach the disk in any order. A start checks the mark
-//! before it opens any file for writing.
+//! because the sectors of an unsynced write reach the disk in any order. At startup, the member
+//! checks the mark before it opens any file for writing.
 //!
-//! When a running member's directory is copied, the mark may be read later than the segments. To
-//! detect that case, the file also stores its own fingerprint, which a copy does not match.
+//! If a running member's directory is copied, the mark may be copied after the segments, and so be
+//! ahead of them. To detect a copy, the file also stores a fingerprint of its inode number and
+//! creation time.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -42,8 +42,8 @@ pub fn txn(
     mut known: impl FnMut(&Bytes) -> Option<Option<KeyValueBytes>>,
 ) -> Option<TxnResponse> {
     if request.compare.is_empty() && request.success.is_empty() {
-        // The response would hold only the current revision, and without an owned key the proxy
-        // cannot know that its own is recent enough.
+        // The response would hold only a revision. Unless the transaction reads a key that the
+        // proxy owns, the proxy cannot know that its cached revision is recent enough.
         return None;
     }
     let mut succeeded = true;

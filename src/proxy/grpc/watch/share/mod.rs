@@ -127,9 +127,9 @@ struct Watcher {
     /// The lowest revision that the watcher still needs, or 0 until the member has reported the
     /// start revision.
     from: i64,
-    /// The revision of the last header sent to the client for this watcher, or the start revision
-    /// if that is higher. No lower progress is reported, because a watcher on a future revision has
-    /// not started yet.
+    /// The lowest revision that a progress notification may report: the highest header revision
+    /// sent for this watcher, or its start revision if that is higher. Progress must not go
+    /// backwards, or be reported before the watcher's start revision.
     shown: i64,
     progress: bool,
     part_max: usize,
@@ -236,9 +236,9 @@ impl Coalescer {
         }
     }
 
-    /// Handles a client's progress request. As at a member, it gets no response while one of the
-    /// client's watchers is catching up. The member's next progress response may be for another
-    /// client's request, and arrive too early to answer this one.
+    /// Handles a client's progress request. As at a member, the request gets no response while one
+    /// of the client's watchers is catching up. It stays pending until a progress response covers
+    /// all those watchers, because the next response may answer another client's earlier request.
     pub fn ask_progress(&mut self, stream: StreamId) {
         let Some(stream) = self.streams.get_mut(&stream) else { return };
         if !stream.watchers.is_empty() {
@@ -286,8 +286,8 @@ impl Coalescer {
     }
 
     /// Resumes all feeds on a new upstream stream, possibly to another member. Pending progress
-    /// requests are answered only after the next [`Coalescer::mark_progress`], because while a feed
-    /// is catching up a member does not respond to one, and an old etcd release responds wrongly.
+    /// requests are not resent until the next `mark_progress`: while a feed is catching up, a
+    /// member ignores progress requests, and old etcd releases answer them wrongly.
     pub fn connected(&mut self) {
         let mut link = UpstreamState::default();
         for (id, feed) in &self.feeds {
