@@ -72,6 +72,10 @@ pub fn cancel_reason(status: &Status) -> CancelReason {
     CancelReason(format!("rpc error: code = {:?} desc = {}", status.code(), status.message()))
 }
 
+fn denial() -> Status {
+    Status::permission_denied("etcdserver: permission denied")
+}
+
 impl WatchHub {
     pub(super) fn check_permits_if_changed(&mut self, ctx: &mut Context<Self>) {
         let (state, policy) = (self.shared.published.load(), self.shared.limiter.policy());
@@ -137,7 +141,7 @@ impl WatchHub {
         self.hub.pause(stream, id, true);
         if deadline <= now {
             open.permits.remove(&id);
-            self.hub.cancel_paused(stream, id, cancel_reason(&crate::status::permission_denied()));
+            self.hub.cancel_paused(stream, id, cancel_reason(&denial()));
             // Also end the stream if this was its last watcher. Some clients ignore a cancellation
             // that they did not request, but none ignores the end of the stream.
             if open.permits.is_empty() {
@@ -161,7 +165,7 @@ impl WatchHub {
                 && let Some(ended) = self.streams.remove(&stream)
             {
                 self.shared.hub_backlog.set_has_streams(!self.streams.is_empty());
-                ended.responses.end_with(crate::status::permission_denied());
+                ended.responses.end_with(denial());
                 self.hub.close(stream);
             }
         }

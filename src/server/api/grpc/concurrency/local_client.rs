@@ -38,6 +38,10 @@ pub fn to_unknown_status(status: Status) -> Status {
         // Keep the status of a denied watcher unchanged, because its text already names a code.
         Some(Kind::Denied) if status.code() == Code::FailedPrecondition => status,
         Some(kind) => kind.status(Code::Unknown, status.message()),
+        // The watch hub is in a lower layer than `Kind`, so its denial has only the code.
+        None if status.code() == Code::PermissionDenied => {
+            Kind::Denied.status(Code::Unknown, status.message())
+        }
         None => status,
     }
 }

@@ -18,7 +18,10 @@ const MESSAGES: &str = "peer messages";
 fn totals(world: &World) -> BTreeMap<&'static str, u64> {
     let mut totals = BTreeMap::from([(MESSAGES, world.network.summary().0.0["message sent"])]);
     for thread in (0..3).flat_map(|at| world.process(at).unwrap().threads.clone()) {
-        *totals.entry(thread.name).or_default() += thread.sleeps.get();
+        // Only the simulator gives the peer network a thread of its own.
+        if thread.name != "peers" {
+            *totals.entry(thread.name).or_default() += thread.sleeps.get();
+        }
     }
     totals
 }
