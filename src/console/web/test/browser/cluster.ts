@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { Cluster } from "../kit/cluster";
 import { Tab } from "../kit/page";
-import { launchBrowser, TIMEOUT_MS, QUORATE, until } from "../kit/programs";
+import { launchBrowser, QUORATE, TIMEOUT_MS, until } from "../kit/programs";
 import { runCopied } from "../kit/shell";
 import type { Check } from "../kit/suite";
 
