@@ -65,17 +65,31 @@ fn disks_that_all_fill_stop_writes_until_a_compaction() {
         let Some(disks) = (0..3).map(mount).collect::<Option<Vec<_>>>() else { return };
         cluster.heal();
         cluster.wait_ready().await;
-        let overwrite = async |node| loop {
-            let put = cluster.client(node).put("k", vec![b'v'; 1_000_000]).await;
-            if put.is_err_and(|status| status.message().ends_with("database space exceeded")) {
+        // A member may stop if its disk fills long before the others, as it does when a busy machine
+        // delays only its snapshots. So each round of puts waits until all WALs are released.
+        let overwrite_until_refused = async || loop {
+            let put = async |n: usize| cluster.client(n % 3).put("k", vec![b'v'; 1_000_000]).await;
+            let mut errors = join_all((0..6).map(put)).await.into_iter().filter_map(Result::err);
+            if errors.any(|status| status.message().ends_with("database space exceeded")) {
                 return;
+            }
+            for member in &cluster.members {
+                wait_for("the release of the WAL", async || {
+                    let files =
+                        std::fs::read_dir(member.data.join("member/wal")).unwrap().flatten();
+                    match files.filter(|it| it.path().extension() == Some("wal".as_ref())).count() {
+                        ..=2 => Ok(()),
+                        segments => Err(format!("{segments} segments")),
+                    }
+                })
+                .await;
             }
         };
         let ports = cluster.client_ports();
         // The alarm may end once more by itself, when the WAL's last segments have been released.
         let filling = async {
             loop {
-                join_all((0..24).map(|n| overwrite(n % 3))).await;
+                overwrite_until_refused().await;
                 let report = String::from_utf8(ctl(&ports, "doctor", "").stdout).unwrap();
                 let live = metric(&cluster, 0, "quorate_db_live_bytes").await;
                 let is_short = metric(&cluster, 0, "quorate_disk_short").await == 1.0;
