@@ -30,9 +30,11 @@ fn totals(world: &World) -> BTreeMap<&'static str, u64> {
 /// of several.
 async fn counts_of_a_put(world: &World, at: usize) -> Vec<(&'static str, u64)> {
     let mut least = BTreeMap::new();
-    for _ in 0..50 {
+    for n in 0..50 {
         let before = totals(world);
-        let request = pb::PutRequest { key: "lone".into(), ..Default::default() };
+        // The simulator takes a repeated value for a write that was applied twice.
+        let value = format!("lone {at} {n}").into();
+        let request = pb::PutRequest { key: "lone".into(), value, ..Default::default() };
         let put = async move |access| Kv(access).put(tonic::Request::new(request)).await;
         world.call(at, put).await.unwrap();
         sleep(Duration::from_millis(7)).await;
