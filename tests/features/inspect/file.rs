@@ -8,35 +8,40 @@ use super::{User, both};
 use crate::kit::rig::cluster::Options;
 use crate::kit::scenario::with_own_cluster;
 
+/// `EXPORT_KEYS` is the number of small keys, a multiple of 125.
 #[test]
-fn a_hundred_thousand_binary_keys_come_back_with_equal_bytes() {
+fn many_binary_keys_come_back_with_equal_bytes() {
     needs::require!(Slow);
+    // These come first, and make the plan move all later values to its temporary file.
+    const LARGE: usize = 9;
+    let keys = std::env::var("EXPORT_KEYS").map_or(15_000, |it| it.parse().unwrap()) + LARGE as u32;
     with_own_cluster(async {
         let mut random = fastrand::Rng::with_seed(1);
         let mut noise = |most| Vec::from_iter((0..random.usize(..most)).map(|_| random.u8(..)));
-        let pairs: Vec<(Bytes, Bytes)> = (0..100_000_u32)
+        let mut pairs: Vec<(Bytes, Bytes)> = (0..keys)
             .map(|n| ([b"a", &n.to_be_bytes()[..], &noise(8)].concat().into(), noise(64).into()))
             .collect();
+        pairs[..LARGE].iter_mut().for_each(|(_, value)| *value = vec![b'v'; 1_000_000].into());
         let file = tempfile::NamedTempFile::new().unwrap();
         for cluster in both(Options::default()).await {
             let user = User::of(&cluster);
-            let revision = user.put_all(&pairs, 125).await;
+            user.put_all(&pairs[..LARGE], 1).await;
+            let revision = user.put_all(&pairs[LARGE..], 125).await;
             // With fragments, etcd would never finish this watch.
             assert_eq!(user.json("history a --prefix --limit 1")["revisions"][0]["puts"], 125);
             user.ok("del a --prefix");
             // The last value of the plan is in its temporary file, behind this one.
-            user.put(&pairs[99_999].0, b"overwritten").await;
+            user.put(&pairs.last().unwrap().0, b"overwritten").await;
             fs::write(&file, user.ok(&format!("export a --rev {revision}"))).unwrap();
             let out = user.ok(&format!("import {} --yes", file.path().display()));
-            assert!(out.contains("99999 created, 1 updated"), "{out}");
+            assert!(out.contains(&format!("{} created, 1 updated", keys - 1)), "{out}");
             assert!(user.pairs().await == pairs);
             for format in ["yaml", "json"] {
                 fs::write(&file, user.ok(&format!("export a --format {format}"))).unwrap();
                 let import =
                     format!("import {} --prune --dry-run --exit-code", file.path().display());
-                assert!(
-                    user.ok(&import).contains("100000 keys: 0 to create, 0 to update, 0 to delete")
-                );
+                let unchanged = format!("{keys} keys: 0 to create, 0 to update, 0 to delete");
+                assert!(user.ok(&import).contains(&unchanged));
             }
         }
     });
