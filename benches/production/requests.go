@@ -12,11 +12,17 @@ import (
 )
 
 // plain is the load of the usual benchmarks, but with mTLS and the official client.
-func plain(r *run, op func(key string) clientv3.Op) {
+func plain(r *run, warmUp bool, op func(key string) clientv3.Op) {
 	keys := r.settings["keys"]
 	r.fill(data, keys, 256)
 	client, calls := r.pool("client"), &series{name: "request", timeout: 10 * time.Second}
 	time.Sleep(settleTime)
+	if warmUp { // Otherwise most reads of a short run would be a member's first read of their key.
+		for i := range r.members {
+			c := r.admin(i)
+			inParallel(keys, 200, func(k int) error { return errOf(c.Get(r.ctx, key(data, k), clientv3.WithSerializable())) })
+		}
+	}
 	cpu := r.measure(func() {
 		r.closedLoop(r.window(), calls, r.settings["n"], func(ctx context.Context, i int) error {
 			return errOf(client(i).Do(ctx, op(key(data, rand.IntN(keys)))))
@@ -28,9 +34,12 @@ func plain(r *run, op func(key string) clientv3.Op) {
 }
 
 func plainPut(r *run) {
-	plain(r, func(key string) clientv3.Op { return clientv3.OpPut(key, value(256)) })
+	plain(r, false, func(key string) clientv3.Op { return clientv3.OpPut(key, value(256)) })
 }
-func plainGet(r *run) { plain(r, func(key string) clientv3.Op { return clientv3.OpGet(key) }) }
+
+func plainGet(r *run) {
+	plain(r, true, func(key string) clientv3.Op { return clientv3.OpGet(key) })
+}
 
 func history(r *run) {
 	r.fill(data, r.settings["keys"], 256)
