@@ -65,8 +65,9 @@ fn disks_that_all_fill_stop_writes_until_a_compaction() {
         let Some(disks) = (0..3).map(mount).collect::<Option<Vec<_>>>() else { return };
         cluster.heal();
         cluster.wait_ready().await;
-        // A member may stop if its disk fills long before the others, as it does when a busy machine
-        // delays only its snapshots. So each round of puts waits until all WALs are released.
+        // A member may stop if its disk fills long before the others, as it does when a busy
+        // machine delays only its snapshots. So each round of puts waits until all WALs are
+        // released.
         let overwrite_until_refused = async || loop {
             let put = async |n: usize| cluster.client(n % 3).put("k", vec![b'v'; 1_000_000]).await;
             let mut errors = join_all((0..6).map(put)).await.into_iter().filter_map(Result::err);
