@@ -331,6 +331,13 @@ mod tests {
     }
 
     #[test]
+    fn writes_are_not_cached_while_nobody_reads() {
+        let cache = cache();
+        write(&cache, 0..5000, SHORT);
+        assert_eq!([100..300, 400..5000].map(|of| hits(&cache, of)), [200, 0]);
+    }
+
+    #[test]
     fn written_values_stay_once_they_are_read() {
         let cache = cache();
         for first in (0..1500).step_by(100) {
