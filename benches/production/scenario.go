@@ -62,7 +62,7 @@ var scenarios = []scenario{
 	{"disk-pauses", outageDefaults + ",seconds=15,disk=2000,stall=200,every=5", pauseAllDisks, ""},
 	{"full-disk", "members=3,seconds=60,disk=260,small=3,leads=0,bytes=1000000,deadline=10", fillDisks, ""},
 	{"at-most-once", "members=3,kills=100,restarts=30,rate=200,pause=300,deadline=10", atMostOnce, ""},
-	{"soak", "members=3,seconds=3600,nodes=5000,pods=10000,percent=25,every=300,scrub=120,retention=600,sample=10", soak, ""},
+	{"soak", "members=3,seconds=7200,nodes=5000,pods=10000,percent=25,every=300,scrub=120,retention=600,sample=10", soak, ""},
 }
 
 // A workload is a scenario with its settings.
@@ -102,7 +102,7 @@ func parseWorkload(text string) (workload, error) {
 	if settings["mb"] > 0 && settings["members"] > 1 {
 		return workload{}, fmt.Errorf("%s needs members=1", name)
 	}
-	if (strings.HasPrefix(name, "outage-") || strings.Contains(name, "disk") || name == "at-most-once") && settings["members"] < 3 {
+	if (strings.HasPrefix(name, "outage-") || strings.Contains(name, "disk") || name == "at-most-once" || name == "soak") && settings["members"] < 3 {
 		return workload{}, fmt.Errorf("%s needs at least members=3", name)
 	}
 	if settings["small"] > settings["members"] {

@@ -39,7 +39,13 @@ func soak(r *run) {
 		if elapsed >= r.duration() || elapsed < time.Duration(kills+1)*every {
 			samples.take(nil)
 		} else {
-			victim := kills % len(r.members)
+			// The first member is never killed, so that a slow leak shows. It would lead for good
+			// unless the leadership were moved.
+			victims := len(r.members) - 1
+			victim := 1 + kills%victims
+			if kills/victims%2 == 0 {
+				f.moveLeader(victim)
+			}
 			if kills++; f.leader() == victim {
 				leaderKills++
 			}
