@@ -16,6 +16,7 @@ pub mod export;
 pub mod index_file;
 pub mod initial_log;
 pub mod install;
+pub mod ledger_file;
 pub mod limits_file;
 pub mod lineage_file;
 pub mod lock;
@@ -34,7 +35,6 @@ pub mod spool;
 pub mod test_support;
 pub mod times_file;
 pub mod wal;
-pub mod witness_file;
 
 /// A failed file operation, with its path.
 #[derive(thiserror::Error, Clone, Debug)]

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_core::repair::witness::Position;
+use quorate_core::repair::progress::Position;
 use quorate_core::revision_times::{FileWrite, Identity, RevisionTimes};
 
 use crate::FileError;

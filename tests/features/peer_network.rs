@@ -226,7 +226,7 @@ impl Node {
             liveness: liveness.clone(),
             exit,
             metrics,
-            witness: None,
+            ledger_keeper: None,
             snapshots: Snapshots::new(
                 Box::new(Canned(database)),
                 SnapDir::open(Arc::new(OsDisk), dir.path()).unwrap(),

@@ -333,12 +333,12 @@ fn expiry(der: &[u8]) -> Option<i64> {
 /// Uses the other members' peer connections to decide whether a member that the console cannot
 /// reach is down.
 fn judge_by_peers(members: &mut [Member]) {
-    let witnesses: Vec<_> = members.iter().filter_map(|member| member.metrics.as_ref()).collect();
-    if witnesses.is_empty() {
+    let peers: Vec<_> = members.iter().filter_map(|member| member.metrics.as_ref()).collect();
+    if peers.is_empty() {
         return;
     }
     let connected: Vec<Id> =
-        witnesses.iter().flat_map(|metrics| metrics.signs.connected.iter().copied()).collect();
+        peers.iter().flat_map(|metrics| metrics.signs.connected.iter().copied()).collect();
     for member in members.iter_mut().filter(|member| member.state != State::Up) {
         let note = member.note.take().unwrap_or_default();
         (member.state, member.note) = match (connected.contains(&member.id), member.state) {

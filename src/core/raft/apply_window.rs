@@ -12,7 +12,7 @@
 use raft::eraftpb::{Entry, EntryType};
 
 use super::log::size;
-use crate::repair::witness::Position;
+use crate::repair::progress::Position;
 use crate::types::{Index, Term};
 
 pub(super) struct ApplyWindow {

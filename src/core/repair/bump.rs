@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::witness::Position;
+use super::progress::Position;
 use crate::types::{Index, Term};
 
 /// The bump amount in the commands suggested to operators. A cluster at 10,000 writes a second

@@ -7,7 +7,7 @@ use engine_api::View;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::witness::Position;
+use super::progress::Position;
 use crate::apply::StateMachine;
 use crate::compare::State;
 use crate::mvcc::ReadError;

@@ -26,8 +26,8 @@ pub mod history;
 pub mod lineage;
 pub mod mounts;
 pub mod policy;
+pub mod progress;
 pub mod trust;
-pub mod witness;
 
 use std::fmt;
 

@@ -17,7 +17,7 @@ pub enum Mount {
 }
 
 impl Mount {
-    /// In the order of their numbers in the witness file.
+    /// In the order of their numbers in the progress ledger.
     pub const ALL: [Mount; 3] = [Self::Root, Self::Bind, Self::Volume];
 }
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Finding;
 use super::lineage::{Claim, Lineage, RestoreId};
-use super::witness::{Position, Report};
+use super::progress::{Position, Report};
 use crate::cluster::membership::{MemberRecord, Membership};
 use crate::types::{ClusterId, MemberId};
 
@@ -149,9 +149,9 @@ pub enum Distrust {
     )]
     Unlisted,
     #[error(
-        "the receiver's WAL lacks an entry that the sender has witnessed; unless the receiver repairs itself, replace the wrong one"
+        "the receiver's WAL lacks an entry that the sender has recorded for it; unless the receiver repairs itself, replace the wrong one"
     )]
-    Witnessed,
+    LostEntry,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -193,7 +193,7 @@ impl Receiver {
         let is_trusted = may_stop_or_overwrite(self.lineage.restore, theirs.restore, running);
         match self.rollback(sender.id, sender.claim, sender.report) {
             Some(finding) if is_trusted => Verdict::RolledBack(finding),
-            Some(_) => Verdict::Refuse(Distrust::Witnessed),
+            Some(_) => Verdict::Refuse(Distrust::LostEntry),
             None if self.has_missed_rollback(theirs) => Verdict::Refuse(Distrust::OtherRollback),
             None => Verdict::Admit,
         }
@@ -343,7 +343,7 @@ mod tests {
         let unlisted = |report| Sender { is_listed: false, ..sender(FOUNDED, report) };
         let own = receiver(FOUNDED);
         assert!(matches!(own.judge(&sender(FOUNDED, LATER)), RolledBack(it) if it.is_rollback()));
-        assert_eq!(own.judge(&unlisted(LATER)), Refuse(Witnessed));
+        assert_eq!(own.judge(&unlisted(LATER)), Refuse(LostEntry));
         assert_eq!(own.judge(&unlisted(None)), Admit);
         assert_eq!(
             Receiver { is_sole_voter: true, ..own }.judge(&unlisted(None)),
@@ -356,7 +356,7 @@ mod tests {
         let own = receiver(restored(1));
         assert!(matches!(own.judge(&sender(restored(1), LATER)), RolledBack(_)));
         assert_eq!(own.judge(&sender(restored(2), LATER)), Refuse(OtherRestore));
-        assert_eq!(own.judge(&sender(FOUNDED, LATER)), Refuse(Witnessed));
+        assert_eq!(own.judge(&sender(FOUNDED, LATER)), Refuse(LostEntry));
         assert_eq!(own.judge(&sender(FOUNDED, None)), Admit);
         let former = Sender { has_joined: false, ..sender(FOUNDED, None) };
         assert_eq!(own.judge(&former), Refuse(Unconfirmed));
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn an_accepted_copy_ignores_older_witnesses_and_refuses_a_rival() {
+    fn an_accepted_copy_ignores_older_reports_and_refuses_a_rival() {
         let own = receiver(accepted(900, 2));
         assert_eq!(own.judge(&sender(FOUNDED, LATER)), Admit);
         for rival in [accepted(899, 3), accepted(900, 1), accepted(900, 3), accepted(901, 1)] {

@@ -8,7 +8,7 @@ use prost::encoding::{decode_varint, encode_varint};
 
 use super::{CAPACITY, Mark, RevisionTimes};
 use crate::repair::lineage::Lineage;
-use crate::repair::witness::Position;
+use crate::repair::progress::Position;
 use crate::types::{ClusterId, Index, MemberId, Term};
 
 /// The last byte is the version.

@@ -12,7 +12,7 @@ mod tests;
 use self::format::Cursor;
 pub use self::format::{FileWrite, Identity};
 use crate::backup::UnixMs;
-use crate::repair::witness::Position;
+use crate::repair::progress::Position;
 use crate::types::Uptime;
 
 /// The time between two samples.

@@ -20,11 +20,11 @@ use quorate_server::auth::token::Tokens;
 use quorate_server::member::Actors;
 use quorate_server::peer::client::Dialer;
 use quorate_server::peer::context::{self, PeerContext, RaftHandle};
+use quorate_server::peer::ledger::LedgerKeeper;
 use quorate_server::peer::network::Network;
 use quorate_server::peer::raft_routes::PeerHandler;
 use quorate_server::peer::snapshot::{FromEngine, Snapshots};
 use quorate_server::peer::v2_api_support::Agreement;
-use quorate_server::peer::witness::Witness;
 use quorate_server::repair::donor::{self, Donor};
 use quorate_server::runtime::exit::Exit;
 use quorate_server::runtime::spawn::{Arbiters, Mailbox, task};
@@ -62,9 +62,14 @@ pub(super) fn launch(
     let mut arbiters = Arbiters::default();
     let raft_thread = arbiters.start("raft");
     let network = Mailbox::<Network>::new(peer_messages::MAILBOX);
-    let witness =
-        Witness::open(config, member_storage.disk.clone(), shared.clone(), exit.clone(), &node);
-    task(witness.clone().examine_peers(dialer.clone()));
+    let ledger_keeper = LedgerKeeper::open(
+        config,
+        member_storage.disk.clone(),
+        shared.clone(),
+        exit.clone(),
+        &node,
+    );
+    task(ledger_keeper.clone().examine_peers(dialer.clone()));
     task(stop_if_moved(process.disk.clone(), exit.clone()));
     let parts = Dependencies {
         shared: shared.clone(),
@@ -96,7 +101,7 @@ pub(super) fn launch(
     };
     assembly::start_limits(config, limits, process.disk.clone(), &checks, &mut arbiters);
     let agreement = Agreement::new(access.member.clone(), dialer.clone());
-    let deps = peer_deps(config, &shared, &actors, exit, dialer, snapshots, witness.clone());
+    let deps = peer_deps(config, &shared, &actors, exit, dialer, snapshots, ledger_keeper.clone());
     let peer_handler = connect_peers(config, deps, network, remotes, &raft_thread);
     let net = peer_handler.net.clone();
     task(assembly::check_founder(config, process.disk.clone(), initial_member, net, &checks));
@@ -132,7 +137,7 @@ pub(super) fn launch(
         peers,
         checks,
         monitor: Some(monitor),
-        witness,
+        ledger_keeper,
         wal,
         backup,
         exits,
@@ -155,7 +160,7 @@ fn peer_deps(
     exit: Exit,
     dialer: Dialer,
     snapshots: SnapDir,
-    witness: Arc<Witness>,
+    ledger_keeper: Arc<LedgerKeeper>,
 ) -> context::Dependencies {
     let from_engine = FromEngine {
         shared: shared.clone(),
@@ -178,7 +183,7 @@ fn peer_deps(
         exit,
         metrics: Metrics::global(),
         members: shared.published.load().members.clone(),
-        witness: Some(witness),
+        ledger_keeper: Some(ledger_keeper),
         snapshots: Snapshots::new(Box::new(from_engine), snapshots),
     }
 }

@@ -15,7 +15,7 @@ use quorate_server::actors::wal_writer::{Close, WalWriter};
 use quorate_server::api::listener::ListenerServices;
 use quorate_server::assembly;
 use quorate_server::member::{Actors, Member};
-use quorate_server::peer::witness::Witness;
+use quorate_server::peer::ledger::LedgerKeeper;
 use quorate_server::runtime::exit::Reason;
 use quorate_server::runtime::spawn::{Arbiters, Mailbox, blocking, task};
 use quorate_server::state::shared::Shared;
@@ -55,7 +55,7 @@ pub(super) struct Daemon {
     pub(super) checks: assembly::Checks,
     /// `None` once the monitor runs.
     pub(super) monitor: Option<Mailbox<Monitor>>,
-    pub(super) witness: Arc<Witness>,
+    pub(super) ledger_keeper: Arc<LedgerKeeper>,
     pub(super) wal: Addr<WalWriter>,
     pub(super) backup: Option<Addr<BackupShipper>>,
     /// Receives the exit reasons that the member's components report.
@@ -104,7 +104,7 @@ impl Daemon {
                 return ExitReason::Failed;
             }
         };
-        self.witness.start(self.checks.dialer.clone()).await;
+        self.ledger_keeper.start(self.checks.dialer.clone()).await;
         self.member.sample_times().await;
         if let Some(log) = &self.process.audit {
             log.start(self.member.published().store.revision());
@@ -255,7 +255,7 @@ impl Daemon {
         {
             tracing::warn!("the store of the backup has not taken the last writes in time");
         }
-        self.witness.finish(&self.checks.dialer).await;
+        self.ledger_keeper.finish(&self.checks.dialer).await;
         if let Some(tracer) = self.member.tracer() {
             // Flush the spans while the WAL is still open, because raft would mistake a closed WAL
             // for a stalled disk.

@@ -17,7 +17,7 @@ use actix::prelude::*;
 use quorate_config::Config;
 use quorate_core::backup::UnixMs;
 use quorate_core::raft::Node;
-use quorate_core::repair::witness::Position;
+use quorate_core::repair::progress::Position;
 use quorate_core::revision_times::{
     Identity, RevisionAt, RevisionTimes, SAMPLE_MS, Sample, Unknown,
 };

@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_witness_outweighs_a_quorum() {
+    fn a_single_peer_that_knows_the_member_outweighs_a_quorum() {
         let answers = [(2, cluster(FIVE, &[])), (3, cluster(FIVE, &[])), (4, cluster(FIVE, &[1]))];
         let wiped = initial_member().judge(answers);
         assert!(matches!(wiped, Err(BootstrapError::AlreadyBootstrapped(MemberId(1)))));

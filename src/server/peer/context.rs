@@ -13,8 +13,8 @@ use quorate_core::cluster::membership::{ETCD_VERSION, Membership};
 use quorate_core::raft::MSG_PROP;
 use quorate_core::raft::failover::Announcement;
 use quorate_core::repair::lineage::Claim;
+use quorate_core::repair::progress::Report;
 use quorate_core::repair::trust::Distrust;
-use quorate_core::repair::witness::Report;
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_proto::raftpb::Message as RaftMessage;
 use quorate_telemetry::logging::rate_limit::Seldom;
@@ -22,9 +22,9 @@ use quorate_telemetry::metrics::Metrics;
 use tokio::sync::{mpsc, watch};
 
 use super::client::Dialer;
+use super::ledger::LedgerKeeper;
 use super::raft_routes::{member_id, text_of};
 use super::snapshot::Snapshots;
-use super::witness::Witness;
 use super::{announcement, headers, v2_api_support};
 use crate::actors::raft::{Link, SnapshotDone, Step, Unreachable};
 use crate::runtime::exit::Exit;
@@ -112,7 +112,7 @@ pub struct PeerContext {
     /// The members as of the last applied change.
     pub members: ArcSwap<Membership>,
     pub snapshots: Snapshots,
-    pub witness: Option<Arc<Witness>>,
+    pub ledger_keeper: Option<Arc<LedgerKeeper>>,
     /// Rate-limits the log lines about refused members of other clusters or incompatible releases,
     /// which retry many times a second.
     pub strangers: Seldom,
@@ -162,7 +162,7 @@ pub struct Dependencies {
     pub metrics: &'static Metrics,
     pub snapshots: Snapshots,
     /// `None` for a network without a member, in a test.
-    pub witness: Option<Arc<Witness>>,
+    pub ledger_keeper: Option<Arc<LedgerKeeper>>,
     /// The members at start.
     pub members: Arc<Membership>,
 }
@@ -196,7 +196,7 @@ impl PeerContext {
             metrics: deps.metrics,
             members: ArcSwap::new(deps.members),
             snapshots: deps.snapshots,
-            witness: deps.witness,
+            ledger_keeper: deps.ledger_keeper,
             strangers: Seldom::every(STRANGERS_TOLD_EVERY),
             held_back: Seldom::every(STRANGERS_TOLD_EVERY),
             unknown_peer: OnceLock::new(),
@@ -220,33 +220,35 @@ impl PeerContext {
         request
     }
 
-    /// Adds the witness headers for member `to` to a request or response that carries raft messages
-    /// for it.
-    pub(super) fn add_witnessed(&self, to: MemberId, headers: &mut HeaderMap) {
-        if let Some(witness) = &self.witness {
-            witness.add_headers(to, headers);
+    /// Adds the lineage, and the last progress report of member `to`, to a request or response that
+    /// carries raft messages for it.
+    pub(super) fn add_ledger_headers(&self, to: MemberId, headers: &mut HeaderMap) {
+        if let Some(keeper) = &self.ledger_keeper {
+            keeper.add_headers(to, headers);
         }
     }
 
-    /// See [`Witness::check_sender`].
+    /// See [`LedgerKeeper::check_sender`].
     pub(super) fn check_sender(
         &self,
         from: MemberId,
         claim: Claim,
         report: Option<Report>,
     ) -> Result<(), Distrust> {
-        self.witness.as_ref().map_or(Ok(()), |witness| witness.check_sender(from, claim, report))
+        self.ledger_keeper
+            .as_ref()
+            .map_or(Ok(()), |keeper| keeper.check_sender(from, claim, report))
     }
 
-    /// See [`Witness::check_restore`].
+    /// See [`LedgerKeeper::check_restore`].
     pub(super) fn check_restore(&self, from: MemberId, claim: Claim) -> Result<(), Distrust> {
-        self.witness.as_ref().map_or(Ok(()), |witness| witness.check_restore(from, claim))
+        self.ledger_keeper.as_ref().map_or(Ok(()), |keeper| keeper.check_restore(from, claim))
     }
 
     /// Stops this member, because peer `by` reports that it was removed from the cluster. Returns
     /// false, without stopping, if `by` is not trusted.
     pub fn removed(&self, by: MemberId, error: &dyn std::error::Error) -> bool {
-        if self.witness.as_ref().is_some_and(|witness| !witness.believes_removal(by)) {
+        if self.ledger_keeper.as_ref().is_some_and(|keeper| !keeper.believes_removal(by)) {
             return false;
         }
         tracing::warn!(

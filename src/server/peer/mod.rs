@@ -29,6 +29,7 @@ pub mod hashkv;
 mod headers;
 pub mod leader_client;
 pub mod leader_routes;
+pub mod ledger;
 pub mod network;
 #[allow(clippy::module_inception, reason = "one peer, among those who make the network")]
 pub mod peer;
@@ -40,7 +41,6 @@ pub mod snapshot;
 pub mod stream;
 mod urls;
 pub mod v2_api_support;
-pub mod witness;
 
 use std::sync::Arc;
 

@@ -127,7 +127,7 @@ impl Connection {
             .header("X-Raft-To", to.to_string())
             .body(body)
             .expect("the headers of a member are valid");
-        net.add_witnessed(to, request.headers_mut());
+        net.add_ledger_headers(to, request.headers_mut());
         let response = self.ask(request).await?;
         let status = response.status();
         let body = Limited::new(response.into_body(), ANSWER_MAX).collect().await;

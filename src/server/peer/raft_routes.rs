@@ -26,7 +26,7 @@ use super::context::{Dial, MIN_CLUSTER_VERSION, PeerContext};
 use super::network::{AddRemote, Attach, AttachResult, Network};
 use super::snapshot::Incoming;
 use super::stream::stream_writer;
-use super::{announcement, headers, v2_api_support, witness};
+use super::{announcement, headers, ledger, v2_api_support};
 use crate::api::http::response::{method_not_allowed, text_error};
 
 /// The metric label of a sender whose request did not name it.
@@ -40,7 +40,7 @@ pub struct PeerHandler {
 
 /// Serves raft's paths.
 pub fn router(peer_handler: Arc<PeerHandler>) -> Router {
-    let reports = peer_handler.net.witness.clone().map(witness::router);
+    let reports = peer_handler.net.ledger_keeper.clone().map(ledger::router);
     let announced = headers::text(&peer_handler.net.announcement);
     Router::new()
         .route(announcement::PATH, get(announced))
@@ -155,14 +155,14 @@ fn check_post(
     let from = text_of(request.headers(), "X-Server-From").and_then(member_id);
     // The sender may still associate this address with another member.
     let for_us = text_of(request.headers(), "X-Raft-To").and_then(member_id) == Some(net.local);
-    let witnessed = text_of(request.headers(), witness::HEADER).filter(|_| for_us);
-    let witnessed = witnessed.and_then(|text| text.parse().ok());
+    let report = text_of(request.headers(), ledger::HEADER).filter(|_| for_us);
+    let report = report.and_then(|text| text.parse().ok());
     let claim = headers::claim(request.headers());
     let admitted = match from {
         // Let a removed member pass this check, so that a later check can send the 403 that makes
         // it stop.
         Some(from) if net.is_removed(from) => check_removed(net, from, claim),
-        Some(from) => net.check_sender(from, claim, witnessed),
+        Some(from) => net.check_sender(from, claim, report),
         None => Ok(()),
     };
     if let Err(distrust) = admitted {
@@ -394,11 +394,11 @@ async fn stream(
             net.liveness.heard_v2(from, applies_v2);
             // Only Quorate sends this header, and it always does.
             net.liveness.heard_server(from, !headers.contains_key(v2_api_support::HEADER));
-            if let Some(Ok(revision)) = text_of(&headers, witness::NEW_HEADER).map(str::parse) {
+            if let Some(Ok(revision)) = text_of(&headers, ledger::NEW_HEADER).map(str::parse) {
                 net.founder_dials.lock().insert(from, revision);
             }
             let mut response = Response::new(Body::new(stream_body));
-            net.add_witnessed(from, response.headers_mut());
+            net.add_ledger_headers(from, response.headers_mut());
             headers::insert(response.headers_mut(), announcement::HEADER, &net.announcement);
             introduced(with_cluster(net, response))
         }

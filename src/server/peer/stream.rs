@@ -16,8 +16,8 @@ use quorate_config::Url;
 use quorate_core::raft::MSG_SNAP;
 use quorate_core::raft::failover::Announcement;
 use quorate_core::repair::lineage::Claim;
+use quorate_core::repair::progress::Report;
 use quorate_core::repair::trust::Distrust;
-use quorate_core::repair::witness::Report;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message;
 use quorate_telemetry::metrics::PeerMetrics;
@@ -30,7 +30,7 @@ use super::codec::{CodecError, Decoder, Encoder, StreamKind};
 use super::context::PeerContext;
 use super::peer::{Peer, StreamDown, StreamUp};
 use super::urls::SharedUrls;
-use super::{announcement, headers, raft_routes, witness};
+use super::{announcement, headers, ledger, raft_routes};
 use crate::actors::raft::Link;
 
 /// The maximum number of messages queued for a stream. Raft has at most 512 unacknowledged appends
@@ -310,7 +310,7 @@ impl Reader {
         let dialling = async {
             let connected = self.net.dialer.connect(url).await;
             let mut stream = connected.map_err(StreamError::Connect)?;
-            let own_lines = self.net.witness.as_ref().map(|it| it.dial_lines(self.remote));
+            let own_lines = self.net.ledger_keeper.as_ref().map(|it| it.dial_lines(self.remote));
             let head = format!(
                 "GET /raft/stream/{}/{} HTTP/1.1\r\nHost: {}\r\n{}{}X-Raft-To: {}\r\n\r\n",
                 self.kind.path(),
@@ -350,7 +350,7 @@ impl Reader {
                 if !head.chunked {
                     return Err(StreamError::NotStream("it is not chunked"));
                 }
-                self.net.check_sender(self.remote, head.claim, head.witnessed)?;
+                self.net.check_sender(self.remote, head.claim, head.report)?;
                 self.net.raft.link.do_send(Link::Up(self.remote, head.announced));
                 Ok(OpenStream { stream, buffer })
             }
@@ -451,8 +451,8 @@ pub struct Head {
     pub length: usize,
     /// The server version that the other side reports.
     pub version: Option<String>,
-    /// This member's last witness report, as recorded by the other side.
-    pub witnessed: Option<Report>,
+    /// This member's last progress report, as recorded by the other side.
+    pub report: Option<Report>,
     pub claim: Claim,
     pub announced: Announcement,
 }
@@ -469,7 +469,7 @@ impl Head {
             chunked: false,
             length: 0,
             version: None,
-            witnessed: None,
+            report: None,
             claim: Claim::default(),
             announced: Announcement::default(),
         };
@@ -481,8 +481,8 @@ impl Head {
                 head.length = value.trim().parse().unwrap_or(0);
             } else if header.name.eq_ignore_ascii_case("x-server-version") {
                 head.version = Some(value.into_owned());
-            } else if header.name.eq_ignore_ascii_case(witness::HEADER) {
-                head.witnessed = value.parse().ok();
+            } else if header.name.eq_ignore_ascii_case(ledger::HEADER) {
+                head.report = value.parse().ok();
             } else if header.name.eq_ignore_ascii_case(headers::LINEAGE) {
                 head.claim = serde_json::from_str(&value).unwrap_or_default();
             } else if header.name.eq_ignore_ascii_case(announcement::HEADER) {

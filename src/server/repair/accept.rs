@@ -13,7 +13,7 @@ use quorate_config::url::Scheme;
 use quorate_core::cluster::membership::MemberRecord;
 use quorate_core::repair::bump::PendingBump;
 use quorate_core::repair::lineage::AcceptedRollback;
-use quorate_core::repair::witness::Position;
+use quorate_core::repair::progress::Position;
 use quorate_core::repair::{DamageKind, Finding};
 use quorate_core::types::{Index, MemberId, Term};
 use quorate_proto::raftpb;

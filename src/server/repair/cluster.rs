@@ -10,8 +10,8 @@ use quorate_core::repair::Finding;
 use quorate_core::repair::lineage::{AcceptedRollback, Claim, Lineage};
 use quorate_core::repair::mounts::{Directory, Mounts};
 use quorate_core::repair::policy::{self, Health, Need, Obstacle, Offer, Peer};
+use quorate_core::repair::progress::Position;
 use quorate_core::repair::trust::{self, Receiver, Situation};
-use quorate_core::repair::witness::Position;
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_storage::initial_log::FOUNDING_TERM;
 use quorate_storage::lineage_file::SavedLineage;
@@ -183,7 +183,7 @@ impl<'a> Cluster<'a> {
                         "it lacks the identity of a restore that this member has had",
                     ));
                 }
-                let report = state.witnessed.iter().find(|(id, _)| *id == own);
+                let report = state.reports.iter().find(|(id, _)| *id == own);
                 let report = report.and_then(|(_, report)| report.parse().ok());
                 receiver.rollback(MemberId(peer.id), state.claim, report)
             })

@@ -93,7 +93,7 @@ pub fn router(donor: Donor) -> Router {
 
 async fn state(State(service): State<Arc<Service>>) -> PeerState {
     let members = service.donor.member.now().members.clone();
-    let ledger = service.donor.shared.witnessed.lock().clone();
+    let ledger = service.donor.shared.progress_ledger.lock().clone();
     PeerState {
         health: service.donor.health(),
         cluster_id: Some(service.donor.shared.cluster_id.0),
@@ -103,7 +103,7 @@ async fn state(State(service): State<Arc<Service>>) -> PeerState {
         mounts: ledger.mounts.into_iter().collect(),
         claim: service.donor.shared.claim(),
         restored: service.donor.shared.same_restore.lock().keys().copied().collect(),
-        witnessed: ledger.reports.iter().map(|(id, report)| (id.0, report.to_string())).collect(),
+        reports: ledger.reports.iter().map(|(id, report)| (id.0, report.to_string())).collect(),
     }
 }
 

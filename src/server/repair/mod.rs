@@ -33,7 +33,7 @@
 //! # Why it is safe
 //!
 //! **A damaged engine** has lost only what can be copied. The member first checks its WAL against
-//! what its peers have witnessed, because a copy would hide a rollback. It keeps an intact WAL, and
+//! its peers' progress ledgers, because a copy would hide a rollback. It keeps an intact WAL, and
 //! accepts only a copy that is not older than its newest snapshot. It installs the copy as raft
 //! installs a snapshot: if the WAL has the snapshot's last entry, all later entries are kept.
 //! Otherwise none of them can be committed. This needs no quorum.
@@ -90,7 +90,7 @@ pub use self::refusal::{Refusal, RepairError};
 use engine_built_in::Home;
 use quorate_config::{Config, Url};
 use quorate_core::repair::policy::{Health, Need, Offer};
-use quorate_core::repair::witness::Position;
+use quorate_core::repair::progress::Position;
 use quorate_core::repair::{DamageKind, Finding};
 use quorate_core::v2::Timestamp;
 use quorate_storage::disk::{Disk, SharedDisk};

@@ -41,10 +41,11 @@ pub struct PeerState {
     pub removed: Vec<u64>,
     /// The members for which this member is preparing or sending a copy.
     pub sending_to: Vec<u64>,
-    /// The witness reports that this member has recorded, by member ID.
-    #[serde(default)]
-    pub witnessed: Vec<(u64, String)>,
-    /// The mounts that the members in `witnessed` have reported.
+    /// The progress reports that this member has recorded, by member ID. The JSON name is the one
+    /// that released versions use.
+    #[serde(default, rename = "witnessed")]
+    pub reports: Vec<(u64, String)>,
+    /// The mounts that the members in `reports` have reported.
     #[serde(default)]
     pub mounts: Vec<(MemberId, Mounts)>,
     #[serde(default)]
@@ -62,7 +63,7 @@ impl PeerState {
             members: Vec::new(),
             removed: Vec::new(),
             sending_to: Vec::new(),
-            witnessed: Vec::new(),
+            reports: Vec::new(),
             mounts: Vec::new(),
             claim: Claim::default(),
             restored: Vec::new(),

@@ -18,10 +18,10 @@ pub use self::marks::Marks;
 pub use self::replace::{DAMAGED, ReceivedCopy, ReplaceError};
 pub use self::survey::Survey;
 use crate::disk::{Disk, SharedDisk, read_file};
+use crate::ledger_file::LedgerFile;
 use crate::lineage_file::LineageFile;
 use crate::snap_dir::SnapDir;
 use crate::wal::WalError;
-use crate::witness_file::WitnessFile;
 use crate::{FileError, exists, remove, sync_parent, write_durably};
 
 /// The files of a member whose engine and WAL are closed. The caller holds the lock of the
@@ -52,8 +52,8 @@ impl DamagedDir {
         LineageFile::new(self.disk.clone(), &self.data_dir)
     }
 
-    pub fn witness_file(&self) -> WitnessFile {
-        WitnessFile::new(self.disk.clone(), &self.data_dir)
+    pub fn ledger_file(&self) -> LedgerFile {
+        LedgerFile::new(self.disk.clone(), &self.data_dir)
     }
 }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use engine_shared::replace::{beside, follow_links};
 use quorate_core::repair::lineage::Lineage;
-use quorate_core::repair::witness::Position;
+use quorate_core::repair::progress::Position;
 use quorate_core::repair::{DamageKind, Finding};
 use quorate_core::snap::SnapName;
 use quorate_core::types::{ClusterId, Index, MemberId, Term};
@@ -120,12 +120,12 @@ impl DamagedDir {
     fn adopt(&self, lineage: Lineage, log_end: Position) -> Result<(), FileError> {
         let file = self.lineage_file();
         if file.read()?.lineage.restore != lineage.restore {
-            self.witness_file().set_aside()?;
+            self.ledger_file().set_aside()?;
         }
         self.keep_later_snapshots(SnapName { term: log_end.term.0, index: log_end.index.0 })?;
         // Loading sets aside a ledger that does not match the new WAL. Otherwise the next start
         // could mistake the new WAL for a rollback.
-        self.witness_file().load(log_end)?;
+        self.ledger_file().load(log_end)?;
         file.write(&lineage.into())
     }
 

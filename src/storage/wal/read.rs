@@ -10,7 +10,7 @@ use quorate_proto::{raftpb, walpb};
 use super::{Segment, WalError, sync_mark};
 use crate::FileError;
 use crate::disk::{Disk, OpenMode};
-use quorate_core::repair::witness::Position;
+use quorate_core::repair::progress::Position;
 use quorate_core::types::{Index, Term};
 use quorate_core::wal::{
     Damage, Decoder, RecordKind, Replay, SegmentName, SnapshotScan, Step, SyncMark, first_segment,

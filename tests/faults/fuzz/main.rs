@@ -66,6 +66,7 @@ targets! {
     peer_response 1000,
     peer_snapshot 1000,
     peer_stream 1000,
+    progress_ledger 1000,
     raft 1000,
     redb_pointer 30,
     row_checksums 1000,
@@ -78,7 +79,6 @@ targets! {
     wal 1000,
     wal_crash 1000,
     wal_records 1000,
-    witness 1000,
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Tests `quorate utl accept-rollback` on clusters whose members were all rolled back to copies
 //! from different times.
 
-use super::rollback::c_witnesses;
+use super::rollback::c_records_progress;
 use super::*;
 use crate::kit::process::files;
 use crate::kit::scenario::with_own_cluster;
@@ -18,7 +18,7 @@ async fn put_back() -> Cluster {
         faults::keep_copy(&cluster.members[node]);
         if node != C {
             cluster.run(node);
-            c_witnesses(&cluster, node).await;
+            c_records_progress(&cluster, node).await;
         }
     }
     [A, B].into_iter().for_each(|node| cluster.kill(node));

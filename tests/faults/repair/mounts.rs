@@ -8,7 +8,7 @@ use std::path::Path;
 use quorate_core::repair::mounts::Mount;
 use quorate_storage::disk::{OsDisk, mounts};
 
-use super::rollback::c_witnesses;
+use super::rollback::c_records_progress;
 use super::*;
 use crate::kit::process::files;
 use crate::kit::scenario::with_own_cluster;
@@ -70,7 +70,7 @@ fn a_member_waits_for_its_volume_unless_a_flag_overrides_that() {
         mount(&cluster.members[B], volume.path());
         cluster.heal();
         fill(&cluster).await;
-        c_witnesses(&cluster, B).await;
+        c_records_progress(&cluster, B).await;
         // Both peers know it from their disks.
         [A, B, C].into_iter().for_each(|node| cluster.kill(node));
         [A, C].into_iter().for_each(|node| cluster.run(node));

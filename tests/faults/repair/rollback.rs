@@ -4,17 +4,17 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate_core::repair::witness::Ledger;
+use quorate_core::repair::progress::ProgressLedger;
 use quorate_core::types::MemberId;
 use quorate_storage::disk::OsDisk;
-use quorate_storage::witness_file::WitnessFile;
+use quorate_storage::ledger_file::LedgerFile;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 use crate::kit::scenario::with_own_cluster;
 
-const WITNESSED: &str = "has witnessed that this member applied";
+const RECORDED: &str = "has recorded that this member applied";
 
 async fn three(engine: &str) -> Cluster {
     Cluster::start(Program::Quorate, 3, options(engine)).await
@@ -43,12 +43,12 @@ fn roll_back(member: &Member, copy: &Path) {
     fs::rename(copy, &member.data).unwrap();
 }
 
-fn ledger(member: &Member) -> Ledger {
-    WitnessFile::new(Arc::new(OsDisk), &member.data).read().unwrap_or_default()
+fn ledger(member: &Member) -> ProgressLedger {
+    LedgerFile::new(Arc::new(OsDisk), &member.data).read().unwrap_or_default()
 }
 
 /// Has `node` apply a put, and waits until the disk of C shows that.
-pub async fn c_witnesses(cluster: &Cluster, node: Node) {
+pub async fn c_records_progress(cluster: &Cluster, node: Node) {
     let (client, id) = (cluster.client(node), MemberId(cluster.id(node).await));
     wait_for("a put", || async { client.put("seen", "").await.map_err(|e| e.to_string()) }).await;
     let applied = client.status().await.unwrap().raft_applied_index;
@@ -69,7 +69,7 @@ async fn b_waits_for_a(cluster: &mut Cluster, copy: &Path) {
     let from = [B, C].map(|node| cluster.members[node].log_text().len());
     cluster.run(C);
     cluster.run_until(B, WAITING).await;
-    cluster.wait_logged(B, from[0], WITNESSED).await;
+    cluster.wait_logged(B, from[0], RECORDED).await;
     for (node, from) in [B, C].into_iter().zip(from) {
         assert!(!cluster.members[node].log_text()[from..].contains("elected leader"));
     }
@@ -102,13 +102,13 @@ fn the_copy_of_a_running_member_elects_no_leader() {
         cluster.pause(B);
         let copy = copy(&cluster.members[B]);
         cluster.resume(B);
-        c_witnesses(&cluster, B).await;
+        c_records_progress(&cluster, B).await;
         cluster.kill(C);
         b_waits_for_a(&mut cluster, &copy).await;
     });
 }
 
-/// A copy of C's engine would bring B's log as far as C has witnessed.
+/// A copy of C's engine would bring B's log as far as C's ledger says.
 #[test]
 fn the_repair_of_an_engine_does_not_hide_a_rollback() {
     needs::require!(Slow);
@@ -116,19 +116,19 @@ fn the_repair_of_an_engine_does_not_hide_a_rollback() {
         let mut cluster = three("redb").await;
         let copy = copy_stopped(&mut cluster, B).await;
         faults::zero(&copy.join("member/engine-redb/data.redb"), 0);
-        c_witnesses(&cluster, B).await;
+        c_records_progress(&cluster, B).await;
         cluster.terminate(C).await;
         b_waits_for_a(&mut cluster, &copy).await;
     });
 }
 
 #[test]
-fn a_witness_file_ahead_of_the_wal_is_a_finding_and_stays() {
+fn a_ledger_ahead_of_the_wal_is_a_finding_and_stays() {
     needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = filled(3, options("redb")).await;
         let copy = copy_stopped(&mut cluster, C).await;
-        c_witnesses(&cluster, B).await;
+        c_records_progress(&cluster, B).await;
         [A, B, C].into_iter().for_each(|node| cluster.kill(node));
         let later = ledger(&cluster.members[C]);
         fs::write(copy.join("member/witnessed"), later.encode()).unwrap();
@@ -141,12 +141,12 @@ fn a_witness_file_ahead_of_the_wal_is_a_finding_and_stays() {
 }
 
 #[test]
-fn a_new_cluster_can_be_forced_from_an_old_copy_while_witnesses_run() {
+fn a_new_cluster_can_be_forced_from_an_old_copy_while_peers_with_ledgers_run() {
     needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = three("redb").await;
         let copy = copy_stopped(&mut cluster, B).await;
-        c_witnesses(&cluster, B).await;
+        c_records_progress(&cluster, B).await;
         cluster.kill(A);
         cluster.kill(B);
         roll_back(&cluster.members[B], &copy);
@@ -164,7 +164,7 @@ fn neither_a_crash_nor_a_new_cluster_with_the_same_ids_is_a_rollback() {
     with_own_cluster(async {
         let mut cluster = filled(3, options("memory")).await;
         for refounded in [false, true] {
-            c_witnesses(&cluster, B).await;
+            c_records_progress(&cluster, B).await;
             for node in [A, B, C] {
                 cluster.kill(node);
                 if refounded {
@@ -185,14 +185,14 @@ fn a_member_without_fsync_reports_nothing() {
         let own_args = vec![vec![], vec!["--unsafe-no-fsync".to_owned()], vec![]];
         let options = Options { own_args, ..options("redb") };
         let mut cluster = Cluster::start(Program::Quorate, 3, options).await;
-        c_witnesses(&cluster, A).await;
+        c_records_progress(&cluster, A).await;
         cluster.terminate(B).await;
         assert_eq!(ledger(&cluster.members[C]).reports.len(), 1);
     });
 }
 
 #[test]
-fn a_heartbeat_of_etcd_shows_a_rollback_without_a_witness() {
+fn a_heartbeat_of_etcd_shows_a_rollback_without_a_ledger() {
     needs::require!(Slow, Etcd34);
     with_own_cluster(async {
         let own_programs = vec![Program::Etcd, Program::Quorate, Program::Quorate];
@@ -213,12 +213,12 @@ fn a_heartbeat_of_etcd_shows_a_rollback_without_a_witness() {
 /// Without a stream, messages are posted. The test takes such a POST in B's place, and passes its
 /// head on.
 #[test]
-fn a_post_of_a_witness_shows_a_rollback_only_to_its_receiver() {
+fn a_post_with_a_report_shows_a_rollback_only_to_its_receiver() {
     needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = three("redb").await;
         let copy = copy_stopped(&mut cluster, B).await;
-        c_witnesses(&cluster, B).await;
+        c_records_progress(&cluster, B).await;
         let to = format!("x-raft-to: {:x}", cluster.id(B).await);
         cluster.kill(B);
         let address = ("127.0.0.1", cluster.members[B].peer_port);
@@ -243,9 +243,9 @@ fn a_post_of_a_witness_shows_a_rollback_only_to_its_receiver() {
         };
         let answer = post(&head.replace(&to, "x-raft-to: 1")).await;
         assert!(answer.starts_with("HTTP/1.1 412"), "{answer}");
-        assert!(!cluster.members[B].log_text().contains(WITNESSED));
+        assert!(!cluster.members[B].log_text().contains(RECORDED));
         post(&head).await;
-        cluster.wait_logged(B, 0, WITNESSED).await;
+        cluster.wait_logged(B, 0, RECORDED).await;
     });
 }
 

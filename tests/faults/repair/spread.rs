@@ -55,7 +55,7 @@ async fn lose_puts(subject: &mut Subject, case: Case) {
     if matches!(case, PutsLostToRollback | PutsLostToRollbackWithDamagedEngine) {
         restart_with(&mut subject.cluster, B, faults::keep_copy).await;
         subject.put_more().await;
-        // A rollback needs a witness: C hears from a later run of B.
+        // Only a peer's ledger can reveal the rollback, so C must hear from a later run of B.
         subject.cluster.wait_serving(B).await;
         restart_with(&mut subject.cluster, B, |_| ()).await;
         subject.cluster.let_lead(B).await;

@@ -103,7 +103,7 @@ fn as_the_first_member_that_has_founded_the_cluster_again_while_the_others_were_
         let mut cluster = changeable(1).await;
         grow(&mut cluster, false).await;
         grow(&mut cluster, false).await;
-        super::rollback::c_witnesses(&cluster, A).await;
+        super::rollback::c_records_progress(&cluster, A).await;
         [A, B, C].into_iter().for_each(|node| cluster.kill(node));
         wipe(&cluster.members[A]);
         cluster.run_until(A, "ready to serve client requests").await;

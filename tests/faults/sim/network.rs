@@ -20,7 +20,7 @@ use quorate_config::Url;
 use quorate_core::bbolt::{ExportTarget, write_tables};
 use quorate_core::raft::{MSG_APP, MSG_PROP, MSG_SNAP, is_stamped_proposal};
 use quorate_core::repair::lineage::Claim;
-use quorate_core::repair::witness::Report;
+use quorate_core::repair::progress::Report;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb;
 use quorate_server::actors::applier::{Applier, Flush};
@@ -28,9 +28,9 @@ use quorate_server::actors::peer_messages::{Members, Send};
 use quorate_server::actors::raft::{Link, RaftActor, SnapshotDone, Step, Unreachable};
 use quorate_server::peer::client::{Connection, Network as Pipes};
 use quorate_server::peer::context::PeerContext;
+use quorate_server::peer::ledger::LedgerKeeper;
 use quorate_server::peer::pipeline::PostError;
 use quorate_server::peer::raft_routes::refuse_message;
-use quorate_server::peer::witness::Witness;
 use quorate_server::state::shared::Shared;
 use quorate_storage::export::write_snapshot;
 use quorate_storage::snap_dir::SnapDir;
@@ -79,7 +79,7 @@ struct Flight {
     message: raftpb::Message,
     /// The database that a snapshot comes with.
     database: Option<Vec<u8>>,
-    /// What the sender has witnessed of the receiver.
+    /// What the sender's progress ledger says of the receiver.
     report: Option<Report>,
     claim: Claim,
 }
@@ -113,7 +113,7 @@ pub struct Port {
     pub snapshots: SnapDir,
     pub shared: Arc<Shared>,
     pub net: Arc<PeerContext>,
-    pub witness: Arc<Witness>,
+    pub ledger_keeper: Arc<LedgerKeeper>,
 }
 
 struct State {
@@ -550,15 +550,15 @@ fn deliver(flight: Flight, from: Option<&Port>, target: Option<&Port>) -> Delive
     // A member of another restore is not told of a removal.
     let target = target.filter(|port| {
         claim.lineage.restore.is_none()
-            || port.witness.check_restore(MemberId(sender), claim).is_ok()
+            || port.ledger_keeper.check_restore(MemberId(sender), claim).is_ok()
     });
     let admitted = match target {
         Some(port) if posted => admit(sender, &message, port, from),
         _ => Delivered::Otherwise,
     };
     let target = target.filter(|_| matches!(admitted, Delivered::Otherwise));
-    let target =
-        target.filter(|port| port.witness.check_sender(MemberId(sender), claim, report).is_ok());
+    let target = target
+        .filter(|port| port.ledger_keeper.check_sender(MemberId(sender), claim, report).is_ok());
     let mut ok = target.is_some();
     if let Some(port) = target {
         if let Some(database) = database {

@@ -24,7 +24,7 @@ use super::failover::MoveCause;
 use super::interface::{Config, LeaderChange, RaftError, RestoredState, Role};
 use super::validate::{self, LocalState, StepError, Verdict};
 use super::{convert, log::Log};
-use crate::repair::witness::Position;
+use crate::repair::progress::Position;
 use crate::types::{Index, MemberId, Term};
 
 /// The most read index requests from other members that a new leader queues until it may answer

@@ -9,7 +9,7 @@ use super::super::convert;
 use super::super::interface::{LeaderChange, Output};
 use super::Node;
 use super::reads::QUESTION_BYTES;
-use crate::repair::witness::Position;
+use crate::repair::progress::Position;
 use crate::types::{Index, MemberId, Term};
 
 /// An output that is not on disk yet.

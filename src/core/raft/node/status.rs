@@ -5,7 +5,7 @@ use quorate_proto::raftpb;
 use super::super::convert;
 use super::super::interface::Role;
 use super::Node;
-use crate::repair::witness::Position;
+use crate::repair::progress::Position;
 use crate::types::{Index, MemberId, Term};
 
 /// The way in which the leader replicates to a member.

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use quorate_config::Config;
 use quorate_core::repair::Finding;
-use quorate_core::repair::witness::Position;
+use quorate_core::repair::progress::Position;
 use quorate_storage::FileError;
 use quorate_storage::disk::SharedDisk;
 use quorate_storage::initial_log::{FOUNDING_TERM, is_of_restore};
@@ -19,10 +19,10 @@ fn member_files(config: &Config, disk: &SharedDisk) -> DamagedDir {
     DamagedDir::new(disk.clone(), &config.member.data_dir, &config.member.wal_dir(), None)
 }
 
-/// Refuses a WAL that ends before the last applied entry recorded in the member's own witness file.
+/// Refuses a WAL that ends before the last applied entry in the member's own progress ledger.
 pub fn check_ledger(config: &Config, disk: &SharedDisk, log_end: Position) -> Result<(), Finding> {
     let files = member_files(config, disk);
-    let file = files.witness_file();
+    let file = files.ledger_file();
     let Some(own) = file.read().map(|ledger| ledger.own).filter(|own| !log_end.reaches(*own))
     else {
         return Ok(());
@@ -31,7 +31,7 @@ pub fn check_ledger(config: &Config, disk: &SharedDisk, log_end: Position) -> Re
         || config.cluster.force_new
         || config.storage.unsafe_no_fsync
         || files.lineage_file().read().is_ok_and(|saved| saved.lineage.has_given_up(own))
-        // A live copy of a sole voter may have read the witness file after the WAL, and no peer
+        // A live copy of a sole voter may have read the progress ledger after the WAL, and no peer
         // could repair such a member.
         || files.survey().is_sole_voter();
     if is_explained {

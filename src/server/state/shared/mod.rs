@@ -13,7 +13,7 @@
 //! | `lifted_live` | applier, monitor | Quota checks never wait |
 //! | `disk` | disk monitor, applier, peer connections, exports | The writers' threads may hang on the disk |
 //! | `raft` | raft | Health and leader checks work while raft or the WAL hangs |
-//! | `reachable`, `witnessed`, `same_restore` | peer connections | Handshakes never wait for raft |
+//! | `reachable`, `progress_ledger`, `same_restore` | peer connections | Handshakes never wait for raft |
 //! | `reclaiming` | defragmentation, applier, committer | It guards files during blocking work |
 //! | `exit` | any part that fails | A failure must bypass the mailboxes, so that nothing more is acknowledged |
 //!
@@ -48,8 +48,8 @@ use quorate_core::cluster::reconfig::{Connectivity, STABLE_AFTER};
 use quorate_core::mvcc::hash::KvHash;
 use quorate_core::mvcc::{ReadError, ValueReader};
 use quorate_core::repair::lineage::{Claim, Lineage};
+use quorate_core::repair::progress::{Position, ProgressLedger, Report};
 use quorate_core::repair::trust::{self, Situation};
-use quorate_core::repair::witness::{Ledger, Position, Report};
 use quorate_core::types::{ClusterId, Index, MemberId, Revision, Term};
 use quorate_core::watch::StreamId;
 use quorate_telemetry::metrics::{InFlight, Metrics};
@@ -89,7 +89,7 @@ pub struct Shared {
     /// The members that the peer network can reach.
     pub reachable: Arc<Liveness>,
     /// The raft log positions that peers have reported, to detect a peer that later loses data.
-    pub witnessed: Mutex<Ledger>,
+    pub progress_ledger: Mutex<ProgressLedger>,
     /// The origin of this member's raft log, which distinguishes restored clusters with equal IDs.
     pub lineage: Lineage,
     /// The peers that have ever claimed to descend from the same restore as this member, and
@@ -163,7 +163,7 @@ impl Shared {
             disk: DiskState::default(),
             pins: Arc::default(),
             reachable: Arc::default(),
-            witnessed: Mutex::default(),
+            progress_ledger: Mutex::default(),
             lineage: Lineage::default(),
             same_restore: Mutex::default(),
             sizes: Default::default(),
@@ -212,7 +212,7 @@ impl Shared {
 
     /// Returns what member `id` last reported about its raft log.
     pub fn report_of(&self, id: MemberId) -> Option<Report> {
-        self.witnessed.lock().reports.get(&id).copied()
+        self.progress_ledger.lock().reports.get(&id).copied()
     }
 
     /// Returns the lineage and term that this member reports to its peers.

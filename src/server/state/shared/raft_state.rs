@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_core::cluster::reconfig::Leadership;
-use quorate_core::repair::witness::Position;
+use quorate_core::repair::progress::Position;
 use quorate_core::types::{MemberId, Term, Uptime};
 use tokio::sync::Notify;
 

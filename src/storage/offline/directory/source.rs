@@ -10,12 +10,12 @@ use nix::fcntl::{FcntlArg, fcntl};
 
 use crate::FileError;
 use crate::disk::OsDisk;
+use crate::ledger_file::PROGRESS_LEDGER;
 use crate::limits_file::TEMPORARY_LIMITS;
 use crate::lineage_file::LINEAGE;
 use crate::lock::LockError;
 use crate::times_file::REVISION_TIMES;
 use crate::wal;
-use crate::witness_file::WITNESSED;
 use engine_built_in::BuiltIn;
 use quorate_core::wal::SegmentName;
 
@@ -123,8 +123,14 @@ impl Source {
         // Unfinished segments and databases are skipped, because a member recreates them.
         tree.add(&self.wal, &to.join("wal"), Some(&wal::is_part))?;
         // These files record facts about the WAL, which hold for its copy too.
-        let of_member =
-            ["snap.copy", LINEAGE, WITNESSED, REVISION_TIMES, TEMPORARY_LIMITS, "damaged.wal"];
+        let of_member = [
+            "snap.copy",
+            LINEAGE,
+            PROGRESS_LEDGER,
+            REVISION_TIMES,
+            TEMPORARY_LIMITS,
+            "damaged.wal",
+        ];
         tree.add(&self.dir.join("member"), to, Some(&|name| of_member.contains(&name)))?;
         let of_snap = |name: &str| {
             let is_kept = [".snap", ".snap.db", ".broken"].iter().any(|end| name.ends_with(end));

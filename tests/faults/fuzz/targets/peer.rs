@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use futures_util::stream;
-use quorate_core::repair::witness::{Ledger, Report};
+use quorate_core::repair::progress::{ProgressLedger, Report};
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message;
 use quorate_server::peer::codec::{CodecError, Decoder, Encoder, StreamKind};
@@ -122,11 +122,11 @@ pub fn peer_snapshot(data: &[u8]) {
 
 /// The report of a member, and the file that keeps reports. Its fields are read before its
 /// checksum.
-pub fn witness(data: &[u8]) {
+pub fn progress_ledger(data: &[u8]) {
     if let Ok(report) = String::from_utf8_lossy(data).parse::<Report>() {
         assert_eq!(report.to_string().parse(), Ok(report));
     }
-    if let Some(ledger) = bounded(data, 16, || Ledger::decode(data)) {
-        assert_eq!(Ledger::decode(&ledger.encode()), Some(ledger));
+    if let Some(ledger) = bounded(data, 16, || ProgressLedger::decode(data)) {
+        assert_eq!(ProgressLedger::decode(&ledger.encode()), Some(ledger));
     }
 }

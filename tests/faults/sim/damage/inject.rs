@@ -7,7 +7,7 @@ use bytes::Bytes;
 use engine_api::Table;
 use fastrand::Rng;
 use quorate_core::repair::DamageKind;
-use quorate_core::repair::witness::Position;
+use quorate_core::repair::progress::Position;
 use quorate_core::types::{Index, Term};
 use quorate_core::wal::SegmentName;
 use quorate_storage::disk::{Disk, MemDisk, read_file};

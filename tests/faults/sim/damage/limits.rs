@@ -4,11 +4,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate_core::repair::witness::Position;
+use quorate_core::repair::progress::Position;
 use quorate_core::wal::SyncMark;
 use quorate_storage::disk::{MemDisk, read_file};
+use quorate_storage::ledger_file::LedgerFile;
 use quorate_storage::wal::SYNC_MARK;
-use quorate_storage::witness_file::WitnessFile;
 
 use super::inject::Backup;
 use crate::engine::{Rows, shared};
@@ -49,20 +49,20 @@ pub fn may_wipe(world: &World, at: usize) -> bool {
         && (wiped == 1 || world.replacements.get() == 0)
         && peers().all(|peer| peer.damage.loss != Some(Loss::RolledBack))
         && peers().any(is_named)
-        && is_witnessed(world, at, Position::default())
+        && is_in_ledgers(world, at, Position::default())
 }
 
-/// A member that has lost its directory is no witness. A backup from before a change of the members
-/// may not know any.
+/// A member that has lost its directory has no progress ledger. A backup from before a change of
+/// the members may not know any peer that has one.
 pub fn may_roll_back(world: &World, at: usize, backup: &Backup) -> bool {
     let machines = world.machines.borrow();
     machines.len() > 1
         && machines.iter().all(|machine| machine.damage.loss.is_none())
         && backup.replacements == world.replacements.get()
-        && is_witnessed(world, at, backup.log_end)
+        && is_in_ledgers(world, at, backup.log_end)
 }
 
-/// A new member has witnessed nothing, so none comes while a rollback is unrepaired. A wiped
+/// A new member's ledger is empty, so none comes while a rollback is unrepaired. A wiped
 /// founder can do without one of the peers on its command line.
 pub fn may_replace(world: &World, at: usize) -> bool {
     let allows = |machine: &Machine| match machine.damage.loss {
@@ -72,14 +72,14 @@ pub fn may_replace(world: &World, at: usize) -> bool {
     can_spare(world, at) && world.machines.borrow().iter().all(allows)
 }
 
-/// Whether each peer knows for good that the member's log went beyond `log_end`. A single witness
-/// is not enough: the member might vote for a peer that is none before it hears from this witness.
-pub(crate) fn is_witnessed(world: &World, at: usize, log_end: Position) -> bool {
+/// Whether each peer knows for good that the member's log went beyond `log_end`. A single peer is
+/// not enough: before it hears from that peer, the member might vote for one that does not know.
+pub(crate) fn is_in_ledgers(world: &World, at: usize, log_end: Position) -> bool {
     let machines = world.machines.borrow();
     let Some(id) = machines[at].id else { return false };
     let knows = |peer: &Machine| {
         peer.disk.write_back(&Path::new(DATA_DIR).join("member/witnessed"));
-        let ledger = WitnessFile::new(shared(&peer.disk.crash(0)), Path::new(DATA_DIR)).read();
+        let ledger = LedgerFile::new(shared(&peer.disk.crash(0)), Path::new(DATA_DIR)).read();
         let report = ledger.and_then(|ledger| ledger.reports.get(&id).copied());
         report.is_some_and(|report| !log_end.reaches(report.applied))
     };

@@ -18,10 +18,10 @@ pub const A: usize = 0;
 pub const B: usize = 1;
 pub const C: usize = 2;
 
-/// Whether members remember the progress of their peers. Without witnesses, the other checks are on
+/// Whether members remember the progress of their peers. Without ledgers, the other checks are on
 /// their own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Witnesses {
+pub enum Ledgers {
     With,
     Without,
 }
@@ -36,16 +36,14 @@ pub struct Script {
 /// again.
 pub fn run(
     seed: u64,
-    witnesses: Witnesses,
+    ledgers: Ledgers,
     steps: impl AsyncFnOnce(&mut Script) + Send + 'static,
 ) -> Result<Report, Violation> {
     let set_up = move || {
         let names = ["a", "b", "c"].map(String::from);
         let mut machines: Vec<_> =
             names.iter().map(|name| Machine::new(name, &names, false)).collect();
-        machines
-            .iter_mut()
-            .for_each(|machine| machine.has_witnesses = witnesses == Witnesses::With);
+        machines.iter_mut().for_each(|machine| machine.reports_progress = ledgers == Ledgers::With);
         let world = World::new(machines, seed);
         (world.clone(), async move {
             let mut script = Script::begin(world).await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_config::{Config, Gate, Url};
 use quorate_core::raft::Node;
-use quorate_core::repair::witness::Position;
+use quorate_core::repair::progress::Position;
 use quorate_core::types::Index;
 use quorate_server::actors::monitor::Monitor;
 use quorate_server::actors::peer_messages::MAILBOX;
@@ -18,9 +18,9 @@ use quorate_server::auth::token::Tokens;
 use quorate_server::bootstrap::prior_run::InitialMember;
 use quorate_server::peer::context::{self, Dial, PeerContext, RaftHandle};
 use quorate_server::peer::hashkv::HashClient;
+use quorate_server::peer::ledger::{self, LedgerKeeper};
 use quorate_server::peer::questions;
 use quorate_server::peer::snapshot::{FromEngine, Snapshots};
-use quorate_server::peer::witness::{self, Witness};
 use quorate_server::repair::donor::{self, Donor};
 use quorate_server::runtime::exit::{Exit, Reason};
 use quorate_server::runtime::spawn::{Mailbox, Threads};
@@ -51,8 +51,8 @@ impl Start {
         let (exit, exits) = Exit::new();
         let shared = self.share(&found, &exit, founder.as_ref());
         let (config, dialer) = (&self.config, &self.dialer);
-        let witness =
-            Witness::open(config, storage.disk.clone(), shared.clone(), exit.clone(), &node);
+        let ledger_keeper =
+            LedgerKeeper::open(config, storage.disk.clone(), shared.clone(), exit.clone(), &node);
         let mut loops = Loops::default();
         let transport = loops.start("transport");
         let wire = Mailbox::<Wire>::new(MAILBOX);
@@ -86,7 +86,7 @@ impl Start {
             log_end: index,
         };
 
-        let net = self.net(&checks, snapshots.clone(), witness.clone());
+        let net = self.net(&checks, snapshots.clone(), ledger_keeper.clone());
         let actor = Wire {
             network: self.network.clone(),
             net: net.clone(),
@@ -103,16 +103,16 @@ impl Start {
             dir: std::env::temp_dir(),
         };
         let router = questions(access.clone())
-            .merge(witness::router(witness.clone()))
+            .merge(ledger::router(ledger_keeper.clone()))
             .merge(donor::router(donor));
         transport.tasks.spawn_local(self.network.listen(self.at, &self.url, router));
 
         let (tasks, is_ready) = (&transport.tasks, Rc::new(Cell::new(false)));
-        tasks.spawn_local(witness.clone().examine_peers(dialer.clone()));
+        tasks.spawn_local(ledger_keeper.clone().examine_peers(dialer.clone()));
         let (moved, exit) = (assembly::watch_paths(self.pinned.clone()), checks.exit.clone());
         tasks.spawn_local(async move { exit.fail("data directory", &moved.await) });
         if founder.is_some() {
-            self.note_unknown_dialers(&shared, &net, &witness);
+            self.note_unknown_dialers(&shared, &net, &ledger_keeper);
         }
         if shared.published.load().members.members().count() <= 1 {
             tasks.spawn_local(note_dials(
@@ -123,7 +123,7 @@ impl Start {
             ));
         }
         tasks.spawn_local(assembly::check_founder(config, disk, founder, net.clone(), &checks));
-        let reporter = self.has_witnesses.then(|| witness.clone());
+        let reporter = self.reports_progress.then(|| ledger_keeper.clone());
         tasks.spawn_local(serve(
             config.clone(),
             checks.clone(),
@@ -138,7 +138,15 @@ impl Start {
             self.events.clone(),
         ));
         let (at, url, raft) = (self.at, self.url.clone(), actors.raft.clone());
-        self.network.plug(Port { at, url, raft, snapshots, shared: shared.clone(), net, witness });
+        self.network.plug(Port {
+            at,
+            url,
+            raft,
+            snapshots,
+            shared: shared.clone(),
+            net,
+            ledger_keeper,
+        });
         Process {
             threads: loops.0,
             transport,
@@ -176,13 +184,18 @@ impl Start {
 
     /// The simulator has no streams, but a single founder learns from their dials that its cluster
     /// has grown.
-    fn note_unknown_dialers(&self, shared: &Shared, net: &PeerContext, witness: &Witness) {
+    fn note_unknown_dialers(
+        &self,
+        shared: &Shared,
+        net: &PeerContext,
+        ledger_keeper: &LedgerKeeper,
+    ) {
         for peer in self.network.peers_of(&self.url) {
             let id = peer.shared.member_id;
             if self.network.connects(peer.at, self.at)
                 && peer.shared.cluster_id == shared.cluster_id
                 && shared.published.load().members.get(id).is_none()
-                && witness.check_restore(id, peer.shared.claim()).is_ok()
+                && ledger_keeper.check_restore(id, peer.shared.claim()).is_ok()
             {
                 net.unknown_peer.get_or_init(|| id);
             }
@@ -197,7 +210,12 @@ impl Start {
     }
 
     /// What the member's peer port knows, which refuses the messages of removed members.
-    fn net(&self, checks: &Checks, snapshots: SnapDir, witness: Arc<Witness>) -> Arc<PeerContext> {
+    fn net(
+        &self,
+        checks: &Checks,
+        snapshots: SnapDir,
+        ledger_keeper: Arc<LedgerKeeper>,
+    ) -> Arc<PeerContext> {
         let Checks { shared, actors, .. } = checks;
         let from_engine = FromEngine {
             shared: shared.clone(),
@@ -223,7 +241,7 @@ impl Start {
             liveness: shared.reachable.clone(),
             exit: shared.exit.clone(),
             metrics: Metrics::global(),
-            witness: Some(witness),
+            ledger_keeper: Some(ledger_keeper),
             snapshots: Snapshots::new(Box::new(from_engine), snapshots),
             members: shared.published.load().members.clone(),
         };
@@ -250,7 +268,7 @@ async fn serve(
     mut config: Config,
     checks: Checks,
     monitor: Mailbox<Monitor>,
-    witness: Option<Arc<Witness>>,
+    ledger_keeper: Option<Arc<LedgerKeeper>>,
     is_ready: Rc<Cell<bool>>,
 ) {
     config.gates.set(Gate::CompactHashCheck, true);
@@ -258,8 +276,8 @@ async fn serve(
     if !assembly::publish(&checks.member, &peers, &config).await {
         return;
     }
-    if let Some(witness) = witness {
-        witness.start(checks.dialer.clone()).await;
+    if let Some(ledger_keeper) = ledger_keeper {
+        ledger_keeper.start(checks.dialer.clone()).await;
     }
     assembly::start_checks(&config, &checks, monitor);
     is_ready.set(true);

@@ -17,7 +17,7 @@ use std::time::Duration;
 use engine_api::{Engine, EngineError};
 use quorate_config::{AuthToken, ClusterState, Config, Gate, Url};
 use quorate_core::repair::Finding;
-use quorate_core::repair::witness::Position;
+use quorate_core::repair::progress::Position;
 use quorate_core::types::{MemberId, Uptime};
 use quorate_core::v2::Timestamp;
 use quorate_proto::raftpb;
@@ -151,7 +151,7 @@ pub struct Machine {
     pub begins_unchecked: bool,
     /// Whether its member tells its progress to its peers. Peers of etcd or of an earlier release
     /// do not keep it.
-    pub has_witnesses: bool,
+    pub reports_progress: bool,
     /// Whether its member has learned of its removal from the cluster. Such a member does not run
     /// any more.
     pub removed: bool,
@@ -212,7 +212,7 @@ impl Machine {
             announces: true,
             segment_bytes: 16 << 10,
             begins_unchecked: false,
-            has_witnesses: true,
+            reports_progress: true,
             removed: false,
             calendar: Calendar::today(),
             forgets_date: false,

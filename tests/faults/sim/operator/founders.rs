@@ -31,7 +31,7 @@ pub fn prepare(machine: &mut Machine) {
 impl Operator {
     /// Stops a member, hides its directory, and has it name only itself. It stays stopped.
     pub async fn lose_directory_and_peers(&self, at: usize) {
-        self.await_witnesses(at).await;
+        self.await_ledgers(at).await;
         self.stop([at]);
         self.hide_directory(at).await;
         self.world.network.restart_audit([at]);

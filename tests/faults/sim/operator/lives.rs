@@ -106,7 +106,7 @@ pub(crate) fn mounts(seed: u64) -> Result<Report, Violation> {
 }
 
 async fn mount_late(operator: &Operator, at: usize, repairs: bool, random: &mut Rng) {
-    operator.await_witnesses(at).await;
+    operator.await_ledgers(at).await;
     if random.u32(0..4) > 0 {
         operator.stop([at]);
     }
@@ -120,7 +120,7 @@ async fn mount_late(operator: &Operator, at: usize, repairs: bool, random: &mut 
         operator.return_directory(at).await;
     } else if random.u32(0..3) > 0 {
         operator.await_serving([at]).await;
-        operator.await_witnesses(at).await;
+        operator.await_ledgers(at).await;
         operator.hide_directory(at).await;
     }
     operator.start([at]);

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_core::repair::DamageKind;
-use quorate_core::repair::witness::Position;
+use quorate_core::repair::progress::Position;
 use quorate_storage::wal;
 use tokio::time::{Instant, sleep};
 
@@ -17,13 +17,13 @@ const STOPS_WITHIN: Duration = Duration::from_secs(1);
 
 impl Operator {
     /// Waits until all peers would notice if this member lost its latest writes.
-    pub async fn await_witnesses(&self, at: usize) {
+    pub async fn await_ledgers(&self, at: usize) {
         let applied = self.machine(at).newest.clone().expect("it has run");
         let applied = Position { term: applied.term, index: applied.applied };
         let hidden =
             wal::read(&self.machine(at).mounts.hidden.disk, Path::new(WAL_DIR), wal::newest);
         let lost = hidden.map_or(applied, |log| log.end().max(applied));
-        while !limits::is_witnessed(&self.world, at, lost) {
+        while !limits::is_in_ledgers(&self.world, at, lost) {
             self.put(at, 1).await;
             sleep(Duration::from_millis(300)).await;
         }

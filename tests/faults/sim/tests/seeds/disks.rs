@@ -54,7 +54,7 @@ fn a_follower_serves_while_its_disk_hangs() {
     });
 }
 
-/// A snapshot, a durable commit, a report to the witnesses and a save of the times all fall due.
+/// A snapshot, a durable commit, a report to the peers and a save of the times all fall due.
 #[test]
 fn a_member_that_loses_power_ahead_of_its_wal_starts_without_a_repair() {
     operate_three(async |operator| {
@@ -64,7 +64,7 @@ fn a_member_that_loses_power_ahead_of_its_wal_starts_without_a_repair() {
         let times = || read_file(&operator.machine(2).disk, &path).expect("saved times");
         let before = times();
         operator.put(2, 30).await;
-        // This member writes its witness file when the others report.
+        // This member writes its progress ledger when the others report.
         sleep(3 * A_WHILE).await;
         assert!(is_ahead(&operator.world, 2));
         assert!(times() == before, "the times of revisions are ahead of the WAL");

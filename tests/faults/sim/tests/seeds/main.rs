@@ -190,7 +190,7 @@ fn live_all(seeds: &[u64], life: impl Fn(u64) -> Result<Report, Violation> + Syn
     total.into_inner().expect("nobody panics")
 }
 
-/// Long enough for an election, or for a round of reports to the witnesses.
+/// Long enough for an election, or for a round of progress reports.
 const A_WHILE: Duration = Duration::from_secs(4);
 
 /// Runs an operator's `steps` with a few seeds.

@@ -18,7 +18,7 @@ fn in_container(machine: &mut Machine) {
 }
 
 async fn boot_without_volume(operator: &Operator, at: usize) {
-    operator.await_witnesses(at).await;
+    operator.await_ledgers(at).await;
     operator.stop([at]);
     operator.hide_directory(at).await;
     operator.start([at]);
@@ -30,7 +30,7 @@ fn a_member_stops_when_a_mount_hides_its_directory() {
         for at in [A, B, C] {
             boot_without_volume(operator, at).await;
             operator.await_serving([at]).await;
-            operator.await_witnesses(at).await;
+            operator.await_ledgers(at).await;
             operator.hide_directory(at).await;
             operator.finish().await;
         }
@@ -89,12 +89,12 @@ fn a_setting_turns_off_the_repair_of_empty_directories_only() {
 }
 
 #[test]
-fn a_witness_file_ahead_of_the_wal_is_a_finding() {
+fn a_ledger_ahead_of_the_wal_is_a_finding() {
     operate_three(async |operator: &Operator| {
         let image = operator.take_image(B);
         operator.put(B, 5).await;
         sleep(A_WHILE).await;
-        let file = || operator.directory(B).witness_file();
+        let file = || operator.directory(B).ledger_file();
         let ledger = file().read().unwrap();
         operator.put_back(B, &image);
         file().write(&ledger, true).unwrap();
@@ -108,13 +108,13 @@ fn a_witness_file_ahead_of_the_wal_is_a_finding() {
 }
 
 #[test]
-fn the_witness_file_of_another_log_is_kept() {
+fn the_ledger_of_another_log_is_kept() {
     operate_three(async |operator: &Operator| {
         let snapshot = operator.save(A).await;
-        let ledger = operator.directory(B).witness_file().read().unwrap();
+        let ledger = operator.directory(B).ledger_file().read().unwrap();
         operator.go_back_to(&snapshot);
         operator.restore([A, B, C], &snapshot);
-        operator.directory(B).witness_file().write(&ledger, true).unwrap();
+        operator.directory(B).ledger_file().write(&ledger, true).unwrap();
         operator.finish().await;
         let kept = format!("/data/member/witnessed.{}-{}", ledger.own.term, ledger.own.index);
         assert!(operator.machine(B).disk.exists(Path::new(&kept)).unwrap(), "it was erased");
@@ -139,7 +139,7 @@ fn a_wiped_first_member_that_has_started_alone_still_heeds_them() {
         Layout::Grown { spares: 0 },
         |_| {},
         async |operator: &Operator| {
-            operator.await_witnesses(A).await;
+            operator.await_ledgers(A).await;
             operator.stop([A, B, C]);
             inject::wipe(&operator.world, A);
             operator.start([A]);

@@ -13,7 +13,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_sim::client::Client;
 use quorate_sim::damage::inject::{self, Backup, disk};
 use quorate_sim::damage::limits;
-use quorate_sim::damage::script::Witnesses::{self, With, Without};
+use quorate_sim::damage::script::Ledgers::{self, With, Without};
 use quorate_sim::damage::script::{self, A, B, C, Script};
 use quorate_sim::engine::RowFault;
 use quorate_sim::machine::WAL_DIR;
@@ -25,22 +25,22 @@ use super::{A_WHILE, log_if_asked, number};
 
 fn live(
     seed: u64,
-    witnesses: Witnesses,
+    ledgers: Ledgers,
     steps: impl AsyncFnOnce(&mut Script) + Send + 'static,
 ) -> Counts {
     log_if_asked();
-    script::run(seed, witnesses, steps).unwrap_or_else(|violation| panic!("{violation}")).counts
+    script::run(seed, ledgers, steps).unwrap_or_else(|violation| panic!("{violation}")).counts
 }
 
 /// Runs `steps` with a few seeds. `expected` has to happen with each.
 fn check(
-    witnesses: Witnesses,
+    ledgers: Ledgers,
     expected: &str,
     steps: impl AsyncFnOnce(&mut Script) + Copy + Send + 'static,
 ) {
     let from = number("SIM_FROM", 0);
     for seed in from..from + number("SIM_SCRIPTED", 2) {
-        let counts = live(seed, witnesses, steps);
+        let counts = live(seed, ledgers, steps);
         assert!(counts.0.contains_key(expected), "seed {seed} lacks {expected:?}:\n{counts}");
     }
 }
@@ -277,7 +277,7 @@ fn a_wiped_member_that_starts_alone_does_not_vote() {
     });
 }
 
-/// Takes B back to before what C has witnessed, and before puts that C lacks.
+/// Takes B back to before its entry in C's ledger, and before puts that C lacks.
 async fn roll_back_b(script: &mut Script) {
     let backup = Backup::take(&script.world, B).expect("it is sound");
     script.put(B, 1).await;

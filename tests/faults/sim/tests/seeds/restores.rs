@@ -17,7 +17,7 @@ const E: usize = 4;
 const GROWN: Layout = Layout::Grown { spares: 0 };
 
 /// Goes back to a snapshot. The former members have higher terms and longer logs than the restored
-/// ones will, and have witnessed each other.
+/// ones will, and have recorded each other's progress.
 async fn go_back(operator: &Operator) -> Snapshot {
     let snapshot = operator.save(A).await;
     for at in [A, B, C, A, B, C] {
@@ -55,12 +55,12 @@ fn without_lineage(machine: &mut Machine) {
     machine.has_lineage = false;
 }
 
-fn without_witnesses(machine: &mut Machine) {
-    machine.has_witnesses = false;
+fn without_ledgers(machine: &mut Machine) {
+    machine.reports_progress = false;
 }
 
 #[test]
-fn an_unlisted_witness_stops_no_member() {
+fn the_ledger_of_an_unlisted_peer_stops_no_member() {
     operate(Layout::Grown { spares: 1 }, without_lineage, async |operator: &Operator| {
         restore(operator, [A]).await;
         operator.join(D).await;
@@ -86,7 +86,7 @@ fn an_unlisted_peer_is_no_donor_for_a_whole_wal() {
 #[test]
 fn a_sole_voter_follows_no_unlisted_leader() {
     let prepare =
-        |machine: &mut Machine| (machine.has_lineage, machine.has_witnesses) = (false, false);
+        |machine: &mut Machine| (machine.has_lineage, machine.reports_progress) = (false, false);
     operate(GROWN, prepare, async |operator: &Operator| {
         restore(operator, [A]).await;
         // In its first run, a member without an identity may be a wiped founder.
@@ -129,7 +129,7 @@ fn members_are_restored_one_by_one_while_the_others_serve() {
 
 #[test]
 fn a_former_member_without_an_identity_is_refused() {
-    operate(Layout::Founded(3), without_witnesses, async |operator: &Operator| {
+    operate(Layout::Founded(3), without_ledgers, async |operator: &Operator| {
         restore(operator, [A, B]).await;
         meet_former_c(operator).await;
     });
@@ -137,7 +137,7 @@ fn a_former_member_without_an_identity_is_refused() {
 
 #[test]
 fn a_member_of_another_restore_is_refused() {
-    operate(Layout::Founded(3), without_witnesses, async |operator: &Operator| {
+    operate(Layout::Founded(3), without_ledgers, async |operator: &Operator| {
         restore(operator, [A, B, C]).await;
         restore(operator, [A, B]).await;
         meet_former_c(operator).await;
@@ -146,7 +146,7 @@ fn a_member_of_another_restore_is_refused() {
 
 #[test]
 fn a_member_that_returns_with_its_directory_from_before_the_restore_is_refused() {
-    operate(Layout::Founded(3), without_witnesses, async |operator: &Operator| {
+    operate(Layout::Founded(3), without_ledgers, async |operator: &Operator| {
         let snapshot = go_back(operator).await;
         let image = operator.take_image(C);
         operator.restore([A, B, C], &snapshot);
@@ -227,10 +227,10 @@ fn a_peer_without_an_identity_is_admitted_if_it_has_joined() {
     });
 }
 
-/// Its word is a witness's report, or else a leader's commit index.
+/// Its word is a report from its ledger, or else a leader's commit index.
 #[test]
 fn a_peer_without_an_identity_stops_no_restored_member() {
-    for prepare in [without_witnesses, |_: &mut Machine| {}] {
+    for prepare in [without_ledgers, |_: &mut Machine| {}] {
         operate(Layout::Founded(3), prepare, async |operator: &Operator| {
             operator.machine(B).has_lineage = false;
             operator.machine(C).has_lineage = false;

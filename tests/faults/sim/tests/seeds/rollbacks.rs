@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::{A_WHILE, operate_three};
 
-/// Puts all members back. B and C have a later term than A, and have witnessed writes of A that its
+/// Puts all members back. B and C have a later term than A, and have recorded writes of A that its
 /// copy lacks.
 async fn put_back(operator: &Operator) -> [Image; 3] {
     let oldest = operator.take_image(A);
@@ -19,7 +19,7 @@ async fn put_back(operator: &Operator) -> [Image; 3] {
         operator.elect(at).await;
         operator.put(at, 3).await;
     }
-    operator.await_witnesses(A).await;
+    operator.await_ledgers(A).await;
     let images = [oldest, operator.take_image(B), operator.take_image(C)];
     operator.put_all_back(&images);
     images

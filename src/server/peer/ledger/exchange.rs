@@ -1,4 +1,4 @@
-//! Exchanges witness reports. A POST carries the sender's report, and the response carries the
+//! Exchanges progress reports. A POST carries the sender's report, and the response carries the
 //! receiver's. Either body may be empty.
 
 use std::collections::BTreeMap;
@@ -16,11 +16,11 @@ use http::{HeaderMap, Request, StatusCode};
 use http_body_util::Full;
 use hyper::client::conn::http1::SendRequest;
 use quorate_config::Url;
-use quorate_core::repair::witness::{Position, Report};
+use quorate_core::repair::progress::{Position, Report};
 use quorate_core::types::MemberId;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Witness;
+use super::LedgerKeeper;
 use crate::api::http::response::text_error;
 use crate::peer::client::{self, Dialer};
 use crate::peer::raft_routes::{member_id, text_of};
@@ -38,34 +38,38 @@ const DELAY_MAX: Duration = Duration::from_millis(500);
 const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(600);
 
 /// Handles the exchanges that other members begin.
-pub fn router(witness: Arc<Witness>) -> Router {
+pub fn router(keeper: Arc<LedgerKeeper>) -> Router {
     Router::new()
         .route(PATH, post(answer).layer(DefaultBodyLimit::max(BODY_MAX)))
-        .with_state(witness)
+        .with_state(keeper)
 }
 
-async fn answer(State(witness): State<Arc<Witness>>, headers: HeaderMap, body: String) -> Response {
-    let shared = &witness.shared;
+async fn answer(
+    State(keeper): State<Arc<LedgerKeeper>>,
+    headers: HeaderMap,
+    body: String,
+) -> Response {
+    let shared = &keeper.shared;
     let id = |name: &str| text_of(&headers, name).and_then(member_id);
     let for_us = id("X-Raft-To") == Some(shared.member_id)
         && text_of(&headers, "X-Etcd-Cluster-ID") == Some(shared.cluster_id.to_string().as_str());
     let from = id("X-Server-From").filter(|id| shared.published.load().members.get(*id).is_some());
     // In quarantine, the sender may belong to an earlier cluster with the same IDs.
-    let Some(from) = from.filter(|_| for_us && !witness.is_quarantined()) else {
+    let Some(from) = from.filter(|_| for_us && !keeper.is_quarantined()) else {
         return text_error(StatusCode::PRECONDITION_FAILED, "unknown cluster, sender or receiver");
     };
-    if let Err(distrust) = witness.check_restore(from, headers::claim(&headers)) {
+    if let Err(distrust) = keeper.check_restore(from, headers::claim(&headers)) {
         return text_error(StatusCode::PRECONDITION_FAILED, &distrust.to_string());
     }
     if !body.is_empty() {
         match body.parse::<Report>() {
             Ok(report) => {
-                witness.record(from, report, headers::get(&headers, headers::MOUNTS)).await
+                keeper.record(from, report, headers::get(&headers, headers::MOUNTS)).await
             }
             Err(error) => return text_error(StatusCode::BAD_REQUEST, &error.to_string()),
         }
     }
-    (witness.headers(), witness.body()).into_response()
+    (keeper.headers(), keeper.body()).into_response()
 }
 
 /// The state of the exchange with a peer.
@@ -81,18 +85,18 @@ struct Link {
     paused_until: Option<Instant>,
 }
 
-impl Witness {
+impl LedgerKeeper {
     /// Exchanges reports once, and then periodically in a task on this thread. The member must have
     /// published itself.
     pub async fn start(self: &Arc<Self>, dialer: Dialer) {
         self.published.store(true, Ordering::Release);
         let mut links = BTreeMap::new();
         timeout(DELAY_MAX, self.round(&dialer, &mut links)).await.ok();
-        let witness = self.clone();
+        let keeper = self.clone();
         task(async move {
             loop {
                 sleep(EVERY).await;
-                witness.round(&dialer, &mut links).await;
+                keeper.round(&dialer, &mut links).await;
             }
         });
     }

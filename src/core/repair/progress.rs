@@ -47,17 +47,17 @@ pub struct Report {
 }
 
 impl Report {
-    /// Checks this member's report from an earlier run, which `witness` has kept, against
+    /// Checks this member's report from an earlier run, which `peer` has kept, against
     /// `log_end`, the end of its raft log at startup.
     ///
     /// # Errors
     /// If the raft log has lost the reported entry.
-    pub fn check(self, witness: MemberId, log_end: Position) -> Result<(), Finding> {
+    pub fn check(self, peer: MemberId, log_end: Position) -> Result<(), Finding> {
         if log_end.reaches(self.applied) {
             return Ok(());
         }
         Err(Finding::rollback(format_args!(
-            "member {witness} has witnessed that this member applied {}, but the WAL ended at {log_end}",
+            "member {peer} has recorded that this member applied {}, but the WAL ended at {log_end}",
             self.applied
         )))
     }
@@ -87,9 +87,9 @@ impl FromStr for Report {
     }
 }
 
-/// The reports that a member keeps (docs/internals/formats.md, "Witness file").
+/// The reports that a member keeps (docs/internals/formats.md, "Progress ledger").
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Ledger {
+pub struct ProgressLedger {
     /// This member's own last applied entry. A raft log that does not reach it is new, or was
     /// rolled back.
     pub own: Position,
@@ -97,7 +97,7 @@ pub struct Ledger {
     pub mounts: BTreeMap<MemberId, Mounts>,
 }
 
-/// The effect of a report on a [`Ledger`].
+/// The effect of a report on a [`ProgressLedger`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Recorded {
     Nothing,
@@ -107,7 +107,7 @@ pub enum Recorded {
     NewRun,
 }
 
-impl Ledger {
+impl ProgressLedger {
     /// Records a report from `member`, unless an equal or higher one is already known.
     pub fn record(&mut self, member: MemberId, report: Report) -> Recorded {
         let recorded = match self.reports.get(&member) {
@@ -152,7 +152,7 @@ impl Ledger {
         let mut fields = bytes.strip_prefix(MAGIC)?;
         let mut next = || fields.try_get_u64_le().ok();
         let own = Position { term: Term(next()?), index: Index(next()?) };
-        let mut ledger = Ledger { own, ..Ledger::default() };
+        let mut ledger = ProgressLedger { own, ..ProgressLedger::default() };
         for _ in 0..next()? {
             let (member, run) = (MemberId(next()?), next()?);
             let applied = Position { term: Term(next()?), index: Index(next()?) };
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn a_late_report_does_not_replace_a_higher_one() {
-        let mut ledger = Ledger::default();
+        let mut ledger = ProgressLedger::default();
         for (run, index, recorded) in [
             (1, 10, Recorded::NewRun),
             (1, 10, Recorded::Nothing),
@@ -223,17 +223,17 @@ mod tests {
     #[test]
     fn a_ledger_that_is_cut_or_has_a_flipped_bit_is_ignored() {
         let reports = [2, 3].map(|id| (MemberId(id), Report { run: id, applied: at(4, 9) })).into();
-        let older = Ledger { own: at(4, 8), reports, ..Ledger::default() };
+        let older = ProgressLedger { own: at(4, 8), reports, ..ProgressLedger::default() };
         let mounts = [(MemberId(2), Mounts { data: Mount::Volume, wal: Mount::Bind })].into();
-        let ledger = Ledger { mounts, ..older.clone() };
+        let ledger = ProgressLedger { mounts, ..older.clone() };
         let sound = ledger.encode();
-        assert_eq!(Ledger::decode(&[&sound[..], &[7; 32]].concat()), Some(ledger));
+        assert_eq!(ProgressLedger::decode(&[&sound[..], &[7; 32]].concat()), Some(ledger));
         for bit in 0..sound.len() * 8 {
             let mut bytes = sound.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
             let left = (bit / 8 >= older.encode_reports().len()).then(|| older.clone());
-            assert_eq!(Ledger::decode(&bytes), left, "bit {bit}");
-            assert_eq!(Ledger::decode(&sound[..bit / 8]), left);
+            assert_eq!(ProgressLedger::decode(&bytes), left, "bit {bit}");
+            assert_eq!(ProgressLedger::decode(&sound[..bit / 8]), left);
         }
     }
 }

@@ -2,12 +2,12 @@
 //! their own rollbacks.
 //!
 //! Members exchange [`Report`]s of their last applied and synced entries (`exchange.rs`), and store
-//! each other's reports on disk as witnesses. Each raft stream and each raft POST carries the
+//! each other's reports on disk, in a progress ledger. Each raft stream and raft POST carries the
 //! receiver's last report in a header. So the receiver can check its raft log before it accepts the
-//! first message from a witness, without a round trip.
+//! first message from a peer that has its report, without a round trip.
 //!
-//! Streams and POSTs also carry the sender's lineage, because a member from before a restore is not
-//! a valid witness. `joined.rs` examines the peers that report no restore, and
+//! Streams and POSTs also carry the sender's lineage, because the ledger of a member from before a
+//! restore is not valid. `joined.rs` examines the peers that report no restore, and
 //! `quorate_core::repair::trust` decides whom to trust.
 
 mod exchange;
@@ -25,12 +25,12 @@ use quorate_config::Config;
 use quorate_core::raft::Node;
 use quorate_core::repair::lineage::Claim;
 use quorate_core::repair::mounts::Mounts;
+use quorate_core::repair::progress::{Position, Recorded, Report};
 use quorate_core::repair::trust::{Distrust, Receiver, Sender, Verdict};
-use quorate_core::repair::witness::{Position, Recorded, Report};
 use quorate_core::types::MemberId;
 use quorate_storage::disk::{self, SharedDisk};
+use quorate_storage::ledger_file::LedgerFile;
 use quorate_storage::lineage_file::LineageFile;
-use quorate_storage::witness_file::WitnessFile;
 use quorate_telemetry::logging::rate_limit::Seldom;
 
 use self::joined::Joined;
@@ -46,12 +46,12 @@ pub const HEADER: &str = "X-Quorate-Witnessed";
 /// is the founder's founding revision.
 pub(super) const NEW_HEADER: &str = "X-Quorate-Receiver-Is-New";
 
-/// This member's part in the detection of rollbacks.
-pub struct Witness {
+/// Keeps the progress ledger, and checks this member's raft log against the ledgers of its peers.
+pub struct LedgerKeeper {
     shared: Arc<Shared>,
     exit: Exit,
     /// Locked during a write, so that an older ledger never replaces a newer one.
-    file: Arc<Mutex<WitnessFile>>,
+    file: Arc<Mutex<LedgerFile>>,
     write_errors: Seldom,
     refusals: Seldom,
     joined: Joined,
@@ -68,7 +68,7 @@ pub struct Witness {
     published: AtomicBool,
 }
 
-impl Witness {
+impl LedgerKeeper {
     /// Reads the reports that this member has kept. `node` has not run yet.
     pub fn open(
         config: &Config,
@@ -82,13 +82,13 @@ impl Witness {
         let data_dir = &config.member.data_dir;
         let mounts = disk::mounts(&*disk, data_dir, &config.member.wal_dir()).unwrap_or_default();
         let joined = Joined::open(shared.clone(), LineageFile::new(disk.clone(), data_dir));
-        let file = WitnessFile::new(disk, data_dir);
+        let file = LedgerFile::new(disk, data_dir);
         match file.load(log_end) {
-            Ok(ledger) => *shared.witnessed.lock() = ledger,
-            Err(error) => exit.fail("witness", &error),
+            Ok(ledger) => *shared.progress_ledger.lock() = ledger,
+            Err(error) => exit.fail("progress ledger", &error),
         }
         shared.raft.quarantined.store(node.is_quarantined(), Ordering::Release);
-        Arc::new(Witness {
+        Arc::new(LedgerKeeper {
             run: shared.next_id(),
             shared,
             exit,
@@ -125,8 +125,7 @@ impl Witness {
         };
         // Damage is not reported while the operator may want to keep this log. In quarantine, the
         // founder's own check decides about a restore, and a forced new cluster removes its
-        // witnesses once its raft log is applied. Any other witness will reconnect and be checked
-        // again.
+        // peers once its raft log is applied. Any other peer will reconnect and be checked again.
         let now = self.shared.published.load();
         let may_be_wanted = self.is_quarantined()
             || now.applied < self.shared.committed_at_start
@@ -134,7 +133,7 @@ impl Witness {
         if !may_be_wanted {
             self.exit.damaged(finding);
         }
-        Err(Distrust::Witnessed)
+        Err(Distrust::LostEntry)
     }
 
     /// Refuses a peer that does not belong to this member's restore.
@@ -214,12 +213,12 @@ impl Witness {
         reports.then(|| Report { run: self.run, applied: self.shared.settled() })
     }
 
-    /// Records the report and the mounts of `member`, and writes them to the witness file.
+    /// Records the report and the mounts of `member`, and writes them to the progress ledger.
     async fn record(&self, member: MemberId, report: Report, mounts: Option<Mounts>) {
         let file = self.file.clone().lock_owned().await;
         let (recorded, ledger) = {
             let now = self.shared.published.load();
-            let mut ledger = self.shared.witnessed.lock();
+            let mut ledger = self.shared.progress_ledger.lock();
             ledger.own = self.shared.settled();
             for removed in now.members.removed() {
                 ledger.reports.remove(&removed);
