@@ -116,11 +116,11 @@ fn live(seed: u64, rng: &mut Rng, module: &str, disk: &Path) -> Log {
     command.stdout(Stdio::null()).stderr(Stdio::piped());
     let mut traced =
         spawning(|| trace(command, disk)).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-    let mut said = String::new();
+    let mut error_text = String::new();
     let mut stderr = traced.stderr.take().expect("a pipe");
-    stderr.read_to_string(&mut said).expect("what the writer says");
+    stderr.read_to_string(&mut error_text).expect("what the writer says");
     let (log, status) = traced.wait().unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-    assert!(status.success(), "seed {seed}: the writer ended with {status}: {said}");
+    assert!(status.success(), "seed {seed}: the writer ended with {status}: {error_text}");
     assert!(log.syncs().next().is_some(), "seed {seed}: the writer has synced nothing");
     log
 }

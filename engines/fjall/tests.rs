@@ -911,7 +911,10 @@ fn a_failed_opening_names_the_damaged_file() {
             Some(bytes) => fs::write(&path, vec![0; bytes]).unwrap(),
             None => fs::remove_file(&path).unwrap(),
         }
-        let said = error_of(dir.path()).to_string();
-        assert!(said.contains(path.to_str().unwrap()) && said.contains(cause), "{name}: {said}");
+        let error_text = error_of(dir.path()).to_string();
+        assert!(
+            error_text.contains(path.to_str().unwrap()) && error_text.contains(cause),
+            "{name}: {error_text}"
+        );
     }
 }

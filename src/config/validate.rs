@@ -554,16 +554,16 @@ impl Config {
             let pairs = |urls: &[Url]| -> Result<BTreeMap<Url, Url>, ConfigError> {
                 urls.iter().map(|url| Ok((resolve(url)?, url.clone()))).collect()
             };
-            let told = pairs(advertised)?;
+            let announced = pairs(advertised)?;
             let entered = pairs(own)?;
-            if let Some((_, url)) = entered.iter().find(|(url, _)| !told.contains_key(url)) {
+            if let Some((_, url)) = entered.iter().find(|(url, _)| !announced.contains_key(url)) {
                 return Err(ConfigError::NotAdvertised {
                     name: name.clone(),
                     url: url.to_string(),
                     advertised: url::join(advertised),
                 });
             }
-            if let Some((_, url)) = told.iter().find(|(url, _)| !entered.contains_key(url)) {
+            if let Some((_, url)) = announced.iter().find(|(url, _)| !entered.contains_key(url)) {
                 return Err(ConfigError::NotInCluster { url: url.to_string(), cluster });
             }
         }

@@ -64,18 +64,18 @@ impl Inspector {
     pub(crate) async fn scope(&self, keys: &Keys) -> Result<Scope, Error> {
         let span = keys.span()?;
         let request = pb::ScopeRequest { span: Some((&span).into()) };
-        let told = match self.call_extension(methods::SCOPE, &request).await {
+        let response = match self.call_extension(methods::SCOPE, &request).await {
             Err(error) if error.code() == PERMISSION_DENIED => return Err(Error::Denied),
-            told => told?,
+            response => response?,
         };
-        let [readable, writable] = match &told {
-            Some(told) => [&told.readable, &told.writable]
+        let [readable, writable] = match &response {
+            Some(response) => [&response.readable, &response.writable]
                 .map(|spans| Spans::union(spans.iter().map(Span::from), &span)),
             None => self.permitted(&span).await?,
         };
         let first = readable.0.first().ok_or(Error::Denied)?;
-        let header = match &told {
-            Some(told) => told.header,
+        let header = match &response {
+            Some(response) => response.header,
             None => self.range(&probe(&first.from, 0)).await?.header,
         };
         let header = header.ok_or_else(|| Error::Malformed("no header".into()))?;
@@ -86,7 +86,7 @@ impl Inspector {
             writable,
             cluster: header.cluster_id,
             newest: header.revision,
-            oldest: told.map(|told| told.oldest_revision),
+            oldest: response.map(|response| response.oldest_revision),
         })
     }
 

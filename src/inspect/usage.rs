@@ -125,11 +125,11 @@ impl Inspector {
         while let Some(span) = start.and_then(|key| scope.readable.starting(&key).next()) {
             asked.span = Some((&span).into());
             let mut page = SizesPage::new(&asked).map_err(Error::Invalid)?;
-            let told = match scope.is_quorate() && reader.is_none() {
+            let server_page = match scope.is_quorate() && reader.is_none() {
                 true => self.call_extension(methods::SIZES, &asked).await?,
                 false => None,
             };
-            let page = if let Some(page) = told {
+            let page = if let Some(page) = server_page {
                 start = resume(span, page.next.clone())?;
                 page
             } else {

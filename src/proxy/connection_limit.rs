@@ -22,7 +22,7 @@ pub(crate) struct ConnectionLimit {
     /// The limit of open files, if that is what bounds the connections.
     files: Option<u64>,
     /// Whether the warning that the limit was reached has been logged.
-    is_told: Arc<AtomicBool>,
+    has_warned: Arc<AtomicBool>,
 }
 
 /// Held for as long as the connection is open.
@@ -49,7 +49,7 @@ impl ConnectionLimit {
     pub(crate) fn of(connections: usize) -> Self {
         let connections = connections.min(Semaphore::MAX_PERMITS);
         let places = Arc::new(Semaphore::new(connections));
-        ConnectionLimit { places, connections, files: None, is_told: Arc::default() }
+        ConnectionLimit { places, connections, files: None, has_warned: Arc::default() }
     }
 
     /// Waits for a free connection slot.
@@ -57,7 +57,7 @@ impl ConnectionLimit {
         if let Ok(place) = self.places.clone().try_acquire_owned() {
             return Some(place);
         }
-        if !self.is_told.swap(true, Ordering::Relaxed) {
+        if !self.has_warned.swap(true, Ordering::Relaxed) {
             let connections = self.connections;
             match self.files {
                 Some(files) => tracing::warn!(

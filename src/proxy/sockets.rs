@@ -25,7 +25,7 @@ pub(crate) fn listen(addresses: &[SocketAddr]) -> io::Result<TcpListener> {
 /// Accepts the next connection, as a std socket that can move to another thread. Retries after
 /// errors, which clear when other connections close.
 pub(crate) async fn accept(listener: &TcpListener) -> std::net::TcpStream {
-    let mut told = false;
+    let mut has_logged = false;
     loop {
         let accepted = listener.accept().await.and_then(|(stream, _)| {
             prepare(&stream);
@@ -34,7 +34,7 @@ pub(crate) async fn accept(listener: &TcpListener) -> std::net::TcpStream {
         match accepted {
             Ok(stream) => return stream,
             Err(error) => {
-                if !std::mem::replace(&mut told, true) {
+                if !std::mem::replace(&mut has_logged, true) {
                     tracing::warn!(%error, "cannot accept a connection");
                 }
                 tokio::time::sleep(ACCEPT_PAUSE).await;

@@ -190,9 +190,10 @@ impl Live<'_> {
     /// While etcd sends a snapshot, it cannot reuse freed pages, and the growing file counts
     /// against its quota. So the transfer is aborted once half of the remaining quota is used.
     pub fn snapshot(&self, mut write: impl FnMut(&[u8]) -> Result<(), Stop>) -> Result<(), Stop> {
-        let told = u64::try_from(self.first_status.db_size_quota).ok().filter(|quota| *quota > 0);
+        let reported =
+            u64::try_from(self.first_status.db_size_quota).ok().filter(|quota| *quota > 0);
         let quota =
-            self.gauge("etcd_server_quota_backend_bytes").or(told).or(self.configured_quota);
+            self.gauge("etcd_server_quota_backend_bytes").or(reported).or(self.configured_quota);
         let quota = quota.unwrap_or(DEFAULT_QUOTA_BYTES);
         let before = self.first_status.db_size.max(0) as u64;
         let limit = if quota > before { before.midpoint(quota) } else { u64::MAX };

@@ -41,7 +41,7 @@ impl Etcd {
             .env("ETCDCTL_API", "3")
             .args(["--endpoints", &self.endpoint, "--command-timeout", "60s"])
             .args(args);
-        said(launcher::run(command, input))
+        stdout_of(launcher::run(command, input))
     }
 
     /// Puts all pairs in transactions of several hundred.
@@ -67,7 +67,7 @@ impl Etcd {
     }
 }
 
-fn said(output: Output) -> String {
+fn stdout_of(output: Output) -> String {
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
@@ -96,7 +96,7 @@ fn status(data_dir: &Path) -> (u32, u64) {
         .arg(data_dir.join("member/snap/db"))
         .output()
         .expect("etcdctl is installed");
-    let text = said(output);
+    let text = stdout_of(output);
     let number = |name: &str| -> u64 {
         let (_, rest) = text.split_once(&format!("\"{name}\":")).expect(name);
         rest.split([',', '}']).next().unwrap().trim().parse().unwrap()

@@ -114,8 +114,8 @@ impl Objects {
 fn without_reply(text: &str) -> String {
     let (before, reply) = text.split_at(text.find('<').unwrap_or(text.len()));
     let field = |name: &str| reply.split_once(&format!("<{name}>"))?.1.split('<').next();
-    let told: Vec<&str> = ["Code", "Message"].into_iter().filter_map(field).collect();
-    let text = format!("{before}{}", told.join(": "));
+    let details: Vec<&str> = ["Code", "Message"].into_iter().filter_map(field).collect();
+    let text = format!("{before}{}", details.join(": "));
     text.chars().map(|char| if char.is_control() { ' ' } else { char }).take(1000).collect()
 }
 

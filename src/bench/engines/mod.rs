@@ -395,11 +395,11 @@ fn run(
         if interrupt.is_set() {
             return Err(EnginesError::Interrupted);
         }
-        let told = worker.told.recv_timeout(LOOK);
-        if told.is_ok() {
+        let received = worker.messages.recv_timeout(LOOK);
+        if received.is_ok() {
             heard = Instant::now();
         }
-        match told {
+        match received {
             Ok(WorkerMessage::Event(Event::Phase { name })) => {
                 bar.set_message(name.clone());
                 bar.set_length(0);

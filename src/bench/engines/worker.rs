@@ -33,11 +33,11 @@ pub fn main() -> u8 {
     });
     let mut tell = |event: Event| {
         let mut out = io::stdout().lock();
-        let told = serde_json::to_writer(&mut out, &event)
+        let written = serde_json::to_writer(&mut out, &event)
             .map_err(io::Error::from)
             .and_then(|()| out.write_all(b"\n"))
             .and_then(|()| out.flush());
-        if told.is_err() {
+        if written.is_err() {
             std::process::exit(2);
         }
     };
@@ -70,7 +70,7 @@ pub enum WorkerMessage {
 pub struct Worker {
     child: Child,
     /// Disconnects when the worker's output ends.
-    pub told: mpsc::Receiver<WorkerMessage>,
+    pub messages: mpsc::Receiver<WorkerMessage>,
     /// The text on the worker's standard error, such as the message of a panic.
     errors: Option<std::thread::JoinHandle<String>>,
 }
@@ -94,15 +94,15 @@ impl Worker {
         let mut child = command.spawn()?;
         let out = child.stdout.take().expect("it is piped");
         let mut err = child.stderr.take().expect("it is piped");
-        let (tell, told) = mpsc::channel();
-        let mut worker = Worker { child, told, errors: None };
+        let (tell, messages) = mpsc::channel();
+        let mut worker = Worker { child, messages, errors: None };
         let mut line = serde_json::to_string(job)?;
         line.push('\n');
         // Standard input stays open, because the worker exits when it is closed.
         let input = worker.child.stdin.as_mut().expect("it is piped");
         // A write error is ignored: if the worker has already exited, the event reader below
         // reports that.
-        let _told = input.write_all(line.as_bytes()).and_then(|()| input.flush());
+        let _written = input.write_all(line.as_bytes()).and_then(|()| input.flush());
         std::thread::Builder::new().name("events".to_owned()).spawn(move || {
             for line in BufReader::new(out).lines().map_while(Result::ok) {
                 let event = serde_json::from_str(&line);

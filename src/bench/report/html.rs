@@ -255,15 +255,15 @@ fn figure_table(
         if let Figure::Rate { latency_us, cpu_us, write_amplification, errors: failed, .. } =
             &measure.figure
         {
-            let told = |value: Option<f64>| value.map_or("–".to_owned(), table::time);
+            let time_text = |value: Option<f64>| value.map_or("–".to_owned(), table::time);
             if latencies {
-                cell(page, "p50", "", &told(latency_us.map(|latency| latency.p50)));
-                cell(page, "p99", "", &told(latency_us.map(|latency| latency.p99)));
-                cell(page, "p99.9", "", &told(latency_us.map(|latency| latency.p999)));
-                cell(page, "max", "", &told(latency_us.map(|latency| latency.max)));
+                cell(page, "p50", "", &time_text(latency_us.map(|latency| latency.p50)));
+                cell(page, "p99", "", &time_text(latency_us.map(|latency| latency.p99)));
+                cell(page, "p99.9", "", &time_text(latency_us.map(|latency| latency.p999)));
+                cell(page, "max", "", &time_text(latency_us.map(|latency| latency.max)));
             }
             if cpu {
-                cell(page, "CPU", "", &told(*cpu_us));
+                cell(page, "CPU", "", &time_text(*cpu_us));
             }
             if written {
                 let text =

@@ -72,9 +72,9 @@ pub fn proportion(ratio: f64) -> String {
 pub fn conditions(measure: &Measure) -> String {
     let mut text = measure.title.clone();
     let cache = measure.cache.map(|cache| format!("{} page cache", cache.name()));
-    let told: Vec<String> = measure.durability.iter().cloned().chain(cache).collect();
-    if !told.is_empty() {
-        write!(text, " ({})", told.join(", ")).expect("a string grows");
+    let notes: Vec<String> = measure.durability.iter().cloned().chain(cache).collect();
+    if !notes.is_empty() {
+        write!(text, " ({})", notes.join(", ")).expect("a string grows");
     }
     text
 }

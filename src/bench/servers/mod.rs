@@ -290,9 +290,10 @@ pub fn measure(
         for &value_bytes in &args.value_size {
             let dir = base.join(format!("{keys}-{value_bytes}"));
             fs::create_dir(&dir).map_err(failed)?;
-            let (runs, told) = setup.run(program, &dir, (keys, value_bytes), &interrupt)?;
+            let (runs, reported_versions) =
+                setup.run(program, &dir, (keys, value_bytes), &interrupt)?;
             sets.push(Set { keys, value_bytes, runs });
-            versions = told;
+            versions = reported_versions;
             fs::remove_dir_all(dir).map_err(failed)?;
         }
     }

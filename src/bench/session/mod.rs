@@ -315,11 +315,11 @@ impl Session {
                 .blocking_send(Command::Run(slice.clone(), phase))
                 .expect("a thread lives until it is told to close");
         }
-        let mut told = |now: u64| progress(now - completed);
+        let mut on_progress = |now: u64| progress(now - completed);
         let mut ran = RunReport::default();
         let mut remaining = self.workers.len();
         while remaining > 0 {
-            match self.report(&mut told)? {
+            match self.report(&mut on_progress)? {
                 Report::Ran(thread) => {
                     remaining -= 1;
                     ran.failure = ran.failure.or(thread.failure);
@@ -338,7 +338,7 @@ impl Session {
         if let Some(failure) = ran.failure {
             return Err(failure);
         }
-        self.await_events(&ran, &mut told)?;
+        self.await_events(&ran, &mut on_progress)?;
 
         for worker in &self.workers {
             worker
@@ -349,7 +349,7 @@ impl Session {
         let mut tally = Tally::new(self.load.work.kinds().len());
         let mut remaining = self.workers.len();
         while remaining > 0 {
-            match self.report(&mut told)? {
+            match self.report(&mut on_progress)? {
                 Report::Collected(thread) => {
                     tally.merge(&thread);
                     remaining -= 1;
@@ -375,14 +375,14 @@ impl Session {
     fn await_events(
         &mut self,
         ran: &RunReport,
-        told: &mut dyn FnMut(u64),
+        on_progress: &mut dyn FnMut(u64),
     ) -> Result<(), BenchError> {
         let Work::Watched(_) = self.load.work else { return Ok(()) };
         self.events += ran.events;
         self.possible_events += ran.possible_events;
         let mut there = self.delivery.reached(self.events);
         while !there {
-            match self.report(told) {
+            match self.report(on_progress) {
                 Ok(Report::Delivered) => there = self.delivery.received() >= self.events,
                 Ok(Report::Broken(error)) => return Err(error),
                 Ok(_) => unreachable!("no thread was told anything else"),

@@ -78,7 +78,7 @@ impl Server {
                         None => serve(socket, handler).await,
                         Some(tls) => match tls.accept(socket).await {
                             Ok(accepted) => serve(accepted.stream, handler).await,
-                            Err(_told_to_the_client) => {}
+                            Err(_seen_by_the_client) => {}
                         },
                     }
                 });

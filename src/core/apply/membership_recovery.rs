@@ -151,33 +151,35 @@ fn members_after(
     done: &[raftpb::Entry],
 ) -> Result<Option<Membership>, FromLogError> {
     let begin = snapshot.metadata.clone().unwrap_or_default();
-    let told = V2Membership::from_v2_store(&snapshot.data).ok();
+    let v2_membership = V2Membership::from_v2_store(&snapshot.data).ok();
     // Raft's configuration decides who votes. The member records in the snapshot's v2 store supply
     // the URLs.
-    let learners: BTreeMap<u64, bool> = match (&begin.conf_state, &told) {
+    let learners: BTreeMap<u64, bool> = match (&begin.conf_state, &v2_membership) {
         (Some(conf_state), _) => {
             let voters = conf_state.voters.iter().map(|id| (*id, false));
             voters.chain(conf_state.learners.iter().map(|id| (*id, true))).collect()
         }
-        (None, Some(told)) => told.members.iter().map(|m| (m.id, m.is_learner)).collect(),
+        (None, Some(v2_membership)) => {
+            v2_membership.members.iter().map(|m| (m.id, m.is_learner)).collect()
+        }
         (None, None) if begin.index == 0 => BTreeMap::new(),
         (None, None) => return Ok(None),
     };
-    let gone: BTreeSet<MemberId> = match &told {
-        Some(told) => told.removed.iter().copied().map(MemberId).collect(),
+    let gone: BTreeSet<MemberId> = match &v2_membership {
+        Some(v2_membership) => v2_membership.removed.iter().copied().map(MemberId).collect(),
         None if begin.index == 0 => BTreeSet::new(),
         None => stored.removed().filter(|id| !learners.contains_key(&id.0)).collect(),
     };
-    let mut told: BTreeMap<u64, MemberRecord> = told
+    let mut v2_records: BTreeMap<u64, MemberRecord> = v2_membership
         .into_iter()
-        .flat_map(|told| told.members)
+        .flat_map(|it| it.members)
         .map(|member| (member.id, member.into()))
         .collect();
     let mut unknown = BTreeSet::new();
     let first: Vec<MemberRecord> = learners
         .into_iter()
         .map(|(id, is_learner)| {
-            let known = told.remove(&id).or_else(|| stored.get(MemberId(id)).cloned());
+            let known = v2_records.remove(&id).or_else(|| stored.get(MemberId(id)).cloned());
             let member = known.unwrap_or_else(|| {
                 unknown.insert(MemberId(id));
                 MemberRecord { id, ..MemberRecord::default() }
@@ -310,22 +312,22 @@ mod tests {
         ]
     }
 
-    /// A snapshot at entry 4 of term 2 with these voters and learners. `told` lists the members in
-    /// its v2 store.
-    fn snapshot(voters: &[u64], learners: &[u64], told: &[MemberRecord]) -> raftpb::Snapshot {
-        let members = told.iter().cloned().map(|member| V2Member {
+    /// A snapshot at entry 4 of term 2 with these voters and learners. `v2_members` lists the
+    /// members in its v2 store.
+    fn snapshot(voters: &[u64], learners: &[u64], v2_members: &[MemberRecord]) -> raftpb::Snapshot {
+        let members = v2_members.iter().cloned().map(|member| V2Member {
             id: member.id,
             peer_urls: member.peer_urls,
             is_learner: member.is_learner,
             name: member.name,
             client_urls: member.client_urls,
         });
-        let told =
+        let v2_membership =
             V2Membership { members: members.collect(), removed: vec![9], cluster_version: None };
         let (voters, learners) = (voters.to_vec(), learners.to_vec());
         let conf_state = raftpb::ConfState { voters, learners, ..Default::default() };
         let metadata = raftpb::SnapshotMetadata { index: 4, term: 2, conf_state: Some(conf_state) };
-        raftpb::Snapshot { data: told.to_v2_store().into(), metadata: Some(metadata) }
+        raftpb::Snapshot { data: v2_membership.to_v2_store().into(), metadata: Some(metadata) }
     }
 
     /// Returns the members and removed members after the repair, and checks that the batch writes
@@ -399,8 +401,8 @@ mod tests {
         // The promotion precedes the newest snapshot, whose v2 store may lack the members or be
         // wrong too.
         let behind = [raftpb::Entry { r#type: 0, term: 3, index: 5, data: "".into() }];
-        for told in [&right[..], &stale, &[]] {
-            let snapshot = snapshot(&[3, 2, 1], &[], told);
+        for v2_members in [&right[..], &stale, &[]] {
+            let snapshot = snapshot(&[3, 2, 1], &[], v2_members);
             for applied in [4, 5] {
                 let stale = stored(applied, applied - 2, &stale, &[9]);
                 let membership_repair = repair(&stale, true, &snapshot, &behind).unwrap();
@@ -475,7 +477,7 @@ mod tests {
     #[test]
     fn what_nothing_explains_is_refused() {
         let begin = raftpb::Snapshot::default();
-        let said = |stored: &StoredState, keeps_members, snapshot: &raftpb::Snapshot| {
+        let error_text = |stored: &StoredState, keeps_members, snapshot: &raftpb::Snapshot| {
             repair(stored, keeps_members, snapshot, &entries()).unwrap_err().to_string()
         };
         let one = [member(1, false, "one")];
@@ -483,14 +485,14 @@ mod tests {
         for (term, keeps_members) in [(2, true), (7, false)] {
             let other = stored(3, term, &one, &[]);
             assert_eq!(
-                said(&other, keeps_members, &begin),
+                error_text(&other, keeps_members, &begin),
                 "at entry 3 the engine has voters [1] and learners [], but snapshot and WAL give voters [1, 2] \
                  and learners [], and nothing explains the difference"
             );
         }
         let snapshot = snapshot(&[1, 0xab], &[], &one);
         assert_eq!(
-            said(&stored(4, 2, &one, &[]), false, &snapshot),
+            error_text(&stored(4, 2, &one, &[]), false, &snapshot),
             "by the snapshot at entry 4 the cluster has member ab, but neither the snapshot's file nor the \
              engine says where that is"
         );

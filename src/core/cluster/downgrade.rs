@@ -106,11 +106,12 @@ pub fn check(members: &Membership, target: Version, v2_keys: usize) -> Result<()
 }
 
 /// Checks that the other members understand the log entries of a downgrade. Quorate 0.1 stops at
-/// such an entry, and again at each start. `told` has the answer of each member, or `None` for a
+/// such an entry, and again at each start. `answers` has the answer of each member, or `None` for a
 /// member that did not answer.
-pub fn check_members(told: &[(MemberId, Option<bool>)]) -> Result<(), DowngradeError> {
+pub fn check_members(answers: &[(MemberId, Option<bool>)]) -> Result<(), DowngradeError> {
     let names = |answer: Option<bool>| {
-        let ids = told.iter().filter(|(_, told)| *told == answer).map(|(id, _)| id.to_string());
+        let ids =
+            answers.iter().filter(|(_, given)| *given == answer).map(|(id, _)| id.to_string());
         ids.collect::<Vec<_>>().join(", ")
     };
     let (old, silent) = (names(Some(false)), names(None));
@@ -182,9 +183,9 @@ mod tests {
     #[test]
     fn all_members_have_to_read_the_entries_of_a_downgrade() {
         let (good, old, silent) = (Some(true), Some(false), None);
-        let check = |told: [Option<bool>; 3]| {
-            let told: Vec<_> = (0xa..).map(MemberId).zip(told).collect();
-            check_members(&told).map_err(|error| error.to_string())
+        let check = |answers: [Option<bool>; 3]| {
+            let answers: Vec<_> = (0xa..).map(MemberId).zip(answers).collect();
+            check_members(&answers).map_err(|error| error.to_string())
         };
         assert_eq!((check_members(&[]), check([good, good, good])), (Ok(()), Ok(())));
         let refused = check([good, old, silent]).unwrap_err();

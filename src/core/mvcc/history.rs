@@ -83,8 +83,8 @@ pub fn event(revision: Revision, tombstone: bool, stored: &[u8]) -> Result<Event
     let stored = KeyValueBytes(Bytes::copy_from_slice(stored));
     let kv = stored.parse().map_err(|_| ReadError::Damaged(revision))?;
     Ok(if tombstone {
-        let told = tombstone_event(&kv.key, revision.main);
-        Event { key: kv.key, revision, kind: EventKind::Delete, kv: told }
+        let deleted = tombstone_event(&kv.key, revision.main);
+        Event { key: kv.key, revision, kind: EventKind::Delete, kv: deleted }
     } else {
         let creation = kv.create_revision == kv.mod_revision;
         Event { key: kv.key, revision, kind: EventKind::Put { creation }, kv: stored }

@@ -215,8 +215,14 @@ mod tests {
         ] {
             let schedule = Schedule::new(100, last);
             let now = store.now();
-            let told = (schedule.is_due(now, Uptime(0)), schedule.is_worth_it(now));
-            assert_eq!(told, (due, of_use), "{last:?}, {} at {}", now.live_keys(), now.revision());
+            let actual = (schedule.is_due(now, Uptime(0)), schedule.is_worth_it(now));
+            assert_eq!(
+                actual,
+                (due, of_use),
+                "{last:?}, {} at {}",
+                now.live_keys(),
+                now.revision()
+            );
         }
         let (mut schedule, store) = (Schedule::new(100, None), store(100, 5000, 1, None));
         schedule.saved(SavePoint { mark, revision: 1001, changes: 1000 }, 10 << 20, Uptime(500));

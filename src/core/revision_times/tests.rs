@@ -196,9 +196,9 @@ fn no_answer_is_wrong_after_crashes_and_damage() {
             member.sample(ms, count as i64);
         }
         for (revision, &time) in (0..).zip(&truth) {
-            if let Ok(told) = member.time_of(revision) {
+            if let Ok(estimate) = member.time_of(revision) {
                 known += 1;
-                assert!((0..=WIDTH_MAX_MS as i64).contains(&(time - told)), "seed {seed}");
+                assert!((0..=WIDTH_MAX_MS as i64).contains(&(time - estimate)), "seed {seed}");
             }
             let time = time + random.i64(-500..500);
             if let Ok((first, last)) = member.at(time) {

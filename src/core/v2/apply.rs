@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn members_without_a_common_index_agree_on_one() {
-        let told = V2Membership {
+        let v2_membership = V2Membership {
             members: vec![V2Member { id: 1, ..V2Member::default() }],
             removed: vec![],
             cluster_version: Some("3.7.0".to_owned()),
@@ -168,7 +168,7 @@ mod tests {
             let shown = store.shown();
             (shown.is_counted(), shown.has_begun(), shown.tree().index())
         };
-        let mut store = restarted(&Store::recover(&told.to_v2_store()).unwrap());
+        let mut store = restarted(&Store::recover(&v2_membership.to_v2_store()).unwrap());
         assert_eq!(state(&store), (false, false, 4));
         // The agreed index survives a snapshot, and is never renumbered again, whatever is in the
         // tree.
@@ -178,7 +178,7 @@ mod tests {
         assert_eq!(outcome(&mut store, &renumber(90)), "nothing");
         assert_eq!(outcome(&mut store, &request("PUT", "/1/a", |_| ())), "set");
         assert_eq!(outcome(&mut store, &renumber(90)), "nothing");
-        assert_eq!(V2Membership::from_v2_store(&store.freeze().to_json()).unwrap(), told);
+        assert_eq!(V2Membership::from_v2_store(&store.freeze().to_json()).unwrap(), v2_membership);
         assert_eq!(outcome(&mut store, &request("DELETE", "/1/a", |_| ())), "delete");
         assert_eq!(outcome(&mut store, &renumber(90)), "nothing");
         assert_eq!(state(&restarted(&store)), (true, true, 42));
@@ -187,8 +187,9 @@ mod tests {
 
     #[test]
     fn a_member_that_missed_the_agreement_knows_it() {
-        let told = V2Membership { cluster_version: Some("3.7.0".to_owned()), ..<_>::default() };
-        let mut store = Store::recover(&told.to_v2_store()).unwrap();
+        let v2_membership =
+            V2Membership { cluster_version: Some("3.7.0".to_owned()), ..<_>::default() };
+        let mut store = Store::recover(&v2_membership.to_v2_store()).unwrap();
         assert_eq!(outcome(&mut store, &request("QGET", "/1", |_| ())), "listing at 3");
         assert!(!store.shown().is_astray());
         // Even a write that is refused here may have succeeded on other members.

@@ -266,9 +266,12 @@ mod tests {
         store.publish_member(MemberId(0xab), "late", &[]);
         assert_eq!(store.tree().index(), 7);
 
-        let told = V2Membership::from_v2_store(&store.freeze().to_json()).unwrap();
-        assert_eq!((told.removed, told.cluster_version.as_deref()), (vec![0xab], Some("3.4.0")));
-        let [member] = &told.members[..] else { panic!("one member is left") };
+        let decoded = V2Membership::from_v2_store(&store.freeze().to_json()).unwrap();
+        assert_eq!(
+            (decoded.removed, decoded.cluster_version.as_deref()),
+            (vec![0xab], Some("3.4.0"))
+        );
+        let [member] = &decoded.members[..] else { panic!("one member is left") };
         assert_eq!((member.id, &member.peer_urls, member.is_learner), (0xcd, &url(4), false));
     }
 
@@ -281,9 +284,9 @@ mod tests {
             let context = serde_json::to_vec(&ChangeContext { member, is_promote }).unwrap().into();
             let change = raftpb::ConfChange { id: 0, r#type: kind as i32, node_id: 0xab, context };
             store.follow_change(&change);
-            let told = V2Membership::from_v2_store(&store.freeze().to_json()).unwrap();
-            let is_learner = told.members.first().map(|member| member.is_learner);
-            (store.tree().index(), is_learner, told.removed.len())
+            let decoded = V2Membership::from_v2_store(&store.freeze().to_json()).unwrap();
+            let is_learner = decoded.members.first().map(|member| member.is_learner);
+            (store.tree().index(), is_learner, decoded.removed.len())
         };
         assert_eq!(change(Type::AddLearnerNode, false), (1, Some(true), 0));
         assert_eq!(change(Type::AddLearnerNode, false), (1, Some(true), 0));
@@ -310,10 +313,10 @@ mod tests {
         members.restore([member(1, "a"), member(3, "unpublished")], [MemberId(2)]);
         store.correct_members(&members);
         assert_eq!(store.tree().index(), 3);
-        let told = V2Membership::from_v2_store(&store.freeze().to_json()).unwrap();
+        let decoded = V2Membership::from_v2_store(&store.freeze().to_json()).unwrap();
         let names: Vec<_> =
-            told.members.iter().map(|told| (told.id, &*told.name, told.is_learner)).collect();
-        assert_eq!((names, told.removed), (vec![(1, "a", false), (3, "", false)], vec![2]));
+            decoded.members.iter().map(|it| (it.id, &*it.name, it.is_learner)).collect();
+        assert_eq!((names, decoded.removed), (vec![(1, "a", false), (3, "", false)], vec![2]));
         let before = store.tree().clone();
         store.correct_members(&members);
         assert_eq!(*store.tree(), before);

@@ -645,8 +645,8 @@ mod tests {
         let mut used = Store::recover(&members.to_v2_store()).unwrap();
         let value = Some(Value::from(&b"x"[..]));
         used.set(&Path::new("/1/a"), value, Expiry::default(), Timestamp(0)).unwrap();
-        let told = crate::snap::V2Membership::from_v2_store(&used.members_to_json()).unwrap();
-        assert_eq!(told, members);
+        let decoded = crate::snap::V2Membership::from_v2_store(&used.members_to_json()).unwrap();
+        assert_eq!(decoded, members);
         assert!(!used.members_to_json().windows(4).any(|text| text == b"/1/a"));
     }
 

@@ -430,14 +430,14 @@ impl Hub {
     /// hub did not receive the changes in between, so every watcher reads them from history, from
     /// its own next revision on.
     pub fn restored(&mut self, revision: i64) {
-        let told = self.revision;
+        let last_published = self.revision;
         self.synced.clear();
         self.tail = Tail::after(revision);
         for (slot, watcher) in self.watchers.iter_mut().enumerate() {
             if let Some(watcher) = watcher
                 && watcher.state == State::Synced
             {
-                watcher.next = watcher.next.max(told + 1);
+                watcher.next = watcher.next.max(last_published + 1);
                 watcher.state = State::Ready;
                 self.ready.insert((watcher.next, slot as Slot));
             }

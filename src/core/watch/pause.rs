@@ -27,10 +27,10 @@ impl Hub {
     pub fn pause(&mut self, stream: StreamId, id: i64, keeps_history: bool) {
         let Some(slot) = self.slot(stream, id) else { return };
         self.unlist(slot);
-        let told = self.revision;
+        let last_published = self.revision;
         let watcher = self.watcher_mut(slot);
         if watcher.state == State::Synced {
-            watcher.next = watcher.next.max(told + 1);
+            watcher.next = watcher.next.max(last_published + 1);
         }
         watcher.state = State::Paused { keeps_history };
         self.paused += 1;

@@ -777,7 +777,7 @@ fn watchers_of_the_same_keys_get_what_each_would_get_alone() {
         WatchCreateRequest { start_revision: 3, ..plain.clone() },
         WatchCreateRequest { progress_notify: true, ..plain.clone() },
     ];
-    let told = |watchers: &[(i64, &WatchCreateRequest)]| {
+    let responses_for = |watchers: &[(i64, &WatchCreateRequest)]| {
         let (mut past, mut hub) = (Past::new(), Hub::new(HubOptions::default(), 1, 7));
         hub.open(StreamId(1), Uptime(0));
         for &(watch_id, kind) in watchers {
@@ -799,7 +799,11 @@ fn watchers_of_the_same_keys_get_what_each_would_get_alone() {
     };
     for (a, b) in kinds.iter().flat_map(|a| kinds.iter().map(move |b| (a, b))) {
         let all = [(1, a), (2, a), (3, b), (4, b)];
-        assert_eq!(told(&all), all.map(|watcher| told(&[watcher])).concat(), "{a:?} and {b:?}");
+        assert_eq!(
+            responses_for(&all),
+            all.map(|watcher| responses_for(&[watcher])).concat(),
+            "{a:?} and {b:?}"
+        );
     }
 }
 

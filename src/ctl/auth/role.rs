@@ -94,17 +94,17 @@ pub async fn run(command: RoleCommand, globals: &Globals) -> Result<(), Failure>
         RoleCommand::Add { name } => {
             let [name] = names(name, "role add command requires role name as its argument")?;
             let (session, printer) = globals.open_patient()?;
-            let said = format!("Role {name} created");
+            let message = format!("Role {name} created");
             let reply = session.call(methods::ROLE_ADD, &pb::AuthRoleAddRequest { name }).await?;
-            printer.show(&Confirmation::new(said, reply))
+            printer.show(&Confirmation::new(message, reply))
         }
         RoleCommand::Delete { name } => {
             let [role] = names(name, "role delete command requires role name as its argument")?;
             let (session, printer) = globals.open_patient()?;
-            let said = format!("Role {role} deleted");
+            let message = format!("Role {role} deleted");
             let reply =
                 session.call(methods::ROLE_DELETE, &pb::AuthRoleDeleteRequest { role }).await?;
-            printer.show(&Confirmation::new(said, reply))
+            printer.show(&Confirmation::new(message, reply))
         }
         RoleCommand::Get { name } => {
             let [name] = names(name, "role get command requires role name as its argument")?;
@@ -132,11 +132,11 @@ async fn grant(args: PermissionArgs, globals: &Globals) -> Result<(), Failure> {
     let (key, range_end) = args.range(range)?;
     let [name] = names(vec![role.clone()], "")?;
     let (session, printer) = globals.open_patient()?;
-    let said = format!("Role {name} updated");
+    let message = format!("Role {name} updated");
     let perm = Some(Permission { perm_type, key, range_end });
     let request = pb::AuthRoleGrantPermissionRequest { name, perm };
     let reply = session.call(methods::ROLE_GRANT_PERMISSION, &request).await?;
-    printer.show(&Confirmation::new(said, reply))
+    printer.show(&Confirmation::new(message, reply))
 }
 
 fn few_for_grant() -> Failure {
@@ -151,10 +151,10 @@ async fn revoke(args: PermissionArgs, globals: &Globals) -> Result<(), Failure> 
     let (key, range_end) = args.range(range)?;
     let [role] = names(vec![role.clone()], "")?;
     let (session, printer) = globals.open_patient()?;
-    let said = revoked(&role, &bytes(first), &range_end);
+    let message = revoked(&role, &bytes(first), &range_end);
     let request = pb::AuthRoleRevokePermissionRequest { role, key, range_end };
     let reply = session.call(methods::ROLE_REVOKE_PERMISSION, &request).await?;
-    printer.show(&Confirmation::new(said, reply))
+    printer.show(&Confirmation::new(message, reply))
 }
 
 fn few_for_revoke() -> Failure {

@@ -98,30 +98,30 @@ pub async fn run(command: UserCommand, globals: &Globals) -> Result<(), Failure>
             let no_password = args.no_password;
             let (name, password) = credentials(args)?;
             let (session, printer) = globals.open_patient()?;
-            let said = format!("User {name} created");
+            let message = format!("User {name} created");
             let options = Some(UserAddOptions { no_password });
             let request =
                 pb::AuthUserAddRequest { name, password, options, hashed_password: String::new() };
             let reply = session.call(methods::USER_ADD, &request).await?;
-            printer.show(&Confirmation::new(said, reply))
+            printer.show(&Confirmation::new(message, reply))
         }
         UserCommand::Delete { name } => {
             let [name] = names(name, "user delete command requires user name as its argument")?;
             let (session, printer) = globals.open_patient()?;
-            let said = format!("User {name} deleted");
+            let message = format!("User {name} deleted");
             let reply =
                 session.call(methods::USER_DELETE, &pb::AuthUserDeleteRequest { name }).await?;
-            printer.show(&Confirmation::new(said, reply))
+            printer.show(&Confirmation::new(message, reply))
         }
         UserCommand::Get(args) => get(args, globals).await,
         UserCommand::GrantRole { names: args } => {
             let wanted = "user grant command requires user name and role name as its argument";
             let [user, role] = names(args, wanted)?;
             let (session, printer) = globals.open_patient()?;
-            let said = format!("Role {role} is granted to user {user}");
+            let message = format!("Role {role} is granted to user {user}");
             let request = pb::AuthUserGrantRoleRequest { user, role };
             let reply = session.call(methods::USER_GRANT_ROLE, &request).await?;
-            printer.show(&Confirmation::new(said, reply))
+            printer.show(&Confirmation::new(message, reply))
         }
         UserCommand::List { args } => {
             let [] = names(args, "user list command requires no arguments")?;
@@ -139,17 +139,17 @@ pub async fn run(command: UserCommand, globals: &Globals) -> Result<(), Failure>
                 hashed_password: String::new(),
             };
             let reply = session.call(methods::USER_CHANGE_PASSWORD, &request).await?;
-            let said = "Password updated".to_owned();
-            printer.show(&Confirmation::new(said, reply))
+            let message = "Password updated".to_owned();
+            printer.show(&Confirmation::new(message, reply))
         }
         UserCommand::RevokeRole { names: args } => {
             let wanted = "user revoke-role requires user name and role name as its argument";
             let [name, role] = names(args, wanted)?;
             let (session, printer) = globals.open_patient()?;
-            let said = format!("Role {role} is revoked from user {name}");
+            let message = format!("Role {role} is revoked from user {name}");
             let request = pb::AuthUserRevokeRoleRequest { name, role };
             let reply = session.call(methods::USER_REVOKE_ROLE, &request).await?;
-            printer.show(&Confirmation::new(said, reply))
+            printer.show(&Confirmation::new(message, reply))
         }
     }
 }

@@ -102,7 +102,7 @@ impl Observer {
         check: impl Fn(&Cluster) -> Result<(), String>,
     ) -> Result<Cluster, Unmet> {
         let period = (self.stable_for / 4).clamp(PERIOD_MIN, PERIOD_MAX);
-        let (mut now, mut told) = (self.began.elapsed(), (Instant::now(), String::new()));
+        let (mut now, mut last_printed) = (self.began.elapsed(), (Instant::now(), String::new()));
         let deadline = now.saturating_add(limit);
         loop {
             let found = self.target.survey(self.patience, Duration::ZERO).await;
@@ -122,9 +122,9 @@ impl Observer {
                 }
                 (Answer::No(reasons), _) => {
                     let text = printable(&reasons.join("; "));
-                    if told.0.elapsed() >= TELL_EVERY && told.1 != text {
+                    if last_printed.0.elapsed() >= TELL_EVERY && last_printed.1 != text {
                         tell(format_args!("waiting: {text}"));
-                        told = (Instant::now(), text);
+                        last_printed = (Instant::now(), text);
                     }
                 }
                 _ => {}

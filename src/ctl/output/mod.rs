@@ -78,19 +78,19 @@ pub trait Reply {
 
 /// A reply without data. Its simple form is a sentence that confirms the command.
 pub struct Confirmation<M> {
-    said: Vec<u8>,
+    message: Vec<u8>,
     reply: M,
 }
 
 impl<M: Acknowledgement> Confirmation<M> {
-    pub fn new(said: impl Into<Vec<u8>>, reply: M) -> Self {
-        Confirmation { said: said.into(), reply }
+    pub fn new(message: impl Into<Vec<u8>>, reply: M) -> Self {
+        Confirmation { message: message.into(), reply }
     }
 }
 
 impl<M: Acknowledgement> Reply for Confirmation<M> {
     fn simple(&self, page: &mut Page) {
-        page.raw(&self.said);
+        page.raw(&self.message);
         page.line("");
     }
 

@@ -165,13 +165,13 @@ pub async fn run(command: SnapshotCommand, globals: &Globals) -> Result<(), Fail
         },
         signal = interrupted() => return Err(signal?.failure()),
     };
-    said(file)?;
+    print_saved(file)?;
     match &*version {
         "" => Ok(()),
         version => output::line(format_args!("Server version {version}")),
     }
 }
 
-fn said(file: &OsStr) -> Result<(), Failure> {
+fn print_saved(file: &OsStr) -> Result<(), Failure> {
     output::print(&[b"Snapshot saved at ", &values::bytes(file)[..], b"\n"].concat())
 }

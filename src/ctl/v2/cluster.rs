@@ -30,7 +30,7 @@ pub async fn list(session: &Session) -> Result<(), CommandExit> {
     let members = session.manage(session.list()).await?;
     let request = Request::new(Method::GET, "/v2/members/leader");
     let leader: Member = session.manage(session.client.call(&request)).await.map_err(|ended| {
-        refused(format_args!("Failed to get leader:  {}", ended.said.trim_end()))
+        refused(format_args!("Failed to get leader:  {}", ended.message.trim_end()))
     })?;
     for Member { id, name, peer_urls, client_urls } in &members {
         let peers = peer_urls.join(",");
@@ -66,7 +66,7 @@ pub async fn remove(session: &Session, id: &str) -> Result<(), CommandExit> {
     let members = session.manage(session.list()).await.map_err(|ended| {
         refused(format_args!(
             "Error while verifying ID against known members: {}",
-            ended.said.trim_end()
+            ended.message.trim_end()
         ))
     })?;
     for named in members.iter().filter(|member| member.name == id) {
@@ -89,7 +89,7 @@ pub async fn remove(session: &Session, id: &str) -> Result<(), CommandExit> {
     session.manage(removing).await.map_err(|ended| {
         refused(format_args!(
             "Received an error trying to remove member {id}: {}",
-            ended.said.trim_end()
+            ended.message.trim_end()
         ))
     })?;
     line(format_args!("Removed member {id} from cluster"))?;
@@ -127,7 +127,7 @@ pub async fn health(session: &Session, args: &ParsedArgs) -> Result<(), CommandE
         if !args.is("forever") {
             return match healthy == members.len() {
                 true => Ok(()),
-                false => Err(CommandExit { code: UNHEALTHY, said: String::new() }),
+                false => Err(CommandExit { code: UNHEALTHY, message: String::new() }),
             };
         }
         line("\nnext check after 10 second...\n")?;
@@ -166,7 +166,7 @@ async fn is_healthy(session: &Session, member: &Member) -> Result<bool, CommandE
 
 async fn ask(session: &Session, url: &str) -> Result<bool, String> {
     let endpoint =
-        super::session::endpoint(url).map_err(|ended| ended.said.trim_end().to_owned())?;
+        super::session::endpoint(url).map_err(|ended| ended.message.trim_end().to_owned())?;
     let client = session.client.with_endpoints(vec![endpoint]);
     let reply = match client.send(&Request::new(Method::GET, "/health")).await {
         Ok(reply) => reply,

@@ -12,13 +12,13 @@ pub const UNHEALTHY: u8 = 5;
 #[derive(Debug)]
 pub struct CommandExit {
     pub code: u8,
-    pub said: String,
+    pub message: String,
 }
 
 impl CommandExit {
     /// Creates a failure that prints `text` as a line.
     pub fn with(code: u8, text: impl std::fmt::Display) -> Self {
-        CommandExit { code, said: format!("{text}\n") }
+        CommandExit { code, message: format!("{text}\n") }
     }
 
     /// Creates a failure that prints `error` with the prefix `Error:`.
@@ -33,7 +33,7 @@ impl CommandExit {
         if let Error::Unavailable(failures) = error {
             let numbered = failures.iter().enumerate();
             let lines = numbered.map(|(n, failure)| format!("error #{n}: {failure}\n"));
-            ended.said.extend(lines.chain(["\n".to_owned()]));
+            ended.message.extend(lines.chain(["\n".to_owned()]));
         }
         ended
     }
@@ -42,8 +42,9 @@ impl CommandExit {
 /// Converts an error from writing to standard output or from reading a password.
 impl From<crate::failure::Failure> for CommandExit {
     fn from(failure: crate::failure::Failure) -> Self {
-        let said = if failure.message.is_empty() { String::new() } else { format!("{failure}\n") };
-        CommandExit { code: failure.code, said }
+        let message =
+            if failure.message.is_empty() { String::new() } else { format!("{failure}\n") };
+        CommandExit { code: failure.code, message }
     }
 }
 

@@ -26,9 +26,9 @@ use session::Session;
 pub fn run(args: &[OsString]) -> ExitCode {
     match start(args) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(CommandExit { code, said }) => {
+        Err(CommandExit { code, message }) => {
             // If this fails, there is no place left to report it.
-            std::io::Write::write_all(&mut std::io::stderr(), said.as_bytes()).ok();
+            std::io::Write::write_all(&mut std::io::stderr(), message.as_bytes()).ok();
             ExitCode::from(code)
         }
     }

@@ -93,7 +93,7 @@ async fn endpoints(
         let given = given.into_iter().find(|given| !given.is_empty());
         texts.push(given.unwrap_or_else(|| DEFAULT.to_owned()));
     }
-    let warn = |error: CommandExit| tell(format_args!("ignoring {}", error.said.trim_end()));
+    let warn = |error: CommandExit| tell(format_args!("ignoring {}", error.message.trim_end()));
     let endpoints = address::endpoints(&texts, endpoint, warn)?;
     if endpoints.is_empty() {
         return Err(CommandExit::with(BAD_ARGS, "no endpoints: name a server with --endpoints"));
@@ -183,7 +183,7 @@ impl Session {
             members.iter().flat_map(|member| &member.client_urls).collect();
         if published.is_empty() && !members.is_empty() {
             let mut ended = CommandExit::error(SERVER_ERROR, "client: no endpoints available");
-            ended.said.insert_str(
+            ended.message.insert_str(
                 0,
                 &format!(
                     "etcd cluster has no published client endpoints.\n\

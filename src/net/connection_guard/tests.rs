@@ -330,13 +330,13 @@ fn goaway_comes_between_two_frames() {
 #[test]
 fn a_client_that_says_nothing_is_cut_off() {
     block_on(async {
-        for said in [&b""[..], b"PRI * HT"] {
+        for sent in [&b""[..], b"PRI * HT"] {
             let (mut client, server) = tokio::io::duplex(64);
             let mut guard = Guard::new(server, &RULES);
-            client.write_all(said).await.expect("there is room");
+            client.write_all(sent).await.expect("there is room");
             let mut all = Vec::new();
             let error = guard.read_to_end(&mut all).await.expect_err("time is over");
-            assert_eq!((error.kind(), &all[..]), (io::ErrorKind::TimedOut, said));
+            assert_eq!((error.kind(), &all[..]), (io::ErrorKind::TimedOut, sent));
         }
     });
 }
@@ -349,10 +349,10 @@ fn headers_that_dribble_are_cut_off() {
         let ends = [PREFACE.len() + 9, PREFACE.len() + 20, whole.len() - 40];
         let mut begun: Vec<Vec<u8>> = ends.iter().map(|end| whole[..*end].to_vec()).collect();
         begun.push([PREFACE, &frame(HEADERS, 0, 1, &block)[..]].concat());
-        for said in begun {
+        for sent in begun {
             let (mut client, server) = tokio::io::duplex(1 << 16);
             let mut guard = Guard::new(server, &RULES);
-            client.write_all(&said).await.expect("there is room");
+            client.write_all(&sent).await.expect("there is room");
             let dribbling = async {
                 // Neither an empty CONTINUATION frame nor a part of one extends the deadline.
                 while client.write_all(&[0]).await.is_ok() {
@@ -377,13 +377,13 @@ fn whole_headers_give_all_time_back() {
         let block = http2_authority::tests::block("localhost", false);
         let (mut client, server) = tokio::io::duplex(1 << 16);
         let mut guard = Guard::new(server, &RULES);
-        let mut said = PREFACE.to_vec();
-        said.extend(frame(HEADERS, 0, 1, &block[..10]));
-        said.extend(frame(CONTINUATION, 0, 1, &[]));
-        said.extend(frame(CONTINUATION, END_HEADERS, 1, &block[10..]));
-        said.extend(&frame(DATA, 0, 1, &[7; 100])[..30]);
-        let (first, rest) = said.split_at(said.len() / 2);
-        let mut buffer = vec![0; said.len()];
+        let mut sent = PREFACE.to_vec();
+        sent.extend(frame(HEADERS, 0, 1, &block[..10]));
+        sent.extend(frame(CONTINUATION, 0, 1, &[]));
+        sent.extend(frame(CONTINUATION, END_HEADERS, 1, &block[10..]));
+        sent.extend(&frame(DATA, 0, 1, &[7; 100])[..30]);
+        let (first, rest) = sent.split_at(sent.len() / 2);
+        let mut buffer = vec![0; sent.len()];
         client.write_all(first).await.expect("there is room");
         client.write_all(rest).await.expect("there is room");
         guard.read_exact(&mut buffer).await.expect("it passes");
@@ -395,11 +395,11 @@ fn whole_headers_give_all_time_back() {
 #[test]
 fn a_client_that_has_spoken_may_be_slow() {
     block_on(async {
-        for said in [&b"GET"[..], PREFACE] {
+        for sent in [&b"GET"[..], PREFACE] {
             let (mut client, server) = tokio::io::duplex(64);
             let mut guard = Guard::new(server, &RULES);
-            client.write_all(said).await.expect("there is room");
-            let mut buffer = vec![0; said.len()];
+            client.write_all(sent).await.expect("there is room");
+            let mut buffer = vec![0; sent.len()];
             guard.read_exact(&mut buffer).await.expect("it passes");
             let more = tokio::time::timeout(4 * RULES.handshake, guard.read(&mut buffer)).await;
             assert!(more.is_err(), "nothing came, and nothing ended");

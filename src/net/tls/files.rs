@@ -300,7 +300,7 @@ pub(super) struct WatchedFiles<T> {
     /// The digest of the contents that `value` was parsed from.
     digest: Option<[u8; 32]>,
     value: Arc<T>,
-    told: Option<String>,
+    reported_fault: Option<String>,
 }
 
 /// A file that cannot be used.
@@ -333,7 +333,7 @@ impl<T> WatchedFiles<T> {
             stamps: read.stamps,
             digest: Some(read.digest),
             value: Arc::new(value),
-            told: None,
+            reported_fault: None,
             paths,
         })
     }
@@ -361,13 +361,17 @@ impl<T> WatchedFiles<T> {
         (self.stamps, self.settled) = (read.stamps, read.settled);
         if self.digest == Some(read.digest) {
             // If an error was reported, report that the old content is back.
-            return if self.told.take().is_some() { FileChange::Changed } else { FileChange::Same };
+            return if self.reported_fault.take().is_some() {
+                FileChange::Changed
+            } else {
+                FileChange::Same
+            };
         }
         match (self.parse)(&read.bytes) {
             Ok(value) => {
                 self.value = Arc::new(value);
                 self.digest = Some(read.digest);
-                self.told = None;
+                self.reported_fault = None;
                 FileChange::Changed
             }
             Err(why) => self.tell(format!("{}: {why}", self.shown())),
@@ -382,10 +386,10 @@ impl<T> WatchedFiles<T> {
     }
 
     fn tell(&mut self, why: String) -> FileChange {
-        if self.told.as_ref() == Some(&why) {
+        if self.reported_fault.as_ref() == Some(&why) {
             return FileChange::Same;
         }
-        self.told = Some(why.clone());
+        self.reported_fault = Some(why.clone());
         FileChange::Bad(why)
     }
 

@@ -169,17 +169,17 @@ mod tests {
 
     #[test]
     fn errors_are_told_in_words() {
-        let said = |error: rustls::Error| reason(&io::Error::other(error));
+        let reason_for = |error: rustls::Error| reason(&io::Error::other(error));
         assert_eq!(
-            said(rustls::Error::AlertReceived(AlertDescription::BadCertificate)),
+            reason_for(rustls::Error::AlertReceived(AlertDescription::BadCertificate)),
             "remote error: tls: bad certificate"
         );
         assert_eq!(
-            said(rustls::Error::AlertReceived(AlertDescription::Unknown(200))),
+            reason_for(rustls::Error::AlertReceived(AlertDescription::Unknown(200))),
             "remote error: tls: alert(200)"
         );
         assert_eq!(
-            said(rustls::PeerIncompatible::NoCipherSuitesInCommon.into()),
+            reason_for(rustls::PeerIncompatible::NoCipherSuitesInCommon.into()),
             "tls: the other side has nothing in common with this one: no cipher suites in common"
         );
         assert_eq!(reason(&io::Error::other("plain")), "plain");

@@ -71,15 +71,15 @@ async fn certificates_are_judged_by_the_rules_of_go() {
             let (near, far) = tokio::io::duplex(1 << 16);
             let dialled = showing(shown, version).connect(localhost.clone(), near);
             let (accepted, _dialled) = tokio::join!(server.accept(far), dialled);
-            let said = accepted.map(|_| ()).map_err(|refused| refused.reason());
-            if said.is_ok() != *as_client {
-                wrong.push(format!("{what}, from a client: {said:?}"));
+            let verdict = accepted.map(|_| ()).map_err(|refused| refused.reason());
+            if verdict.is_ok() != *as_client {
+                wrong.push(format!("{what}, from a client: {verdict:?}"));
             }
         }
         let chain = chain(shown);
-        let said = servers.judge(&chain[0], &chain[1..], &localhost, UnixTime::now());
-        if said.is_ok() != *as_server {
-            wrong.push(format!("{what}, from a server: {said:?}"));
+        let verdict = servers.judge(&chain[0], &chain[1..], &localhost, UnixTime::now());
+        if verdict.is_ok() != *as_server {
+            wrong.push(format!("{what}, from a server: {verdict:?}"));
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
@@ -104,10 +104,10 @@ fn a_resumed_session_is_judged_as_a_new_one() {
     assert_eq!(judge(&clients, &chain(&alice)), Ok(()));
     assert!(judge(&clients, &chain(&expired)).is_err());
     assert!(judge(&clients, &[]).is_err());
-    let said = |clients: &ClientVerifier| judge(clients, &chain(&alice)).unwrap_err();
-    assert!(said(&with(AllowedNames::Any, ca.revoke(&[&alice]))).ends_with(" revoked"));
+    let refusal_by = |clients: &ClientVerifier| judge(clients, &chain(&alice)).unwrap_err();
+    assert!(refusal_by(&with(AllowedNames::Any, ca.revoke(&[&alice]))).ends_with(" revoked"));
     let only_bob = AllowedNames::CommonNames(vec!["bob".to_owned()]);
-    assert_eq!(said(&with(only_bob, nobody)), "client certificate authentication failed");
+    assert_eq!(refusal_by(&with(only_bob, nobody)), "client certificate authentication failed");
 }
 
 #[tokio::test]

@@ -117,7 +117,7 @@ fn requests_are_read_in_all_their_spellings() {
 
 #[test]
 fn what_is_wrong_is_said_with_its_place() {
-    for (text, said) in [
+    for (text, expected) in [
         ("", "unexpected EOF"),
         ("{", "unexpected EOF"),
         (r#"{"key":"#, "unexpected EOF"),
@@ -154,7 +154,7 @@ fn what_is_wrong_is_said_with_its_place() {
         (r#"{"key":"","key":null}"#, "proto: (line 1:11): duplicate field \"key\""),
         (r#"{"range_end":"","rangeEnd":""}"#, "proto: (line 1:17): duplicate field \"rangeEnd\""),
     ] {
-        assert_eq!(error::<pb::RangeRequest>(text), said, "{text}");
+        assert_eq!(error::<pb::RangeRequest>(text), expected, "{text}");
     }
     assert_eq!(
         error::<pb::RequestOp>(r#"{"request_put":{},"request_range":{}}"#),

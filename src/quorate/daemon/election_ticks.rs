@@ -22,13 +22,13 @@ pub(super) async fn advance_ticks(member: Arc<Member>, actor: Addr<RaftActor>, r
         return;
     }
     let deadline = Instant::now() + raft.read_timeout;
-    let mut told = false;
+    let mut has_logged = false;
     while Instant::now() < deadline {
         tokio::time::sleep(REACHABLE_POLL).await;
         if member.now().members.members().len() == 1 || member.leader().is_some() {
             return;
         }
-        if !std::mem::replace(&mut told, true) {
+        if !std::mem::replace(&mut has_logged, true) {
             tracing::info!(
                 "election-ticks" = election_ticks,
                 "starting initial election tick advance"

@@ -340,7 +340,7 @@ mod tests {
 
     #[test]
     fn what_cannot_be_is_named() {
-        for (text, said) in [
+        for (text, expected) in [
             ("x", "flag provided but not defined: x"),
             ("--member 3", "flag provided but not defined: --member"),
             ("--members", "flag needs an argument: --members"),
@@ -364,7 +364,7 @@ mod tests {
                 "--engines has 2 values for 3 members: give one, or one for each",
             ),
         ] {
-            assert_eq!(Layout::parse(&words(text)).unwrap_err().to_string(), said);
+            assert_eq!(Layout::parse(&words(text)).unwrap_err().to_string(), expected);
         }
     }
 

@@ -32,18 +32,18 @@ impl DenialLog {
     /// it were not logged.
     pub fn count(&self, from: &'static str, user: &str, now: Instant) -> Option<u64> {
         let mut users = self.0.lock();
-        let is_recent = |told: &LastLogged| now.saturating_duration_since(told.at) < PAUSE;
+        let is_recent = |logged: &LastLogged| now.saturating_duration_since(logged.at) < PAUSE;
         let key = (from, user.to_owned());
-        if let Some(told) = users.get_mut(&key) {
-            if is_recent(told) {
-                told.left_out += 1;
+        if let Some(logged) = users.get_mut(&key) {
+            if is_recent(logged) {
+                logged.left_out += 1;
                 return None;
             }
-            told.at = now;
-            return Some(std::mem::take(&mut told.left_out));
+            logged.at = now;
+            return Some(std::mem::take(&mut logged.left_out));
         }
         if users.len() >= USERS_MAX {
-            users.retain(|_, told| is_recent(told));
+            users.retain(|_, logged| is_recent(logged));
         }
         if users.len() >= USERS_MAX {
             return None;
@@ -105,8 +105,8 @@ mod tests {
     fn not_everybody_is_kept_in_mind() {
         let (denial_log, now) = (DenialLog::default(), Instant::now());
         for n in 0..2 * USERS_MAX {
-            let told = denial_log.count("certificate", &n.to_string(), now);
-            assert_eq!(told, (n < USERS_MAX).then_some(0));
+            let counted = denial_log.count("certificate", &n.to_string(), now);
+            assert_eq!(counted, (n < USERS_MAX).then_some(0));
         }
         assert_eq!(denial_log.0.lock().len(), USERS_MAX);
         assert_eq!(denial_log.count("certificate", "new", now + PAUSE), Some(0));

@@ -117,7 +117,7 @@ async fn as_user<Q: Authorize>(access: &Access, name: &str, request: &Q) -> Stri
 
 /// Returns the results of `request` for a caller without a credential, alice, root, and a caller
 /// with a bad token.
-async fn told<Q: Authorize>(access: &Access, request: Q) -> [String; 4] {
+async fn outcomes<Q: Authorize>(access: &Access, request: Q) -> [String; 4] {
     [
         as_user(access, "", &request).await,
         as_user(access, "alice", &request).await,
@@ -142,10 +142,10 @@ fn a_call_is_let_in_by_what_it_needs() {
         let any_user = [EMPTY, "in", "in", BAD];
         let logged = [UNSURE, "in", "in", BAD];
         let anyone = ["in"; 4];
-        macro_rules! assert_told {
+        macro_rules! assert_outcomes {
             ($($request:expr => $expected:expr;)*) => {$(
                 let request = stringify!($request);
-                assert_eq!(told(access, $request).await, $expected, "{request}");
+                assert_eq!(outcomes(access, $request).await, $expected, "{request}");
             )*};
         }
         let keys = |key: &str| pb::WatchCreateRequest {
@@ -158,7 +158,7 @@ fn a_call_is_let_in_by_what_it_needs() {
         };
         let ttl = |keys| pb::LeaseTimeToLiveRequest { id: SECRET_LEASE, keys };
         let alarm = |action| pb::AlarmRequest { action, ..Default::default() };
-        assert_told! {
+        assert_outcomes! {
             pb::CompactionRequest::default() => root_only;
             keys("a") => any_user;
             range("a", "b") => any_user;
@@ -219,10 +219,10 @@ fn a_caller_that_is_refused_hears_of_a_fault_in_the_request_first() {
         let access = &guarded.access;
         let no_key = "key is not provided";
         let put = pb::PutRequest::default();
-        assert_eq!(told(access, put).await, [no_key, "in", "in", no_key]);
+        assert_eq!(outcomes(access, put).await, [no_key, "in", "in", no_key]);
         let no_urls = "given member URLs are invalid";
         let add = pb::MemberAddRequest::default();
-        assert_eq!(told(access, add).await, [no_urls, no_urls, "in", no_urls]);
+        assert_eq!(outcomes(access, add).await, [no_urls, no_urls, "in", no_urls]);
     });
 }
 
@@ -232,10 +232,10 @@ fn while_authentication_is_off_nothing_is_looked_at() {
         let guarded = guarded(false);
         let access = &guarded.access;
         for name in ["", "alice", "bad"] {
-            let told = as_user(access, name, &pb::CompactionRequest::default()).await;
-            assert_eq!(told, "in");
-            let told = as_user(access, name, &pb::PutRequest::default()).await;
-            assert_eq!(told, "in");
+            let outcome = as_user(access, name, &pb::CompactionRequest::default()).await;
+            assert_eq!(outcome, "in");
+            let outcome = as_user(access, name, &pb::PutRequest::default()).await;
+            assert_eq!(outcome, "in");
         }
         let shown = shows(&[("token", &token("alice", 2))]);
         let principal = access.principal(Credentials::of(&shown, &Extensions::default())).await;
@@ -373,9 +373,9 @@ fn a_read_is_checked_against_the_state_that_it_reads() {
         let read = |key: &str| read(access, &principal, credentials(), key);
         assert_eq!(read("a").unwrap(), member.now().auth.revision());
         assert_eq!(text(read("secret")), status::permission_denied().message());
-        let told = |keys: &[Bytes]| check_attached(&member.now(), &principal, keys);
-        assert_eq!(told(&["a".into()]), Ok(()));
-        assert_eq!(told(&["a".into(), "secret".into()]), Err(AuthError::PermissionDenied));
+        let check = |keys: &[Bytes]| check_attached(&member.now(), &principal, keys);
+        assert_eq!(check(&["a".into()]), Ok(()));
+        assert_eq!(check(&["a".into(), "secret".into()]), Err(AuthError::PermissionDenied));
         // The role is revoked after the caller was authenticated.
         change_users(member, |auth| {
             auth.user_revoke_role("alice", "r", &mut Batch::default()).unwrap();
@@ -466,8 +466,8 @@ fn a_signed_token_is_of_the_revision_that_it_names() {
             assert_eq!(as_user(&access, &token, &compaction).await, role);
             let shown = shows(&[("token", &token)]);
             let principal = access.principal(Credentials::of(&shown, &Extensions::default())).await;
-            let told = check_attached(&member.now(), &principal.unwrap(), &["secret".into()]);
-            assert_eq!(told, Ok(()), "{revision}");
+            let checked = check_attached(&member.now(), &principal.unwrap(), &["secret".into()]);
+            assert_eq!(checked, Ok(()), "{revision}");
         }
     });
 }

@@ -171,7 +171,7 @@ mod tests {
         let nice = || unsafe { libc::nice(0) };
         let thread = std::thread::spawn(move || {
             actix::System::new().block_on(async {
-                let (before, (sender, _told)) = (nice(), mpsc::unbounded_channel());
+                let (before, (sender, _reports)) = (nice(), mpsc::unbounded_channel());
                 let probe = Probe(sender).start().recipient();
                 let mut committer = BatchCommitter::new(probe, Bench::new().shared, Exit::new().0);
                 committer.started(&mut Context::new());
@@ -186,7 +186,7 @@ mod tests {
     #[test]
     fn only_what_the_engine_has_taken_is_told_and_as_durable_as_it_is() {
         actix::System::new().block_on(async {
-            let (sender, mut told) = mpsc::unbounded_channel();
+            let (sender, mut reports) = mpsc::unbounded_channel();
             let (exit, mut exits) = Exit::new();
             let probe = Probe(sender).start().recipient();
             let committer = BatchCommitter::new(probe, Bench::new().shared, exit).start();
@@ -198,12 +198,12 @@ mod tests {
             for (index, durability) in [(1, Durability::Buffered), (2, Durability::Durable)] {
                 let (index, durable) = (Index(index), durability == Durability::Durable);
                 commit(index, durability);
-                assert_eq!(told.recv().await, Some(BatchCommitted { index, durable }));
+                assert_eq!(reports.recv().await, Some(BatchCommitted { index, durable }));
             }
             commit(Index(3), Durability::Durable);
             assert!(exits.recv().await.is_some(), "the member stops");
             drop(committer);
-            assert_eq!(told.recv().await, None, "a batch that failed is told of");
+            assert_eq!(reports.recv().await, None, "a batch that failed is told of");
         });
     }
 }

@@ -72,7 +72,7 @@ pub async fn publish(member: &Arc<Member>, peers: &dyn Peers, config: &Config) -
         }
         tokio::time::sleep(KNOWN_POLL).await;
     }
-    let mut told = false;
+    let mut has_logged = false;
     loop {
         let proposed = match log_needs_v2(member, peers).await {
             Err(error) => Err(error),
@@ -95,7 +95,7 @@ pub async fn publish(member: &Arc<Member>, peers: &dyn Peers, config: &Config) -
             }
             // This is expected after a crash, while the tail of the raft log is being replayed.
             Err(RequestError::TooManyRequests) => {
-                if !std::mem::replace(&mut told, true) {
+                if !std::mem::replace(&mut has_logged, true) {
                     tracing::info!("the raft log is applied before the local member is published");
                 }
                 tokio::time::sleep(APPLIED_POLL).await;

@@ -143,13 +143,17 @@ pub fn adopt<'a>(
 }
 
 /// Returns whether a member of version `own` may join a cluster whose members have reported the
-/// versions in `told`. The cluster version must not be above `own`. During a downgrade, it must
+/// versions in `reported`. The cluster version must not be above `own`. During a downgrade, it must
 /// instead be the minor version just above `own`.
-pub fn compatible(told: &[(MemberId, Option<Versions>)], own: Version, downgrading: bool) -> bool {
+pub fn compatible(
+    reported: &[(MemberId, Option<Versions>)],
+    own: Version,
+    downgrading: bool,
+) -> bool {
     let newest = Version { minor: own.minor + u32::from(downgrading), patch: 0, ..own };
     let oldest = if downgrading { newest } else { OLDEST };
     let mut answered = false;
-    for (id, versions) in told {
+    for (id, versions) in reported {
         let Some(versions) = versions else { continue };
         let Some(cluster) = Version::parse(&versions.cluster) else {
             tracing::warn!(
@@ -277,8 +281,8 @@ async fn check_versions(
         let dialer = dialer.clone();
         asking.spawn(async move { (id, cluster_info::versions(&dialer, id, &urls).await) });
     }
-    let mut told = asking.join_all().await;
-    told.sort_by_key(|(id, _)| *id);
+    let mut reported = asking.join_all().await;
+    reported.sort_by_key(|(id, _)| *id);
     // The downgrade status is read linearizably, so one member's response is enough.
     let mut downgrading = false;
     for (id, urls) in remotes {
@@ -287,7 +291,7 @@ async fn check_versions(
             break;
         }
     }
-    if compatible(&told, own, downgrading) { Ok(()) } else { Err(BootstrapError::Incompatible) }
+    if compatible(&reported, own, downgrading) { Ok(()) } else { Err(BootstrapError::Incompatible) }
 }
 
 #[cfg(test)]
@@ -406,10 +410,10 @@ mod tests {
     #[test]
     fn versions_must_lie_in_the_range_that_can_be_joined() {
         let own = Version::parse("3.7.1").unwrap();
-        let told = |versions: &[Option<&str>]| -> Vec<(MemberId, Option<Versions>)> {
-            let told =
+        let reports_of = |versions: &[Option<&str>]| -> Vec<(MemberId, Option<Versions>)> {
+            let with_cluster =
                 |text: &&str| Versions { cluster: (*text).to_owned(), ..Versions::default() };
-            (1..).map(MemberId).zip(versions.iter().map(|v| v.as_ref().map(told))).collect()
+            (1..).map(MemberId).zip(versions.iter().map(|v| v.as_ref().map(with_cluster))).collect()
         };
         for (versions, downgrading, expected) in [
             (&[Some("3.7.0"), None][..], false, true),
@@ -427,7 +431,11 @@ mod tests {
             (&[Some("3.7.0")], true, false),
             (&[Some("3.9.0")], true, false),
         ] {
-            assert_eq!(compatible(&told(versions), own, downgrading), expected, "{versions:?}");
+            assert_eq!(
+                compatible(&reports_of(versions), own, downgrading),
+                expected,
+                "{versions:?}"
+            );
         }
     }
 

@@ -270,9 +270,9 @@ impl Member {
         let others = members.members().filter(|member| member.id != self.id().0);
         let others: Vec<&MemberRecord> = others.filter(|member| !member.name.is_empty()).collect();
         let asking = others.iter().map(|member| self.leader.reads_downgrades(member));
-        let told = join_all(asking.collect::<Vec<_>>()).await;
+        let answers = join_all(asking.collect::<Vec<_>>()).await;
         let ids = others.iter().map(|member| MemberId(member.id));
-        downgrade::check_members(&ids.zip(told).collect::<Vec<_>>())
+        downgrade::check_members(&ids.zip(answers).collect::<Vec<_>>())
     }
 
     pub async fn raft_status(&self) -> Result<RaftStatus, RequestError> {

@@ -68,17 +68,18 @@ pub enum AnswerError {
 }
 
 /// Fetches the member list from `urls` in turn, and returns the first valid response. The timeout
-/// of `dialer` applies to each connection and each response. Failures are logged if `told` is set.
+/// of `dialer` applies to each connection and each response. Failures are logged only if
+/// `logs_failures` is set.
 pub async fn cluster(
     dialer: &Dialer,
     urls: &[Url],
-    told: bool,
+    logs_failures: bool,
 ) -> Result<RemoteCluster, RemoteError> {
     for url in urls {
         match get(dialer, url, "/members").await.and_then(|answer| read_cluster(&answer)) {
             Ok(cluster) if cluster.members.is_empty() => return Err(RemoteError::NoMembers),
             Ok(cluster) => return Ok(cluster),
-            Err(error) if told => tracing::warn!(
+            Err(error) if logs_failures => tracing::warn!(
                 address = %format_args!("{url}/members"),
                 error = %with_causes(&error),
                 "failed to get cluster response"

@@ -34,7 +34,7 @@ use crate::state::liveness::Liveness;
 pub const MIN_CLUSTER_VERSION: &str = "3.0.0";
 /// The minimum interval between log lines about refused non-members, which retry at once until the
 /// operator corrects their configuration.
-const STRANGERS_TOLD_EVERY: Duration = Duration::from_secs(60);
+const LOG_STRANGERS_EVERY: Duration = Duration::from_secs(60);
 /// The retry delay when raft's mailbox is full.
 const RETRY_FULL: Duration = Duration::from_millis(1);
 
@@ -197,8 +197,8 @@ impl PeerContext {
             members: ArcSwap::new(deps.members),
             snapshots: deps.snapshots,
             ledger_keeper: deps.ledger_keeper,
-            strangers: Seldom::every(STRANGERS_TOLD_EVERY),
-            held_back: Seldom::every(STRANGERS_TOLD_EVERY),
+            strangers: Seldom::every(LOG_STRANGERS_EVERY),
+            held_back: Seldom::every(LOG_STRANGERS_EVERY),
             unknown_peer: OnceLock::new(),
             last_dial: watch::Sender::new(None),
             founder_dials: Arc::default(),

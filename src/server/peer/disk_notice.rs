@@ -52,14 +52,14 @@ async fn take(State(member): State<Arc<Member>>, fields: HeaderMap, body: Bytes)
 /// Sends each change of this member's notice at once, and repeats a notice that is not empty.
 pub async fn announce(shared: Arc<Shared>, dialer: Dialer) {
     let mut notices = shared.disk.follow_notice();
-    let mut told = Notice::default();
+    let mut announced = Notice::default();
     loop {
         let notice = *notices.borrow_and_update();
-        if notice == told && notice == Notice::default() {
+        if notice == announced && notice == Notice::default() {
             notices.changed().await.expect("`shared` has the sender");
             continue;
         }
-        told = notice;
+        announced = notice;
         let members = shared.published.load().members.clone();
         let peers = members.members().filter(|peer| peer.id != shared.member_id.0);
         let round = join_all(peers.map(|peer| tell(&shared, &dialer, peer, notice)));

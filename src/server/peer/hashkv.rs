@@ -175,12 +175,12 @@ impl Peers for HashClient {
         let (id, urls, dialer) =
             (MemberId(peer.id), cluster_info::peer_urls(peer), self.dialer.clone());
         Box::pin(async move {
-            let told = cluster_info::versions(&dialer, id, &urls).await?;
-            let version = Version::parse(&told.server);
+            let reported = cluster_info::versions(&dialer, id, &urls).await?;
+            let version = Version::parse(&reported.server);
             if version.is_none() {
                 tracing::warn!(
                     "remote-member-id" = %id,
-                    version = told.server,
+                    version = reported.server,
                     "failed to parse server version of remote member"
                 );
             }

@@ -364,20 +364,23 @@ mod tests {
     #[test]
     fn answers_to_promotions_are_understood() {
         let url = Url::parse("http://127.0.0.1:1").unwrap();
-        let said = |status: u16, body: &'static str| {
+        let outcome_of = |status: u16, body: &'static str| {
             let answer =
                 http::Response::builder().status(status).body(Bytes::from_static(body.as_bytes()));
             promotion(&url, Ok(answer.unwrap()))
         };
-        let members = said(200, r#"[{"id":5,"peerURLs":["http://h:1"],"name":"m"}]"#);
+        let members = outcome_of(200, r#"[{"id":5,"peerURLs":["http://h:1"],"name":"m"}]"#);
         assert_eq!(members.unwrap().unwrap()[0].id, 5);
-        assert!(matches!(said(404, "membership: ID not found"), Some(Err(ChangeError::NotFound))));
+        assert!(matches!(
+            outcome_of(404, "membership: ID not found"),
+            Some(Err(ChangeError::NotFound))
+        ));
         let ready = "etcdserver: can only promote a learner member which is in sync with leader\n";
-        assert!(matches!(said(412, ready), Some(Err(ChangeError::NotReady))));
+        assert!(matches!(outcome_of(412, ready), Some(Err(ChangeError::NotReady))));
         let learner = "membership: can only promote a learner member\n";
-        assert!(matches!(said(412, learner), Some(Err(ChangeError::NotLearner))));
+        assert!(matches!(outcome_of(412, learner), Some(Err(ChangeError::NotLearner))));
         for (status, body) in [(200, "{"), (412, "something else"), (500, "{}"), (408, "")] {
-            assert!(said(status, body).is_none(), "{status}");
+            assert!(outcome_of(status, body).is_none(), "{status}");
         }
     }
 }

@@ -323,7 +323,7 @@ impl Peer {
 
     /// Handles the peer's response that this member was removed. The response is ignored unless the
     /// peer is a member.
-    pub(super) fn told_of_removal(&self, error: &dyn std::error::Error) {
+    pub(super) fn handle_removal(&self, error: &dyn std::error::Error) {
         if self.dial {
             self.net.removed(self.id, error);
         }

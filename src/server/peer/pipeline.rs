@@ -242,7 +242,7 @@ impl Peer {
             Err(error) => {
                 self.urls.failed(&posted.url);
                 match error {
-                    PostError::Removed { .. } => self.told_of_removal(&error),
+                    PostError::Removed { .. } => self.handle_removal(&error),
                     PostError::HeldBack => {
                         self.hold_back(&[posted.message]);
                         return self.post(ctx);

@@ -166,17 +166,17 @@ impl Prober {
         url: &Url,
         kept: Option<Connection>,
     ) -> Result<(Connection, Duration, f64), String> {
-        let said = |error: PostError| quorate_telemetry::logging::with_causes(&error);
+        let error_text = |error: PostError| quorate_telemetry::logging::with_causes(&error);
         let mut connection = match kept.filter(Connection::is_fresh) {
             Some(connection) => connection,
-            None => Connection::open(&self.net, url).await.map_err(said)?,
+            None => Connection::open(&self.net, url).await.map_err(error_text)?,
         };
         let started = Instant::now();
         let request = Request::get("/raft/probing")
             .header(header::HOST, client::host_header(url))
             .body(Body::empty())
             .expect("a parsed host is a header value");
-        let response = connection.ask(request).await.map_err(said)?;
+        let response = connection.ask(request).await.map_err(error_text)?;
         let status = response.status();
         if !status.is_success() {
             return Err(format!("answered with status {status}"));

@@ -51,11 +51,11 @@ impl Renewals {
     /// Queues a keep-alive. Returns the receiver for its TTL, and whether it is the first in this
     /// thread's batch. If so, the caller must arrange for [`Renewals::take`] to be called.
     pub fn add(&self, id: LeaseId) -> (oneshot::Receiver<i64>, bool) {
-        let (ttl, told) = oneshot::channel();
+        let (ttl, receiver) = oneshot::channel();
         let mut waiting = self.waiting.lock();
         let waiting = waiting.entry(std::thread::current().id()).or_default();
         waiting.push(Renewal { id, ttl });
-        (told, waiting.len() == 1)
+        (receiver, waiting.len() == 1)
     }
 
     /// Removes and returns this thread's queued keep-alives.
@@ -102,7 +102,7 @@ mod tests {
 
     /// Returns the TTLs delivered for leases 1, -2 and 3. The leader renews all but the last, and
     /// `change` then modifies its response.
-    fn told(change: impl FnOnce(&mut Vec<u8>)) -> [Option<i64>; 3] {
+    fn delivered_ttls(change: impl FnOnce(&mut Vec<u8>)) -> [Option<i64>; 3] {
         let renewals = Renewals::default();
         let added = [1, -2, 3].map(|id| renewals.add(LeaseId(id)));
         assert_eq!(added.each_ref().map(|(_, is_first)| *is_first), [true, false, false]);
@@ -117,10 +117,10 @@ mod tests {
 
     #[test]
     fn each_lease_gets_its_own_ttl_or_goes_alone() {
-        assert_eq!(told(|_| {}), [Some(11), Some(8), None]);
-        assert_eq!(told(|answer| answer[7] = 0x80), [None, Some(8), None]);
-        assert_eq!(told(|answer| answer.truncate(16)), [None; 3]);
-        assert_eq!(told(|answer| answer.push(0)), [None; 3]);
+        assert_eq!(delivered_ttls(|_| {}), [Some(11), Some(8), None]);
+        assert_eq!(delivered_ttls(|answer| answer[7] = 0x80), [None, Some(8), None]);
+        assert_eq!(delivered_ttls(|answer| answer.truncate(16)), [None; 3]);
+        assert_eq!(delivered_ttls(|answer| answer.push(0)), [None; 3]);
     }
 
     #[test]

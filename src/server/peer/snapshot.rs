@@ -304,7 +304,7 @@ impl Peer {
                     self.snapshot_backoff = Some(Backoff::after(self.snapshot_backoff));
                 }
                 if let SendError::Post(PostError::Removed { .. }) = &error {
-                    self.told_of_removal(&error);
+                    self.handle_removal(&error);
                 }
                 tracing::warn!(
                     "remote-peer-id" = %self.id,

@@ -88,8 +88,8 @@ pub async fn require(State(member): State<Arc<Member>>, request: Request, next: 
     if applies(request.headers()) || !member.published().v2.tree().is_used() {
         return next.run(request).await;
     }
-    static TOLD: Seldom = Seldom::every(Duration::from_secs(60));
-    if TOLD.is_due() {
+    static WARNINGS: Seldom = Seldom::every(Duration::from_secs(60));
+    if WARNINGS.is_due() {
         tracing::warn!(
             "local-member-id" = %member.id(),
             "remote-peer-id" = ?request.headers().get("X-Server-From"),
@@ -197,10 +197,10 @@ fn judge(support: &V2Support, is_used: bool) -> Result<(), String> {
 /// renumbering is needed.
 fn number(local: Count, others: &[(MemberId, PeerStatus)]) -> Result<Option<u64>, String> {
     let who = |wanted: fn(&PeerStatus) -> bool| {
-        let found = others.iter().filter(|(_, told)| wanted(told));
+        let found = others.iter().filter(|(_, status)| wanted(status));
         found.map(|(id, _)| *id).collect::<Vec<_>>()
     };
-    let counts = others.iter().filter_map(|(_, told)| match told {
+    let counts = others.iter().filter_map(|(_, status)| match status {
         PeerStatus::Counts(count) => Some(*count),
         _ => None,
     });
@@ -209,14 +209,14 @@ fn number(local: Count, others: &[(MemberId, PeerStatus)]) -> Result<Option<u64>
         return Ok(None);
     }
     if counts.iter().any(|count| count.begun) {
-        let behind = who(|told| matches!(told, PeerStatus::Counts(count) if !count.counted));
+        let behind = who(|status| matches!(status, PeerStatus::Counts(count) if !count.counted));
         return Err(format!(
             "members have missed writes of the v2 API: {}; if this lasts, remove them from the cluster and add them \
              again with empty directories",
             if local.counted { names(&behind) } else { "this member".to_owned() }
         ));
     }
-    let etcd = who(|told| *told == PeerStatus::Etcd);
+    let etcd = who(|status| *status == PeerStatus::Etcd);
     if !etcd.is_empty() {
         return Err(format!(
             "members of etcd ({}) count changes since the cluster was founded, and others do not know that number: \
@@ -309,15 +309,15 @@ impl Agreement {
         let dialer = &self.dialer;
         let asking =
             others.map(|record| async move { (MemberId(record.id), ask(dialer, record).await) });
-        let told = join_all(asking).await;
-        for (id, told) in &told {
-            if *told != PeerStatus::Nothing {
-                self.member.heard_v2(*id, *told != PeerStatus::DoesNotApply);
+        let statuses = join_all(asking).await;
+        for (id, status) in &statuses {
+            if *status != PeerStatus::Nothing {
+                self.member.heard_v2(*id, *status != PeerStatus::DoesNotApply);
             }
         }
         judge(&self.member.v2_support(), now.v2.is_used())?;
         if !now.v2.has_begun()
-            && let Some(index) = number(Count::of(&now.v2), &told)?
+            && let Some(index) = number(Count::of(&now.v2), &statuses)?
         {
             if self.member.is_version_held() {
                 return Err("the v2 API needs a new index, which etcd would not apply; drop \
@@ -368,11 +368,13 @@ mod tests {
     #[test]
     fn all_members_have_to_count_alike() {
         let count = |index, counted| Count { index, counted, begun: false };
-        let told = |told| (MemberId(0xab), told);
-        let (same, other) =
-            (told(PeerStatus::Counts(count(9, true))), told(PeerStatus::Counts(count(9, false))));
-        let begun = told(PeerStatus::Counts(Count { begun: true, ..count(9, true) }));
-        let etcd = told(PeerStatus::Etcd);
+        let from_peer = |status| (MemberId(0xab), status);
+        let (same, other) = (
+            from_peer(PeerStatus::Counts(count(9, true))),
+            from_peer(PeerStatus::Counts(count(9, false))),
+        );
+        let begun = from_peer(PeerStatus::Counts(Count { begun: true, ..count(9, true) }));
+        let etcd = from_peer(PeerStatus::Etcd);
         assert_eq!(number(count(5, true), &[]), Ok(None));
         assert_eq!(number(count(5, true), &[same, etcd, begun]), Ok(None));
         assert_eq!(number(count(5, false), &[]), Ok(Some(6)));

@@ -82,10 +82,10 @@ impl Liveness {
         if members.peek().is_none() {
             return V2Support::default();
         }
-        let said = self.apply_v2.lock();
+        let announced = self.apply_v2.lock();
         let mut words = V2Support::default();
         for id in members {
-            match said.get(&id) {
+            match announced.get(&id) {
                 Some(true) => {}
                 Some(false) => words.refusing.push(id),
                 None => words.silent.push(id),

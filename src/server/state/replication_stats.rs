@@ -188,8 +188,8 @@ mod tests {
         assert_eq!(follower.to_json(), new);
         follower.add(1.0);
         follower.add(3.0);
-        let told = r#"{"latency":{"current":3,"average":2,"standardDeviation":1,"minimum":1,"maximum":3},"counts":{"fail":0,"success":2}}"#;
-        assert_eq!(follower.to_json(), told);
+        let expected = r#"{"latency":{"current":3,"average":2,"standardDeviation":1,"minimum":1,"maximum":3},"counts":{"fail":0,"success":2}}"#;
+        assert_eq!(follower.to_json(), expected);
     }
 
     #[tokio::test(start_paused = true)]
@@ -203,8 +203,8 @@ mod tests {
         }
         flow.note_silence();
         let bytes = 400 * append.encoded_len();
-        let told = r#""sendAppendRequestCnt":301,"sendPkgRate":400,"sendBandwidthRate":"#;
-        assert_eq!(flow.to_fields("send"), format!("{told}{bytes}"));
+        let expected = r#""sendAppendRequestCnt":301,"sendPkgRate":400,"sendBandwidthRate":"#;
+        assert_eq!(flow.to_fields("send"), format!("{expected}{bytes}"));
         tokio::time::advance(Duration::from_millis(1001)).await;
         flow.note_silence();
         assert_eq!(flow.rates(), None);
@@ -229,10 +229,10 @@ mod tests {
         appends.sent(&append);
         appends.lost(MemberId(2));
         assert_eq!((appends.received.count, appends.sent.count), (0, 3));
-        let told = appends.followers[&2].to_json();
+        let json = appends.followers[&2].to_json();
         assert!(
-            told.contains("\"current\":5,") && told.contains("\"fail\":1,\"success\":1"),
-            "{told}"
+            json.contains("\"current\":5,") && json.contains("\"fail\":1,\"success\":1"),
+            "{json}"
         );
     }
 }

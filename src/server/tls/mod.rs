@@ -336,10 +336,10 @@ pub fn faults(config: &Config, metrics: &'static Metrics) -> Result<Vec<String>,
         client_with(&settings)?;
         observers.push(("peers would refuse this member's dials", settings.observer));
     }
-    let told = |(what, observer): (&str, Arc<FileObserver>)| {
+    let describe_fault = |(what, observer): (&str, Arc<FileObserver>)| {
         Some(format!("{what}: {}", observer.fault()?.reason))
     };
-    Ok(observers.into_iter().filter_map(told).collect())
+    Ok(observers.into_iter().filter_map(describe_fault).collect())
 }
 
 fn client_with(settings: &Settings) -> Result<Client, TlsError> {

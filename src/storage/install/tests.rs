@@ -89,9 +89,9 @@ fn receive(dir: &Path, index: u64, batch: &Batch) {
     receiver.finish().unwrap();
 }
 
-fn snapshot(index: u64, voters: &[u64], told: &[MemberRecord]) -> raftpb::Snapshot {
+fn snapshot(index: u64, voters: &[u64], v2_members: &[MemberRecord]) -> raftpb::Snapshot {
     let mut membership = Membership::new(ClusterId(0), MemberId(0), 1);
-    membership.restore(told.to_vec(), [MemberId(9)]);
+    membership.restore(v2_members.to_vec(), [MemberId(9)]);
     let conf_state = raftpb::ConfState { voters: voters.to_vec(), ..Default::default() };
     raftpb::Snapshot {
         data: V2Membership::from(&membership).to_v2_store().into(),
@@ -252,8 +252,8 @@ fn what_an_older_release_left_out_is_taken_from_the_snapshot() {
     let stale = [member(1, false), member(2, true), member(9, false)];
     receive(dir, 9, &content(9, &stale, &[]));
     let installer = installer(Arc::new(OsDisk), dir, false);
-    let told = [member(1, false), member(2, false)];
-    let engine = installer.install(&snapshot(9, &[2, 1], &told)).unwrap();
+    let v2_members = [member(1, false), member(2, false)];
+    let engine = installer.install(&snapshot(9, &[2, 1], &v2_members)).unwrap();
     let found = stored(&*engine);
     assert_eq!(found.term.0, 4);
     assert_eq!(found.members.conf_state().voters, [1, 2]);

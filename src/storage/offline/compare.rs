@@ -174,14 +174,14 @@ mod tests {
     fn all_bytes_are_told_until_it_is_stopped() {
         let (a, b) = (filled(3 * CHUNK_ROWS), filled(3 * CHUNK_ROWS));
         let (a, b) = (a.view().unwrap(), b.view().unwrap());
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         first_difference(&*a, &*b, Table::Key, &mut |bytes| {
-            told.push(bytes);
+            reported.push(bytes);
             true
         })
         .unwrap();
         let all: u64 = (0..3 * CHUNK_ROWS as u64).map(|n| 8 + n % 300).sum();
-        assert_eq!(told.iter().sum::<u64>(), all);
+        assert_eq!(reported.iter().sum::<u64>(), all);
         let mut calls = 0;
         first_difference(&*a, &*b, Table::Key, &mut |_| {
             calls += 1;

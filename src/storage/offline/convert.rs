@@ -208,15 +208,15 @@ pub fn convert(plan: &Plan, job: &Job<'_>) -> Result<Converted, OfflineError> {
 fn count(old: &NamedEngine, view: &dyn View, job: &Job<'_>) -> Result<(u64, u64), OfflineError> {
     let about = old.engine.size_in_use().map_err(|error| old.failed(error))?;
     job.progress.step("reading", about);
-    let (mut rows, mut bytes, mut told) = (0, 0, 0);
+    let (mut rows, mut bytes, mut reported) = (0, 0, 0);
     for table in Table::ALL {
         let mut stopped = Ok(());
         view.scan(table, Bound::Unbounded, Bound::Unbounded, &mut |key, value| {
             rows += 1;
             bytes += (key.len() + value.len()) as u64;
-            if bytes - told >= LOOK_BYTES {
-                job.progress.add(bytes - told);
-                told = bytes;
+            if bytes - reported >= LOOK_BYTES {
+                job.progress.add(bytes - reported);
+                reported = bytes;
                 stopped = job.check();
             }
             if stopped.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }

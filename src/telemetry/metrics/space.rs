@@ -226,7 +226,7 @@ mod tests {
         std::fs::write(&file, tests).expect("it can be written");
         let output = Command::new("promtool").args(["test", "rules"]).arg(&file).output();
         let output = output.expect("this test needs promtool in PATH");
-        let said = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success(), "{said}{}", String::from_utf8_lossy(&output.stderr));
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success(), "{stdout}{}", String::from_utf8_lossy(&output.stderr));
     }
 }

@@ -109,8 +109,8 @@ fn past(
     job: &Job<'_>,
 ) -> Result<(Past, String), UtlError> {
     let past = backup.past(backup.find(args.history.as_ref(), moment, job)?, moment, job)?;
-    let told = format!("{}, in history {}", Shown(past.point()), past.history());
-    Ok((past, told))
+    let description = format!("{}, in history {}", Shown(past.point()), past.history());
+    Ok((past, description))
 }
 
 pub fn show(
@@ -119,9 +119,10 @@ pub fn show(
     job: &Job<'_>,
     progress: &TerminalProgress,
 ) -> Result<(), UtlError> {
-    let (past, told) = past(&args.backup.open(job)?, &args.backup, args.moment.moment(), job)?;
+    let (past, description) =
+        past(&args.backup.open(job)?, &args.backup, args.moment.moment(), job)?;
     progress.finish();
-    tell(format_args!("as of {told}"));
+    tell(format_args!("as of {description}"));
     let is_raw = args.print_value_only && !io::stdout().is_terminal();
     let (mut out, mut count) = (BufWriter::new(io::stdout().lock()), 0_u64);
     for kv in args.keys.of(&past) {

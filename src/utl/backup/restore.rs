@@ -295,8 +295,10 @@ mod tests {
         ] {
             assert_eq!(renamed(path.as_ref(), own, "X"), adapted);
             match (doubt_about(path.as_ref(), own), doubt) {
-                (Some(said), Some(words)) => assert!(said.contains(words), "{path}: {said}"),
-                (said, _) => assert_eq!(said, doubt, "{path}"),
+                (Some(warning), Some(words)) => {
+                    assert!(warning.contains(words), "{path}: {warning}")
+                }
+                (warning, _) => assert_eq!(warning, doubt, "{path}"),
             }
         }
     }

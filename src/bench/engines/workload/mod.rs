@@ -41,7 +41,7 @@ struct Bench<'a> {
     buffer: BytesMut,
     random: fastrand::Rng,
     last_durable: Instant,
-    told: Instant,
+    last_reported: Instant,
     tell: &'a mut dyn FnMut(Event),
 }
 
@@ -81,7 +81,7 @@ pub fn run(job: &Job, tell: &mut dyn FnMut(Event)) -> Result<VerifyStats, Worklo
         buffer: BytesMut::with_capacity(1 << 20),
         random: random(job.seed, 1),
         last_durable: Instant::now(),
-        told: Instant::now(),
+        last_reported: Instant::now(),
         tell,
     };
     bench.open()?;
@@ -128,13 +128,13 @@ impl Bench<'_> {
 
     fn phase(&mut self, name: &str) {
         (self.tell)(Event::Phase { name: name.to_owned() });
-        self.told = Instant::now();
+        self.last_reported = Instant::now();
     }
 
     /// Reports the progress of a workload, at most every 100 ms.
     fn progress(&mut self, done: u64, total: u64) {
-        if self.told.elapsed() >= Duration::from_millis(100) {
-            self.told = Instant::now();
+        if self.last_reported.elapsed() >= Duration::from_millis(100) {
+            self.last_reported = Instant::now();
             (self.tell)(Event::Progress { done, total });
         }
     }
@@ -213,8 +213,8 @@ impl Bench<'_> {
             meter.call(0, call).map_err(doing("commit"))?;
             self.last_durable = Instant::now();
         }
-        let told = if durability == Durability::Buffered { BUFFERED } else { DURABLE };
-        self.measured(name, title, group, Some(told), None, meter.rate("rows"));
+        let durability_text = if durability == Durability::Buffered { BUFFERED } else { DURABLE };
+        self.measured(name, title, group, Some(durability_text), None, meter.rate("rows"));
         Ok(())
     }
 

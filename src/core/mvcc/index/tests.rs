@@ -315,8 +315,8 @@ impl Twins {
         let before = changes.last().copied().filter(|before| before.version > 0);
         let (created, version) = before.map_or((self.now, 1), |b| (b.created, b.version + 1));
         changes.push(KeyRevision { modified, created, version });
-        let told = self.index.put(&ordered_key(n), modified);
-        assert_eq!(told, before.map(key_version), "before the put of {n}");
+        let previous = self.index.put(&ordered_key(n), modified);
+        assert_eq!(previous, before.map(key_version), "before the put of {n}");
     }
 
     /// Deletes a key, if it is alive.

@@ -207,7 +207,7 @@ impl Watcher {
     }
 }
 
-fn told(event: &Event) -> (&'static str, String, u64, u64, Option<String>) {
+fn summary_of(event: &Event) -> (&'static str, String, u64, u64, Option<String>) {
     let value = event.prev_node.as_ref().and_then(|node| node.value.as_deref());
     let value = value.map(|value| String::from_utf8(value.to_vec()).unwrap());
     (event.action.name(), event.node.path.text(), event.index(), event.node.created, value)
@@ -294,7 +294,7 @@ fn run(seed: u64) {
                 continue;
             }
             let outcome = match reply {
-                Ok(Reply::Event(event)) => Ok(told(&event)),
+                Ok(Reply::Event(event)) => Ok(summary_of(&event)),
                 Ok(_) => panic!("{at}: {method} has an event"),
                 Err(error) => Err((error.code as u16, error.cause)),
             };

@@ -294,11 +294,11 @@ impl Group {
 
     /// Executes the coalescer's pending effects.
     fn apply(&mut self, mut upstream_watch: Option<&mut UpstreamWatch>) {
-        let (mut full, mut told) = (Vec::new(), 0_u64);
+        let (mut full, mut event_replies) = (Vec::new(), 0_u64);
         for effect in self.sharing.effects() {
             let request = match effect {
                 Effect::Reply { stream, reply } => {
-                    told += u64::from(matches!(reply.told, ReplyKind::Events { .. }));
+                    event_replies += u64::from(matches!(reply.kind, ReplyKind::Events { .. }));
                     if let Some(outbox) = self.outboxes.get(&stream)
                         && outbox.send(OutboxMessage::Reply(reply))
                     {
@@ -319,7 +319,7 @@ impl Group {
                 let _ = upstream_watch.send_message(&WatchRequest { request_union: Some(request) });
             }
         }
-        self.watches.metrics.events_shared.add(told.saturating_sub(1));
+        self.watches.metrics.events_shared.add(event_replies.saturating_sub(1));
         full.into_iter().for_each(|stream| self.sharing.filled(stream));
         let (watchers, feeds) = self.sharing.counts();
         self.watches.metrics.count_watchers(&mut self.counted, (watchers, feeds));

@@ -78,8 +78,11 @@ mod tests {
             let mut outage = Outage::default();
             assert_eq!(outage.failed(&error, true, now), None, "{error}");
             assert_eq!(outage.failed(&error, false, now + UNREACHABLE_MAX), None, "{error}");
-            let told = outage.failed(&error, true, now + UNREACHABLE_MAX).unwrap();
-            assert!(told.code == code::UNAVAILABLE && told.message != NO_LEADER, "{told:?}");
+            let reported = outage.failed(&error, true, now + UNREACHABLE_MAX).unwrap();
+            assert!(
+                reported.code == code::UNAVAILABLE && reported.message != NO_LEADER,
+                "{reported:?}"
+            );
         }
         let invalid = status(3, "etcdserver: invalid client api version");
         assert_eq!(Outage::default().failed(&invalid, false, now), Some(Status::from(&invalid)));
@@ -93,7 +96,7 @@ mod tests {
         assert_eq!(outage.failed(&refused(), true, now), None);
         assert_eq!(outage.failed(&leaderless, true, back), None);
         assert_eq!(outage.failed(&leaderless, true, back + LEADERLESS_MAX / 2), None);
-        let told = outage.failed(&leaderless, true, back + LEADERLESS_MAX);
-        assert_eq!(told, Some(Status::new(14, NO_LEADER)));
+        let reported = outage.failed(&leaderless, true, back + LEADERLESS_MAX);
+        assert_eq!(reported, Some(Status::new(14, NO_LEADER)));
     }
 }

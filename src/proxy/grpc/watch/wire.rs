@@ -276,7 +276,7 @@ pub struct Reply {
     /// The encoded header.
     pub header: Bytes,
     pub watch_id: i64,
-    pub told: ReplyKind,
+    pub kind: ReplyKind,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -304,7 +304,7 @@ impl Reply {
 
     /// Returns the approximate memory that the response uses while it is queued.
     pub fn cost(&self) -> usize {
-        let events = match &self.told {
+        let events = match &self.kind {
             ReplyKind::Events { events, .. } => events.bytes.len(),
             _ => 0,
         };
@@ -313,7 +313,7 @@ impl Reply {
 
     /// Appends the response to `out` as framed gRPC messages.
     pub fn write(&self, out: &mut impl Extend<Bytes>) {
-        let ReplyKind::Events { events, part_max } = &self.told else {
+        let ReplyKind::Events { events, part_max } = &self.kind else {
             out.extend([self.frame(&Bytes::new(), false).0]);
             return;
         };
@@ -345,7 +345,7 @@ impl Reply {
             encode_varint(self.header.len() as u64, buf);
             buf.put_slice(&self.header);
             number_field(field::WATCH_ID, self.watch_id, buf);
-            match &self.told {
+            match &self.kind {
                 ReplyKind::Created => number_field(field::CREATED, 1, buf),
                 ReplyKind::Refused { reason } => {
                     number_field(field::CREATED, 1, buf);
@@ -440,8 +440,8 @@ mod tests {
             let keys: Vec<&[u8]> =
                 found.events.each().map(|event| &found.events.bytes[event.unwrap().key]).collect();
             assert_eq!(keys, [b"k4", b"k4", b"k6"]);
-            let told = ReplyKind::Events { events: found.events.clone(), part_max: 0 };
-            let reply = Reply { header: found.header.clone(), watch_id: 3, told };
+            let kind = ReplyKind::Events { events: found.events.clone(), part_max: 0 };
+            let reply = Reply { header: found.header.clone(), watch_id: 3, kind };
             assert_eq!(written(&reply), [sent]);
             assert_eq!(found.events.from(4), found.events);
             let later = found.events.from(5);
@@ -455,8 +455,8 @@ mod tests {
     fn a_large_response_is_split_between_events() {
         let sent = response((1..=5).map(|revision| event(revision, 300)).collect());
         let found = read(&sent);
-        let told = ReplyKind::Events { events: found.events, part_max: 700 };
-        let parts = written(&Reply { header: found.header, watch_id: 3, told });
+        let kind = ReplyKind::Events { events: found.events, part_max: 700 };
+        let parts = written(&Reply { header: found.header, watch_id: 3, kind });
         assert_eq!(parts.iter().map(|part| part.events.len()).collect::<Vec<_>>(), [2, 2, 1]);
         assert_eq!(parts.iter().map(|part| part.fragment).collect::<Vec<_>>(), [true, true, false]);
         let events: Vec<PbEvent> = parts.into_iter().flat_map(|part| part.events).collect();
@@ -467,7 +467,7 @@ mod tests {
     fn other_replies_have_their_fields() {
         let header = Bytes::new();
         let reason = Bytes::from("no");
-        let refused = Reply { header, watch_id: -1, told: ReplyKind::Refused { reason } };
+        let refused = Reply { header, watch_id: -1, kind: ReplyKind::Refused { reason } };
         let expected = pb::WatchResponse {
             header: Some(pb::ResponseHeader::default()),
             watch_id: -1,

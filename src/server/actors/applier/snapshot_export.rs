@@ -207,10 +207,10 @@ mod tests {
             assert_eq!((metadata.index, metadata.term), (last.0, TERM.0));
             let members = metadata.conf_state.unwrap();
             assert_eq!((members.voters, members.learners), (vec![LOCAL, LEADER], vec![]));
-            let told = V2Membership::from_v2_store(&exported.snapshot.data).unwrap();
-            let ids: Vec<_> = told.members.iter().map(|member| member.id).collect();
+            let v2_membership = V2Membership::from_v2_store(&exported.snapshot.data).unwrap();
+            let ids: Vec<_> = v2_membership.members.iter().map(|member| member.id).collect();
             assert_eq!(ids, [LOCAL, LEADER]);
-            assert_eq!(told.cluster_version.as_deref(), Some("3.7.0"));
+            assert_eq!(v2_membership.cluster_version.as_deref(), Some("3.7.0"));
 
             let reader = Reader::open(&bytes[..]).unwrap();
             let meta = reader.bucket(b"meta").unwrap().unwrap();

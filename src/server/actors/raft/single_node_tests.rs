@@ -108,7 +108,7 @@ fn a_leader_that_was_paused_counts_as_replaced_until_a_quorum_has_answered() {
         assert!(!is_sure_after(true).await);
         assert!(!is_sure_after(false).await, "nobody has answered");
 
-        let (waiter, told) = oneshot::channel();
+        let (waiter, released) = oneshot::channel();
         rig.raft.do_send(Requests { proposals: Vec::new(), reads: vec![waiter] });
         let asked = loop {
             let sent = tokio::time::timeout(TIMEOUT, rig.sent.recv()).await;
@@ -125,8 +125,8 @@ fn a_leader_that_was_paused_counts_as_replaced_until_a_quorum_has_answered() {
             context: asked.context,
             ..Default::default()
         }]));
-        let told = tokio::time::timeout(TIMEOUT, told).await.expect("told in time");
-        told.expect("an answer");
+        let released = tokio::time::timeout(TIMEOUT, released).await.expect("told in time");
+        released.expect("an answer");
         assert!(is_sure_after(false).await);
     });
 }

@@ -77,10 +77,10 @@ fn what_is_not_in_the_log_is_applied_but_neither_acknowledged_nor_written() {
         rig.step(append(index, Vec::new(), index));
         sent.extend(rig.acted().await);
         assert_eq!(sent, [], "sent while the log hangs");
-        let (waiter, told) = oneshot::channel();
+        let (waiter, released) = oneshot::channel();
         rig.raft.do_send(AwaitApplied(waiter));
-        let told = tokio::time::timeout(TIMEOUT, told).await.expect("told in time");
-        told.expect("an answer");
+        let released = tokio::time::timeout(TIMEOUT, released).await.expect("told in time");
+        released.expect("an answer");
         assert_eq!(rig.shared.published.load().applied, Index(index));
         let (reply, mut flushed) = oneshot::channel();
         rig.applier.do_send(Flush(reply));
@@ -131,7 +131,7 @@ fn a_read_waits_until_the_index_that_it_was_told_is_applied() {
         let dir = tempfile::tempdir().unwrap();
         let mut rig = follower(dir.path()).await;
         rig.acted().await;
-        let (waiter, mut told) = oneshot::channel();
+        let (waiter, mut released) = oneshot::channel();
         rig.raft.do_send(Requests { proposals: Vec::new(), reads: vec![waiter] });
         let asked = rig.acted().await.pop().expect("a question for the leader");
         assert_eq!(asked.r#type, MSG_READ_INDEX);
@@ -143,10 +143,10 @@ fn a_read_waits_until_the_index_that_it_was_told_is_applied() {
             ..Default::default()
         });
         rig.acted().await;
-        assert!(told.try_recv().is_err(), "answered before entry {index} was there");
+        assert!(released.try_recv().is_err(), "answered before entry {index} was there");
         rig.append(vec![raftpb::Entry { term: 1, index, ..Default::default() }]);
-        let told = tokio::time::timeout(TIMEOUT, told).await.expect("told in time");
-        told.expect("an answer");
+        let released = tokio::time::timeout(TIMEOUT, released).await.expect("told in time");
+        released.expect("an answer");
         assert_eq!(rig.shared.published.load().applied, Index(index));
         rig.stop().await;
     });
@@ -178,11 +178,11 @@ fn whoever_waits_for_the_applier_is_told() {
             let entry = raftpb::Entry { term: 1, index: rig.last().0 + 1, ..Default::default() };
             rig.append(vec![entry]);
             let committed = rig.last();
-            let (waiter, told) = oneshot::channel();
+            let (waiter, released) = oneshot::channel();
             // This follows the append in the mailbox, so raft knows that the entry is committed.
             rig.raft.do_send(AwaitApplied(waiter));
-            let told = tokio::time::timeout(TIMEOUT, told).await.expect("told in time");
-            told.expect("an answer");
+            let released = tokio::time::timeout(TIMEOUT, released).await.expect("told in time");
+            released.expect("an answer");
             assert!(rig.shared.published.load().applied >= committed);
         }
         let status = rig.raft.send(GetStatus).await.unwrap();
@@ -307,10 +307,10 @@ fn the_log_says_that_a_change_of_the_members_is_committed() {
         }
         // Only the commit index moves.
         rig.step(append(index, Vec::new(), index));
-        let (waiter, told) = oneshot::channel();
+        let (waiter, released) = oneshot::channel();
         rig.raft.do_send(AwaitApplied(waiter));
-        let told = tokio::time::timeout(TIMEOUT, told).await.expect("told in time");
-        told.expect("an answer");
+        let released = tokio::time::timeout(TIMEOUT, released).await.expect("told in time");
+        released.expect("an answer");
         // A barrier: the WAL writer handles its messages in order.
         rig.wal.send(Release(Index(0))).await.unwrap();
         let log = wal::read(&OsDisk, &dir.path().join("wal"), |_| Default::default());

@@ -100,13 +100,13 @@ pub fn upgrade(gateway: Arc<Gateway>, mut request: Request) -> Response {
     };
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    let told = response.headers_mut();
-    told.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
-    told.insert(UPGRADE, HeaderValue::from_static("websocket"));
-    told.insert(SEC_WEBSOCKET_ACCEPT, accept);
+    let response_headers = response.headers_mut();
+    response_headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+    response_headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+    response_headers.insert(SEC_WEBSOCKET_ACCEPT, accept);
     let protocols = headers.get(SEC_WEBSOCKET_PROTOCOL);
     if protocols.is_some_and(|list| list.as_bytes().starts_with(BEARER.as_bytes())) {
-        told.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(BEARER));
+        response_headers.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(BEARER));
     }
     // The connection carries only this call from here on. The call is counted on the connection's
     // account.

@@ -227,21 +227,21 @@ mod tests {
     #[test]
     fn the_request_itself_says_whether_it_can_be_answered_in_chunks() {
         let range = pb::RangeRequest { key: "k".into(), ..Default::default() };
-        let told = |request: pb::RangeRequest| {
+        let outcome_of = |request: pb::RangeRequest| {
             ChunkedRange(request).check(0).map_err(|status| status.message().to_string())
         };
-        assert_eq!(told(range.clone()), Ok(()));
-        assert_eq!(told(pb::RangeRequest { sort_order: 1, ..range.clone() }), Ok(()));
+        assert_eq!(outcome_of(range.clone()), Ok(()));
+        assert_eq!(outcome_of(pb::RangeRequest { sort_order: 1, ..range.clone() }), Ok(()));
         assert_eq!(
-            told(pb::RangeRequest { sort_order: 2, ..range.clone() }),
+            outcome_of(pb::RangeRequest { sort_order: 2, ..range.clone() }),
             Err("RangeStream does not support custom sort orders".into())
         );
         assert_eq!(
-            told(pb::RangeRequest { max_create_revision: 7, ..range }),
+            outcome_of(pb::RangeRequest { max_create_revision: 7, ..range }),
             Err("RangeStream does not support revision filters".into())
         );
         let keyless = pb::RangeRequest { sort_order: 2, ..Default::default() };
-        assert_eq!(told(keyless), Err("etcdserver: key is not provided".into()));
+        assert_eq!(outcome_of(keyless), Err("etcdserver: key is not provided".into()));
     }
 
     #[test]

@@ -137,12 +137,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_that_gives_up_ends_its_requests() {
-        for (error, is_told) in [(Status::cancelled(""), false), (Status::unknown(""), true)] {
+        for (error, is_yielded) in [(Status::cancelled(""), false), (Status::unknown(""), true)] {
             let frames = [Ok(Frame::data(Bytes::from_static(&[0; 5]))), Err(error)];
             let body = StreamBody::new(stream::iter(frames));
             let mut requests = RequestStream::<_, PutRequest>::new(body, 400);
             assert_eq!(requests.next().await.unwrap().unwrap(), PutRequest::default());
-            assert_eq!(requests.next().await.is_some(), is_told);
+            assert_eq!(requests.next().await.is_some(), is_yielded);
         }
     }
 }

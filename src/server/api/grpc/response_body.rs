@@ -180,8 +180,8 @@ mod tests {
         let long = Err::<LeaseGrantResponse, _>(Status::out_of_range(text));
         let mut body = StreamingBody::response(stream::iter([long])).into_body();
         let trailers = body.frame().await.unwrap().unwrap().into_trailers().unwrap();
-        let told = Status::from_header_map(&trailers).unwrap();
-        assert_eq!(told.code(), tonic::Code::ResourceExhausted);
-        assert_eq!(told.message(), "grpc: received message larger than max (9 vs. 7)");
+        let status = Status::from_header_map(&trailers).unwrap();
+        assert_eq!(status.code(), tonic::Code::ResourceExhausted);
+        assert_eq!(status.message(), "grpc: received message larger than max (9 vs. 7)");
     }
 }

@@ -170,10 +170,10 @@ mod tests {
             success: vec![op(Op::RequestRange(<_>::default())), op(Op::RequestPut(put))],
             failure: Vec::new(),
         };
-        let told = request(Method::Txn, &txn).expect("etcd has a span for it");
-        assert_eq!(told.name, "txn");
+        let described = request(Method::Txn, &txn).expect("etcd has a span for it");
+        assert_eq!(described.name, "txn");
         assert_eq!(
-            told.attributes,
+            described.attributes,
             [
                 KeyValue::new("compare_first_key", "c"),
                 KeyValue::new("success_first_key", "k"),

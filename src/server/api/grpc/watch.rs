@@ -362,11 +362,11 @@ impl Watch {
         let (remote, auditor) = (remote(request.extensions()), Auditor::of(&access, origin));
         let stopped = stopped_or_unchanging(&member, origin);
         let moves_on = failover::moves_on(&member, origin);
-        let (fail, told) = oneshot::channel();
+        let (fail, failure) = oneshot::channel();
         let end = Box::pin(async move {
             tokio::select! {
                 biased;
-                Ok(status) = told => status,
+                Ok(status) = failure => status,
                 status = stopped => status,
             }
         });

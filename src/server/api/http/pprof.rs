@@ -222,12 +222,12 @@ mod tests {
         let text = |at: i64| profile.string_table[at as usize].as_str();
         let by_id = |id: u64| &profile.location[id as usize - 1];
         let name = |line: &format::Line| text(profile.function[line.function_id as usize - 1].name);
-        let told = profile.sample.iter().map(|sample| {
+        let stacks = profile.sample.iter().map(|sample| {
             let lines = sample.location_id.iter().flat_map(|id| &by_id(*id).line);
             let thread = sample.label.first().map_or("", |label| text(label.str));
             (lines.map(name).collect(), *sample.value.last().expect("a value"), thread)
         });
-        told.collect()
+        stacks.collect()
     }
 
     fn is_in(functions: &[&str], name: &str) -> bool {

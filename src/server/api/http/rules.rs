@@ -252,9 +252,12 @@ mod tests {
                 let [methods, headers] = ["methods", "headers"].map(|n| {
                     answer.header(&format!("access-control-allow-{n}")).map(str::to_owned)
                 });
-                let told = allowed.is_some();
-                assert_eq!(methods, told.then(|| "POST, GET, OPTIONS, PUT, DELETE".into()));
-                assert_eq!(headers, told.then(|| "accept, content-type, authorization".into()));
+                let is_allowed = allowed.is_some();
+                assert_eq!(methods, is_allowed.then(|| "POST, GET, OPTIONS, PUT, DELETE".into()));
+                assert_eq!(
+                    headers,
+                    is_allowed.then(|| "accept, content-type, authorization".into())
+                );
             }
         }
     }

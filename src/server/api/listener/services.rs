@@ -165,7 +165,7 @@ fn in_etcds_words(response: Response<Body>) -> Response<Body> {
     if !response.headers().contains_key("grpc-status") {
         return response;
     }
-    let told = Status::from_header_map(response.headers());
-    let said = told.and_then(|told| status::in_etcds_words(&told));
-    said.map_or(response, Status::into_http)
+    let original = Status::from_header_map(response.headers());
+    let reworded = original.and_then(|original| status::in_etcds_words(&original));
+    reworded.map_or(response, Status::into_http)
 }

@@ -291,7 +291,7 @@ mod tests {
         for (content_type, body, text) in cases {
             let refused = peer_urls(content_type, Body::from(body)).await;
             assert!(
-                matches!(refused, Err(MemberError::Message(_, said)) if said == text),
+                matches!(refused, Err(MemberError::Message(_, message)) if message == text),
                 "{text}"
             );
         }

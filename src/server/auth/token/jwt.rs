@@ -290,14 +290,15 @@ impl Jwt {
         if !self.verifying.verify(message.as_bytes(), &signed) {
             return None;
         }
-        let told: ClaimsIn = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims).ok()?).ok()?;
-        let stamp = told.quorate_stamp.map(|hex| u64::from_str_radix(&hex, 16).map(Stamp));
+        let decoded: ClaimsIn =
+            serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims).ok()?).ok()?;
+        let stamp = decoded.quorate_stamp.map(|hex| u64::from_str_radix(&hex, 16).map(Stamp));
         Some(Claims {
-            user: told.username.into(),
-            revision: told.revision as u64,
+            user: decoded.username.into(),
+            revision: decoded.revision as u64,
             stamp: stamp.transpose().ok()?,
-            exp: told.exp,
-            nbf: told.nbf,
+            exp: decoded.exp,
+            nbf: decoded.nbf,
         })
     }
 }

@@ -156,7 +156,7 @@ fn tokens_are_taken_back_on_every_thread() {
     let tokens = Arc::new(tokens);
     let (alice, bob) = (assign(&tokens, "alice", 1), assign(&tokens, "bob", 2));
     let (ask, asked) = std::sync::mpsc::channel::<()>();
-    let (tell, told) = std::sync::mpsc::channel();
+    let (tell, answers) = std::sync::mpsc::channel();
     // This thread caches both tokens.
     let other = std::thread::spawn({
         let (tokens, alice, bob) = (tokens.clone(), alice.clone(), bob.clone());
@@ -169,7 +169,7 @@ fn tokens_are_taken_back_on_every_thread() {
     });
     let known = || {
         ask.send(()).unwrap();
-        let theirs = told.recv().unwrap();
+        let theirs = answers.recv().unwrap();
         let ours = (user(&tokens, &alice).is_some(), user(&tokens, &bob).is_some());
         assert_eq!(theirs, ours);
         ours

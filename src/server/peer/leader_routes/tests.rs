@@ -262,7 +262,7 @@ fn without_an_answer_the_client_is_told_why() {
     });
 }
 
-async fn said(url: &str, method: Method, path: &str, body: Vec<u8>) -> (u16, String) {
+async fn status_and_body(url: &str, method: Method, path: &str, body: Vec<u8>) -> (u16, String) {
     let request = Request::builder().method(method).uri(path);
     let request = request.body(Full::from(body)).unwrap();
     let dialer = Dialer::clear(TIMEOUT);
@@ -297,22 +297,24 @@ fn refusals_are_those_of_the_protocol() {
             (post.clone(), "/leases/internal", about.clone(), 404, LEASE_NOT_FOUND),
             (post.clone(), "/members/promote/x", vec![], 404, "member x not found in cluster"),
         ] {
-            let answer = said(&url, method.clone(), path, body).await;
+            let answer = status_and_body(&url, method.clone(), path, body).await;
             assert_eq!(answer, (code, format!("{text}\n")), "{method} {path}");
         }
         // A leader that lags, and a member that no longer leads.
         shared.raft.committed.store(1, Ordering::Release);
-        let (code, _) = said(&url, post.clone(), "/leases/internal", about.clone()).await;
+        let (code, _) =
+            status_and_body(&url, post.clone(), "/leases/internal", about.clone()).await;
         assert_eq!(code, 408);
-        let (code, text) = said(&url, post.clone(), "/leases", renew(7)).await;
+        let (code, text) = status_and_body(&url, post.clone(), "/leases", renew(7)).await;
         assert_eq!(code, 200, "a known lease does not wait: {text}");
         shared.set_leader(MemberId(2));
         let not_primary = format!("{NOT_PRIMARY}\n");
-        let answer = said(&url, post.clone(), "/leases", renew(7)).await;
+        let answer = status_and_body(&url, post.clone(), "/leases", renew(7)).await;
         assert_eq!(answer, (400, not_primary.clone()));
-        let answer = said(&url, post.clone(), renewals::PATH, 7i64.to_le_bytes().into()).await;
+        let answer =
+            status_and_body(&url, post.clone(), renewals::PATH, 7i64.to_le_bytes().into()).await;
         assert_eq!(answer, (200, "\0".repeat(8)), "it renews nothing");
-        let answer = said(&url, post.clone(), "/leases/internal", about).await;
+        let answer = status_and_body(&url, post.clone(), "/leases/internal", about).await;
         assert_eq!(answer, (500, not_primary));
     });
 }

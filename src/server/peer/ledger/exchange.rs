@@ -81,7 +81,7 @@ struct Link {
     /// The connection is reused, so that an exchange needs no TLS handshake.
     connection: Option<SendRequest<Full<Bytes>>>,
     /// This member's position at the last exchange.
-    told: Position,
+    reported: Position,
     paused_until: Option<Instant>,
 }
 
@@ -117,12 +117,12 @@ impl LedgerKeeper {
         let mut exchanges = Vec::new();
         for (&id, link) in links {
             let paused = link.paused_until.is_some_and(|until| Instant::now() < until);
-            if link.told == applied || paused || self.shared.reachable.since(id).is_none() {
+            if link.reported == applied || paused || self.shared.reachable.since(id).is_none() {
                 continue;
             }
             exchanges.push(async move {
                 match timeout(dialer.timeout, self.exchange(dialer, id, link)).await {
-                    Ok(Some(())) => link.told = applied,
+                    Ok(Some(())) => link.reported = applied,
                     // The failure is not logged, because the raft streams already log why a peer is
                     // unreachable.
                     _ => link.failures += 1,

@@ -284,8 +284,11 @@ mod tests {
         let wal = temp.path().join("member/wal");
         let member = DataDirLock::take(&OsDisk, temp.path(), &wal).unwrap();
         let begun = Instant::now();
-        let said = refusal(temp.path());
-        assert!(said.ends_with(&format!("is in use by process {}", std::process::id())), "{said}");
+        let error_text = refusal(temp.path());
+        assert!(
+            error_text.ends_with(&format!("is in use by process {}", std::process::id())),
+            "{error_text}"
+        );
         assert!(begun.elapsed() >= Job::silent().lock_timeout, "it did not wait for the member");
         drop(member);
         let source = Source::take(temp.path(), None, &Job::silent()).unwrap();
@@ -302,12 +305,15 @@ mod tests {
     #[test]
     fn what_is_no_source_is_refused_with_what_it_lacks() {
         let temp = tempfile::tempdir().unwrap();
-        let said = refusal(&temp.path().join("none"));
-        assert!(said.contains("none: No such file or directory"), "{said}");
+        let error_text = refusal(&temp.path().join("none"));
+        assert!(error_text.contains("none: No such file or directory"), "{error_text}");
         assert!(refusal(temp.path()).ends_with("it has no directory member"));
         fs::create_dir_all(temp.path().join("member")).unwrap();
-        let said = refusal(temp.path());
-        assert!(said.contains("no WAL") && said.ends_with("--from-wal-dir"), "{said}");
+        let error_text = refusal(temp.path());
+        assert!(
+            error_text.contains("no WAL") && error_text.ends_with("--from-wal-dir"),
+            "{error_text}"
+        );
         let temp = directory(engine_built_in::DEFAULT);
         fs::create_dir(temp.path().join(CONVERTING)).unwrap();
         assert!(refusal(temp.path()).contains("has not come to its end"));

@@ -249,8 +249,8 @@ mod tests {
         fs::write(target.work().join("wal"), "x").unwrap();
         assert_eq!(names(&to), [CONVERTING]);
         // A second conversion cannot use the directory meanwhile, and its attempt does no harm.
-        let said = begin(&source, &to).err().unwrap();
-        assert!(said.ends_with("is in use by another conversion"), "{said}");
+        let error_text = begin(&source, &to).err().unwrap();
+        assert!(error_text.ends_with("is in use by another conversion"), "{error_text}");
         assert_eq!(names(&target.work()), [NOTE, LOCK, "wal"]);
         drop(target);
         assert_eq!(names(&root), [""; 0]);
@@ -277,8 +277,11 @@ mod tests {
 
         for other in ["member", FIXTURES, "notes"] {
             fs::create_dir(to.join(other)).unwrap();
-            let said = begin(&source, &to).err().unwrap();
-            assert!(said.contains(&format!("is not empty: it holds {other}")), "{said}");
+            let error_text = begin(&source, &to).err().unwrap();
+            assert!(
+                error_text.contains(&format!("is not empty: it holds {other}")),
+                "{error_text}"
+            );
             assert_eq!(names(&to), [other]);
             fs::remove_dir(to.join(other)).unwrap();
         }
@@ -298,13 +301,13 @@ mod tests {
             (".", "lie in one another"),
             ("none/../source", "goes up from a directory"),
         ] {
-            let said = begin(&source, &root.join(to)).err().unwrap();
-            assert!(said.contains(what), "{to}: {said}");
+            let error_text = begin(&source, &root.join(to)).err().unwrap();
+            assert!(error_text.contains(what), "{to}: {error_text}");
             assert_eq!(names(&root), ["link", "source"]);
             assert_eq!(names(&source), [""; 0]);
         }
         fs::write(root.join("file"), "").unwrap();
-        let said = begin(&source, &root.join("file/to")).err().unwrap();
-        assert!(said.contains("file: not a directory"), "{said}");
+        let error_text = begin(&source, &root.join("file/to")).err().unwrap();
+        assert!(error_text.contains("file: not a directory"), "{error_text}");
     }
 }

@@ -39,13 +39,13 @@ impl Coalescer {
         let reason = response.reason.clone();
         for watcher in feed.watchers.clone() {
             if self.watchers[watcher].is_announced {
-                let told = ReplyKind::Canceled { compact_revision: 0, reason: reason.clone() };
-                self.reply(watcher, response.header.clone(), told);
+                let kind = ReplyKind::Canceled { compact_revision: 0, reason: reason.clone() };
+                self.reply(watcher, response.header.clone(), kind);
             } else {
                 let stream = self.watchers[watcher].stream;
-                let told = ReplyKind::Refused { reason: reason.clone() };
+                let kind = ReplyKind::Refused { reason: reason.clone() };
                 let reply =
-                    Reply { header: response.header.clone(), watch_id: Reply::NO_WATCHER, told };
+                    Reply { header: response.header.clone(), watch_id: Reply::NO_WATCHER, kind };
                 self.effects.push(Effect::Reply { stream, reply });
                 self.answered(watcher);
             }
@@ -95,9 +95,9 @@ impl Coalescer {
             }
             watcher.from = events.last + 1;
             watcher.shown = watcher.shown.max(response.revision);
-            let told = ReplyKind::Events { events: wanted, part_max: watcher.part_max };
+            let kind = ReplyKind::Events { events: wanted, part_max: watcher.part_max };
             let (header, watch_id) = (response.header.clone(), watcher.watch_id);
-            let reply = Reply { header, watch_id, told };
+            let reply = Reply { header, watch_id, kind };
             self.effects.push(Effect::Reply { stream: watcher.stream, reply });
             true
         });
@@ -122,7 +122,7 @@ impl Coalescer {
             if watcher.progress && !is_full && response.revision >= watcher.shown {
                 watcher.shown = response.revision;
                 let (header, watch_id) = (response.header.clone(), watcher.watch_id);
-                let reply = Reply { header, watch_id, told: ReplyKind::Progress };
+                let reply = Reply { header, watch_id, kind: ReplyKind::Progress };
                 self.effects.push(Effect::Reply { stream: watcher.stream, reply });
             }
         }
@@ -158,7 +158,7 @@ impl Coalescer {
                 }
                 let header = response.header.clone();
                 let reply =
-                    Reply { header, watch_id: Reply::NO_WATCHER, told: ReplyKind::Progress };
+                    Reply { header, watch_id: Reply::NO_WATCHER, kind: ReplyKind::Progress };
                 self.effects.push(Effect::Reply { stream: *id, reply });
             }
         }

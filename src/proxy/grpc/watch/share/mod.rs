@@ -201,8 +201,8 @@ impl Coalescer {
             given => given,
         };
         if stream.watchers.contains_key(&watch_id) {
-            let told = ReplyKind::Refused { reason: Bytes::from_static(DUPLICATE) };
-            let reply = Reply { header, watch_id: Reply::NO_WATCHER, told };
+            let kind = ReplyKind::Refused { reason: Bytes::from_static(DUPLICATE) };
+            let reply = Reply { header, watch_id: Reply::NO_WATCHER, kind };
             stream.unanswered.push_back(PendingCreate::Refusal(reply));
             return self.answer_refusals(id);
         }
@@ -227,8 +227,8 @@ impl Coalescer {
         let found = self.streams.get(&stream).and_then(|stream| stream.watchers.get(&watch_id));
         let Some(&watcher) = found else { return };
         if self.watchers[watcher].is_announced {
-            let told = ReplyKind::Canceled { compact_revision: 0, reason: Bytes::new() };
-            self.reply(watcher, self.header.clone(), told);
+            let kind = ReplyKind::Canceled { compact_revision: 0, reason: Bytes::new() };
+            self.reply(watcher, self.header.clone(), kind);
             self.remove(watcher);
         } else {
             // Defer the cancellation, because the client expects the create response first.
@@ -350,9 +350,9 @@ impl Coalescer {
         }
     }
 
-    fn reply(&mut self, watcher: usize, header: Bytes, told: ReplyKind) {
+    fn reply(&mut self, watcher: usize, header: Bytes, kind: ReplyKind) {
         let Watcher { stream, watch_id, .. } = self.watchers[watcher];
-        let reply = Reply { header, watch_id, told };
+        let reply = Reply { header, watch_id, kind };
         self.effects.push(Effect::Reply { stream, reply });
     }
 

@@ -56,7 +56,7 @@ struct World {
     full: Vec<StreamId>,
     next_stream: StreamId,
     cancelled_by_compaction: u32,
-    told_progress: u32,
+    progress_replies: u32,
     shared: bool,
 }
 
@@ -84,7 +84,7 @@ impl World {
             full: Vec::new(),
             next_stream: 0,
             cancelled_by_compaction: 0,
-            told_progress: 0,
+            progress_replies: 0,
             shared: false,
         }
     }
@@ -271,7 +271,7 @@ impl World {
     /// Checks a response as its client would.
     fn receive(&mut self, stream: StreamId, reply: &Reply) {
         let revision = pb::ResponseHeader::decode(reply.header.clone()).expect("a header").revision;
-        match &reply.told {
+        match &reply.kind {
             ReplyKind::Created => {
                 let asked = self.asked.get_mut(&stream).expect("it is open");
                 let (wanted, mut client) = asked.pop_front().expect("it was asked for");
@@ -314,7 +314,7 @@ impl World {
                 client.shown = client.shown.max(revision);
             }
             ReplyKind::Progress => {
-                self.told_progress += 1;
+                self.progress_replies += 1;
                 let all = reply.watch_id == Reply::NO_WATCHER;
                 for ((of, id), client) in &mut self.clients {
                     if *of == stream && (all || *id == reply.watch_id) {
@@ -450,7 +450,7 @@ fn watchers_get_what_a_member_promises() {
                 world.step();
             }
             world.settle();
-            (world.cancelled_by_compaction, world.told_progress, u32::from(world.shared))
+            (world.cancelled_by_compaction, world.progress_replies, u32::from(world.shared))
         });
         let Ok(counts) = failed else { panic!("repeat it with WATCH_SEED={seed}") };
         compacted += counts.0;
@@ -471,12 +471,12 @@ fn a_client_that_asks_for_progress_gets_an_answer() {
     let answer = |sharing: &mut Coalescer, watch_id: i64, created: bool| {
         sharing.response(Response { revision: 5, watch_id, created, ..Response::default() });
     };
-    let told = |sharing: &mut Coalescer| -> Vec<StreamId> {
-        let told = sharing.effects().filter_map(|effect| match effect {
-            Effect::Reply { stream, reply } if reply.told == ReplyKind::Progress => Some(stream),
+    let notified = |sharing: &mut Coalescer| -> Vec<StreamId> {
+        let streams = sharing.effects().filter_map(|effect| match effect {
+            Effect::Reply { stream, reply } if reply.kind == ReplyKind::Progress => Some(stream),
             _ => None,
         });
-        told.collect()
+        streams.collect()
     };
     sharing.connected();
     for (stream, key) in [(1, "a"), (2, "b")] {
@@ -489,21 +489,21 @@ fn a_client_that_asks_for_progress_gets_an_answer() {
     // This progress response answers only the first client, because the second client's watcher is
     // not created yet.
     answer(&mut sharing, Reply::NO_WATCHER, false);
-    assert_eq!(told(&mut sharing), [1]);
+    assert_eq!(notified(&mut sharing), [1]);
     answer(&mut sharing, 2, true);
     answer(&mut sharing, Reply::NO_WATCHER, false);
-    assert_eq!(told(&mut sharing), [2]);
+    assert_eq!(notified(&mut sharing), [2]);
     // After a reconnect, progress is requested again once the new member has created the watchers.
     sharing.ask_progress(1);
     sharing.lost();
     sharing.connected();
     answer(&mut sharing, 1, true);
     answer(&mut sharing, 2, true);
-    assert!(told(&mut sharing).is_empty());
+    assert!(notified(&mut sharing).is_empty());
     sharing.mark_progress();
     assert_eq!(sharing.effects().next_back(), Some(Effect::AskProgress));
     answer(&mut sharing, Reply::NO_WATCHER, false);
-    assert_eq!(told(&mut sharing), [1]);
+    assert_eq!(notified(&mut sharing), [1]);
 }
 
 /// etcd answers no progress request while it holds a watcher that a compaction has ended.
@@ -524,14 +524,15 @@ fn a_feed_that_a_compaction_has_ended_is_cancelled_at_the_member() {
 #[test]
 fn a_watcher_that_has_not_begun_is_told_no_progress() {
     let mut sharing = Coalescer::default();
-    let told = |sharing: &mut Coalescer, revision: i64, watch_id: i64, created: bool| -> usize {
-        sharing.response(Response { revision, watch_id, created, ..Response::default() });
-        let told = sharing.effects().filter(|effect| match effect {
-            Effect::Reply { reply, .. } => reply.told == ReplyKind::Progress,
-            _ => false,
-        });
-        told.count()
-    };
+    let count_notified =
+        |sharing: &mut Coalescer, revision: i64, watch_id: i64, created: bool| -> usize {
+            sharing.response(Response { revision, watch_id, created, ..Response::default() });
+            let replies = sharing.effects().filter(|effect| match effect {
+                Effect::Reply { reply, .. } => reply.kind == ReplyKind::Progress,
+                _ => false,
+            });
+            replies.count()
+        };
     sharing.connected();
     sharing.open(1);
     let scope = Arc::new(Scope { key: "a".into(), ..Scope::default() });
@@ -539,12 +540,12 @@ fn a_watcher_that_has_not_begun_is_told_no_progress() {
         let asked =
             WatchSpec { scope: scope.clone(), start, progress: true, ..WatchSpec::default() };
         sharing.create(1, asked);
-        assert_eq!(told(&mut sharing, 5, watch_id, true), 0);
+        assert_eq!(count_notified(&mut sharing, 5, watch_id, true), 0);
     }
     assert_eq!(sharing.counts(), (2, 1), "they share a feed");
     sharing.ask_progress(1);
-    assert_eq!(told(&mut sharing, 7, 1, false), 1);
-    assert_eq!(told(&mut sharing, 7, Reply::NO_WATCHER, false), 0);
-    assert_eq!(told(&mut sharing, 8, 1, false), 2);
-    assert_eq!(told(&mut sharing, 8, Reply::NO_WATCHER, false), 1);
+    assert_eq!(count_notified(&mut sharing, 7, 1, false), 1);
+    assert_eq!(count_notified(&mut sharing, 7, Reply::NO_WATCHER, false), 0);
+    assert_eq!(count_notified(&mut sharing, 8, 1, false), 2);
+    assert_eq!(count_notified(&mut sharing, 8, Reply::NO_WATCHER, false), 1);
 }
