@@ -18,11 +18,13 @@
 
 #[cfg(any(debug_assertions, feature = "enabled"))]
 mod http;
+mod kill;
 #[cfg(any(debug_assertions, feature = "enabled"))]
 mod points;
 #[cfg(any(debug_assertions, feature = "enabled"))]
 mod terms;
 
+pub use kill::{is_panicking, panic_at};
 #[cfg(any(debug_assertions, feature = "enabled"))]
 pub use points::{index_of, is_set, pass};
 

@@ -129,7 +129,7 @@ fn act(point: usize) -> Option<String> {
         }
         Action::Panic => {
             let _answered = answering();
-            panic!("failpoint panic: {name}")
+            crate::panic_at(name)
         }
         Action::Print => {
             eprintln!("failpoint print: {name}");
@@ -229,6 +229,7 @@ mod tests {
         set_all("beforePublishing=panic;").unwrap();
         let panic = std::panic::catch_unwind(|| failpoint!("beforePublishing")).unwrap_err();
         assert_eq!(panic.downcast_ref::<String>().unwrap(), "failpoint panic: beforePublishing");
+        assert!(!crate::is_panicking());
         clear("beforePublishing").unwrap();
         assert!(set_all("beforePublishing").is_err() && set_all("nowhere=panic").is_err());
     }

@@ -40,8 +40,8 @@ pub(super) fn end_on_panic() {
     std::panic::set_hook(Box::new(move |info| {
         log(info);
         // A failpoint panic simulates a kill, even inside an engine.
-        let message = info.payload_as_str().unwrap_or_default();
-        if Scope::current() == Scope::Engine && !message.starts_with("failpoint panic") {
+        if Scope::current() == Scope::Engine && !failpoint::is_panicking() {
+            let message = info.payload_as_str().unwrap_or_default();
             PANIC_MESSAGE.get_or_init(|| format!("panic: {message}"));
             report(PANIC);
         }
@@ -169,7 +169,8 @@ mod tests {
         let (place, how) = case.split_once(' ').unwrap();
         let crash: fn() = match how {
             "panic" => || panic!("a bad page"),
-            "failpoint" => || panic!("failpoint panic: any"),
+            "failpoint" => || failpoint::panic_at("any"),
+            "lookalike" => || panic!("failpoint panic: any"),
             "allocation" => || drop(black_box(Vec::<u8>::with_capacity(1 << 62))),
             _ => || assert_eq!(recurse(0), 0),
         };
@@ -194,6 +195,7 @@ mod tests {
             ("engine recursion", Some("SIGSEGV")),
             ("fjall:worker panic", Some("panic: a bad page")),
             ("engine failpoint", None),
+            ("engine lookalike", Some("panic: failpoint panic: any")),
             ("visitor panic", None),
             ("raft allocation", None),
             ("raft recursion", None),
