@@ -37,11 +37,25 @@ pub trait Json: Default {
 
 /// Why JSON input cannot be decoded as a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Error(String);
+pub struct Error {
+    text: String,
+    /// Whether the text has yet to get the position of the field's name.
+    needs_place: bool,
+}
+
+impl Error {
+    fn new(text: String) -> Self {
+        Error { text, needs_place: false }
+    }
+
+    fn placeless(text: String) -> Self {
+        Error { text, needs_place: true }
+    }
+}
 
 impl std::fmt::Display for Error {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(&self.text)
     }
 }
 

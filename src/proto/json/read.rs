@@ -57,12 +57,12 @@ impl<'a> Input<'a> {
 
     /// Returns an error for a value at offset `at` that is invalid for its field.
     fn wrong(&self, at: usize, what: &str) -> Error {
-        Error(format!("proto: {}: {what}", self.place(at)))
+        Error::new(format!("proto: {}: {what}", self.place(at)))
     }
 
     /// Returns a syntax error at offset `at`.
     fn syntax(&self, at: usize, what: &str) -> Error {
-        Error(format!("proto: syntax error {}: {what}", self.place(at)))
+        Error::new(format!("proto: syntax error {}: {what}", self.place(at)))
     }
 
     fn place(&self, at: usize) -> String {
@@ -199,10 +199,7 @@ impl<'a> Input<'a> {
 
     /// Adds the position `at` to an error that has none.
     fn named(&self, error: Error, at: usize) -> Error {
-        match error.0.strip_prefix(PLACELESS) {
-            Some(what) => self.wrong(at, what),
-            None => error,
-        }
+        if error.needs_place { self.wrong(at, error.text.as_str()) } else { error }
     }
 
     /// Marks field `index` as seen. Returns true if its value is next, or skips a `null` and
@@ -213,7 +210,7 @@ impl<'a> Input<'a> {
     pub fn first(&mut self, seen: &mut u64, index: u32, name: &str) -> Result<bool, Error> {
         let bit = 1 << index;
         if *seen & bit != 0 {
-            return Err(Error(format!("{PLACELESS}duplicate field {name:?}")));
+            return Err(Error::placeless(format!("duplicate field {name:?}")));
         }
         *seen |= bit;
         if self.token() == Token::Null {
@@ -230,7 +227,7 @@ impl<'a> Input<'a> {
     pub fn alone(&self, set: bool, oneof: &str, name: &str) -> Result<(), Error> {
         if set {
             let what = format!("error parsing {name:?}, oneof {oneof} is already set");
-            return Err(Error(format!("{PLACELESS}{what}")));
+            return Err(Error::placeless(what));
         }
         Ok(())
     }
@@ -396,9 +393,6 @@ impl<'a> Input<'a> {
         Ok(Cow::Owned(out))
     }
 }
-
-/// The prefix of an error that has no position yet. It later gets the position of the field's name.
-const PLACELESS: &str = "\0";
 
 /// Returns the `lowerCamelCase` name of a field, which errors use however the input spelled it.
 fn lower_camel(name: &str) -> String {

@@ -90,7 +90,7 @@ impl Scanner {
         match self.state {
             State::Done => Ok(()),
             _ if self.at_number_end() && self.open.is_empty() => Ok(()),
-            _ => Err(Error("unexpected EOF".to_owned())),
+            _ => Err(Error::new("unexpected EOF".to_owned())),
         }
     }
 
@@ -187,7 +187,7 @@ impl Scanner {
 
     fn enter(&mut self, container: Container, then: State) -> Result<State, Error> {
         if self.open.len() == NESTING_MAX {
-            return Err(Error("exceeded max depth".to_owned()));
+            return Err(Error::new("exceeded max depth".to_owned()));
         }
         self.open.push(container);
         Ok(then)
@@ -236,5 +236,5 @@ fn invalid(byte: u8, place: &str) -> Error {
         0x80.. => char::from(byte).to_string(),
         _ => byte.escape_ascii().to_string(),
     };
-    Error(format!("invalid character '{shown}' {place}"))
+    Error::new(format!("invalid character '{shown}' {place}"))
 }
