@@ -4,6 +4,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
+use quorate_net::tls::is_distrusted;
 use quorate_telemetry::logging::with_causes;
 
 use super::{Failure, StoreError};
@@ -51,7 +52,7 @@ impl Objects {
                 Failure::Denied
             }
             // A retry would get the same certificate.
-            (None, _) if cause.contains("failed to verify certificate") => Failure::Lasting,
+            (None, _) if is_distrusted(error) => Failure::Lasting,
             (None, _) => Failure::Transient,
         };
         StoreError { text: self.cannot(request, name, &cause), kind }

@@ -82,6 +82,19 @@ pub(super) fn refusal(error: &io::Error) -> Option<&Refusal> {
     error.get_ref().and_then(|inner| inner.downcast_ref())
 }
 
+/// Whether `error` or one of its causes comes from [`readable_error`], and says that the peer's
+/// certificate is not trusted.
+pub fn is_distrusted(error: &(dyn std::error::Error + 'static)) -> bool {
+    let mut next = Some(error);
+    while let Some(cause) = next {
+        if let Some(Refusal::Distrusted(_)) = cause.downcast_ref::<io::Error>().and_then(refusal) {
+            return true;
+        }
+        next = cause.source();
+    }
+    false
+}
+
 /// Formats an error of a TLS stream. Messages that etcd's users search for match Go's.
 pub fn reason(error: &io::Error) -> String {
     use rustls::Error;
@@ -166,6 +179,17 @@ fn alert_text(alert: AlertDescription) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn distrust_is_found_among_the_causes_by_its_type() {
+        #[derive(thiserror::Error, Debug)]
+        #[error("the request has failed")]
+        struct Outer(#[source] io::Error);
+
+        let distrusted = Refusal::Distrusted(VerifyError::NoCertificate);
+        assert!(!is_distrusted(&Outer(io::Error::other(distrusted.to_string()))));
+        assert!(is_distrusted(&Outer(io::Error::other(distrusted))));
+    }
 
     #[test]
     fn errors_are_told_in_words() {

@@ -36,7 +36,7 @@ pub use certificate::Expiry;
 pub use cipher_suites::Policy;
 pub use client::{Client, ClientSettings, Trust};
 pub use files::{Pair, Source};
-pub use handshake_error::{readable_error, reason};
+pub use handshake_error::{is_distrusted, readable_error, reason};
 pub use handshake_limit::{
     AbortReason, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, HandshakePermit, Handshakes,
 };
