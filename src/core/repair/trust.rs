@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Finding;
+use super::bump::ADVISED_AMOUNT;
 use super::lineage::{Claim, Lineage, RestoreId};
 use super::progress::{Position, Report};
 use crate::cluster::membership::{MemberRecord, Membership};
@@ -141,7 +142,8 @@ pub enum Distrust {
     )]
     Reverted,
     #[error(
-        "the two members disagree about a rollback; stop all, and run `quorate utl accept-rollback` with the same --from and --force-new-cluster-bump-amount=1000000000 on each"
+        "the two members disagree about a rollback; stop all, and run `quorate utl accept-rollback` with the same --from and --force-new-cluster-bump-amount={amount} on each",
+        amount = ADVISED_AMOUNT
     )]
     OtherRollback,
     #[error(

@@ -9,6 +9,7 @@ use engine_built_in::BuiltIn;
 use quorate_config::validate::parse_initial;
 use quorate_config::{Config, Url};
 use quorate_core::cluster::membership::MemberRecord;
+use quorate_core::repair::bump::ADVISED_AMOUNT;
 use quorate_core::types::MemberId;
 use quorate_ctl::size;
 use quorate_server::bootstrap::resolve;
@@ -82,10 +83,10 @@ pub fn summary(restored: &Restored, seconds: f64, plan: &Plan) -> String {
         );
     }
     if plan.bump_revision == 0 {
-        text.push_str(
+        text.push_str(&format!(
             "\nnote: clients that have seen later revisions, such as Kubernetes, can miss changes. Restart them, or \
-             restore with --bump-revision 1000000000 --mark-compacted",
-        );
+             restore with --bump-revision {ADVISED_AMOUNT} --mark-compacted",
+        ));
     }
     text
 }
