@@ -32,6 +32,7 @@ pub mod trust;
 use std::fmt;
 
 use crate::types::{ClusterId, MemberId};
+use crate::wal::SYNC_MARK;
 
 /// What a member can no longer trust. Repairing a later variant also repairs the earlier ones.
 #[derive(
@@ -85,11 +86,11 @@ pub enum Evidence {
     Other,
 }
 
-// A damage marker file holds only a finding's text, so these words are part of the file format.
+// A damage marker file holds only a finding's text, so these words and `SYNC_MARK` are part of the
+// file format.
 const ROLLED_BACK: &str = "the data directory was rolled back";
 const FOUNDED_APART: &str = "this member has founded a cluster in an empty directory";
 const ALREADY_BOOTSTRAPPED: &str = "has already been bootstrapped";
-const SYNC_MARK: &str = "synced.tmp";
 
 impl Finding {
     /// Decodes a finding that an earlier process has stored as text.

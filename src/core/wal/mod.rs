@@ -37,7 +37,7 @@ use prost::encoding::{
 use quorate_proto::{raftpb, walpb};
 
 pub use self::replay::{Replay, ReplayedState, SnapshotScan, check_kind};
-pub use self::sync_mark::SyncMark;
+pub use self::sync_mark::{SYNC_MARK, SyncMark};
 
 /// The size at which a segment is closed and the next begins, and the space that is allocated for
 /// each segment. It is etcd's number, in megabytes, not mebibytes.

@@ -4,6 +4,10 @@ use bytes::{Buf, BufMut};
 
 use super::SegmentName;
 
+/// The name of the file that holds the mark. etcd warns about any file in the WAL directory that is
+/// not a segment, unless its name ends in `.tmp`.
+pub const SYNC_MARK: &str = "synced.tmp";
+
 /// The last byte is the version.
 const MAGIC: &[u8; 8] = b"qrtsync\x01";
 

@@ -33,6 +33,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use failpoint::failpoint;
+pub use quorate_core::wal::SYNC_MARK;
 use quorate_proto::{raftpb, walpb};
 
 pub use self::open::InspectedWal;
@@ -43,7 +44,7 @@ pub use self::read::{
 };
 pub use self::scrub::{DAMAGED_SEGMENT, Extent, discard_through, drop_purged, scrub};
 use self::sync_mark::MarkFile;
-pub use self::sync_mark::{SYNC_MARK, remove_mark};
+pub use self::sync_mark::remove_mark;
 use super::FileError;
 use crate::disk::{BLOCK, Disk, DiskFile, SharedDisk, append_cached};
 use quorate_core::wal::{

@@ -19,11 +19,7 @@ use std::path::{Path, PathBuf};
 
 use crate::FileError;
 use crate::disk::{Disk, DiskFile, OpenMode};
-use quorate_core::wal::SyncMark;
-
-/// The name of the file. etcd warns about any file in the WAL directory that is not a segment,
-/// unless its name ends in `.tmp`.
-pub const SYNC_MARK: &str = "synced.tmp";
+use quorate_core::wal::{SYNC_MARK, SyncMark};
 
 /// Reads the sync mark of the WAL in `dir`. Returns `None` if there is no valid mark, as in a
 /// directory written by etcd.
