@@ -92,6 +92,12 @@ impl Flag {
         // before that check.
         matches!(self.name, "discovery-password" | "backup-to" | "backup-public-key")
     }
+
+    /// Whether the value is a URL that may hold a password, which must not be shown.
+    #[doc(hidden)]
+    pub fn takes_login(&self) -> bool {
+        matches!(self.name, "discovery" | "discovery-proxy")
+    }
 }
 
 /// The prefix of etcd's variables.

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use quorate_flags::address::without_password;
+
 use super::duration::GoDuration;
 use super::error::ConfigError;
 use super::flags::{self, DROP_V2, DROPS_V2, FLAGS, Flag};
@@ -261,9 +263,9 @@ fn parse_env(
                 let value = if flag.is_secret() { "(hidden)" } else { value };
                 sources.set.insert(flag.name);
                 sources.renamed.record_new(flag.name, &value.into());
-                sources
-                    .notices
-                    .push(Notice::VariableUsed { name: variable.clone(), value: value.to_owned() });
+                let value =
+                    if flag.takes_login() { without_password(value) } else { value.to_owned() };
+                sources.notices.push(Notice::VariableUsed { name: variable.clone(), value });
             }
             // etcd reports the last invalid variable.
             Err(Refusal::Form(what)) => {

@@ -30,6 +30,17 @@ pub fn target(text: &str) -> (Option<String>, String) {
     (scheme, format!("{host}{address}"))
 }
 
+/// Hides the password in a URL, or in `user:password@host:port`, for logs and errors. The text may
+/// be malformed, as with a `/` in the password, so the password is taken to end at the last `@`.
+pub fn without_password(url: &str) -> String {
+    let Some((login, host)) = url.rsplit_once('@') else { return url.to_owned() };
+    let user = login.find("://").map_or(0, |at| at + "://".len());
+    match login[user..].find(':') {
+        Some(length) => format!("{}:(hidden)@{host}", &login[..user + length]),
+        None => url.to_owned(),
+    }
+}
+
 /// Parses lists of endpoints. Invalid entries are left out, and their errors go to `warn`.
 ///
 /// # Errors
@@ -68,6 +79,19 @@ mod tests {
             ("http://:1", Some("http"), "localhost:1"),
         ] {
             assert_eq!(target(text), (scheme.map(str::to_owned), address.to_owned()), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_the_password_of_a_url_is_hidden() {
+        for (url, shown) in [
+            ("http://u:secret@h:1/t", "http://u:(hidden)@h:1/t"),
+            ("http://u:a:b/c@d@h/t", "http://u:(hidden)@h/t"),
+            ("u:secret@h:1", "u:(hidden)@h:1"),
+            ("http://u@h:1/t", "http://u@h:1/t"),
+            ("http://h:1/t", "http://h:1/t"),
+        ] {
+            assert_eq!(without_password(url), shown);
         }
     }
 

@@ -6,6 +6,7 @@
 use http::Uri;
 use quorate_client::Endpoint;
 use quorate_client::v2::{Client, Error, KeyError, Keys, Node, Options, Response};
+use quorate_flags::address::without_password;
 
 use super::error::DiscoveryError;
 use super::retry::Retry;
@@ -14,7 +15,7 @@ use super::roster::{self, Registration, Roster, RosterStatus};
 /// A directory in which the members of a new cluster register.
 pub(crate) struct Registry {
     keys: Keys,
-    /// The registry's URL. No credentials are sent with requests.
+    /// The registry's URL, without its password. No credentials are sent with requests.
     url: String,
     /// The path of the URL.
     dir: String,
@@ -24,7 +25,7 @@ impl Registry {
     /// Opens the registry at a URL such as `http://host:2379/v2/keys/_etcd/registry/TOKEN`.
     /// Requests go through `proxy`, unless that is empty.
     pub(crate) fn new(url: &str, proxy: &str) -> Result<Self, DiscoveryError> {
-        let bad = || DiscoveryError::BadUrl { url: url.to_owned() };
+        let bad = || DiscoveryError::BadUrl { url: without_password(url) };
         let uri: Uri = url.parse().map_err(|_| bad())?;
         let endpoint = Endpoint::of_url(&uri).map_err(|_| bad())?;
         let dir = uri.path().trim_end_matches('/').to_owned();
@@ -34,10 +35,11 @@ impl Registry {
         let mut options = Options::default();
         if !proxy.is_empty() {
             options.proxy = Some(proxy.parse()?);
-            tracing::info!("proxy-url" = proxy, "running proxy with discovery");
+            let shown = without_password(proxy);
+            tracing::info!("proxy-url" = shown, "running proxy with discovery");
         }
         let keys = Keys::below(Client::new(&options, vec![endpoint])?, "");
-        Ok(Registry { keys, url: url.to_owned(), dir })
+        Ok(Registry { keys, url: without_password(url), dir })
     }
 
     /// Watches the registry until it has enough members, and returns them.

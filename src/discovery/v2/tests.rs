@@ -146,3 +146,11 @@ async fn a_registry_that_makes_no_sense_is_refused() {
         assert!(matches!(error, DiscoveryError::BadUrl { .. }), "{url}: {error}");
     }
 }
+
+#[tokio::test]
+async fn messages_do_not_show_the_password() {
+    let registry = super::Registry::new("http://u:secret@127.0.0.1:1/t", "").unwrap();
+    assert_eq!(registry.url, "http://u:(hidden)@127.0.0.1:1/t");
+    let error = super::Registry::new("ftp://u:secret@host/t", "").err().unwrap().to_string();
+    assert!(error.contains("ftp://u:(hidden)@host/t"), "{error}");
+}

@@ -7,6 +7,7 @@ use quorate_config::{Config, Discovery, Gate, MetricsDetail, Url, url};
 use quorate_core::cluster::membership::ETCD_VERSION;
 use quorate_core::repair::bump::ADVISED_AMOUNT;
 use quorate_discovery::DiscoveryError;
+use quorate_flags::address::without_password;
 use quorate_server::member::Member;
 use quorate_server::peer::cluster_info;
 use quorate_server::state::shared::Shared;
@@ -42,7 +43,8 @@ pub(super) fn settings(config: &Config) {
         "max-request-bytes" = config.limits.max_request_bytes,
         "initial-cluster" = %initial_text(&config.cluster.initial),
         "initial-cluster-state" = %config.cluster.state,
-        "initial-cluster-token" = %config.cluster.token,
+        // With v2 discovery, the token is the discovery URL.
+        "initial-cluster-token" = %without_password(&config.cluster.token),
         "force-new-cluster" = config.cluster.force_new,
         "feature-gates" = %config.gates,
         "auto-compaction-retention" = %config.compaction.auto,
@@ -57,7 +59,7 @@ pub(super) fn settings(config: &Config) {
 /// Logs advice after discovery has failed.
 pub(super) fn discovery_failed(config: &Config, error: &DiscoveryError) {
     let Discovery { url, token, endpoints, .. } = &config.discovery;
-    let token = if url.is_empty() { token } else { url };
+    let token = if url.is_empty() { token.clone() } else { without_password(url) };
     match error {
         DiscoveryError::DuplicateId { .. } => {
             tracing::warn!(
