@@ -16,10 +16,16 @@ use crate::types::Uptime;
 /// Buffered batches are synced this long after the previous durable batch.
 pub const DURABLE_AFTER_MS: u64 = 10_000;
 
-/// A batch is also synced once compaction has deleted this many rows since the last sync. A
-/// copy-on-write engine keeps the old version of each changed page until then, and a compaction may
-/// change every page, which would double the file.
-pub const DURABLE_AFTER_DELETES: usize = 5_000;
+/// Returns how many rows a compaction may delete between two syncs of a store with this many live
+/// bytes.
+///
+/// Each delete may change another page. A copy-on-write engine holds the new page in its cache, and
+/// keeps the old page in its file until a later sync. So the limit lets a sixteenth of the pages
+/// change. The lower bound keeps syncs rare, and the upper bound keeps them short.
+pub fn deletes_per_sync(live_bytes: u64) -> usize {
+    const PAGE_BYTES: u64 = 4096;
+    (live_bytes / PAGE_BYTES / 16).clamp(1_000, 5_000) as usize
+}
 
 /// Tracks whether the engine has unsynced batches, and when they have to be synced.
 #[derive(Clone, Copy, Debug)]
@@ -38,17 +44,17 @@ impl DurabilityPolicy {
         DurabilityPolicy { whole: now, buffered: false, deletes: 0 }
     }
 
-    /// Records that compaction has added this many deletes to the next batch.
-    pub fn add_deletes(&mut self, deletes: usize) {
+    /// Records that compaction has added this many deletes to the next batch. Returns whether that
+    /// batch is due now, as a durable one.
+    #[must_use]
+    pub fn add_deletes(&mut self, deletes: usize, live_bytes: u64) -> bool {
         self.deletes += deletes;
+        self.deletes >= deletes_per_sync(live_bytes)
     }
 
     /// Records that a batch is cut, and returns its durability. `at_once` forces a durable batch.
     pub fn cut(&mut self, now: Uptime, at_once: bool) -> Durability {
-        if at_once
-            || self.deletes >= DURABLE_AFTER_DELETES
-            || now.since_ms(self.whole) >= DURABLE_AFTER_MS
-        {
+        if at_once || now.since_ms(self.whole) >= DURABLE_AFTER_MS {
             *self = DurabilityPolicy::new(now);
             return Durability::Durable;
         }
@@ -68,14 +74,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deletes_add_up_to_a_durable_batch() {
-        use Durability::{Buffered, Durable};
+    fn deletes_add_up_across_buffered_batches() {
         let mut policy = DurabilityPolicy::new(Uptime(0));
-        let cuts = [DURABLE_AFTER_DELETES - 1, 0, 1, 1].map(|deletes| {
-            policy.add_deletes(deletes);
-            policy.cut(Uptime(0), false)
+        let syncs = [999, 0, 1, 1].map(|deletes| {
+            let is_due = policy.add_deletes(deletes, 0);
+            policy.cut(Uptime(0), is_due) == Durability::Durable
         });
-        assert_eq!(cuts, [Buffered, Buffered, Durable, Buffered]);
+        assert_eq!(syncs, [false, false, true, false]);
+    }
+
+    #[test]
+    fn a_larger_store_is_synced_after_more_deletes() {
+        let limits = [0, 60 << 20, 128 << 20, 1 << 30, u64::MAX].map(deletes_per_sync);
+        assert_eq!(limits, [1_000, 1_000, 2_048, 5_000, 5_000]);
     }
 
     #[test]

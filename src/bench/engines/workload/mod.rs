@@ -16,7 +16,7 @@ use bytes::BytesMut;
 use engine_api::{Batch, Durability, Engine, Options, Reclaim, Survives, Table};
 use engine_built_in::BuiltIn;
 use quorate_core::bbolt::{ExportTarget, write_tables};
-use quorate_core::policy::durability::DURABLE_AFTER_DELETES;
+use quorate_core::policy::durability::deletes_per_sync;
 
 use self::job::{BATCH_BYTES_MAX, BATCH_MAX, doing};
 pub use self::job::{Event, Job, WorkloadError};
@@ -176,6 +176,7 @@ impl Bench<'_> {
         }
         self.phase(name);
         let engine = Arc::clone(self.engine());
+        let deletes_max = deletes_per_sync(engine.size_in_use().map_err(doing("measure"))?);
         let mut meter = Meter::start();
         let mut unsynced_deletes = 0;
         while meter.count < rows && limit.is_none_or(|limit| meter.inside < limit) {
@@ -196,7 +197,7 @@ impl Bench<'_> {
                 self.state.meta(&mut batch);
             });
             meter.bytes += batch.ops.iter().map(|op| op.len() as u64).sum::<u64>();
-            let is_due = unsynced_deletes >= DURABLE_AFTER_DELETES;
+            let is_due = unsynced_deletes >= deletes_max;
             let durability = self.due(if is_due { Durability::Durable } else { durability });
             if durability == Durability::Durable {
                 unsynced_deletes = 0;

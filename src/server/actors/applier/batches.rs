@@ -9,7 +9,7 @@
 //!
 //! - before a snapshot is recorded, every `snapshot-count` entries or 256 MiB of WAL
 //! - 10 s after the last sync, if anything was written since
-//! - after 5,000 deletes of a compaction, so that the engine can reuse their space
+//! - after 1,000 to 5,000 deletes of a compaction, so that the engine can reuse their space
 //! - for a defragmentation, `etcdctl snapshot save`, the `Hash` call, and a compaction with
 //!   `--physical`
 //! - before the key index is saved, and at shutdown
@@ -31,7 +31,7 @@ use quorate_core::apply::Effects;
 use quorate_core::cluster::membership::Membership;
 use quorate_core::mvcc::saved_index::Encoder;
 use quorate_core::policy::batch_rule::{Action, BatchRule, Unbatched};
-use quorate_core::policy::durability::DurabilityPolicy;
+use quorate_core::policy::durability::{DurabilityPolicy, deletes_per_sync};
 use quorate_core::types::{Index, Term, Uptime};
 use quorate_core::v2::StoreSnapshot;
 use tokio::sync::oneshot;
@@ -209,7 +209,7 @@ impl Applier {
             return;
         }
         failpoint!("commitBeforePreCommitHook");
-        self.batches.durability.add_deletes(std::mem::take(&mut self.batches.deletes));
+        self.batches.deletes = 0;
         let bytes = self.machine.store.pending_bytes();
         let (mut batch, index) = self.machine.cut();
         failpoint!("commitAfterPreCommitHook");
@@ -270,8 +270,9 @@ impl Applier {
     pub(super) fn deletes_are_full(&self) -> bool {
         let writes = self.machine.store.pending();
         // With large values, many batches are cut during one commit. Only the first of them gets
-        // `batch_limit` extra deletes.
-        let extra = if self.batches.queue.is_empty() { self.options.batch_limit } else { writes };
+        // a fixed number of extra deletes.
+        let fixed = self.options.batch_limit.min(deletes_per_sync(self.deps.shared.sizes().live));
+        let extra = if self.batches.queue.is_empty() { fixed } else { writes };
         self.is_committing() && self.batches.deletes >= writes + extra
     }
 }

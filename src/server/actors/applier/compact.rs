@@ -84,6 +84,10 @@ impl Handler<CompactSlice> for Applier {
             self.compaction = Some(compaction);
         }
         self.batches.deletes += sliced.dropped;
+        let live_bytes = self.deps.shared.sizes().live;
+        if self.batches.durability.add_deletes(sliced.dropped, live_bytes) {
+            self.batches.wants_durable = true;
+        }
         if self.machine.store.now().index().revisions() < revisions {
             self.publish(&Effects::default());
         }
