@@ -76,7 +76,8 @@ pub const ABOUT: About = About {
         OptionSpec {
             name: CACHE_BYTES,
             kind: OptionKind::Number { min: 1 << 20, max: usize::MAX as u64, unit: "bytes" },
-            default: "33554432",
+            // The kernel caches the file too, so a miss costs only a system call.
+            default: "8388608",
             help: "memory for pages read and not yet written",
         },
         RECLAIM_RATE,

@@ -7,11 +7,12 @@ use engine_api::{Batch, Durability, Table};
 
 use quorate_core::bbolt::{BboltError, ReadAt, Reader};
 use quorate_core::mvcc::saved_index::MARKS;
+use quorate_core::policy::batch_rule::BATCH_BYTES;
 
 /// The maximum number of operations, and the approximate maximum number of bytes, in one engine
-/// commit.
+/// commit. They are those of the applier's batches, for which the engines' caches are sized.
 const COMMIT_OPERATIONS: usize = 10_000;
-const COMMIT_BYTES: u64 = 8 << 20;
+const COMMIT_BYTES: u64 = BATCH_BYTES as u64;
 /// A durable commit is made after this many bytes, which bounds the data that an engine buffers.
 const DURABLE_BYTES: u64 = 256 << 20;
 
