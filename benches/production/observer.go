@@ -1,7 +1,7 @@
 package main
 
-// The watches of an API server, in a process without writers. If they keep pace while the other
-// watches lag, the events wait in the client and not in the server.
+// The watches and lists of an API server, in a process without writers. If they keep pace while
+// those of the other API servers lag, the responses wait in the client and not in the server.
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"time"
 )
 
 const observerCommand = "-observer"
@@ -18,14 +19,22 @@ func observe(dir, endpoint string) {
 	k := &kube{run: newRun(context.Background(), dir, nil)}
 	k.members = []*member{{clientURL: endpoint}}
 	lag := &series{name: "write to event, in the observer,"}
-	for _, name := range []string{"leases", "pods"} {
-		s := newResource(name, 0, 0, 0)
+	lists := &series{name: "list of pods, in the observer,", timeout: 10 * time.Second}
+	k.leases, k.pods = newResource("leases", 0, 0, 0), newResource("pods", 0, 0, 0)
+	for _, s := range []*resource{k.leases, k.pods} {
 		s.clients[0] = k.client("observer", 0)
 		go k.watch(k.ctx, s, 0, k.get(s.clients[0], "now").Header.Revision, lag)
 	}
 	fmt.Println("ready")
+	stop := k.background(func(window context.Context) {
+		// The pause puts these lists between those of the other API servers.
+		sleep(window, 5*time.Second)
+		k.openLoop(window, lists, 0.1, func(ctx context.Context, _ int) error { return k.list(ctx, 0) })
+	})
 	io.Copy(io.Discard, os.Stdin)
+	stop()
 	k.percentiles(lag, 50, 99)
+	k.percentiles(lists, 100)
 	k.report("events in the observer", lag.succeeded())
 	check(json.NewEncoder(os.Stdout).Encode(k.snapshot()))
 }
