@@ -10,6 +10,13 @@ use super::fields::Fields;
 use crate::kit::browser::{Browser, b64};
 use crate::kit::server::{Kind, Member};
 
+/// Gives the route `limits` some rules to show.
+const LIMITS: &str = concat!(
+    "--limits-file=",
+    env!("CARGO_MANIFEST_DIR"),
+    "/tests/compatibility/released/limits.yml"
+);
+
 struct Step {
     /// The words before the route.
     marks: Vec<&'static str>,
@@ -91,14 +98,14 @@ fn backup_flag(name: &str, dir: &TempDir) -> String {
 #[tokio::test]
 async fn the_api_stays_on_a_member() {
     let dir = tempfile::tempdir().unwrap();
-    let member = Member::with_flags(Kind::Redb, &[&backup_flag("--backup-to", &dir)]).await;
+    let member = Member::with_flags(Kind::Redb, &[&backup_flag("--backup-to", &dir), LIMITS]).await;
     run_steps(&member, Browser::on_member(member.client_port)).await;
 }
 
 #[tokio::test]
 async fn the_api_stays_in_the_command() {
     let dir = tempfile::tempdir().unwrap();
-    let member = Member::with_flags(Kind::Redb, &[&backup_flag("--backup-to", &dir)]).await;
+    let member = Member::with_flags(Kind::Redb, &[&backup_flag("--backup-to", &dir), LIMITS]).await;
     let flags = [format!("--endpoints={}", member.client_url()), backup_flag("--from", &dir)];
     run_steps(&member, Browser::on_command(&flags)).await;
 }

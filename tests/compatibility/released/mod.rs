@@ -1,5 +1,5 @@
 //! Guards the public Rust API by acting as an external program. It uses everything that releases
-//! 0.1 to 0.4 offer: the crates `engine-api`, `engine-conformance` and `quorate-proto`, and the
+//! 0.1 to 0.5 offer: the crates `engine-api`, `engine-conformance` and `quorate-proto`, and the
 //! modules `cli`, `config`, `daemon`, `engines` and `logging` of `quorate`. If a public item is
 //! removed, renamed or changes its type, these tests stop compiling. In that case fix the product,
 //! not the tests: keep the old name alongside the new one.

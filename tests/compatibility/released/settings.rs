@@ -167,4 +167,7 @@ fn the_public_fields_of_extra_stay() {
     assert!(extra.hold_cluster_version && extra.auto_repair_empty);
     assert!(!extra.auto_repair_unmounted && !extra.backup_allow_unencrypted);
     let _: (std::time::Duration, u64) = (extra.backup_check_interval, extra.backup_check_bytes);
+    assert!(extra.allow_new_cluster && extra.recheck_watches);
+    assert_eq!(extra.force_new_cluster_bump_amount, 0);
+    assert!(extra.limits_file.as_os_str().is_empty());
 }

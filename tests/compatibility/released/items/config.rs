@@ -83,6 +83,7 @@ fields! {
     Audit { path: PathBuf, reads: bool, strict: bool, rotate: bool, rotation: Rotation }
     Extra { auto_repair_empty: bool, auto_repair_unmounted: bool, backup_allow_unencrypted: bool,
         backup_check_interval: Duration, backup_check_bytes: u64, hold_cluster_version: bool }
+    Extra { allow_new_cluster: bool, force_new_cluster_bump_amount: u64, limits_file: PathBuf, recheck_watches: bool }
     Quota { live: Option<u64>, physical: Option<u64> }
 }
 
