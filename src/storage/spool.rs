@@ -9,7 +9,6 @@ use std::path::Path;
 use engine_api::View;
 use engine_shared::deferred_delete::DeferredDelete;
 use engine_shared::files::free_bytes;
-use engine_shared::write_back;
 
 use quorate_core::bbolt::{ExportTarget, HEAD_BYTES, WriteError, write_tables_without_head};
 
@@ -110,9 +109,6 @@ impl Write for Body<'_> {
             return Err(io::Error::new(io::ErrorKind::StorageFull, why));
         }
         let written = self.out.write(bytes)?;
-        // The disk writes these bytes while the next rows are read, so the sync has little to wait
-        // for.
-        write_back::begin(self.out, 0, 0);
         if self.bytes % SYNC_BYTES + written as u64 >= SYNC_BYTES {
             self.out.sync_data()?;
         }

@@ -41,7 +41,7 @@ pub struct Maintenance {
 }
 
 /// Read at most this many chunks of a snapshot ahead of the client.
-const CHUNKS_AHEAD: usize = 32;
+const CHUNKS_AHEAD: usize = 8;
 
 /// `MoveLeader` gives up this long before the client's deadline, so that the client gets the
 /// specific error and not a generic timeout.
