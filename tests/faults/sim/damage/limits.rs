@@ -7,6 +7,7 @@ use std::sync::Arc;
 use quorate_core::repair::progress::Position;
 use quorate_core::wal::SyncMark;
 use quorate_storage::disk::{MemDisk, read_file};
+use quorate_storage::initial_log::FOUNDING_TERM;
 use quorate_storage::ledger_file::LedgerFile;
 use quorate_storage::wal::SYNC_MARK;
 
@@ -80,6 +81,9 @@ pub(crate) fn is_in_ledgers(world: &World, at: usize, log_end: Position) -> bool
     let knows = |peer: &Machine| {
         peer.disk.write_back(&Path::new(DATA_DIR).join("member/witnessed"));
         let ledger = LedgerFile::new(shared(&peer.disk.crash(0)), Path::new(DATA_DIR)).read();
+        // A founder that has synced nothing beyond the initial log restarts as an empty one, and
+        // sets its ledger aside.
+        let ledger = ledger.filter(|ledger| ledger.own.term.0 > FOUNDING_TERM);
         let report = ledger.and_then(|ledger| ledger.reports.get(&id).copied());
         report.is_some_and(|report| !log_end.reaches(report.applied))
     };

@@ -2,6 +2,7 @@
 //! tests/faults/mutants removes the rules to prove this.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,6 +10,8 @@ use engine_api::Table;
 use quorate_core::cluster::storage_version::STORAGE_VERSION;
 use quorate_core::meta::CONSISTENT_INDEX;
 use quorate_core::repair::DamageKind;
+use quorate_core::repair::progress::Position;
+use quorate_core::types::{Index, Term};
 use quorate_proto::etcdserverpb as pb;
 use quorate_sim::client::Client;
 use quorate_sim::damage::inject::{self, Backup, disk};
@@ -16,9 +19,11 @@ use quorate_sim::damage::limits;
 use quorate_sim::damage::script::Ledgers::{self, With, Without};
 use quorate_sim::damage::script::{self, A, B, C, Script};
 use quorate_sim::engine::RowFault;
-use quorate_sim::machine::WAL_DIR;
+use quorate_sim::machine::{DATA_DIR, WAL_DIR};
 use quorate_sim::report::Counts;
 use quorate_sim::world::World;
+use quorate_storage::initial_log::FOUNDING_TERM;
+use quorate_storage::ledger_file::LedgerFile;
 use tokio::time::sleep;
 
 use super::{A_WHILE, log_if_asked, number};
@@ -369,4 +374,20 @@ fn power_may_be_lost_at_every_step_of_a_repair() {
         let tried = (0..).take_while(is_in_repair).count();
         assert!(tried > 40, "only {tried} steps");
     }
+}
+
+/// Such a founder and a wiped one would be a majority of empty founders.
+#[test]
+fn no_member_is_wiped_beside_a_founder_that_has_synced_only_its_initial_log() {
+    live(0, With, async |script| {
+        let world = script.world.clone();
+        script.until("the ledgers know of A", || limits::may_wipe(&world, A)).await;
+        world.crash(B, false);
+        assert!(limits::may_wipe(&world, A));
+        let file = LedgerFile::new(Arc::new(disk(&world, B)), Path::new(DATA_DIR));
+        let mut ledger = file.read().expect("B has a ledger");
+        ledger.own = Position { term: Term(FOUNDING_TERM), index: Index(3) };
+        file.write(&ledger, true).unwrap();
+        assert!(!limits::may_wipe(&world, A));
+    });
 }
