@@ -45,13 +45,15 @@ fn the_refusal_names_the_command_which_waits_for_all_to_stop() {
     needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = put_back().await;
-        cluster.heal();
+        // Unless C answers them, A and B elect a leader, and their logs no longer end as the copies
+        // did.
+        cluster.run_until(C, "serving peer traffic").await;
         for node in [A, B] {
             let command = format!(
                 "`quorate utl accept-rollback {} {BUMP}`",
                 cluster.members[node].data.display()
             );
-            cluster.wait_logged(node, 0, &command).await;
+            cluster.run_until(node, &command).await;
         }
         [A, B].into_iter().for_each(|node| cluster.kill(node));
         let before = files(&cluster.members[A].data);

@@ -86,8 +86,7 @@ fn members_and_etcd_that_made_their_certificates_trust_each_other() {
 
 /// Starts a member that runs `program` with `args`, and a Quorate member that wants to join. With
 /// the arguments `newcomers`, which replace the cluster's, the newcomer must stay out. Without them
-/// it must get in. Returns the logs of the newcomer and of the member from the time before it got
-/// in.
+/// it must get in. Returns the log of the newcomer's refused start, and that of the member.
 fn kept_out(
     deck: &Deck,
     program: Program,
@@ -110,7 +109,6 @@ fn kept_out(
         let own = std::mem::replace(&mut cluster.members[node].args, newcomers);
         let (status, newcomer) = cluster.refused(node).await;
         assert_eq!(status.code(), Some(1), "{newcomer}");
-        let member = cluster.members[0].log_text();
         // Only these arguments have kept the newcomer out.
         cluster.members[node].args = own;
         let revision = client.put("k", "v").await.unwrap();
@@ -123,7 +121,9 @@ fn kept_out(
             }
         })
         .await;
-        (newcomer, member)
+        // A member logs a rejection after it has answered, so only its exit completes the log.
+        cluster.terminate(0).await;
+        (newcomer, cluster.members[0].log_text())
     })
 }
 
