@@ -23,6 +23,9 @@ use crate::progress::TerminalProgress;
 use crate::snapshot::restore::member_plan;
 
 #[derive(Args, Debug)]
+#[command(mut_arg("initial_cluster_token", |token| {
+    token.hide_default_value(true).help("Token of the new cluster (default: the name of the backup's history)")
+}))]
 pub struct RestoreArgs {
     #[command(flatten)]
     backup: BackupArgs,
