@@ -5,14 +5,14 @@ use engine_api::Durability;
 use quorate_core::apply::{Effects, Fatal, StateMachine};
 use quorate_core::mvcc::ValueReader;
 use quorate_core::mvcc::compact::Compaction;
+use quorate_core::policy::batch_rule::BATCH_BYTES;
 use quorate_core::quota::{Quota, Sizes};
 use quorate_proto::raftpb;
 use quorate_storage::offline::backend::NamedEngine;
 use quorate_storage::offline::error::OfflineError;
 
-/// The maximum number of changes and bytes in an engine batch.
-const BATCH_CHANGES: usize = 20_000;
-const BATCH_BYTES: usize = 8 << 20;
+/// The maximum number of changes in an engine batch.
+const BATCH_CHANGES: usize = 10_000;
 /// A commit is made durable each time this many bytes were written, so that the engine can reuse
 /// the space of compacted revisions.
 const DURABLE_BYTES: usize = 256 << 20;
