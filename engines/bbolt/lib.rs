@@ -99,7 +99,7 @@ pub const ABOUT: About = About {
         OptionSpec {
             name: CACHE_BYTES,
             kind: OptionKind::Number { min: 1 << 20, max: usize::MAX as u64, unit: "bytes" },
-            default: "67108864",
+            default: "8388608",
             help: "memory for pages that were read; half as much again for those not yet written",
         },
         OptionSpec {
