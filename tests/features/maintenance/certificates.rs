@@ -32,7 +32,8 @@ fn a_member_that_a_rotation_has_left_out_forbids_every_stop() {
         wait_for_problem(&ports, "", "m0 could not connect to m2 again");
         wait_for_problem(&ports, "", "of m2 for the peer side does not fit its own CA file");
         assert!(metric(&cluster, 2, "quorate_tls_certificate_invalid").await > 0.0);
-        assert!(cluster.members[2].log_text().contains("would refuse a certificate"));
+        // The member sets the gauge before it logs the warning.
+        cluster.wait_logged(2, 0, "would refuse a certificate").await;
         Ctl::start(&cluster, &["ok-to-stop", "m1"]).fails("could not connect").await;
 
         // The old CA expires within a day, but signs no certificate that is in use.
