@@ -24,7 +24,7 @@ use crate::snapshot::restore::member_plan;
 
 #[derive(Args, Debug)]
 #[command(mut_arg("initial_cluster_token", |token| {
-    token.hide_default_value(true).help("Token of the new cluster (default: the name of the backup's history)")
+    token.hide_default_value(true).help("Token of the new cluster (default: the name of its new backup history)")
 }))]
 pub struct RestoreArgs {
     #[command(flatten)]
