@@ -69,7 +69,9 @@ func TestConfigAfterALostQuorum(t *testing.T) {
 			p := c.run(words...)
 			c.SetEndpoints(c.urls[2])
 			c.do(clientv3.OpPut("/config/db", "old"))
-			c.members[2].kill()
+			// A member answers before its own WAL has the write, so a kill could lose the old value.
+			c.members[2].signal(syscall.SIGTERM)
+			eventually(t, "the member's exit", c.members[2].ended)
 			c.SetEndpoints(c.urls[0])
 			c.do(clientv3.OpPut("/config/binary", "\xff"))
 			c.do(clientv3.OpPut("/config/db", "lost"))

@@ -53,6 +53,8 @@ async fn catches_up(cluster: &mut Cluster, recorder: &Recorder, node: Node) {
 /// comes back.
 async fn snapshots_after(cluster: &mut Cluster, entries: usize) -> f64 {
     let away = cluster.follower().await;
+    // Otherwise it would also lack what it has applied ahead of its WAL.
+    cluster.wait_synced(away).await;
     cluster.kill(away);
     let leader = cluster.leader_among(&others(away)).await;
     fill(&cluster.client(leader), entries, 10).await;

@@ -14,6 +14,7 @@ async fn put_back() -> Cluster {
     let mut cluster = filled(3, direct("redb")).await;
     for node in [A, B, C] {
         put(&cluster, node, &format!("before-{node}")).await;
+        cluster.wait_synced(node).await;
         cluster.kill(node);
         faults::keep_copy(&cluster.members[node]);
         if node != C {

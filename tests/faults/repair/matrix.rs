@@ -237,6 +237,7 @@ impl Case {
         // After a kill, only the WAL has these puts.
         subject.put_more().await;
         subject.cluster.wait_serving(B).await;
+        subject.cluster.wait_synced(B).await;
         subject.forget();
     }
 

@@ -97,6 +97,7 @@ fn two_damaged_wals_of_three_need_an_operator() {
     with_own_cluster(async {
         let mut cluster = filled(3, direct("redb")).await;
         for node in [B, C] {
+            cluster.wait_synced(node).await;
             cluster.kill(node);
             flip_entry(&cluster.members[node]);
         }
@@ -161,6 +162,7 @@ fn the_mark_of_an_empty_directory_spoils_no_remedy() {
     needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = filled(3, direct("redb")).await;
+        cluster.wait_synced(C).await;
         [B, C].into_iter().for_each(|node| cluster.kill(node));
         faults::keep_copy(&cluster.members[C]);
         for node in [B, C] {
@@ -210,6 +212,7 @@ fn a_wal_is_repaired_while_one_of_five_is_away_but_not_two() {
     needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = filled(5, direct("redb")).await;
+        cluster.wait_synced(B).await;
         [B, 3, 4].into_iter().for_each(|node| cluster.kill(node));
         flip_entry(&cluster.members[B]);
         cluster.run_until(B, WAITING).await;

@@ -99,6 +99,8 @@ fn the_copy_of_a_running_member_elects_no_leader() {
     needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = three("redb").await;
+        // A copy with only the founding entries would be that of a member that has never run.
+        cluster.wait_synced(B).await;
         cluster.pause(B);
         let copy = copy(&cluster.members[B]);
         cluster.resume(B);
@@ -128,6 +130,9 @@ fn a_ledger_ahead_of_the_wal_is_a_finding_and_stays() {
     with_own_cluster(async {
         let mut cluster = filled(3, options("redb")).await;
         let copy = copy_stopped(&mut cluster, C).await;
+        // C's ledger names only what its WAL has, and that has to be more than the copy has.
+        put(&cluster, C, "later").await;
+        cluster.wait_synced(C).await;
         c_records_progress(&cluster, B).await;
         [A, B, C].into_iter().for_each(|node| cluster.kill(node));
         let later = ledger(&cluster.members[C]);

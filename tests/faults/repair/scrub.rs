@@ -138,6 +138,7 @@ fn a_follower_repairs_its_wal_locally_or_with_the_engine_memory_from_a_peer() {
         {
             let mut cluster = filled(3, options(engine).with(&[OFTEN])).await;
             let node = (cluster.leader().await + 1) % 3;
+            cluster.wait_synced(node).await;
             let member = &cluster.members[node];
             faults::flip_entry(member);
             wait_for(line, || async {

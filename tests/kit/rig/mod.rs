@@ -16,6 +16,7 @@ pub mod failpoints;
 pub mod net;
 pub mod program;
 pub mod secure;
+mod synced;
 
 use std::future::Future;
 use std::sync::{Arc, Mutex};
