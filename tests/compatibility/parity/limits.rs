@@ -28,7 +28,7 @@ use crate::features::limits::Ctl;
 use crate::kit::login::{CHEAP, Session, login, password};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program as Members;
-use crate::kit::rig::{TIMEOUT, wait_for};
+use crate::kit::rig::{TIMEOUT, run, wait_for};
 use crate::kit::scenario::with_own_cluster;
 use crate::kit::server::Api;
 
@@ -60,6 +60,14 @@ async fn forward(
         Ok(response) => response,
         Err(_) => std::future::pending().await,
     }
+}
+
+/// Runs the relay on a thread of its own. The test's thread parses the journals again and again
+/// while it waits, and on a busy machine that leaves too little time to forward all calls.
+fn start_relay(listener: std::net::TcpListener, port: u16, token: String) {
+    listener.set_nonblocking(true).unwrap();
+    let serve = async move { relay(TcpListener::from_std(listener).unwrap(), port, token).await };
+    std::thread::spawn(move || run(serve));
 }
 
 async fn relay(listener: TcpListener, port: u16, token: String) {
@@ -106,7 +114,7 @@ fn programs_carry_on_after_a_block_and_after_a_lost_right() {
     let cells = PROGRAMS.map(cell).into_iter().filter(Cell::prepare);
     let cells = Vec::from_iter(cells);
     with_own_cluster(async {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let relayed = listener.local_addr().unwrap();
         let advertised = format!("--advertise-client-urls=http://{relayed}");
         let options = Options::default().with(&CHEAP).with(&[&advertised]);
@@ -122,7 +130,7 @@ fn programs_carry_on_after_a_block_and_after_a_lost_right() {
             root.grant_role("app", role).await.unwrap();
         }
         let port = std::mem::replace(&mut cluster.members[0].client_port, relayed.port());
-        tokio::spawn(relay(listener, port, login(&api, "app", &password("app")).await.unwrap()));
+        start_relay(listener, port, login(&api, "app", &password("app")).await.unwrap());
         let ctl = Ctl([Ctl::at(port).0, vec!["--user=root:root-secret".to_owned()]].concat());
 
         let markers = observer.write_markers(0);
