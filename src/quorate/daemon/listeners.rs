@@ -26,7 +26,7 @@ pub(super) struct Listeners {
     thread: ArbiterHandle,
     pub(super) workers: Workers,
     failures: Failures,
-    /// Stops accepting, but leaves the connections open.
+    /// Stops accepting, but leaves the connections open. Only the accepting tasks subscribe to it.
     retired: watch::Sender<bool>,
     /// Stops accepting, and closes the connections.
     stopped: watch::Sender<bool>,
@@ -58,7 +58,9 @@ impl Listeners {
                 };
                 tokio::select! {
                     biased;
-                    Err(error) = accepting => drop(failures.send(error)),
+                    ended = accepting => if let Err(error) = ended {
+                        failures.send(error).ok();
+                    },
                     _ = retired.wait_for(|retired| *retired) => {}
                 }
             });
@@ -68,6 +70,12 @@ impl Listeners {
     /// Stops accepting, and signals the connections to close.
     pub(super) fn stop(&self) {
         self.stopped.send_replace(true);
+    }
+
+    /// Waits until the accepting tasks have ended. After [`Self::stop`], each has then removed its
+    /// unix socket, unless another handle keeps that open.
+    pub(super) async fn ended(&self) {
+        self.retired.closed().await;
     }
 
     /// Leaves new connections to the next group of listeners, and closes the open ones gracefully.

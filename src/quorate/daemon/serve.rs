@@ -280,6 +280,8 @@ impl Daemon {
             tracing::warn!("WAL was closed already");
         }
         self.peer_ports.stop();
+        // The accepting tasks share this thread, and have not run if no call above had to wait.
+        tokio::join!(self.client_ports.ended(), self.peer_ports.ended());
         for arbiter in self.arbiters.0.drain(..) {
             arbiter.stop();
         }

@@ -2,11 +2,12 @@
 
 use std::io::{Read, Write};
 use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram, UnixListener, UnixStream};
+use std::os::unix::net::{SocketAddr, UnixDatagram, UnixStream};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
 
 use nix::sys::signal::{Signal, kill};
+use nix::sys::stat::{Mode, SFlag, mknod};
 use nix::unistd::Pid;
 
 use crate::kit::process::{
@@ -247,8 +248,9 @@ fn clients_can_be_listened_for_on_a_unix_socket() {
     let mut setup = Setup::new(&[]);
     let path = setup.temp.path().join("etcd.sock");
     setup.listen = Some(format!("unix://{}", path.display()));
-    // A killed process leaves this socket behind.
-    drop(UnixListener::bind(&path).unwrap());
+    // A killed process leaves such a file behind. A real listener could outlive its drop, in a
+    // process that another test has just forked.
+    mknod(&path, SFlag::S_IFSOCK, Mode::S_IRWXU, 0).unwrap();
     assert!(path.exists());
     let mut daemon = setup.start();
     let line =
@@ -283,6 +285,22 @@ fn clients_can_be_listened_for_on_a_unix_socket() {
     let said = setup.refused();
     assert!(said.contains(&path.display().to_string()), "{said}");
     assert_eq!(std::fs::read_to_string(&path).unwrap(), "mine");
+}
+
+#[test]
+fn a_stop_removes_the_unix_sockets_of_all_ports() {
+    let mut setup = Setup::new(&[]);
+    let paths = ["client", "peer", "metrics"].map(|port| {
+        let path = setup.temp.path().join(port);
+        setup.args.push(format!("--listen-{port}-urls=unix://{}", path.display()));
+        path
+    });
+    let daemon = setup.start();
+    assert!(paths.iter().all(|path| path.exists()));
+    daemon.stop();
+    for path in paths {
+        assert!(!path.exists(), "{} is left", path.display());
+    }
 }
 
 #[test]
