@@ -450,8 +450,8 @@ fn raft_learns_what_a_peer_announces_and_when_its_link_is_down() {
 async fn ask(url: &str, request: &str, body: &[u8]) -> (u16, String, String) {
     let address: SocketAddr = url.strip_prefix("http://").unwrap().parse().unwrap();
     let mut stream = TcpStream::connect(address).await.unwrap();
-    stream.write_all(request.as_bytes()).await.unwrap();
-    stream.write_all(body).await.unwrap();
+    // A pause between two writes could exceed the read timeout of the node.
+    stream.write_all(&[request.as_bytes(), body].concat()).await.unwrap();
     let mut answer = Vec::new();
     let read = async {
         while stream.read_buf(&mut answer).await.unwrap() > 0 {

@@ -209,12 +209,14 @@ impl Daemon {
     }
 
     pub fn wait_logged(&mut self, message: &str) -> Value {
-        wait_for(message, || match self.logged(message) {
-            Some(line) => Ok(line),
-            None => match self.child.ended() {
-                Some(status) => panic!("{status} before {message:?}: {}", self.log_text()),
-                None => Err(self.log_text()),
-            },
+        wait_for(message, || {
+            // The last lines of a process that has ended may still be in the pipe.
+            let ended = self.child.ended().map(|_| self.child.join());
+            match (self.logged(message), ended) {
+                (Some(line), _) => Ok(line),
+                (None, Some(status)) => panic!("{status} before {message:?}: {}", self.log_text()),
+                (None, None) => Err(self.log_text()),
+            }
         })
     }
 

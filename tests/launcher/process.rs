@@ -11,6 +11,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 
 use crate::{POLL, TIMEOUT, wait_for};
@@ -125,6 +126,15 @@ impl Process {
     pub fn signal(&self, signal: Signal) {
         assert_eq!(self.status, None, "the process has ended before {signal}: {}", self.log());
         kill(Pid::from_raw(self.id().cast_signed()), signal).unwrap();
+    }
+
+    /// Sends SIGSTOP, and waits until all threads have stopped. They run on until one of them has
+    /// been scheduled to take the signal.
+    pub fn pause(&self) {
+        self.signal(Signal::SIGSTOP);
+        let pid = Id::Pid(Pid::from_raw(self.id().cast_signed()));
+        // With WNOWAIT, the exit status of a process that has ended stays for `ended`.
+        waitid(pid, WaitPidFlag::WSTOPPED | WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT).unwrap();
     }
 
     /// Returns the exit status if the process has ended.

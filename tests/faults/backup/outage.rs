@@ -53,6 +53,8 @@ fn an_absent_directory_is_bridged_up_to_the_bound_and_then_leaves_a_gap() {
         wait_until(&cluster, "uploaded_bytes_total", |bytes| bytes > 0.0).await;
         let taken = wait_until(&cluster, "last_snapshot_timestamp_seconds", |at| at > 1e9).await;
         wait_until(&cluster, "unshipped_age_seconds", |age| age == 0.0).await;
+        // An upload that is under way would create the directory again.
+        store.wait_for_history("the first check", |it| !it["check"].is_null()).await;
 
         unmount();
         assert_serves(&cluster).await;

@@ -194,6 +194,8 @@ fn retention_keeps_the_chain_and_what_is_not_its_own() {
         let client = cluster.client(0);
         let history = store.wait_for(write(&client, 5).await).await;
         let (own, first) = (id(&history), number(&history["first"]["revision"]));
+        // The history may have begun after those writes, and then has no segment yet.
+        store.wait_for(write(&client, 1).await).await;
         let strangers = ["../notes", "notes", "log/0001.bak", "snapshots/mine.db", "parts/1-2-3"];
         let strangers = strangers.map(|name| store.root().join(own).join(name));
         for path in &strangers {

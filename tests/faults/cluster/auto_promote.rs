@@ -36,7 +36,12 @@ async fn promotes_itself(leader: Program, with_auth: bool) {
             }
         })
         .await;
-        assert_eq!(metric(&cluster, learner, "etcd_server_is_learner").await, 1.0);
+        // The monitor sets the gauge, and starts only after the member is ready.
+        wait_for("the gauge of a learner", async || {
+            let is_learner = metric(&cluster, learner, "etcd_server_is_learner").await;
+            (is_learner == 1.0).then_some(()).ok_or(format!("it is {is_learner}"))
+        })
+        .await;
         cluster.terminate(learner).await;
     }
     cluster.members[learner].args.push("--auto-promote".to_owned());

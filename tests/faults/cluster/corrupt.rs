@@ -229,7 +229,8 @@ fn a_changed_value_is_found_by_comparing_compactions() {
         let leader = cluster.leader().await;
         let client = cluster.client(leader);
         client.compact(12).await.unwrap();
-        logs_again(&cluster, leader, COMPACTION_AGREED, 1).await;
+        // A compaction is reported only once, perhaps before the reply has arrived.
+        cluster.wait_logged(leader, 0, COMPACTION_AGREED).await;
 
         let damaged = cluster.follower().await;
         let id = cluster.id(damaged).await;

@@ -158,10 +158,10 @@ impl Stage {
     /// etcd 3.4 answers a change of the members before its raft counts it as applied, and drops the
     /// next change until then. A linearizable read waits for that.
     async fn finish_last_change(&self) {
-        let running = self.cluster.running();
         // A member that is left alone can neither read nor change the members.
-        if running.len() > 1 {
-            self.cluster.client(running[0]).revision().await.unwrap();
+        if self.cluster.running().len() > 1 {
+            // It is the leader that drops a change.
+            self.cluster.client(self.cluster.leader().await).revision().await.unwrap();
         }
     }
 

@@ -69,7 +69,12 @@ fn each_member_lifts_its_own_alarm() {
             no_alarms_at(&cluster, &[0, 1, 2]).await;
             for (node, before) in before.into_iter().enumerate() {
                 let own = raised.contains(&cluster.id(node).await);
-                assert_eq!(lifted(&cluster, node) > before, own, "member {node} of {raised:?}");
+                // Another thread writes the line, perhaps after the alarm is gone.
+                wait_for("a line exactly where an alarm was raised", async || {
+                    let has_logged = lifted(&cluster, node) > before;
+                    (has_logged == own).then_some(()).ok_or(format!("member {node} of {raised:?}"))
+                })
+                .await;
             }
             for node in 0..3 {
                 cluster.client(node).put("small", "again").await.unwrap();

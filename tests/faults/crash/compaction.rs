@@ -51,7 +51,12 @@ fn deleted(cluster: &Cluster) -> u64 {
 }
 
 async fn interrupt_compactions(engine: &str) {
-    let flags = [&format!("--engine={engine}"), "--compaction-batch-limit=64"];
+    // Slices that wait for a timed commit do nothing, but the failpoint would count them.
+    let flags = [
+        &format!("--engine={engine}"),
+        "--compaction-batch-limit=64",
+        "--backend-batch-interval=1h",
+    ];
     let mut cluster = Cluster::start(Program::Quorate, 1, Options::default().with(&flags)).await;
     let judge = Member::start(Kind::judge()).await;
     let (mut etcd, mut random) = (judge.api(), Random::new(1));
@@ -69,6 +74,8 @@ async fn interrupt_compactions(engine: &str) {
         let snapshot = etcd.maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap();
         let expected = revisions(snapshot.into_inner()).await;
 
+        // This call commits the revisions to the engine.
+        client.maintenance.hash(pb::HashRequest {}).await.unwrap();
         let (deletes, logged) = (deleted(&cluster) + deletes, cluster.members[0].log_text().len());
         cluster.fail(0, "compactAfterCommitBatch", &format!("{slices}*off->sleep(600000)")).await;
         client.compact(at).await.unwrap();

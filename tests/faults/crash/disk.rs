@@ -127,10 +127,11 @@ fn a_leader_whose_disk_hangs_is_replaced_and_comes_back() {
         cluster.fail_no_more(old, "walBeforeSync").await;
         cluster.wait_serving(old).await;
         recorder.progress(60).await;
+        // The next tick of raft sets the gauge, and then logs this.
+        cluster.wait_logged(old, 0, "answers again").await;
         assert_eq!(metric(cluster, old, "quorate_disk_stalled").await, 0.0);
         assert_eq!(metric(cluster, old, "quorate_disk_stalls_total").await, 1.0);
-        let log = cluster.members[old].log_text();
-        assert!(log.contains("does not answer") && log.contains("answers again"));
+        assert!(cluster.members[old].log_text().contains("does not answer"));
         reader.abort();
         println!("the longest read over another member took {:?}", longest.get());
         let paused = pauses.total();

@@ -348,13 +348,17 @@ fn after_some_traffic_every_metric_is_there_and_a_prometheus_reads_it() {
     assert_eq!(daemon.http("/readyz").status, 200);
     assert_eq!(daemon.http("/health").status, 200);
 
-    // Metrics that are measured once a second may be a second old.
-    let families = wait_for("the size in use and the events", || {
+    // Some metrics are measured once a second, and no reply waits for those of leases.
+    let families = wait_for("the late metrics", || {
         let page = daemon.http("/metrics");
         assert_eq!(page.status, 200);
         assert_eq!(page.headers["content-type"], "text/plain; version=0.0.4; charset=utf-8");
         let families = parse(&page.body);
-        let late = ["etcd_mvcc_db_total_size_in_use_in_bytes", "etcd_debugging_mvcc_events_total"];
+        let late = [
+            "etcd_mvcc_db_total_size_in_use_in_bytes",
+            "etcd_debugging_mvcc_events_total",
+            "etcd_debugging_lease_revoked_total",
+        ];
         let shown = late.iter().all(|name| families[*name].samples[""] > 0.0);
         if shown { Ok(families) } else { Err(page.body) }
     });

@@ -286,7 +286,8 @@ impl Case {
         // Only a peer can tell of a rollback.
         subject.cluster.wait_serving(B).await;
         let verdict = if code == Some(0) { "in order" } else { "damaged" };
-        if subject.repaired_in().is_none() {
+        // A repaired member answers a moment before it logs that it is ready.
+        if !subject.log().contains(super::REPAIRED) {
             assert!(
                 matches!(expected, Expected::RightData | Expected::NoRepair),
                 "it is not detected"

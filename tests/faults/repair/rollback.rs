@@ -49,11 +49,15 @@ fn ledger(member: &Member) -> ProgressLedger {
 
 /// Has `node` apply a put, and waits until the disk of C shows that.
 pub async fn c_records_progress(cluster: &Cluster, node: Node) {
+    records_progress(cluster, C, node).await;
+}
+
+async fn records_progress(cluster: &Cluster, keeper: Node, node: Node) {
     let (client, id) = (cluster.client(node), MemberId(cluster.id(node).await));
     wait_for("a put", || async { client.put("seen", "").await.map_err(|e| e.to_string()) }).await;
     let applied = client.status().await.unwrap().raft_applied_index;
     wait_for("a report", || async {
-        let ledger = ledger(&cluster.members[C]);
+        let ledger = ledger(&cluster.members[keeper]);
         let known = ledger.reports.get(&id).is_some_and(|it| it.applied.index.0 >= applied);
         known.then_some(()).ok_or(format!("{ledger:?}"))
     })
@@ -89,6 +93,8 @@ fn the_copy_of_a_stopped_member_elects_no_leader() {
     with_own_cluster(async {
         let mut cluster = three("redb").await;
         let copy = copy_stopped(&mut cluster, B).await;
+        // B reports only synced entries, here to the last exchange of C.
+        cluster.wait_synced(B).await;
         cluster.terminate(C).await;
         b_waits_for_a(&mut cluster, &copy).await;
     });
@@ -207,7 +213,11 @@ fn a_heartbeat_of_etcd_shows_a_rollback_without_a_ledger() {
         let mut cluster = Cluster::start(Program::Quorate, 3, options).await;
         cluster.let_lead(A).await;
         let copy = copy_stopped(&mut cluster, B).await;
+        // Without C, each commit needs the acknowledgement of B.
+        cluster.kill(C);
         fill(&cluster).await;
+        cluster.run(C);
+        cluster.wait_serving(C).await;
         cluster.kill(B);
         roll_back(&cluster.members[B], &copy);
         cluster.run_until(B, "is beyond the last entry").await;
@@ -223,7 +233,10 @@ fn a_post_with_a_report_shows_a_rollback_only_to_its_receiver() {
     with_own_cluster(async {
         let mut cluster = three("redb").await;
         let copy = copy_stopped(&mut cluster, B).await;
-        c_records_progress(&cluster, B).await;
+        // The POST comes from the leader, which may be either peer.
+        for keeper in [A, C] {
+            records_progress(&cluster, keeper, B).await;
+        }
         let to = format!("x-raft-to: {:x}", cluster.id(B).await);
         cluster.kill(B);
         let address = ("127.0.0.1", cluster.members[B].peer_port);

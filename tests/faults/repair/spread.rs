@@ -60,6 +60,7 @@ async fn lose_puts(subject: &mut Subject, case: Case) {
         restart_with(&mut subject.cluster, B, |_| ()).await;
         subject.cluster.let_lead(B).await;
         all_agree(&subject.cluster).await;
+        super::rollback::c_records_progress(&subject.cluster, B).await;
     }
     subject.cluster.terminate(C).await;
     subject.put_more().await;

@@ -113,7 +113,7 @@ async fn beside(release: &str) {
     let mut rehearsal = Rehearsal::start(&cluster, &args);
     rehearsal.wait_for_copy();
     // So all of the following falls into the rehearsal, however slow the machine is.
-    rehearsal.process.signal(Signal::SIGSTOP);
+    rehearsal.process.pause();
     root(&format!("lease revoke {lease}"));
     root(&format!("put leased 2 --lease {}", grant()));
     for line in
@@ -185,7 +185,7 @@ fn beneath_an_api_server_with_mtls_and_a_manifest() {
         let rehearsal =
             Rehearsal::start(&cluster, &Vec::from_iter(args.iter().map(String::as_str)));
         rehearsal.wait_for_copy();
-        rehearsal.process.signal(Signal::SIGSTOP);
+        rehearsal.process.pause();
         for n in 0..20 {
             let namespace = json!({"metadata": {"name": format!("n{n}")}});
             api.ok("POST", "/api/v1/namespaces", Some(&namespace)).await;
@@ -441,7 +441,7 @@ fn the_snapshot_is_given_up_before_etcd_reaches_its_quota() {
         let rehearsal =
             Rehearsal::start(&cluster, &[&endpoints(&cluster.client_ports()), "--write-rate=1"]);
         rehearsal.wait_for_copy();
-        rehearsal.process.signal(Signal::SIGSTOP);
+        rehearsal.process.pause();
         grow_to(45_000_000).await;
         rehearsal.process.signal(Signal::SIGCONT);
         assert_step(&rehearsal.report("failed"), "data", "failed", "towards its quota");

@@ -49,8 +49,11 @@ fn followers_pass_leases_and_promotions_on_to_the_leader() {
         .await;
         cluster.wait_serving(learner).await;
         // The version that they decided on was asked over TLS, too.
-        let status = cluster.client(learner).status().await.unwrap();
-        assert!(!status.storage_version.is_empty(), "{status:?}");
+        wait_for("the cluster version", || async {
+            let status = cluster.client(learner).status().await.map_err(|it| it.to_string())?;
+            if status.storage_version.is_empty() { Err(format!("{status:?}")) } else { Ok(()) }
+        })
+        .await;
     });
 }
 
@@ -78,8 +81,7 @@ fn a_member_that_is_far_behind_is_sent_a_snapshot() {
         cluster.run(behind);
         cluster.wait_serving(behind).await;
         cluster.equal_hashes(&[0, 1, 2], revision).await;
-        let log = cluster.members[behind].log_text();
-        assert!(log.contains("received and saved database snapshot"), "{log}");
+        cluster.wait_logged(behind, 0, "received and saved database snapshot").await;
         wait_for("all members to be compared", || async {
             let leader = cluster.leader().await;
             let log = cluster.members[leader].log_text();

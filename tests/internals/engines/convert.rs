@@ -458,7 +458,7 @@ fn a_full_disk_is_told_and_leaves_the_target_as_it_was() {
             }
             // The conversion is stopped until the disk is full.
             if running.ended().is_none() {
-                running.signal(Signal::SIGSTOP);
+                running.pause();
             }
             let full = std::io::copy(
                 &mut std::io::repeat(1),

@@ -341,7 +341,7 @@ impl Cluster {
 
     /// SIGSTOP: it stands still, its connections stay.
     pub fn pause(&mut self, node: Node) {
-        self.members[node].process.as_ref().expect("it runs").signal(Signal::SIGSTOP);
+        self.members[node].process.as_ref().expect("it runs").pause();
         self.members[node].paused = true;
     }
 

@@ -388,6 +388,8 @@ fn the_log_names_who_was_denied() {
             assert_eq!(stranger.put("a/1", "v").await, Err(denied.clone()));
             assert_eq!(alice.get("b").await, Err(denied.clone()));
         }
+        // Another thread writes the lines, in order.
+        ours.wait_logged(0, 0, r#""user-from":"token""#).await;
         let log = ours.members[0].log_text();
         let lines = log.lines().filter(|line| line.contains("\"permission denied\""));
         let lines: Vec<serde_json::Value> =
