@@ -47,7 +47,7 @@ fn is_crate(folder: &Path) -> bool {
 }
 
 /// The source folders of all crates below `folder`.
-fn crates(folder: &Path, found: &mut Vec<PathBuf>) {
+pub(super) fn crates(folder: &Path, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(folder).expect("a folder") {
         let path = entry.expect("an entry").path();
         if path.is_dir() && !path.ends_with("target") && !path.ends_with("node_modules") {
