@@ -6,12 +6,21 @@ use super::compare::peer_status;
 use super::corrupt::logged;
 use crate::kit::login::secure;
 use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
 use crate::kit::rig::wait_for;
 use crate::kit::scenario::{fill, metric, with_own_cluster};
 use crate::kit::server::Api;
 
 const READY: &str = "ready to serve client requests";
+
+async fn wait_is_learner(cluster: &Cluster, node: Node, wanted: f64) {
+    wait_for("the gauge of learners", async || {
+        let is_learner = metric(cluster, node, "etcd_server_is_learner").await;
+        (is_learner == wanted).then_some(()).ok_or(format!("it is {is_learner}, not {wanted}"))
+    })
+    .await;
+}
 
 async fn promotes_itself(leader: Program, with_auth: bool) {
     let options = Options { own_programs: vec![leader, Program::Quorate], ..Options::default() };
@@ -37,20 +46,12 @@ async fn promotes_itself(leader: Program, with_auth: bool) {
         })
         .await;
         // The monitor sets the gauge, and starts only after the member is ready.
-        wait_for("the gauge of a learner", async || {
-            let is_learner = metric(&cluster, learner, "etcd_server_is_learner").await;
-            (is_learner == 1.0).then_some(()).ok_or(format!("it is {is_learner}"))
-        })
-        .await;
+        wait_is_learner(&cluster, learner, 1.0).await;
         cluster.terminate(learner).await;
     }
     cluster.members[learner].args.push("--auto-promote".to_owned());
     cluster.run_until(learner, "promoted this learner to a voter").await;
-    wait_for("a voter", async || {
-        let is_learner = metric(&cluster, learner, "etcd_server_is_learner").await;
-        (is_learner == 0.0).then_some(()).ok_or("it is a learner".to_owned())
-    })
-    .await;
+    wait_is_learner(&cluster, learner, 0.0).await;
 
     // The flag means nothing to a voter.
     cluster.terminate(learner).await;
