@@ -9,7 +9,7 @@ use std::fs;
 use std::path::Path;
 
 /// Folders whose text is looked at, besides the pages and manifests at the root.
-const FOLDERS: [&str; 9] =
+pub(super) const FOLDERS: [&str; 9] =
     ["benches", "config", "deploy", "docs", "engines", "examples", "scripts", "src", "tests"];
 /// This file: its examples are wrong on purpose.
 const OWN: &str = "tests/project/lints/citations.rs";

@@ -7,7 +7,10 @@ use std::path::Path;
 #[test]
 fn only_the_root_package_has_a_binary() {
     let mut crates = Vec::new();
-    super::layers::crates(Path::new(env!("CARGO_MANIFEST_DIR")), &mut crates);
+    // Other folders may hold crates that are not the project's, such as a `CARGO_HOME`.
+    for folder in super::citations::FOLDERS {
+        super::layers::crates(&Path::new(env!("CARGO_MANIFEST_DIR")).join(folder), &mut crates);
+    }
     assert!(crates.iter().any(|folder| folder.ends_with("parity/programs/rust")), "{crates:?}");
     crates.retain(|folder| {
         let manifest = fs::read_to_string(folder.join("Cargo.toml")).expect("a manifest");
