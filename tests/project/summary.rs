@@ -11,7 +11,10 @@ const CHILD: &str = "project::summary::child";
 #[ignore = "started by the other tests of this file"]
 fn child() {
     match std::env::var("SUMMARY_CHILD").as_deref() {
-        Ok("fails") => panic!("it fails"),
+        Ok("fails") => {
+            (1..=20).for_each(|n| println!("line {n}"));
+            panic!("it fails")
+        }
         Ok("crashes") => std::process::exit(3),
         Ok("misses") => needs::require!(Program("sh"), Program("no-such-program")),
         Ok("is forbidden") => return needs::forbidden("no mounts"),
@@ -60,6 +63,8 @@ fn a_failure_comes_with_the_command_that_repeats_it() {
     let (passes, text) = summary("fails", &[CHILD], &[]);
     assert!(!passes && text.starts_with("Tests: 0 passed, 1 failed"), "{text}");
     assert!(text.contains("\n  | it fails\n"), "{text}");
+    assert!(text.contains("\n  | line 19\n  | line 20\n  | thread "), "{text}");
+    assert!(text.contains("| line 13\n") && !text.contains("| line 12\n"), "{text}");
     assert!(text.contains(&format!("\n  cargo test --test core -- --exact {CHILD}  #")), "{text}");
     let (passes, text) = summary("crashes", &[CHILD], &[]);
     assert!(!passes && text.ends_with("--test core  # quorate ended with status 3"), "{text}");

@@ -240,6 +240,7 @@ pub fn run<R: Row>(rows: &[R]) {
             table += &format!("| {row} | {} |\n", cells.join(" | "));
         }
     }
+    let failed: Vec<_> = table.lines().filter(|row| row.contains(FAILED)).collect();
     println!("{table}");
-    assert!(!table.contains(FAILED));
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
 }
