@@ -6,6 +6,8 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -185,6 +187,7 @@ impl Recorder {
         let watcher = Watcher {
             log,
             client: self.client(cluster, node),
+            is_etcd: cluster.members[node].is_etcd.clone(),
             random: Random::new(self.load.seed ^ (log as u64 + 1)),
             started: self.started,
             record: self.record.clone(),
@@ -247,10 +250,10 @@ impl Recorder {
             Ok(summary) => return summary,
             Err(violations) => violations,
         };
-        for violation in violations.iter().take(VIOLATIONS_SHOWN) {
-            println!("VIOLATION {violation}");
-        }
-        panic!("{} violations, seed {seed}", violations.len());
+        // The summary of a run quotes only the panic, so the violations have to be part of it.
+        let shown: Vec<_> =
+            violations.iter().take(VIOLATIONS_SHOWN).map(ToString::to_string).collect();
+        panic!("{} violations, seed {seed}:\n{}", violations.len(), shown.join("\n"));
     }
 
     /// Like [`Recorder::verify`], but returns the violations.
@@ -523,10 +526,19 @@ fn plausible(status: &Status) -> bool {
     }
 }
 
+/// Whether an event changes or deletes a key, but does not have the key's previous version.
+fn lacks_prev_kv(response: &pb::WatchResponse) -> bool {
+    response.events.iter().any(|event| {
+        let (_, kv) = pair(event.kv.as_ref().expect("an event has a key"));
+        kv.version != 1 && event.prev_kv.is_none()
+    })
+}
+
 /// Follows one member's changes, over broken connections and some that it breaks itself.
 struct Watcher {
     log: usize,
     client: Client,
+    is_etcd: Arc<AtomicBool>,
     random: Random,
     started: Instant,
     record: Rc<RefCell<Record>>,
@@ -553,6 +565,7 @@ impl Watcher {
     /// events.
     async fn follow(&mut self) {
         let Ok(mut watching) = self.client.watch_all(self.last() + 1).await else { return };
+        let is_etcd = self.is_etcd.load(Ordering::Relaxed);
         let long_enough = Duration::from_millis(500 + self.random.below(6000));
         // After this time, a new connection continues at the same revision.
         let over = tokio::time::sleep(long_enough);
@@ -563,6 +576,9 @@ impl Watcher {
                 // The watcher may have got all events already.
                 _ = self.end.changed() => {}
                 response = watching.responses.message() => match response {
+                    // etcd starts a watcher before it notes that `prev_kv` is wanted, so the first
+                    // events can lack it. The next connection gets them again, and is judged.
+                    Ok(Some(response)) if is_etcd && lacks_prev_kv(&response) => return,
                     Ok(Some(response)) if !response.canceled => self.take(&response),
                     _ => return,
                 },
@@ -583,5 +599,76 @@ impl Watcher {
             let told = Told { received: now(self.started), events };
             self.record.borrow_mut().watches[self.log].told.push(told);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::AtomicUsize;
+
+    use quorate_proto::KeyValue;
+    use quorate_proto::mvccpb::Event;
+    use tonic::transport::server::{Server, TcpIncoming};
+
+    use super::*;
+    use crate::kit::rig;
+
+    /// Sends one change of a key on each stream. On the first stream, it lacks `prev_kv`.
+    struct LatePrevKv {
+        streams: AtomicUsize,
+    }
+
+    #[tonic::async_trait]
+    impl pb::watch_server::Watch for LatePrevKv {
+        type WatchStream =
+            tokio_stream::Iter<std::array::IntoIter<Result<pb::WatchResponse, Status>, 2>>;
+
+        async fn watch(
+            &self,
+            _: tonic::Request<tonic::Streaming<pb::WatchRequest>>,
+        ) -> Result<tonic::Response<Self::WatchStream>, Status> {
+            let version = |version| {
+                let pair =
+                    KeyValue { key: "a".into(), version, mod_revision: 2, ..Default::default() };
+                Some((&pair).into())
+            };
+            let is_first = self.streams.fetch_add(1, Ordering::Relaxed) == 0;
+            let prev_kv = version(1).filter(|_| !is_first);
+            let events = vec![Event { kv: version(2), prev_kv, ..Default::default() }];
+            let created = pb::WatchResponse { created: true, ..Default::default() };
+            let changed = pb::WatchResponse { events, ..Default::default() };
+            Ok(tonic::Response::new(tokio_stream::iter([Ok(created), Ok(changed)])))
+        }
+    }
+
+    /// The changes that a watcher of [`LatePrevKv`] records.
+    async fn recorded(is_etcd: bool) -> Vec<Change> {
+        let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let port = incoming.local_addr().unwrap().port();
+        let service = pb::watch_server::WatchServer::new(LatePrevKv { streams: 0.into() });
+        tokio::spawn(Server::builder().serve_with_incoming(service, incoming));
+        let watches = vec![Log::default()];
+        let record = Rc::new(RefCell::new(Record { watches, ..Record::default() }));
+        let (_last, end) = watch::channel(Some(2));
+        let watcher = Watcher {
+            log: 0,
+            client: Client::new(port, TIMEOUT, None),
+            is_etcd: Arc::new(is_etcd.into()),
+            random: Random::new(1),
+            started: Instant::now(),
+            record: record.clone(),
+            end,
+        };
+        tokio::time::timeout(TIMEOUT, watcher.run()).await.expect("the watcher gets revision 2");
+        let told = record.take().watches.remove(0).told;
+        told.into_iter().flat_map(|told| told.events).map(|(_, change)| change).collect()
+    }
+
+    #[test]
+    fn only_etcd_is_asked_again_for_an_event_without_prev_kv() {
+        rig::run(async {
+            assert!(matches!(recorded(true).await[..], [Change { before: Some(_), .. }]));
+            assert!(matches!(recorded(false).await[..], [Change { before: None, .. }]));
+        });
     }
 }

@@ -316,11 +316,15 @@ impl Pair {
         for at in 0..self.world.watchers.len() {
             let Watcher { stream, id, from, past, .. } = self.world.watchers[at];
             let count = self.world.watched(&self.world.watchers[at].request, from);
-            let (ours, theirs) = tokio::join!(
+            let (ours, mut theirs) = tokio::join!(
                 self.ours.watched(stream, id, count),
                 self.theirs.watched(stream, id, count)
             );
             let ours = ours.map(|told| if past { flat(told) } else { told });
+            if let (Ok([ours]), Ok([first, ..])) = (ours.as_deref(), theirs.as_deref_mut()) {
+                let (other, watcher) = (self.setting.kinds[1], &self.world.watchers[at]);
+                rules::rewrite_first_events(other, watcher, &self.world, ours, first);
+            }
             let theirs = theirs.map(|told| if past { flat(told) } else { told });
             let watcher = &mut self.world.watchers[at];
             if ours != theirs || ours.is_err() {

@@ -10,10 +10,11 @@ use quorate_proto::etcdserverpb::request_op::Request as Op;
 use tonic::Code;
 
 use crate::compatibility::differential::call::{Answer, Call, Reply};
+use crate::compatibility::differential::side::event_revision;
 use crate::compatibility::differential::step::{Act, ROOT, Step, Who};
-use crate::compatibility::differential::world::World;
+use crate::compatibility::differential::world::{Watcher, World};
 use crate::kit::login::REVOKE_FIRST;
-use crate::kit::server::{Kind, error};
+use crate::kit::server::{Kind, error, kv};
 
 /// The members that get a call, and the treatment of the answer.
 #[allow(clippy::large_enum_variant, reason = "one at a time, and it is moved once")]
@@ -32,9 +33,12 @@ pub enum Rule {
     /// Both members get the call. The function turns etcd's answer into that of the program under
     /// test, and returns whether it changed anything.
     Mend(fn(&Step, &World, &mut Answer) -> bool),
+    /// Like `Mend`, for the first response of a watcher that starts in the past. The function also
+    /// gets the events of the program under test.
+    MendFirst(fn(&Watcher, &World, &pb::WatchResponse, &mut pb::WatchResponse) -> bool),
 }
 
-use Rule::{Alone, Mend, Neither};
+use Rule::{Alone, Mend, MendFirst, Neither};
 
 /// Rules, and the reason of each.
 pub type Rules = &'static [(&'static str, Rule)];
@@ -65,6 +69,10 @@ const RULES: Rules = &[
     ),
     ("a new etcd goes on with storage version 3.5.0 for some seconds", Mend(storage_version)),
     ("a grant may leave a wider permission for its range in force", Alone(leaves_wider)),
+    (
+        "in a rare race, a watcher sends past events before it is noted that `prev_kv` is wanted",
+        MendFirst(late_prev_kv),
+    ),
 ];
 
 /// The rules for a comparison with `other`.
@@ -93,7 +101,7 @@ pub fn treatment(other: Kind, step: &Step, world: &World) -> Treatment {
                 Some(answer) => Treatment::Alone(answer),
                 None => continue,
             },
-            Neither(_) | Mend(_) => continue,
+            Neither(_) | Mend(_) | MendFirst(_) => continue,
         };
         is_needed(reason);
         return treatment;
@@ -112,12 +120,50 @@ pub fn rewrite(other: Kind, step: &Step, world: &World, answer: &mut Answer) {
     }
 }
 
+/// Turns the next response of a watcher of `other` into the beginning of `ours`.
+pub fn rewrite_first_events(
+    other: Kind,
+    watcher: &Watcher,
+    world: &World,
+    ours: &pb::WatchResponse,
+    theirs: &mut pb::WatchResponse,
+) {
+    for (reason, rule) in rules(other).filter(|_| watcher.past && !watcher.told) {
+        if let MendFirst(rewrite) = rule
+            && rewrite(watcher, world, ours, theirs)
+        {
+            is_needed(reason);
+        }
+    }
+}
+
 /// A stream that is asked how far it is answers only if it has watchers, and all of them have
 /// begun.
 pub fn progress_is_told(world: &World, stream: usize) -> bool {
     let mut watchers = world.watchers.iter().filter(|watcher| watcher.stream == stream).peekable();
     watchers.peek().is_some()
         && watchers.all(|watcher| watcher.request.start_revision <= world.revision)
+}
+
+/// The race leaves a whole response without previous versions, so any other gap is a difference.
+fn late_prev_kv(
+    watcher: &Watcher,
+    world: &World,
+    ours: &pb::WatchResponse,
+    theirs: &mut pb::WatchResponse,
+) -> bool {
+    if !watcher.request.prev_kv || theirs.events.iter().any(|event| event.prev_kv.is_some()) {
+        return false;
+    }
+    let mut differs = false;
+    for (event, own) in theirs.events.iter_mut().zip(&ours.events) {
+        let is_created = event.kv.as_ref().is_some_and(|pair| kv(pair).version == 1);
+        if !is_created && event_revision(event) > world.compacted {
+            event.prev_kv.clone_from(&own.prev_kv);
+            differs = true;
+        }
+    }
+    differs
 }
 
 fn alarm_text(_: &Step, _: &World, answer: &mut Answer) -> bool {

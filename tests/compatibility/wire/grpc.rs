@@ -468,14 +468,13 @@ async fn fragments() {
         let in_parts = pb::WatchCreateRequest { fragment: true, prev_kv: true, ..all() };
         let mut parted = vec![api.watching()];
         parted[0].created(in_parts.clone()).await;
-        let last = revision(api.txn(vec![], puts(), vec![]).await.unwrap().header);
-        let request = pb::WatchCreateRequest { start_revision: last, prev_kv: true, ..all() };
         let mut whole = api.watching();
-        whole.created(request).await;
+        whole.created(pb::WatchCreateRequest { prev_kv: true, ..all() }).await;
+        let last = revision(api.txn(vec![], puts(), vec![]).await.unwrap().header);
         let response = whole.next().await;
         assert_eq!((response.events.len(), response.fragment), (4, false), "{kind:?}");
         assert!(response.encoded_len() > 2_097_152);
-        // etcd may send past events before it has noted that the client wants fragments.
+        // etcd may send past events before it has noted `fragment` and `prev_kv`.
         if matches!(kind, Kind::Memory) {
             let mut past = api.watching();
             past.created(pb::WatchCreateRequest { start_revision: last, ..in_parts }).await;

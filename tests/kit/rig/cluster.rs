@@ -4,6 +4,8 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
@@ -123,6 +125,8 @@ pub struct Member {
     pub initial_cluster: String,
     process: Option<Process>,
     paused: bool,
+    /// Whether the latest process is etcd. Watchers share this, because they outlive processes.
+    pub is_etcd: Arc<AtomicBool>,
 }
 
 impl Member {
@@ -217,6 +221,7 @@ impl Cluster {
             initial_cluster: String::new(),
             process: None,
             paused: false,
+            is_etcd: Arc::default(),
         });
         node
     }
@@ -274,6 +279,8 @@ impl Cluster {
     pub fn run(&mut self, node: Node) {
         assert!(self.members[node].process.is_none(), "member {node} runs");
         let (command, log) = (self.command(node), self.members[node].log());
+        let is_etcd = Path::new(command.get_program()).ends_with("etcd");
+        self.members[node].is_etcd.store(is_etcd, Ordering::Relaxed);
         let process = self.net.starts(node, || Process::spawn(command, &log), Process::id);
         self.members[node].process = Some(process);
     }
