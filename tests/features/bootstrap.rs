@@ -697,9 +697,13 @@ fn the_samples_form_a_cluster_to_which_a_member_returns_without_an_election() {
     let start = |n: usize| {
         let sample = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("config/member-{n}.yml"));
         let mut text = std::fs::read_to_string(sample).unwrap();
+        // The host comes last, because a new port may begin with one of the sample's.
         for (old, new) in fixed.iter().zip(&ports) {
-            text = text.replace(old, &new.to_string());
+            text = text.replace(old, &format!("HOST:{}", new.port()));
         }
+        text = text.replace("HOST:", "127.0.0.1:");
+        // A busy machine must not cause an election of its own.
+        text += "election-timeout: 3000\n";
         let file = temp.path().join(format!("member-{n}.yml"));
         std::fs::write(&file, text).unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));

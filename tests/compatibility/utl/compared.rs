@@ -37,7 +37,11 @@ fn both(etcdutl: &Path, backup: &Path, dir: &Path, args: &[&str]) {
         if let Some(part) = copied {
             copy_dir(&dir.join(part), &copy.join(part));
         }
-        let named = |arg: &&str| arg.replace("FILE", str(&file)).replace("DIR", str(&copy));
+        // A random path may contain either word, so there is only one replacement.
+        let named = |arg: &&str| match *arg {
+            "FILE" => str(&file).to_owned(),
+            arg => arg.replace("DIR", str(&copy)),
+        };
         let args: Vec<String> = args.iter().map(named).collect();
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
         let mut command = match tool {

@@ -100,7 +100,7 @@ impl Stage {
 
     /// `text` of this cluster as both would have it.
     fn normal(&self, text: &str) -> String {
-        let mut text = text.to_string();
+        let mut text = without_padding(text);
         for (printed, normal) in SAME {
             text = text.replace(printed, normal);
         }
@@ -331,13 +331,30 @@ impl Stage {
     }
 }
 
+/// etcdctl pads an ID with blanks to 16 digits in some places, and a random ID can have any length.
+fn without_padding(text: &str) -> String {
+    let mut text = text.to_string();
+    for word in ["Member", "cluster"] {
+        let (padded, plain) = (format!("{word}  "), format!("{word} "));
+        while text.contains(&padded) {
+            text = text.replace(&padded, &plain);
+        }
+    }
+    text
+}
+
+#[test]
+fn ids_of_any_length_lose_their_padding() {
+    for id in (0..16).map(|zeros| u64::MAX >> (4 * zeros)) {
+        let printed = format!("Member {id:16x} updated in cluster {id:16x}");
+        assert_eq!(without_padding(&printed), format!("Member {id:x} updated in cluster {id:x}"));
+    }
+}
+
 const GAVE_UP: &str = "context deadline exceeded";
 
 /// Texts that differ between the programs, and the common form of both.
-const SAME: [(&str, &str); 7] = [
-    // etcdctl pads an ID to 16 digits in some places.
-    ("Member  ", "Member "),
-    ("cluster  ", "cluster "),
+const SAME: [(&str, &str); 5] = [
     // An alarm among the errors of a status. Since 3.7, no blank follows it.
     ("alarm:NOSPACE ", "alarm:NOSPACE"),
     // The deadline passes on the asked member and on the client at the same time, and the client

@@ -98,7 +98,7 @@ impl Flaw {
         };
         match self {
             Expired => params.not_after = date_time_ymd(2020, 1, 1),
-            NotYetValid => params.not_before = date_time_ymd(2030, 1, 1),
+            NotYetValid => params.not_before = date_time_ymd(2130, 1, 1),
             UnknownExtension => {
                 let mut extension = CustomExtension::from_oid_content(&[1, 2, 3, 4], vec![5, 0]);
                 extension.set_criticality(true);

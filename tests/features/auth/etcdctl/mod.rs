@@ -269,7 +269,8 @@ fn plain_line(line: &str) -> String {
             continue;
         }
         let hex = word.chars().all(|c| c.is_ascii_digit() || ('a'..='f').contains(&c));
-        out += if hex && word.len() >= 13 { "ID" } else { &word };
+        // An ID may have leading zeros, which are not printed. A hash has at most 10 digits.
+        out += if hex && word.len() > 10 { "ID" } else { &word };
         word.clear();
         out.push(c);
     }
