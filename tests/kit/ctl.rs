@@ -1,10 +1,12 @@
 //! Runs etcdctl against a member, either to completion or in the background until the test stops
 //! it.
 
+use std::collections::VecDeque;
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
@@ -82,6 +84,8 @@ pub fn normal(member: &Member, text: &str) -> String {
 pub struct Running {
     child: Process,
     lines: Receiver<String>,
+    /// Lines that were received, but not returned yet.
+    unread: VecDeque<String>,
     seen: Vec<String>,
 }
 
@@ -99,12 +103,24 @@ impl Running {
                 }
             }
         });
-        Running { child, lines, seen: Vec::new() }
+        Running { child, lines, unread: VecDeque::new(), seen: Vec::new() }
+    }
+
+    /// Starts a watch of past events, which take `lines` lines. In a rare race, etcd sends them
+    /// before it has noted `--prev-kv`. So if lines are missing, etcd is asked once more.
+    pub fn watch_past(command: impl Fn() -> Command, lines: usize, is_etcd: bool) -> Running {
+        let mut first = Running::start(command());
+        if !is_etcd {
+            return first;
+        }
+        let received = std::iter::from_fn(|| first.lines.recv_timeout(Duration::from_secs(5)).ok());
+        first.unread = received.take(lines).collect();
+        if first.unread.len() == lines { first } else { Running::start(command()) }
     }
 
     /// The next line that it prints.
     pub fn line(&mut self) -> String {
-        match self.lines.recv_timeout(TIMEOUT) {
+        match self.unread.pop_front().map_or_else(|| self.lines.recv_timeout(TIMEOUT), Ok) {
             Ok(line) => {
                 self.seen.push(line.clone());
                 line
@@ -130,6 +146,6 @@ impl Running {
         let status = status.unwrap_or_else(|| panic!("it does not end behind {:?}", self.seen));
         let mut errors = String::new();
         self.child.stderr.take().unwrap().read_to_string(&mut errors).unwrap();
-        (self.lines.iter().collect(), errors, status.code())
+        (self.unread.into_iter().chain(self.lines).collect(), errors, status.code())
     }
 }

@@ -52,6 +52,10 @@ impl Kind {
         Kind::etcd().unwrap_or(Kind::Memory)
     }
 
+    pub fn is_etcd(self) -> bool {
+        matches!(self, Kind::Etcd | Kind::Etcd34)
+    }
+
     /// The program that a member of this kind runs.
     pub fn program(self) -> PathBuf {
         match self {
@@ -176,8 +180,11 @@ impl Member {
                 _ => (false, false),
             };
             // A new cluster decides its version just after it begins to serve, and that is a change
-            // too.
-            let decided = |status: &pb::StatusResponse| !status.storage_version.is_empty();
+            // too. etcd reports 3.5.0 until then.
+            let decided = |status: &pb::StatusResponse| match &*status.storage_version {
+                "" => false,
+                version => self.kind != Kind::Etcd || version != "3.5.0",
+            };
             let status = api.maintenance.status(pb::StatusRequest {});
             let whole = self.kind == Kind::Etcd34
                 || secured

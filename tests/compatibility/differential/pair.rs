@@ -1,8 +1,12 @@
 //! Runs each step on both members, and compares their responses.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use tokio::time::Instant;
 use tonic::Code;
 
 use crate::compatibility::differential::call::{Answer, Call, Reply};
@@ -39,6 +43,8 @@ pub struct Pair {
     ours: Side,
     theirs: Side,
     pub world: World,
+    /// When a member with these peer URLs was last added.
+    added: BTreeMap<Vec<String>, Instant>,
 }
 
 impl Pair {
@@ -48,7 +54,7 @@ impl Pair {
             Side::start(ours, setting.patience),
             Side::start(theirs, setting.patience)
         );
-        Pair { setting, ours, theirs, world: World::new() }
+        Pair { setting, ours, theirs, world: World::new(), added: BTreeMap::new() }
     }
 
     /// Takes one step, or several that only read.
@@ -176,8 +182,25 @@ impl Pair {
                 let late = (self.world.watchers[late].stream, self.world.watchers[late].id);
                 self.cancel(|watcher| (watcher.stream, watcher.id) == late).await?;
             }
+            // etcd keeps no hash of a compaction that begins before the last one has ended.
+            let is_corrupt = |(_, alarm): &(u64, i32)| *alarm == pb::AlarmType::Corrupt as i32;
+            if self.world.compacting && !self.world.alarms.iter().any(is_corrupt) {
+                self.wait_for_compaction().await;
+            }
+        }
+        let added = match call {
+            Call::MemberAdd(request) => Some(&request.peer_ur_ls),
+            _ => None,
+        };
+        if let Some(before) = added.and_then(|urls| self.added.get(urls)) {
+            // A member's ID is derived from its URLs and the current second. Within a second, only
+            // one of the members might derive the same ID again.
+            tokio::time::sleep_until(*before + Duration::from_secs(1)).await;
         }
         let replies = self.compare(std::slice::from_ref(step)).await?;
+        if let (Some(urls), [Some(_)]) = (added, &replies[..]) {
+            self.added.insert(urls.clone(), Instant::now());
+        }
         let Some(Some(mut reply)) = replies.into_iter().next() else { return Ok(()) };
         self.world.learn(call, &reply);
         if matches!(call, Call::AuthEnable(_)) {
@@ -300,13 +323,17 @@ impl Pair {
         }
         self.ask_streams(stream, RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
         let told = rules::progress_is_told(&self.world, stream);
-        let progress = |reply: &pb::WatchResponse| !reply.created && !reply.canceled;
-        if told {
-            let theirs = self.theirs.reply(stream, progress).await;
-            let ours = self.ours.reply(stream, progress).await;
-            if ours != theirs {
-                return Err(self.difference("progress".to_string(), step, &ours, &theirs));
-            }
+        if !told {
+            // A later write must not overtake the request, or it might be answered after all. The
+            // refusal of a watcher shows that the member has read it.
+            let refused = pb::WatchCreateRequest { start_revision: -1, ..Default::default() };
+            self.ask_streams(stream, RequestUnion::CreateRequest(refused));
+        }
+        let awaited = |reply: &pb::WatchResponse| (reply.created, reply.canceled) == (!told, !told);
+        let theirs = self.theirs.reply(stream, awaited).await;
+        let ours = self.ours.reply(stream, awaited).await;
+        if ours != theirs {
+            return Err(self.difference("progress".to_string(), step, &ours, &theirs));
         }
         Ok(())
     }
@@ -320,11 +347,11 @@ impl Pair {
                 self.ours.watched(stream, id, count),
                 self.theirs.watched(stream, id, count)
             );
-            let ours = ours.map(|told| if past { flat(told) } else { told });
-            if let (Ok([ours]), Ok([first, ..])) = (ours.as_deref(), theirs.as_deref_mut()) {
+            if let Ok([first, ..]) = theirs.as_deref_mut() {
                 let (other, watcher) = (self.setting.kinds[1], &self.world.watchers[at]);
-                rules::rewrite_first_events(other, watcher, &self.world, ours, first);
+                rules::rewrite_first_events(other, watcher, &self.world, first);
             }
+            let ours = ours.map(|told| if past { flat(told) } else { told });
             let theirs = theirs.map(|told| if past { flat(told) } else { told });
             let watcher = &mut self.world.watchers[at];
             if ours != theirs || ours.is_err() {

@@ -7,12 +7,12 @@ use std::sync::Mutex;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
+use quorate_proto::mvccpb::event::EventType;
 use tonic::Code;
 
 use crate::compatibility::differential::call::{Answer, Call, Reply};
-use crate::compatibility::differential::side::event_revision;
 use crate::compatibility::differential::step::{Act, ROOT, Step, Who};
-use crate::compatibility::differential::world::{Watcher, World};
+use crate::compatibility::differential::world::{Change, Watcher, World};
 use crate::kit::login::REVOKE_FIRST;
 use crate::kit::server::{Kind, error, kv};
 
@@ -33,9 +33,8 @@ pub enum Rule {
     /// Both members get the call. The function turns etcd's answer into that of the program under
     /// test, and returns whether it changed anything.
     Mend(fn(&Step, &World, &mut Answer) -> bool),
-    /// Like `Mend`, for the first response of a watcher that starts in the past. The function also
-    /// gets the events of the program under test.
-    MendFirst(fn(&Watcher, &World, &pb::WatchResponse, &mut pb::WatchResponse) -> bool),
+    /// Like `Mend`, for the first response of a watcher that starts in the past.
+    MendFirst(fn(&Watcher, &World, &mut pb::WatchResponse) -> bool),
 }
 
 use Rule::{Alone, Mend, MendFirst, Neither};
@@ -67,7 +66,6 @@ const RULES: Rules = &[
         "a range in chunks with a target but no order counts only what is behind the last key of that order",
         Neither(counts_by_target),
     ),
-    ("a new etcd goes on with storage version 3.5.0 for some seconds", Mend(storage_version)),
     ("a grant may leave a wider permission for its range in force", Alone(leaves_wider)),
     (
         "in a rare race, a watcher sends past events before it is noted that `prev_kv` is wanted",
@@ -120,17 +118,16 @@ pub fn rewrite(other: Kind, step: &Step, world: &World, answer: &mut Answer) {
     }
 }
 
-/// Turns the next response of a watcher of `other` into the beginning of `ours`.
+/// Turns the next response of a watcher of `other` into that of the program under test.
 pub fn rewrite_first_events(
     other: Kind,
     watcher: &Watcher,
     world: &World,
-    ours: &pb::WatchResponse,
-    theirs: &mut pb::WatchResponse,
+    response: &mut pb::WatchResponse,
 ) {
     for (reason, rule) in rules(other).filter(|_| watcher.past && !watcher.told) {
         if let MendFirst(rewrite) = rule
-            && rewrite(watcher, world, ours, theirs)
+            && rewrite(watcher, world, response)
         {
             is_needed(reason);
         }
@@ -146,24 +143,22 @@ pub fn progress_is_told(world: &World, stream: usize) -> bool {
 }
 
 /// The race leaves a whole response without previous versions, so any other gap is a difference.
-fn late_prev_kv(
-    watcher: &Watcher,
-    world: &World,
-    ours: &pb::WatchResponse,
-    theirs: &mut pb::WatchResponse,
-) -> bool {
-    if !watcher.request.prev_kv || theirs.events.iter().any(|event| event.prev_kv.is_some()) {
+fn late_prev_kv(watcher: &Watcher, world: &World, response: &mut pb::WatchResponse) -> bool {
+    if !watcher.request.prev_kv || response.events.iter().any(|event| event.prev_kv.is_some()) {
         return false;
     }
-    let mut differs = false;
-    for (event, own) in theirs.events.iter_mut().zip(&ours.events) {
-        let is_created = event.kv.as_ref().is_some_and(|pair| kv(pair).version == 1);
-        if !is_created && event_revision(event) > world.compacted {
-            event.prev_kv.clone_from(&own.prev_kv);
-            differs = true;
+    for event in &mut response.events {
+        let pair = kv(event.kv.as_ref().expect("an event has a key"));
+        let deletes = event.r#type() == EventType::Delete;
+        let is_same = |change: &&Change| {
+            (change.revision, &change.key, change.deletes)
+                == (pair.mod_revision, &pair.key, deletes)
+        };
+        if pair.mod_revision > world.compacted {
+            event.prev_kv = world.history.iter().find(is_same).and_then(|it| it.prev_kv.clone());
         }
     }
-    differs
+    response.events.iter().any(|event| event.prev_kv.is_some())
 }
 
 fn alarm_text(_: &Step, _: &World, answer: &mut Answer) -> bool {
@@ -222,15 +217,6 @@ fn hashes_forgotten(step: &Step, world: &World) -> bool {
 fn counts_by_target(step: &Step, _: &World) -> bool {
     matches!(&step.act, Act::Call(Call::RangeStream(request))
         if request.sort_order == 0 && request.sort_target != 0 && request.limit > 0)
-}
-
-fn storage_version(_: &Step, _: &World, answer: &mut Answer) -> bool {
-    let Ok(Reply::Status(reply)) = answer else { return false };
-    let early = reply.storage_version == "3.5.0";
-    if early {
-        reply.storage_version = "3.7.0".into();
-    }
-    early
 }
 
 fn leaves_wider(step: &Step, world: &World) -> Option<Answer> {

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_proto::KeyValue;
 use quorate_proto::authpb::Permission;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::mvccpb::Event;
 use quorate_proto::mvccpb::event::EventType;
+use quorate_proto::{KeyValue, KeyValueBytes};
 
 use crate::compatibility::differential::call::{Call, Reply};
 use crate::compatibility::differential::side::STREAMS;
@@ -26,6 +26,7 @@ pub struct Change {
     pub revision: i64,
     pub key: Bytes,
     pub deletes: bool,
+    pub prev_kv: Option<KeyValueBytes>,
 }
 
 /// A watcher that both members have.
@@ -178,7 +179,8 @@ impl World {
             let pair = kv(event.kv.as_ref().expect("an event has a key"));
             let deletes = event.r#type() == EventType::Delete;
             self.revision = pair.mod_revision;
-            self.history.push(Change { revision: self.revision, key: pair.key.clone(), deletes });
+            let (key, prev_kv) = (pair.key.clone(), event.prev_kv.clone());
+            self.history.push(Change { revision: self.revision, key, deletes, prev_kv });
             if deletes {
                 self.live.remove(&pair.key);
             } else {

@@ -372,7 +372,8 @@ fn watch(member: &Member, args: &[&str], lines: usize) -> Vec<String> {
 }
 
 fn watch_at(endpoint: &str, member: &Member, args: &[&str], lines: usize) -> Vec<String> {
-    Running::start(etcdctl(member, endpoint, args)).lines(lines)
+    let command = || etcdctl(member, endpoint, args);
+    Running::watch_past(command, lines, member.kind.is_etcd()).lines(lines)
 }
 
 #[tokio::test]

@@ -333,7 +333,7 @@ async fn who_stops_waiting_leaves_the_queue() {
         clients.gone("l/2").await;
         // By a deadline.
         let mut request = Request::new(LockRequest { name: "l".into(), lease: 3 });
-        request.metadata_mut().insert("grpc-timeout", MetadataValue::from_static("300m"));
+        request.metadata_mut().insert("grpc-timeout", MetadataValue::from_static("2S"));
         let mut late = clients.lock.clone();
         let late = tokio::spawn(async move { late.lock(request).await.map_err(said) });
         clients.queued("l/3").await;
@@ -528,10 +528,13 @@ async fn observers_are_told_of_leaders_and_values() {
         let second = tokio::spawn(async move { second.campaign("e", 2, "z").await });
         clients.queued("e/2").await;
         clients.proclaim(Some(first.clone()), "c").await.unwrap();
+        // An observer of etcd that lags would get this with the revision of a later write.
+        for observer in [&mut early, &mut late] {
+            assert_eq!(observer.next().await, told("e/1", "c", 5), "{kind:?}");
+        }
         clients.resign(Some(first)).await.unwrap();
         let (_, second) = soon(second).await.unwrap().unwrap();
         for observer in [&mut early, &mut late] {
-            assert_eq!(observer.next().await, told("e/1", "c", 5), "{kind:?}");
             assert_eq!(observer.next().await, told("e/2", "z", 6), "{kind:?}");
         }
         // And a time without a leader.

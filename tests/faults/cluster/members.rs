@@ -24,6 +24,17 @@ pub async fn add(
             async move { add_once(&client, &url, learner).await }
         })
         .await;
+    // A new etcd takes the list of any member, and ends if it is not on it. The cluster may have no
+    // quorum until it runs, so these reads are not linearizable.
+    for &member in to {
+        let client = cluster.client(member);
+        wait_for("the new member to be listed", || async {
+            let known = client.local_members().await.map_err(|error| error.to_string())?;
+            let is_listed = known.iter().any(|member| member.peer_ur_ls.contains(&url));
+            is_listed.then_some(()).ok_or(format!("member {member} knows {known:?}"))
+        })
+        .await;
+    }
     cluster.run(node);
     if !learner {
         cluster.wait_serving(node).await;

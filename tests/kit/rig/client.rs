@@ -190,6 +190,12 @@ impl Client {
         Ok(self.within(self.cluster.clone().member_list(request)).await?.members)
     }
 
+    /// The members as far as this one has applied their changes.
+    pub async fn local_members(&self) -> Result<Vec<pb::Member>, Status> {
+        let request = pb::MemberListRequest { linearizable: false };
+        Ok(self.within(self.cluster.clone().member_list(request)).await?.members)
+    }
+
     pub async fn member_add(&self, peer_url: &str, learner: bool) -> Result<pb::Member, Status> {
         let request =
             pb::MemberAddRequest { peer_ur_ls: vec![peer_url.to_string()], is_learner: learner };

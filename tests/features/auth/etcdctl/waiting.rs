@@ -40,7 +40,8 @@ pub async fn watches(way: Way) {
     ];
     for (who, args, count) in allowed {
         let [ours, theirs] = pair.members.each_ref().map(|member| {
-            let mut watch = running(&pair, member, *who, args);
+            let command = || pair.command(member, *who, args);
+            let mut watch = Running::watch_past(command, *count, member.kind.is_etcd());
             let seen = lines(member, &mut watch, *count);
             watch.terminate();
             (seen, end(member, watch))

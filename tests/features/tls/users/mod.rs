@@ -223,12 +223,11 @@ fn a_certificate_watches_what_its_user_may_as_with_etcd() {
             pair.same(&alice, &["put", "a/k", n]);
         }
         let words = ["watch", "--prefix", "a/", "--rev=2", "--prev-kv"];
-        let seen = pair.ports().map(|port| {
-            let mut watch = Running::start(crate::features::tls::etcdctl::command(
-                &endpoint(port),
-                &alice,
-                &words,
-            ));
+        let seen = [&pair.ours, &pair.theirs].map(|cluster| {
+            let port = cluster.members[0].client_port;
+            let command =
+                || crate::features::tls::etcdctl::command(&endpoint(port), &alice, &words);
+            let mut watch = Running::watch_past(command, 8, cluster.program == Program::Etcd);
             let mut seen = watch.lines(8);
             // The watch goes on.
             assert_eq!(call(port, &alice, &["put", "a/k", "3"]).code, 0);
