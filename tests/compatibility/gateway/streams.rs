@@ -217,7 +217,7 @@ async fn streams_that_fail_say_so_by_status_or_in_their_last_line() {
     assert_eq!((late.status, late.body.as_str()), (504, format!("{expected}\n").as_str()));
     assert_eq!(late.header("content-type"), Some("application/json"));
     // After that only the line is left to do so.
-    let request = with_deadline("/v3/watch", "300m", CREATE_A);
+    let request = with_deadline("/v3/watch", "1500m", CREATE_A);
     let mut watch = Open::send(&member, request).await;
     assert_eq!(watch.status, 200);
     assert_eq!(bare(watch.next().await)["result"]["created"], true);

@@ -60,12 +60,12 @@ fn told(member: &Member) -> Vec<String> {
     member.set("/dir/sub/x", "4");
     member.set("/late", "too early");
     member.set("/late", "in time");
+    assert_eq!(member.call(&Call::new("DELETE", "/v2/keys/dir?recursive=true")).status, 200);
+    // This comes last, so that the time of its expiry changes no other index.
     let short = Call::new("PUT", "/v2/keys/short").form("value=5&ttl=1");
     assert_eq!(member.call(&short).status, 201);
-    assert_eq!(member.call(&Call::new("DELETE", "/v2/keys/dir?recursive=true")).status, 200);
 
     told.extend([once.rest(), future.rest(), below.rest()]);
-    // The node expires before or after the deletion, whose index follows.
     told.extend((0..5).map(|_| all.line()));
     told.extend((0..2).map(|_| directory.line()));
     wait_for("the end of a TTL", || match member.value("/short") {

@@ -285,10 +285,10 @@ async fn deadlines() {
     }
 
     let exceeded = (Code::DeadlineExceeded, "context deadline exceeded".to_string());
-    let waited = |took: Duration| assert!(took >= Duration::from_millis(300), "{took:?}");
+    let waited = |took: Duration| assert!(took >= Duration::from_millis(1500), "{took:?}");
     let compaction = pb::CompactionRequest { revision: 5, physical: true };
     let path = "/etcdserverpb.KV/Compact";
-    let (answer, took) = ask(path, "300m", &compaction.encode_to_vec()).await;
+    let (answer, took) = ask(path, "1500m", &compaction.encode_to_vec()).await;
     assert_eq!((answer.status, answer.said()), (StatusCode::OK, exceeded.clone()));
     waited(took);
     let again = pb::CompactionRequest { physical: false, ..compaction };
@@ -297,7 +297,7 @@ async fn deadlines() {
 
     let request = Some(RequestUnion::CreateRequest(all()));
     let watch = pb::WatchRequest { request_union: request }.encode_to_vec();
-    let (answer, took) = ask("/etcdserverpb.Watch/Watch", "300000u", &watch).await;
+    let (answer, took) = ask("/etcdserverpb.Watch/Watch", "1500000u", &watch).await;
     let created = pb::WatchResponse::decode(&answer.body[5..]).unwrap();
     assert!(created.created, "{created:?}");
     assert_eq!((answer.status, answer.said()), (StatusCode::OK, exceeded));

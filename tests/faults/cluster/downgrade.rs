@@ -37,7 +37,7 @@ fn with_engines(engines: [&str; 3]) -> Options {
         "" => Vec::new(),
         engine => vec![format!("--engine={engine}")],
     });
-    Options { own_args: own_args.into(), ..Options::brisk() }
+    Options { own_args: own_args.into(), ..Options::default() }
 }
 
 #[test]

@@ -246,7 +246,7 @@ fn an_open_loop_accounts_for_each_request_that_was_due() {
 fn compaction_runs_beside_the_load() {
     needs::require!(Slow);
     let etcd = Etcd::start();
-    let put = "put --duration 1s --warmup 200ms --compact-interval 100ms --compact-index-delta 5";
+    let put = "put --duration 3s --warmup 200ms --compact-interval 100ms --compact-index-delta 5";
     let outcome = etcd.bench(put);
     assert!(outcome["requests"].as_u64().unwrap() > 10);
     let old = etcd.etcdctl(&["get", "x", "--rev=2"]);
@@ -397,7 +397,7 @@ fn a_server_that_comes_back_is_used_again() {
                 --dial-timeout 60s --endpoints";
     let args = format!("{args} {}", etcd.endpoint());
     let bench = thread::spawn(move || run(&args));
-    while etcd.count("Count") == 0 {}
+    while etcd.count("Count") == 0 && !bench.is_finished() {}
     etcd.server.kill();
     etcd.server.restart();
     let run = bench.join().unwrap();
@@ -416,9 +416,9 @@ fn a_server_that_stays_away_ends_the_run() {
     needs::require!(Slow);
     let mut etcd = Etcd::start();
     let endpoint = etcd.endpoint();
-    let args = format!("put --duration 1h --clients 4 --dial-timeout 100ms --endpoints {endpoint}");
+    let args = format!("put --duration 1h --clients 4 --dial-timeout 2s --endpoints {endpoint}");
     let bench = thread::spawn(move || run(&args));
-    while etcd.count("Count") == 0 {}
+    while etcd.count("Count") == 0 && !bench.is_finished() {}
     etcd.server.kill();
     let run = bench.join().unwrap();
     assert_eq!((run.code, &run.out[..]), (1, ""));

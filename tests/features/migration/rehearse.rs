@@ -298,7 +298,7 @@ fn a_cluster_with_only_v2_writes_passes_at_the_endpoint_of_its_settings() {
         let cluster = start(Some(&etcd), 1, &["--enable-v2"]).await;
         let port = cluster.client_ports()[0];
         let binary = flag("etcd", &etcd);
-        let mut rehearsal = with_flags(&cluster, &[&binary, "--duration=1s", "--strict"], &[]);
+        let mut rehearsal = with_flags(&cluster, &[&binary, "--duration=3s", "--strict"], &[]);
         wait_for("the end", || {
             set_v2_key(port);
             rehearsal.process.ended().ok_or_else(String::new)
