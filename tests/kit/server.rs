@@ -180,7 +180,7 @@ impl Member {
                 _ => (false, false),
             };
             // A new cluster decides its version just after it begins to serve, and that is a change
-            // too. etcd reports 3.5.0 until then.
+            // too. etcd reports 3.5.0 until it has migrated its storage.
             let decided = |status: &pb::StatusResponse| match &*status.storage_version {
                 "" => false,
                 version => self.kind != Kind::Etcd || version != "3.5.0",

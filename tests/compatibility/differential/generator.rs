@@ -138,7 +138,7 @@ impl Generator {
                 keys: self.one_in(2),
             }),
             2 => Call::Leases(pb::LeaseLeasesRequest {}),
-            // While there is an alarm, compactions cannot be waited for.
+            // An alarm may be CORRUPT, and then compactions cannot be waited for.
             4 => if world.alarms.is_empty() {
                 Call::HashKv(pb::HashKvRequest { revision: self.revision(world) })
             } else {

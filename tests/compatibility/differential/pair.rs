@@ -332,7 +332,7 @@ impl Pair {
         let awaited = |reply: &pb::WatchResponse| (reply.created, reply.canceled) == (!told, !told);
         let theirs = self.theirs.reply(stream, awaited).await;
         let ours = self.ours.reply(stream, awaited).await;
-        if ours != theirs {
+        if ours != theirs || ours.is_err() {
             return Err(self.difference("progress".to_string(), step, &ours, &theirs));
         }
         Ok(())
