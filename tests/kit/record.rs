@@ -250,7 +250,7 @@ impl Recorder {
             Ok(summary) => return summary,
             Err(violations) => violations,
         };
-        // The summary of a run quotes only the panic, so the violations have to be part of it.
+        // The summary of a run quotes few printed lines, so the violations are part of the panic.
         let shown: Vec<_> =
             violations.iter().take(VIOLATIONS_SHOWN).map(ToString::to_string).collect();
         panic!("{} violations, seed {seed}:\n{}", violations.len(), shown.join("\n"));
