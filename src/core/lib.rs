@@ -20,6 +20,7 @@ pub mod disk_space;
 pub mod event;
 pub mod header;
 pub mod integrity;
+pub mod invariants;
 pub mod lease;
 pub mod limits;
 pub mod meta;

@@ -64,7 +64,8 @@ impl ApplyWindow {
         self.synced = Position { term: Term(last.term), index: Index(last.index) };
         let early = entries.partition_point(|entry| entry.index <= self.handed_out);
         self.handed_out = self.handed_out.max(last.index);
-        self.ahead_bytes -= entries.drain(..early).map(|entry| size(&entry)).sum::<usize>();
+        let bytes: usize = entries.drain(..early).map(|entry| size(&entry)).sum();
+        self.ahead_bytes = self.ahead_bytes.checked_sub(bytes).expect("they were handed out early");
         entries
     }
 

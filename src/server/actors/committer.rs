@@ -17,9 +17,11 @@ use std::time::Duration;
 use actix::prelude::*;
 use engine_api::{Batch, Durability, Engine};
 use failpoint::failpoint;
+use quorate_core::invariants::{CommitIndexes, check_commit};
 use quorate_core::types::Index;
 use quorate_telemetry::metrics::Metrics;
 
+use crate::actors::invariants::uphold;
 use crate::runtime::exit::Exit;
 use crate::runtime::spawn::blocks_here;
 use crate::state::shared::Shared;
@@ -35,6 +37,8 @@ const CHECKSUM_PAUSE: Duration = Duration::from_millis(20);
 pub struct Commit {
     pub engine: Arc<dyn Engine>,
     pub batch: Batch,
+    /// The engine's applied index before this batch.
+    pub previous: Index,
     /// The engine's applied index after this batch.
     pub index: Index,
     pub durability: Durability,
@@ -122,6 +126,13 @@ impl Handler<Commit> for BatchCommitter {
     type Result = ();
 
     fn handle(&mut self, commit: Commit, _: &mut Self::Context) {
+        let indexes = CommitIndexes {
+            previous: commit.previous,
+            engine: commit.index,
+            applied: self.shared.published.load().applied,
+            synced: self.shared.synced().index,
+        };
+        uphold(check_commit(&commit.batch, indexes));
         failpoint!("beforeCommit");
         let started = std::time::Instant::now();
         if let Err(error) = commit.engine.commit(&commit.batch, commit.durability) {
@@ -144,8 +155,12 @@ impl Handler<Commit> for BatchCommitter {
 
 #[cfg(test)]
 mod tests {
+    use engine_api::Table;
     use engine_conformance::Failing;
     use engine_memory::Memory;
+    use quorate_core::meta::CONSISTENT_INDEX;
+    use quorate_core::repair::progress::Position;
+    use quorate_core::types::Term;
     use tokio::sync::mpsc;
 
     use super::*;
@@ -189,11 +204,19 @@ mod tests {
             let (sender, mut reports) = mpsc::unbounded_channel();
             let (exit, mut exits) = Exit::new();
             let probe = Probe(sender).start().recipient();
-            let committer = BatchCommitter::new(probe, Bench::new().shared, exit).start();
+            let mut bench = Bench::new();
+            for key in ["a", "b", "c"] {
+                bench.put(key);
+            }
+            bench.shared.set_synced(Position { term: Term(1), index: Index(3) });
+            let committer = BatchCommitter::new(probe, bench.shared, exit).start();
             let engine: Arc<dyn Engine> = Arc::new(Failing::new(Memory::new(), 3));
-            let commit = |index, durability| {
+            let commit = |index: Index, durability| {
+                let mut batch = Batch::default();
+                batch.put(Table::Meta, CONSISTENT_INDEX, index.0.to_be_bytes().to_vec());
+                let previous = Index(index.0 - 1);
                 let engine = engine.clone();
-                committer.do_send(Commit { engine, batch: Batch::default(), index, durability });
+                committer.do_send(Commit { engine, batch, previous, index, durability });
             };
             for (index, durability) in [(1, Durability::Buffered), (2, Durability::Durable)] {
                 let (index, durable) = (Index(index), durability == Durability::Durable);

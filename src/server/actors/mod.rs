@@ -57,7 +57,7 @@
 //!
 //! A leader's snapshot takes the same path as entries: `Append` records it in the WAL, and `Apply`
 //! replaces the state and the engine. So `engine <= min(applied, synced)` and
-//! `applied <= committed <= last` always hold.
+//! `applied <= committed <= last` always hold. `invariants.rs` lists where each is checked.
 //!
 //! `do_send` ignores a mailbox's capacity, so it is used only where the sender has a bound:
 //!
@@ -75,6 +75,7 @@ pub mod compactor;
 pub mod disk_monitor;
 pub mod downgrade;
 pub mod integrity;
+mod invariants;
 pub mod lease;
 pub mod limits;
 pub mod monitor;

@@ -10,12 +10,14 @@
 
 use actix::prelude::*;
 use failpoint::failpoint;
+use quorate_core::invariants::{check_append, check_persisted};
 use quorate_core::types::Index;
 use quorate_proto::{raftpb, walpb};
 use quorate_storage::snap_dir::{SnapDir, SnapError};
 use quorate_storage::wal::{Extent, Wal, WalError};
 use quorate_telemetry::metrics::Metrics;
 
+use crate::actors::invariants::uphold;
 use crate::actors::snapshotter;
 use crate::runtime::exit::Exit;
 
@@ -151,13 +153,23 @@ impl WalWriter {
         Ok(())
     }
 
+    /// Appends what raft has sent.
+    fn write(
+        &mut self,
+        entries: &[raftpb::Entry],
+        state: Option<&raftpb::HardState>,
+    ) -> Result<(), WalError> {
+        uphold(check_append(&self.log.hard_state(), Index(self.log.last_index()), entries, state));
+        self.log.append(entries, state)
+    }
+
     fn append(&mut self, append: Append) -> Result<(), WriteError> {
         if let Some(snapshot) = &append.snapshot {
             self.replace(snapshot)?;
         }
         failpoint!("raftBeforeSave");
         let started = std::time::Instant::now();
-        self.log.append(&append.entries, append.hard_state.as_ref())?;
+        self.write(&append.entries, append.hard_state.as_ref())?;
         self.metrics.wal_write_seconds.record(started.elapsed());
         self.entries_waiting += append.entries.len();
         self.waiting = append.number.or(self.waiting);
@@ -183,6 +195,7 @@ impl WalWriter {
         self.metrics.wal_batch_entries.record(self.entries_waiting as f64);
         self.entries_waiting = 0;
         if let Some(number) = self.waiting.take() {
+            uphold(check_persisted(number, self.sync && self.log.sync_needed()));
             // `do_send` is safe here: at most `APPENDS_IN_FLIGHT` of these messages can be queued.
             self.raft.do_send(Persisted(number));
         }
@@ -222,7 +235,7 @@ impl Handler<SyncCommit> for WalWriter {
 
     fn handle(&mut self, SyncCommit(state): SyncCommit, _: &mut Self::Context) {
         self.guarded(|this| {
-            this.log.append(&[], state.as_ref())?;
+            this.write(&[], state.as_ref())?;
             if this.sync {
                 let took = this.log.sync()?;
                 this.metrics.wal_fsync_seconds.record(took);

@@ -29,6 +29,7 @@ use engine_api::Durability;
 use failpoint::failpoint;
 use quorate_core::apply::Effects;
 use quorate_core::cluster::membership::Membership;
+use quorate_core::invariants::check_committed;
 use quorate_core::mvcc::saved_index::Encoder;
 use quorate_core::policy::batch_rule::{Action, BatchRule, Unbatched};
 use quorate_core::policy::durability::{DurabilityPolicy, deletes_per_sync};
@@ -39,6 +40,7 @@ use tokio::sync::oneshot;
 use super::{Applier, Options};
 use crate::actors::answer;
 use crate::actors::committer::{BatchCommitted, Commit};
+use crate::actors::invariants::uphold;
 use crate::actors::raft::{AwaitSynced, VersionLowered};
 use crate::actors::snapshotter::TakeSnapshot;
 
@@ -73,6 +75,8 @@ pub(super) struct Batches {
     /// before the next batch is committed. The applied index can be higher after a snapshot
     /// install, but the batch does not wait for the WAL to reach the applied index.
     pub(super) last_entry: Index,
+    /// The engine's applied index once it has all batches that have been cut.
+    pub(super) last_cut: Index,
     /// Callers to reply to once the next batch is durable.
     checkpoints: Vec<oneshot::Sender<Index>>,
     /// Callers to reply to once the engine has the next batch.
@@ -83,7 +87,7 @@ pub(super) struct Batches {
 }
 
 impl Batches {
-    pub(super) fn new(options: &Options, now: Uptime) -> Self {
+    pub(super) fn new(options: &Options, applied: Index, now: Uptime) -> Self {
         Batches {
             rule: BatchRule::new(options.batch_interval, options.batch_limit),
             durability: DurabilityPolicy::new(now),
@@ -91,6 +95,7 @@ impl Batches {
             deletes: 0,
             has_durability_timer: false,
             last_entry: Index(0),
+            last_cut: applied,
             checkpoints: Vec::new(),
             flushes: Vec::new(),
             queue: VecDeque::new(),
@@ -113,13 +118,15 @@ struct PendingBatch {
 /// callers.
 #[derive(Default)]
 struct InFlightBatch {
+    index: Index,
+    is_durable: bool,
     term: Term,
     members: Option<Arc<Membership>>,
     v2: Option<StoreSnapshot>,
     checkpoints: Vec<oneshot::Sender<Index>>,
     flushes: Vec<oneshot::Sender<Index>>,
     /// The key index as of this batch, if it is due to be saved.
-    index: Option<Encoder>,
+    key_index: Option<Encoder>,
 }
 
 impl Applier {
@@ -220,15 +227,18 @@ impl Applier {
         let is_durable = durability == Durability::Durable;
         let saved = if is_durable { self.begin_key_index_save(&mut batch, ctx) } else { None };
         let waits = InFlightBatch {
+            index,
+            is_durable,
             term: self.machine.term(),
             members: Some(now.members.clone()),
             v2: Some(self.machine.v2.freeze()),
             checkpoints: std::mem::take(&mut self.batches.checkpoints),
             flushes: std::mem::take(&mut self.batches.flushes),
-            index: saved,
+            key_index: saved,
         };
         let engine = now.engine.clone();
-        let commit = Commit { engine, batch, index, durability };
+        let previous = std::mem::replace(&mut self.batches.last_cut, index);
+        let commit = Commit { engine, batch, previous, index, durability };
         let (is_first, last_entry) = (!self.is_committing(), self.batches.last_entry);
         self.batches.queue.push_back(PendingBatch { commit, last_entry, waits, bytes });
         if is_first {
@@ -281,6 +291,8 @@ impl Handler<BatchCommitted> for Applier {
     type Result = ();
 
     fn handle(&mut self, committed: BatchCommitted, ctx: &mut Self::Context) {
+        let InFlightBatch { index, is_durable, .. } = self.batches.in_flight;
+        uphold(check_committed((index, is_durable), (committed.index, committed.durable)));
         self.backlog.commit_ends();
         self.machine.store.committed();
         self.publish(&Effects::default());
@@ -300,7 +312,7 @@ impl Handler<BatchCommitted> for Applier {
                 self.deps.snapshotter.do_send(TakeSnapshot { index, term, members, v2 });
             }
         }
-        if let Some(index) = done.index {
+        if let Some(index) = done.key_index {
             self.write_index(index, ctx);
         }
         self.waiters.retain(|waiter| !waiter.is_closed());

@@ -38,6 +38,7 @@ use actix::prelude::*;
 use quorate_backup::ship::Tap;
 use quorate_core::apply::{StateMachine, TokenChange};
 use quorate_core::cluster::membership::Membership;
+use quorate_core::invariants::check_order;
 use quorate_core::mvcc::compact::Compaction;
 use quorate_core::mvcc::saved_index::SavePoint;
 use quorate_core::policy::snapshot_rule::SnapshotRule;
@@ -51,6 +52,7 @@ use quorate_telemetry::metrics::Metrics;
 use crate::actors::applier::v2_watchers::Waiters as V2Waiters;
 use crate::actors::committer::BatchCommitter;
 use crate::actors::compactor::{Compacted, StoreReplaced};
+use crate::actors::invariants::uphold;
 use crate::actors::lease::{LeaseChanges, LeasesReplaced, Promoted};
 use crate::actors::monitor::QuotaExceeded;
 use crate::actors::peer_messages::Members;
@@ -95,9 +97,12 @@ impl Apply {
     /// Returns the applied index after this message, or 0 if the message is empty. Raft never sends
     /// an empty message.
     pub fn last_index(&self) -> Index {
-        let snapshot = self.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
-        let last = self.entries.last().map(|entry| entry.index);
-        Index(last.or(snapshot.map(|metadata| metadata.index)).unwrap_or_default())
+        let last = self.entries.last().map(|entry| Index(entry.index));
+        last.or(self.snapshot_index()).unwrap_or_default()
+    }
+
+    fn snapshot_index(&self) -> Option<Index> {
+        Some(Index(self.snapshot.as_ref()?.metadata.as_ref()?.index))
     }
 }
 
@@ -183,6 +188,8 @@ pub struct Applier {
     /// Whether this member's NOSPACE alarm is active.
     own_nospace: bool,
     batches: Batches,
+    /// The last entry of which the watch hub and the lease manager have been told.
+    notified: Index,
     snapshots: SnapshotRule,
     /// Member-local state, which is included in each published state.
     local: Arc<LocalState>,
@@ -193,6 +200,7 @@ impl Applier {
     pub fn new(mut machine: StateMachine, deps: Dependencies, options: Options) -> Self {
         let now = deps.shared.now();
         let index_file = deps.installer.index_file();
+        let applied = machine.applied();
         Applier {
             saving: IndexSaver::new(index_file, options.index_changes, options.saved_index),
             applier_metrics: ApplierMetrics::new(&machine.members, options.warning_apply),
@@ -209,7 +217,8 @@ impl Applier {
             own_nospace: false,
             compaction: None,
             compaction_floor: 0,
-            batches: Batches::new(&options, now),
+            batches: Batches::new(&options, applied, now),
+            notified: applied,
             snapshots: SnapshotRule::new(
                 options.snapshot_count,
                 options.snapshot_bytes,
@@ -222,6 +231,8 @@ impl Applier {
     /// Applies entries in memory. Callers get their replies before the engine commit, which is safe
     /// because a majority has the entries in its WAL.
     fn apply(&mut self, apply: Apply, ctx: &mut Context<Self>) {
+        let preceding = apply.snapshot_index().unwrap_or(self.batches.last_entry);
+        uphold(check_order(preceding, &apply.entries));
         let last = apply.last_index();
         self.batches.last_entry = last;
         for (id, waiter, attempt) in apply.waiters {

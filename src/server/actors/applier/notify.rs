@@ -4,11 +4,13 @@ use actix::prelude::*;
 use failpoint::failpoint;
 use quorate_core::admission::Cost;
 use quorate_core::apply::Effects;
+use quorate_core::invariants::check_answer;
 use quorate_core::types::{Index, Term};
 use quorate_proto::raftpb;
 
 use super::Applier;
 use crate::actors::compactor::Compacted;
+use crate::actors::invariants::debug_uphold;
 use crate::actors::lease::Promoted;
 use crate::actors::peer_messages::Members;
 use crate::actors::raft::{Applied, ConfChanged, Requests};
@@ -64,11 +66,22 @@ impl Applier {
         if let Some(term) = new_term {
             self.deps.promoted.do_send(Promoted(term));
         }
+        self.notified = self.machine.applied();
+    }
+
+    /// Checks that every later read, watch and lease call finds all that is applied.
+    #[track_caller]
+    fn check_visible(&self) {
+        debug_uphold(|| {
+            let published = self.deps.shared.published.load().applied;
+            check_answer(self.machine.applied(), published.min(self.notified))
+        });
     }
 
     /// Replies to the callers on this member. Results without a local caller belong to requests
     /// that other members proposed.
     pub(super) fn notify_callers(&mut self, results: Vec<(u64, ProposalResult)>) {
+        self.check_visible();
         let mut replies = ReplyBatch::default();
         for (id, result) in results {
             if let Some(waiter) = self.waiters.remove(id) {
@@ -99,6 +112,7 @@ impl Applier {
         ack: Option<Index>,
         ctx: &mut Context<Self>,
     ) {
+        self.check_visible();
         for changed in conf_changes {
             if let Some(change) = &changed.change {
                 self.applier_metrics.conf_change(change, &self.machine.members);

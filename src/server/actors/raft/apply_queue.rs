@@ -9,11 +9,13 @@ use std::collections::VecDeque;
 
 use actix::prelude::*;
 use failpoint::failpoint;
+use quorate_core::invariants::{check_answer, check_hand_out};
 use quorate_core::types::Index;
 use quorate_proto::raftpb;
 
 use super::{Applied, ConfChanged, RaftActor};
 use crate::actors::applier::{Acknowledge, Apply};
+use crate::actors::invariants::{debug_uphold, uphold};
 use crate::actors::wal_writer::SyncCommit;
 
 /// At most this many `Apply` messages are unacknowledged. Further entries queue up here, so a slow
@@ -96,6 +98,8 @@ impl RaftActor {
             self.request_ack();
         }
         while let Some(mut apply) = self.applies.pop(self.wal.persisted) {
+            let node = &self.node;
+            uphold(check_hand_out(apply.last_index(), node.committed(), node.last_index()));
             self.request_ack();
             let normal = raftpb::EntryType::EntryNormal as i32;
             let has_conf_change = apply.entries.iter().any(|entry| entry.r#type != normal);
@@ -154,6 +158,7 @@ impl RaftActor {
         if self.applies.in_flight.pop_front_if(|last| *last == index).is_none() {
             return;
         }
+        debug_uphold(|| check_answer(index, self.deps.shared.published.load().applied));
         self.node.applied(index);
         self.campaign_if_alone();
         self.reads.applied(index);

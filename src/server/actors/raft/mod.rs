@@ -122,13 +122,13 @@ impl RaftActor {
         // Give the node a higher hard limit, because delayed proposals reach the node all at once.
         node.limit_backlog(backlog_bytes_max.saturating_mul(2));
         RaftActor {
+            wal: WalProgress::new(&node),
             node,
             deps,
             options,
             metrics: Metrics::global(),
             proposals: Proposals::new(backlog_bytes_max),
             reads: Reads::default(),
-            wal: WalProgress::default(),
             applies: ApplyQueue::default(),
             retention: Retention::new(share),
             pauses: PauseDetector::new(),

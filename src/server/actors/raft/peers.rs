@@ -10,6 +10,7 @@ use quorate_proto::raftpb;
 use quorate_telemetry::logging::rate_limit::Seldom;
 
 use super::{GetAppends, RaftActor, Step, Unreachable};
+use crate::actors::invariants::debug_uphold;
 use crate::actors::peer_messages::Send;
 use crate::state::replication_stats::AppendStats;
 
@@ -40,6 +41,7 @@ impl RaftActor {
 
     /// Sends `messages` without waiting. If the network's mailbox is full, they are dropped.
     pub(super) fn send_to_peers(&mut self, messages: Vec<raftpb::Message>) {
+        debug_uphold(|| messages.iter().try_for_each(|it| self.wal.writes.check_send(it)));
         let Some(peers) = &self.deps.peers else { return };
         if let Some(stats) = &mut self.append_stats {
             stats.sent(&messages);

@@ -7,7 +7,8 @@
 use std::sync::atomic::Ordering;
 
 use actix::prelude::*;
-use quorate_core::raft::WalLag;
+use quorate_core::invariants::WalWrites;
+use quorate_core::raft::{Node, WalLag};
 use quorate_core::types::Index;
 use quorate_proto::raftpb;
 
@@ -30,6 +31,15 @@ pub(super) struct WalProgress {
     /// Pending `AwaitSynced` requests: at most one each from the applier and the timekeeper.
     awaited: Vec<AwaitSynced>,
     lag: WalLag,
+    /// What the messages to peers are checked against.
+    pub(super) writes: WalWrites,
+}
+
+impl WalProgress {
+    pub(super) fn new(node: &Node) -> Self {
+        let writes = WalWrites::new(node.term(), node.last_index());
+        WalProgress { writes, ..WalProgress::default() }
+    }
 }
 
 impl RaftActor {
@@ -49,6 +59,11 @@ impl RaftActor {
         }
         self.wal.had_entries_this_tick |= !entries.is_empty();
         let hard_state = self.wal.unsaved_state.take();
+        if let Some(number) = number {
+            let replaced = snapshot.as_ref().and_then(|it| Some(it.metadata.as_ref()?.index));
+            let last = entries.last().map(|entry| entry.index).or(replaced).unwrap_or_default();
+            self.wal.writes.begun(number, Index(last), hard_state.as_ref());
+        }
         self.deps.wal.do_send(Append { number, snapshot, entries, hard_state });
         self.wal.in_flight = self.node.in_flight();
     }
@@ -99,6 +114,7 @@ impl Handler<Persisted> for RaftActor {
 
     fn handle(&mut self, Persisted(number): Persisted, ctx: &mut Self::Context) {
         self.wal.persisted = number;
+        self.wal.writes.persisted(number);
         self.deps.shared.raft.persisted.store(number, Ordering::Release);
         if let Some(tracer) = &self.deps.shared.tracer {
             tracer.entry_timings.persisted(number);
