@@ -165,6 +165,12 @@ pub(super) fn wal_options(config: &Config) -> WalOptions {
     if !quorate_storage::disk::gains_from_zeros(&config.member.wal_dir()) {
         options.zero_ahead_bytes = 0;
     }
+    // Tests start thousands of members, and two segments of 64 MB would be most of each start.
+    if cfg!(debug_assertions)
+        && let Ok(bytes) = std::env::var("TEST_WAL_SEGMENT_BYTES")
+    {
+        options.segment_bytes = bytes.parse().expect("TEST_WAL_SEGMENT_BYTES is a number");
+    }
     options
 }
 
