@@ -6,6 +6,7 @@
 //! clients.
 
 mod available_memory;
+mod console;
 mod crash;
 mod directory;
 mod dry_run;

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use axum::Router;
 use quorate_config::{Config, Listen, Origins, Tls, Url};
 use quorate_server::access::Access;
-use quorate_server::api::console;
 use quorate_server::api::gateway::Gateway;
 use quorate_server::api::http::audit::log_denials;
 use quorate_server::api::http::page_source::HttpMember;
@@ -358,7 +357,7 @@ impl PortServices<'_> {
         }
         let router = client_rules(listen, self.subject()).guard(router);
         let router = match self.config.console() {
-            true => console::mount(self.config, self.services.clone(), router),
+            true => super::console::mount(self.config, self.services.clone(), router),
             false => router,
         };
         log_denials(router, self.access.audit())

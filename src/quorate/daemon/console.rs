@@ -3,8 +3,9 @@
 //!
 //! The console calls this member's gRPC services in-process, with the identity of the visitor's own
 //! connection. It never uses the member's certificates.
-
-mod transport;
+//!
+//! The server's crate does not know the console, so that a change of the console or of `doctor`
+//! does not rebuild it.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -26,14 +27,14 @@ use quorate_config::Config;
 use quorate_console::{
     Connections, Console, ForeignSite, Host, MetricsPage, Mode, Peers, Server, Visitor,
 };
+use quorate_server::admission::memory_budget::Account;
+use quorate_server::api::console::connector;
+use quorate_server::api::http::audit::Denial;
+use quorate_server::api::listener::Services;
+use quorate_server::auth::identity::ClientCert;
+use quorate_server::socket::{ConnectionScoped, OverTls};
 use quorate_telemetry::metrics::Metrics;
 use tower::ServiceExt;
-
-use super::http::audit::Denial;
-use super::listener::Services;
-use crate::admission::memory_budget::Account;
-use crate::auth::identity::ClientCert;
-use crate::socket::{ConnectionScoped, OverTls};
 
 const BASE: &str = "/console";
 /// How long the overview page waits for a member.
@@ -45,7 +46,7 @@ const PROXIED: [&str; 3] = ["forwarded", "x-forwarded-for", "via"];
 
 /// Adds the console's routes in front of `rest`, which handles all other paths. `--cors` applies
 /// only to `rest`.
-pub fn mount(config: &Config, services: Arc<Services>, rest: Router) -> Router {
+pub(super) fn mount(config: &Config, services: Arc<Services>, rest: Router) -> Router {
     let console = Arc::new(Console::new(Arc::new(MemberHost::new(config, services))));
     Router::new()
         .route(BASE, any(serve))
@@ -157,7 +158,7 @@ impl Host for MemberHost {
         }
         let user = connection.get::<ClientCert>().and_then(|cert| cert.common_name.clone());
         let (dialer, connections) = self.dialers();
-        let mut dialer = dialer.in_process(transport::connector(self.services.clone(), connection));
+        let mut dialer = dialer.in_process(connector(self.services.clone(), connection));
         if let Some(token) = &token {
             dialer = dialer.with_token(token.clone());
         }
