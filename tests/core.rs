@@ -16,6 +16,7 @@ mod internals {
 }
 
 mod project {
+    pub mod ci;
     pub mod lints;
     pub mod summary;
 }

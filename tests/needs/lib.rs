@@ -31,7 +31,8 @@ macro_rules! require {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Need {
     /// Time: the test takes more than a few seconds. It runs with `TEST_SLOW=1` or `TEST_FULL=1`,
-    /// and when tests are chosen by name. State this need first.
+    /// and when tests are chosen by name. cargo-nextest chooses every test by name, so
+    /// `TEST_SLOW=0` leaves it out in any case. State this need first.
     Slow,
     /// etcd and etcdctl 3.4.23. The tests know the answers of this release, so no other will do.
     Etcd34,
@@ -84,9 +85,14 @@ impl Need {
         let demand = |met: bool, why: &str| met.then_some(()).ok_or(Reason::Missing(why.into()));
         let is_set = |name| env::var_os(name).is_some_and(|value| value == "1");
         match self {
-            Need::Slow => (is_set("TEST_SLOW") || is_set("TEST_FULL") || has_filter(env::args()))
-                .then_some(())
-                .ok_or(Reason::Slow),
+            Need::Slow => {
+                let runs = match env::var("TEST_SLOW").as_deref() {
+                    Ok("0") => false,
+                    Ok("1") => true,
+                    _ => is_set("TEST_FULL") || has_filter(env::args()),
+                };
+                runs.then_some(()).ok_or(Reason::Slow)
+            }
             Need::Etcd34 => demand(
                 prints("etcd", &["--version"], "etcd Version: 3.4.23\n")
                     && prints("etcdctl", &["version"], "etcdctl version: 3.4.23\n"),

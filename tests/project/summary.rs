@@ -4,6 +4,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use tempfile::TempDir;
+
 const CHILD: &str = "project::summary::child";
 
 /// The subject of the other tests. `SUMMARY_CHILD` says what it does.
@@ -19,6 +21,11 @@ fn child() {
         Ok("misses") => needs::require!(Program("sh"), Program("no-such-program")),
         Ok("is forbidden") => return needs::forbidden("no mounts"),
         Ok("is slow") => needs::require!(Slow),
+        Ok("computes") => {
+            // The limit ends it after a second of CPU time, however long that takes.
+            let script = "ulimit -t 1; while :; do :; done";
+            return assert!(!Command::new("sh").args(["-c", script]).status().unwrap().success());
+        }
         _ => return assert_eq!(std::env::var_os("ETCD_DATA_DIR"), None),
     }
     panic!("it goes on");
@@ -26,11 +33,19 @@ fn child() {
 
 /// Runs the child. Returns whether the summary passes, and its text.
 fn summary(child: &str, filters: &[&str], variables: &[(&str, &str)]) -> (bool, String) {
-    let results = tempfile::tempdir().unwrap();
+    summary_in(&tempfile::tempdir().unwrap(), child, filters, variables)
+}
+
+fn summary_in(
+    results: &TempDir,
+    child: &str,
+    filters: &[&str],
+    variables: &[(&str, &str)],
+) -> (bool, String) {
     let script = |name: &str| {
         let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/testing");
         let mut command = Command::new(scripts.join(name));
-        for name in ["TEST_SLOW", "TEST_FULL", "TEST_EXCEPT", "TEST_ON_DISK"] {
+        for name in ["TEST_SLOW", "TEST_FULL", "TEST_ON_DISK", "NEXTEST_TEST_NAME"] {
             command.env_remove(name);
         }
         command.envs(variables.iter().copied());
@@ -95,4 +110,48 @@ fn a_slow_test_runs_only_on_request_and_does_not_count_as_passed() {
         let (_, text) = summary("is slow", filters, variables);
         assert!(text.starts_with("Tests: 0 passed, 1 failed"), "{variables:?}: {text}");
     }
+}
+
+/// What cargo-nextest sets for the child, and the arguments with which it runs it.
+const NEXTEST: [(&str, &str); 2] =
+    [("NEXTEST_BINARY_ID", "quorate::core"), ("NEXTEST_TEST_NAME", CHILD)];
+const ALONE: &[&str] = &["--exact", CHILD, "--nocapture"];
+
+#[test]
+fn the_tests_of_nextest_are_summed_up_in_the_same_way() {
+    let with = |variable| [&NEXTEST[..], &[variable]].concat();
+    let found = summary("passes", ALONE, &with(("ETCD_DATA_DIR", "/var/lib/etcd")));
+    assert_eq!(found, (true, "Tests: 1 passed, 0 failed.".to_owned()));
+
+    let (passes, text) = summary("fails", ALONE, &NEXTEST);
+    assert!(!passes && text.starts_with("Tests: 0 passed, 1 failed."), "{text}");
+    assert!(text.contains("\n  | line 20\n  | thread ") && text.contains("| it fails\n"), "{text}");
+    assert!(text.ends_with(&format!("--test core -- --exact {CHILD}  # quorate")), "{text}");
+    let (passes, text) = summary("crashes", ALONE, &NEXTEST);
+    assert!(!passes && text.ends_with("# quorate ended with status 3"), "{text}");
+
+    assert!(summary("misses", ALONE, &NEXTEST).0);
+    assert!(!summary("misses", ALONE, &with(("TEST_FULL", "1"))).0);
+    let (passes, text) = summary("is slow", ALONE, &with(("TEST_SLOW", "0")));
+    assert!(passes && text.starts_with("Tests: 0 passed") && text.contains(" 1 slow "), "{text}");
+}
+
+#[test]
+fn the_cpu_time_of_a_test_includes_the_programs_that_it_runs() {
+    let results = tempfile::tempdir().unwrap();
+    for child in ["is forbidden", "computes"] {
+        assert!(summary_in(&results, child, ALONE, &NEXTEST).0);
+    }
+    let times = results.path().join("times.tsv");
+    let recorded = std::fs::read_to_string(&times).unwrap();
+    // A later part runs only those tests again that are not recorded as passed.
+    let outcomes: Vec<_> = recorded.lines().filter_map(|line| line.split('\t').next()).collect();
+    assert_eq!(outcomes, ["skipped", "passed"]);
+
+    let costliest = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/testing/costliest");
+    let text = String::from_utf8(Command::new(costliest).arg(times).output().unwrap().stdout);
+    let text = text.unwrap();
+    let first: Vec<_> = text.trim().lines().nth(1).unwrap().split_whitespace().collect();
+    assert_eq!(first[2..], ["quorate::core", CHILD], "{text}");
+    assert!(first[..2].iter().all(|seconds| seconds.parse::<f64>().unwrap() >= 0.9), "{text}");
 }
