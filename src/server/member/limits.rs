@@ -33,7 +33,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(250);
 /// limit.
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
-/// The actors that keep the limit rules and count storage usage. A simulated member has none.
+/// The actors that keep the limit rules and count storage usage.
 pub struct LimitActors {
     pub keeper: Addr<RuleKeeper>,
     pub counter: Addr<PrefixCounter>,

@@ -50,6 +50,9 @@ impl Failure {
     }
 }
 
+/// The name of the prefix counter's thread.
+pub const COUNTER: &str = "prefixes";
+
 /// The longest that a client waits.
 const TIMEOUT: Duration = Duration::from_secs(12);
 
@@ -404,9 +407,17 @@ impl World {
 
     fn let_members_go_on(&self, context: &mut Context<'_>, order: &mut fastrand::Rng) {
         let now = Instant::now();
-        let mut threads: Vec<_> =
-            self.machines.borrow().iter().flat_map(Machine::threads).cloned().collect();
+        let (counters, mut threads): (Vec<_>, Vec<_>) = {
+            let machines = self.machines.borrow();
+            machines.iter().flat_map(Machine::threads).cloned().partition(|it| it.name == COUNTER)
+        };
         order.shuffle(&mut threads);
+        // The prefix counters get their places from a copy of the random numbers. So they do not
+        // change the lives without storage limits, in which the mutants are known to be caught.
+        let mut own = order.clone();
+        for counter in counters {
+            threads.insert(own.usize(0..=threads.len()), counter);
+        }
         for thread in threads {
             thread.poll(context, now);
         }

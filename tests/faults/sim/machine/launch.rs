@@ -122,7 +122,8 @@ impl Start {
                 net.clone(),
             ));
         }
-        tasks.spawn_local(assembly::check_founder(config, disk, founder, net.clone(), &checks));
+        let founding = assembly::check_founder(config, disk.clone(), founder, net.clone(), &checks);
+        tasks.spawn_local(founding);
         let reporter = self.reports_progress.then(|| ledger_keeper.clone());
         tasks.spawn_local(serve(
             config.clone(),
@@ -131,12 +132,14 @@ impl Start {
             reporter,
             is_ready.clone(),
         ));
-        loops.start("main").tasks.spawn_local(end(
-            exits,
-            checks,
-            self.marks.clone(),
-            self.events.clone(),
-        ));
+        let main = loops.start("main");
+        {
+            // The rule keeper runs on the calling thread. There is no limits file, because a member
+            // reads that from the real file system.
+            let _on_main = main.tasks.enter();
+            assembly::start_limits(config, None, disk, &checks, &mut loops);
+        }
+        main.tasks.spawn_local(end(exits, checks, self.marks.clone(), self.events.clone()));
         let (at, url, raft) = (self.at, self.url.clone(), actors.raft.clone());
         self.network.plug(Port {
             at,

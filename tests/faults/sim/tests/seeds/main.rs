@@ -6,6 +6,7 @@ mod disks;
 mod failover;
 mod founders;
 mod idle;
+mod limits;
 mod locks;
 mod lone_write;
 mod mounts;
