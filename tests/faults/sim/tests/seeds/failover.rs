@@ -46,14 +46,14 @@ pub(super) async fn read(operator: &Operator, at: usize) -> Result<(), Failure> 
     operator.world.call(at, read).await
 }
 
-async fn grant(operator: &Operator, ttl: i64) -> i64 {
+pub(super) async fn grant(operator: &Operator, ttl: i64) -> i64 {
     let request = tonic::Request::new(pb::LeaseGrantRequest { ttl, id: 0 });
     let granted =
         operator.world.call(0, async move |access| Lease(access).lease_grant(request).await);
     granted.await.expect("a lease").into_inner().id
 }
 
-async fn renew(operator: &Operator, at: usize, lease: i64) -> bool {
+pub(super) async fn renew(operator: &Operator, at: usize, lease: i64) -> bool {
     let (world, asked) = (&operator.world, Instant::now());
     let renewed = world.call(at, async move |access| {
         refusable(true, access.member.keep_alive(LeaseId(lease))).await
@@ -64,7 +64,11 @@ async fn renew(operator: &Operator, at: usize, lease: i64) -> bool {
 }
 
 /// Makes a put, a read and a keep-alive on each of `places` at once. All have to succeed.
-async fn all_calls_succeed(operator: &Operator, places: impl Iterator<Item = usize>, lease: i64) {
+pub(super) async fn all_calls_succeed(
+    operator: &Operator,
+    places: impl Iterator<Item = usize>,
+    lease: i64,
+) {
     let calls = places.map(async |at| {
         let (put, read, renewed) =
             tokio::join!(put(operator, at), read(operator, at), renew(operator, at, lease));

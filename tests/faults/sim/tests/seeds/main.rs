@@ -10,6 +10,7 @@ mod limits;
 mod locks;
 mod lone_write;
 mod mounts;
+mod outages;
 mod priorities;
 mod repair;
 mod restores;
