@@ -105,8 +105,15 @@ pub struct Shelf {
     rows: Arc<Mutex<BTreeMap<u64, Arc<Rows>>>>,
     /// The number of the engine that was opened last.
     open: Arc<AtomicU64>,
-    /// Bytes that its engine occupies beyond its rows.
-    ballast: Arc<AtomicU64>,
+    ballast: Arc<Ballast>,
+}
+
+/// The bytes that an engine occupies beyond its rows.
+#[derive(Default, Debug)]
+struct Ballast {
+    used: AtomicU64,
+    /// These make a defragmentation due.
+    free: AtomicU64,
 }
 
 impl Shelf {
@@ -150,7 +157,12 @@ impl Shelf {
 
     /// Lets the engine occupy this many bytes beyond its rows.
     pub fn load(&self, bytes: u64) {
-        self.ballast.store(bytes, Ordering::Relaxed);
+        self.ballast.used.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Lets the engine's file have this many free bytes.
+    pub fn fragment(&self, bytes: u64) {
+        self.ballast.free.store(bytes, Ordering::Relaxed);
     }
 
     /// If the engine that was opened last would lose anything in a crash: its number of durable
@@ -179,7 +191,7 @@ impl Shelf {
 
 struct Simulated {
     rows: Arc<Rows>,
-    ballast: Arc<AtomicU64>,
+    ballast: Arc<Ballast>,
 }
 
 impl Engine for Simulated {
@@ -196,11 +208,11 @@ impl Engine for Simulated {
     }
 
     fn size(&self) -> Result<u64, EngineError> {
-        Ok(self.rows.live.size()? + self.ballast.load(Ordering::Relaxed))
+        Ok(self.size_in_use()? + self.ballast.free.load(Ordering::Relaxed))
     }
 
     fn size_in_use(&self) -> Result<u64, EngineError> {
-        self.size()
+        Ok(self.rows.live.size()? + self.ballast.used.load(Ordering::Relaxed))
     }
 
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {

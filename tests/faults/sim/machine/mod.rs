@@ -286,6 +286,11 @@ impl Machine {
         self.engines.load(bytes);
     }
 
+    /// Lets the engine's file have this many free bytes.
+    pub fn fragment(&self, bytes: u64) {
+        self.engines.fragment(bytes);
+    }
+
     /// See [`Shelf::buffered_since`].
     pub fn buffered_since(&self) -> Option<u64> {
         self.engines.buffered_since()

@@ -2,9 +2,11 @@
 //! runs more.
 
 mod backup;
+mod defragment;
 mod disks;
 mod failover;
 mod founders;
+mod hold;
 mod idle;
 mod limits;
 mod locks;
