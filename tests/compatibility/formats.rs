@@ -24,12 +24,11 @@ use quorate_storage::snap_dir::SnapDir;
 use quorate_storage::wal::{self, InspectedWal, RecoveredWal, Wal, WalError, WalOptions};
 use tempfile::TempDir;
 
-use crate::kit::etcd::Etcd;
 
 type Content = BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, Vec<u8>>>;
 
 /// Returns the standard output of an etcdctl that has to succeed.
-fn ctl(etcd: &Etcd, arguments: &[&str]) -> String {
+fn ctl(etcd: &Daemon, arguments: &[&str]) -> String {
     etcdctl(&[&["--endpoints", &etcd.client.to_string()], arguments].concat())
 }
 
@@ -121,7 +120,7 @@ fn live(content: &Content) -> BTreeMap<String, KeyValue> {
 fn etcd_directory() -> (TempDir, PathBuf, String) {
     let temp = tempfile::tempdir().unwrap();
     let data_dir = temp.path().join("data");
-    let etcd = Etcd::start(&data_dir, &[]);
+    let etcd = Setup::etcd_on(&data_dir, &[]).start();
     for n in 0..100 {
         ctl(&etcd, &["put", &format!("key{:03}", n % 80), &"x".repeat(1 + n * 11)]);
     }
@@ -198,7 +197,7 @@ fn a_log_of_etcd_is_continued_and_etcd_takes_it_back() {
     log.sync().unwrap();
     log.close().unwrap();
 
-    let etcd = Etcd::start(&data_dir, &[]);
+    let etcd = Setup::etcd_on(&data_dir, &[]).start();
     assert_eq!(ctl(&etcd, &["get", "ours", "--print-value-only"]), "yes\n");
     // While it runs, its locks keep us out, and reading is possible.
     assert!(matches!(open_wal(&wal).unwrap_err(), WalError::Locked { .. }));
@@ -258,7 +257,7 @@ fn etcd_restores_and_serves_a_snapshot_that_we_wrote() {
     assert_eq!(Some(membership.members[0].id), recovered.metadata.node_id);
     assert_eq!(membership.members[0].peer_urls, ["http://127.0.0.1:2380"]);
 
-    let etcd = Etcd::start(&restored, &["--force-new-cluster"]);
+    let etcd = Setup::etcd_on(&restored, &["--force-new-cluster"]).start();
     let keys = json(&ctl(&etcd, &["get", "", "--from-key", "-w", "json"]));
     assert_eq!(keys["count"].as_u64(), Some(71));
     // etcd's own maintenance works on Quorate's pages.
@@ -389,13 +388,14 @@ fn etcd_starts_from_a_directory_that_we_wrote() {
     log.sync().unwrap();
     log.close().unwrap();
 
-    let etcd = Etcd::start(&data_dir, &["--snapshot-count", "5"]);
+    let setup = Setup::etcd_on(&data_dir, &["--snapshot-count", "5"]);
+    let etcd = setup.start();
     assert_eq!(ctl(&etcd, &["get", "from-backend", "--print-value-only"]), "b\n");
     assert_eq!(ctl(&etcd, &["get", "from-log", "--print-value-only"]), "l\n");
     let members = json(&ctl(&etcd, &["member", "list", "-w", "json"]));
     assert_eq!(members["header"]["cluster_id"].as_u64(), Some(CLUSTER));
     assert_eq!(members["members"][0]["ID"].as_u64(), Some(MEMBER));
-    assert_ne!(members["members"][0]["peerURLs"][0], format!("http://{}", etcd.peer));
+    assert_ne!(members["members"][0]["peerURLs"][0], setup.peer_url());
     let leases = json(&ctl(&etcd, &["lease", "list", "-w", "json"]));
     assert_eq!(leases["leases"][0]["id"], 99);
     // Enough for a snapshot of its own.
@@ -439,7 +439,7 @@ fn etcd_reads_our_repaired_log_and_refuses_what_we_refuse() {
     assert_eq!(torn.at, last_entry);
     assert_eq!(fs::metadata(torn.copy.unwrap()).unwrap().len(), last_entry + 13);
     log.close().unwrap();
-    let etcd = Etcd::start(&cut, &[]);
+    let etcd = Setup::etcd_on(&cut, &[]).start();
     // Only the deletion is missing.
     let keys = json(&ctl(&etcd, &["get", "", "--from-key", "-w", "json"]));
     assert_eq!(keys["count"].as_u64(), Some(81));
@@ -459,16 +459,9 @@ fn etcd_reads_our_repaired_log_and_refuses_what_we_refuse() {
         Some(flipped_segment.to_str().unwrap())
     );
     assert!(matches!(error, WalError::Corrupt { at, .. } if at == middle));
-    let refused = Command::new("etcd")
-        .args(["--name", "m", "--data-dir"])
-        .arg(&flipped)
-        .args(["--listen-client-urls", "http://127.0.0.1:0"])
-        .args(["--advertise-client-urls", "http://127.0.0.1:0"])
-        .args(["--listen-peer-urls", "http://127.0.0.1:0"])
-        .output()
-        .unwrap();
-    assert!(!refused.status.success());
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("crc mismatch"));
+    let mut refused = Setup::etcd_on(&flipped, &[]).spawn();
+    assert!(!refused.wait().success());
+    assert!(refused.log_text().contains("crc mismatch"));
 }
 
 fn copy_dir(from: &Path, to: &Path) {
@@ -489,13 +482,14 @@ fn a_snap_file_of_etcd_is_decoded() {
     needs::require!(Etcd34);
     let temp = tempfile::tempdir().unwrap();
     let data_dir = temp.path().join("data");
-    let etcd = Etcd::start(&data_dir, &["--snapshot-count", "5"]);
+    let setup = Setup::etcd_on(&data_dir, &["--snapshot-count", "5"]);
+    let etcd = setup.start();
     for n in 0..8 {
         ctl(&etcd, &["put", "k", &n.to_string()]);
     }
     let member = json(&ctl(&etcd, &["member", "list", "-w", "json"]));
-    let peer = format!("http://{}", etcd.peer);
-    let client = format!("http://{}", etcd.client);
+    let peer = setup.peer_url();
+    let client = setup.client_url();
     etcd.stop();
     let dir = data_dir.join("member/snap");
     let names = OsDisk.list(&dir).unwrap();

@@ -1,6 +1,7 @@
 //! Tests a running member against abusive clients. Whatever a client does, the memory that it costs
 //! stays bounded, and other clients are still served.
 
+use crate::kit::process::{Daemon, Setup};
 use crate::kit::raw;
 use std::io::Write;
 use std::net::TcpStream;
@@ -18,16 +19,16 @@ const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
 /// A member, and its memory when the attack began.
 struct Target {
-    server: Server,
+    server: Daemon,
     before: usize,
 }
 
 impl Target {
     fn start(flags: &[&str]) -> Self {
-        Self::of(Server::start(QUORATE, flags))
+        Self::of(Setup::new(flags).start())
     }
 
-    fn of(server: Server) -> Self {
+    fn of(server: Daemon) -> Self {
         server.assert_serves();
         let before = server.resident_bytes();
         Target { server, before }
@@ -35,7 +36,7 @@ impl Target {
 
     /// Starts a member with `count` values of nearly the largest size.
     fn with_values(count: usize) -> Self {
-        let server = Server::start(QUORATE, &[]);
+        let server = Setup::new(&[]).start();
         for n in 0..count {
             let key = format!("great{n:03}");
             let reply = server.call(PUT, &put(key.as_bytes(), vec![n as u8; 1_400_000]));
@@ -88,7 +89,7 @@ impl Attack {
         Attack {
             runtime: handle,
             _stop: stop,
-            addr: target.server.addr,
+            addr: target.server.client,
             open: Vec::new(),
             senders: Vec::new(),
         }
@@ -220,14 +221,14 @@ fn snapshots_that_are_never_read() {
     }
     target.assert_unharmed(256 << 20, "unread snapshots");
     let open = || {
-        let dir = format!("/proc/{}/fd", target.server.child.id());
+        let dir = format!("/proc/{}/fd", target.server.pid());
         let files = std::fs::read_dir(dir).expect("the member runs").filter_map(Result::ok);
         let names = files.filter_map(|file| std::fs::read_link(file.path()).ok());
         names.filter(|name| name.to_string_lossy().contains("(deleted)")).count()
     };
     assert!((1..=8).contains(&open()), "{} copies of the data", open());
     // A client that does read gets its response, once other connections were closed.
-    let reply = call(target.server.addr, SNAPSHOT, None, &[]);
+    let reply = call(target.server.client, SNAPSHOT, None, &[]);
     assert!(reply.code == 0 && reply.body.len() > 14_000_000, "{}", reply.message);
     assert!(open() <= 8, "{} copies of the data", open());
 }
@@ -252,7 +253,7 @@ fn keepalives_without_end_and_without_ear() {
 fn calls_that_say_nothing() {
     needs::require!(Slow);
     let target = Target::start(&[]);
-    let mut raw = Raw::connect(target.server.addr);
+    let mut raw = Raw::connect(target.server.client);
     // One stream more than the limit: the member refuses the last stream and leaves the others
     // alone.
     let count = (1 << 14) + 1;
@@ -283,11 +284,11 @@ fn thousands_of_idle_connections() {
     for n in 0..COUNT {
         match n % 5 {
             0 => {
-                let silent = TcpStream::connect(target.server.addr).expect("it listens");
+                let silent = TcpStream::connect(target.server.client).expect("it listens");
                 idle.push(silent);
             }
             _ => {
-                let mut raw = Raw::connect(target.server.addr);
+                let mut raw = Raw::connect(target.server.client);
                 if n % 500 == 1 {
                     raw.ping();
                     raw.wait_pong();
@@ -307,12 +308,12 @@ fn thousands_of_idle_connections() {
 fn connections_that_say_nothing_make_room() {
     needs::require!(Slow, OpenFiles(2048));
     // 188 connections, as the other files are kept for the member itself and its peers.
-    let target = Target::of(Server::start_with_files(400, &[]));
+    let target = Target::of(Setup { open_files_max: Some(400), ..Setup::new(&[]) }.start());
     let mut connections = Vec::new();
-    let mut working = Raw::connect(target.server.addr);
+    let mut working = Raw::connect(target.server.client);
     working.open_watch(1);
     for n in 0..600 {
-        let mut stream = TcpStream::connect(target.server.addr).expect("the backlog is long");
+        let mut stream = TcpStream::connect(target.server.client).expect("the backlog is long");
         if n % 2 == 0 {
             stream.write_all(b"GET / HTTP/1.1\r\nX: ").expect("there is room");
         }
@@ -329,7 +330,7 @@ fn connections_that_say_nothing_make_room() {
 fn headers_that_dribble() {
     needs::require!(Slow);
     let target = Target::start(&[]);
-    let addr = target.server.addr;
+    let addr = target.server.client;
     let mut slow: Vec<TcpStream> = (0..200)
         .map(|_| {
             let mut stream = TcpStream::connect(addr).expect("it listens");
@@ -388,7 +389,7 @@ fn giant_headers() {
         let name = format!("{n:05x}");
         [&[0, name.len() as u8][..], name.as_bytes(), &[0]].concat()
     };
-    let mut raw = Raw::connect(server.addr);
+    let mut raw = Raw::connect(server.client);
     let mut first = head(1, WATCH);
     first[4] = 0;
     raw.send(&first);
@@ -401,7 +402,7 @@ fn giant_headers() {
     }
     server.assert_serves();
     // A path without end, and metadata that is no text.
-    let mut raw = Raw::connect(server.addr);
+    let mut raw = Raw::connect(server.client);
     let literal = |name: &str, value: &[u8]| {
         let mut field = vec![0, name.len() as u8];
         field.extend(name.as_bytes());
@@ -448,8 +449,8 @@ fn connections_end_at_their_age() {
     needs::require!(Slow);
     let flags = ["--max-connection-age=1s", "--max-connection-age-grace=1s"];
     let target = Target::start(&flags);
-    let mut idle = Raw::connect(target.server.addr);
-    let mut busy = Raw::connect(target.server.addr);
+    let mut idle = Raw::connect(target.server.client);
+    let mut busy = Raw::connect(target.server.client);
     busy.open_watch(1);
     for raw in [&mut idle, &mut busy] {
         let goaway = raw.wait("GOAWAY", |frame| frame.kind == GOAWAY);

@@ -3,6 +3,7 @@
 //! client would not send, and h2 where the response matters.
 
 use crate::kit::process::wait_for;
+use crate::kit::process::{BINARY, Daemon, Setup};
 use crate::kit::raw;
 use std::collections::HashMap;
 use std::io::{ErrorKind, Read, Write};
@@ -18,14 +19,14 @@ use raw::*;
 /// on them.
 fn programs() -> Vec<String> {
     let etcd = needs::Need::Etcd34.is_met().then(|| needs::path("etcd").display().to_string());
-    [QUORATE.to_owned()].into_iter().chain(etcd).collect()
+    [BINARY.to_owned()].into_iter().chain(etcd).collect()
 }
 
 #[test]
 fn pings_without_a_stream_end_the_connection() {
     for program in &programs() {
-        let server = Server::start(program, &[]);
-        let mut raw = Raw::connect(server.addr);
+        let server = Setup::of(program, &[]).start();
+        let mut raw = Raw::connect(server.client);
         for _ in 0..3 {
             raw.ping();
             raw.wait_pong();
@@ -39,8 +40,8 @@ fn pings_without_a_stream_end_the_connection() {
 fn pings_with_a_stream_may_come_as_often_as_configured() {
     needs::require!(Slow);
     for program in &programs() {
-        let server = Server::start(program, &["--grpc-keepalive-min-time=100ms"]);
-        let mut raw = Raw::connect(server.addr);
+        let server = Setup::of(program, &["--grpc-keepalive-min-time=100ms"]).start();
+        let mut raw = Raw::connect(server.client);
         raw.open_watch(1);
         for _ in 0..8 {
             raw.ping();
@@ -57,8 +58,8 @@ fn pings_with_a_stream_may_come_as_often_as_configured() {
 #[test]
 fn an_answer_forgives_pings() {
     for program in &programs() {
-        let server = Server::start(program, &[]);
-        let mut raw = Raw::connect(server.addr);
+        let server = Setup::of(program, &[]).start();
+        let mut raw = Raw::connect(server.client);
         for stream in [1, 3, 5, 7] {
             for _ in 0..3 {
                 raw.ping();
@@ -78,10 +79,10 @@ fn an_answer_forgives_pings() {
 #[test]
 fn authorities_that_are_none_are_served() {
     for program in &programs() {
-        let server = Server::start(program, &["--host-whitelist=elsewhere"]);
-        let mut raw = Raw::connect(server.addr);
+        let server = Setup::of(program, &["--host-whitelist=elsewhere"]).start();
+        let mut raw = Raw::connect(server.client);
         let authorities = [
-            format!("http://{}", server.addr),
+            format!("http://{}", server.client),
             "#initially=[http://127.0.0.1:1]".to_string(),
             "http://one:2379,http://two:2379".to_string(),
             String::new(),
@@ -113,8 +114,8 @@ fn status_of(stream: u32, authority: &str) -> Vec<u8> {
 
 #[test]
 fn pings_of_a_flood_do_not_hold_up_others() {
-    let server = Server::start(QUORATE, &[]);
-    let mut raw = Raw::connect(server.addr);
+    let server = Setup::new(&[]).start();
+    let mut raw = Raw::connect(server.client);
     let flood = frame(PING, 0, 0, &[1; 8]).repeat(10_000);
     // The member may close the connection in the middle.
     let sent = raw.stream.write_all(&flood);
@@ -126,8 +127,8 @@ fn pings_of_a_flood_do_not_hold_up_others() {
 
 #[test]
 fn concurrent_streams_are_as_many_as_configured() {
-    let server = Server::start(QUORATE, &["--max-concurrent-streams=3"]);
-    let mut raw = Raw::connect(server.addr);
+    let server = Setup::new(&["--max-concurrent-streams=3"]).start();
+    let mut raw = Raw::connect(server.client);
     let settings = raw.wait("SETTINGS", |frame| frame.kind == SETTINGS && frame.flags & ACK == 0);
     assert!(settings.payload.chunks(6).any(|setting| setting == [0, 3, 0, 0, 0, 3]));
     for stream in [1, 3, 5] {
@@ -143,13 +144,13 @@ fn concurrent_streams_are_as_many_as_configured() {
 #[test]
 fn idle_connections_and_streams_cost_little() {
     needs::require!(Slow, OpenFiles(2048));
-    let server = Server::start(QUORATE, &[]);
+    let server = Setup::new(&[]).start();
     server.assert_serves();
     let before = server.resident_bytes();
-    let connections: Vec<Raw> = (0..500).map(|_| Raw::connect(server.addr)).collect();
+    let connections: Vec<Raw> = (0..500).map(|_| Raw::connect(server.client)).collect();
     let silent: Vec<TcpStream> =
-        (0..200).map(|_| TcpStream::connect(server.addr).expect("it listens")).collect();
-    let mut raw = Raw::connect(server.addr);
+        (0..200).map(|_| TcpStream::connect(server.client).expect("it listens")).collect();
+    let mut raw = Raw::connect(server.client);
     raw.send(&frame(WINDOW_UPDATE, 0, 0, &(1u32 << 24).to_be_bytes()));
     for n in 0..2000 {
         let stream = 2 * n + 1;
@@ -167,10 +168,10 @@ fn idle_connections_and_streams_cost_little() {
 
 #[test]
 fn a_header_flood_ends_its_connection() {
-    let server = Server::start(QUORATE, &[]);
+    let server = Setup::new(&[]).start();
     server.assert_serves();
     let before = server.resident_bytes();
-    let mut raw = Raw::connect(server.addr);
+    let mut raw = Raw::connect(server.client);
     let mut first = head(1, WATCH);
     first[4] = 0; // the block goes on
     raw.send(&first);
@@ -190,10 +191,10 @@ fn a_header_flood_ends_its_connection() {
 #[test]
 fn streams_opened_and_reset_at_once_do_no_harm() {
     needs::require!(Slow);
-    let server = Server::start(QUORATE, &[]);
+    let server = Setup::new(&[]).start();
     server.assert_serves();
     let before = server.resident_bytes();
-    let mut raw = Raw::connect(server.addr);
+    let mut raw = Raw::connect(server.client);
     let mut stream = 1;
     for _ in 0..100 {
         let mut burst = Vec::new();
@@ -214,8 +215,8 @@ fn streams_opened_and_reset_at_once_do_no_harm() {
 #[test]
 fn a_burst_of_cancelled_calls_is_no_attack() {
     needs::require!(Slow);
-    let server = Server::start(QUORATE, &[]);
-    let mut raw = Raw::connect(server.addr);
+    let server = Setup::new(&[]).start();
+    let mut raw = Raw::connect(server.client);
     let mut burst = Vec::new();
     const CALLS: u32 = 3000;
     for n in 0..CALLS {
@@ -235,8 +236,8 @@ fn a_burst_of_cancelled_calls_is_no_attack() {
 
 #[test]
 fn frames_of_an_unknown_kind_are_passed_over() {
-    let server = Server::start(QUORATE, &[]);
-    let mut raw = Raw::connect(server.addr);
+    let server = Setup::new(&[]).start();
+    let mut raw = Raw::connect(server.client);
     raw.send(&frame(0xfa, 0xff, 0, b"whatever"));
     raw.send(&frame(0xfb, 0xff, 1, &[]));
     let mut flagged = head(1, STATUS);
@@ -276,7 +277,8 @@ fn nested(depth: usize) -> Vec<u8> {
 fn nesting_is_bounded() {
     let decoded = pb::TxnRequest::decode(&nested(1)[..]).expect("it is well formed");
     assert!(matches!(decoded.success[0].request, Some(Op::RequestTxn(_))));
-    let mut server = Server::start(QUORATE, &[]);
+    let setup = Setup::new(&[]);
+    let server = setup.start();
     let (mut deepest, mut refused) = (0, 0);
     for depth in [0, 1, 20, 40, 44, 45, 46, 47, 48, 49, 50, 51, 60, 128, 1000, 100_000] {
         let reply = server.call_raw(TXN, &nested(depth));
@@ -290,7 +292,8 @@ fn nesting_is_bounded() {
     assert!(deepest >= 40 && refused >= 5, "{deepest} deep, {refused} refused");
     server.assert_serves();
     // The member can read every accepted request back from its WAL.
-    server.restart();
+    server.kill();
+    let server = setup.start();
     let range = pb::RangeRequest { key: "deep".into(), ..Default::default() };
     let reply = server.call(RANGE, &range);
     assert_eq!(pb::RangeResponse::decode(reply.body).expect("it decodes").count, 1);
@@ -298,7 +301,7 @@ fn nesting_is_bounded() {
 
 #[test]
 fn text_that_is_none_is_refused() {
-    let server = Server::start(QUORATE, &[]);
+    let server = Setup::new(&[]).start();
     // MemberAddRequest.peerURLs, a string.
     let reply = server.call_raw("/etcdserverpb.Cluster/MemberAdd", &[0x0a, 2, 0xff, 0xfe]);
     assert_eq!(reply.code, 13, "{}", reply.message);
@@ -315,7 +318,7 @@ fn text_that_is_none_is_refused() {
 #[test]
 fn a_message_that_unpacks_to_too_much_is_refused() {
     needs::require!(Slow);
-    let server = Server::start(QUORATE, &[]);
+    let server = Setup::new(&[]).start();
     server.assert_serves();
     let before = server.resident_bytes();
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
@@ -324,7 +327,7 @@ fn a_message_that_unpacks_to_too_much_is_refused() {
     }
     let bomb = encoder.finish().expect("a vector takes it");
     assert!(bomb.len() < 1 << 20);
-    let reply = call(server.addr, PUT, Some("gzip"), &bomb);
+    let reply = call(server.client, PUT, Some("gzip"), &bomb);
     assert!(matches!(reply.code, 8 | 11 | 13), "{reply:?}");
     let grown = server.resident_bytes().saturating_sub(before);
     assert!(grown < 64 << 20, "{grown} bytes");
@@ -332,13 +335,13 @@ fn a_message_that_unpacks_to_too_much_is_refused() {
     let request = put(b"zipped", b"v".to_vec()).encode_to_vec();
     encoder.write_all(&request).expect("a vector takes it");
     let zipped = encoder.finish().expect("a vector takes it");
-    let reply = call(server.addr, PUT, Some("gzip"), &zipped);
+    let reply = call(server.client, PUT, Some("gzip"), &zipped);
     assert_eq!(reply.code, 0, "{}", reply.message);
 }
 
 #[test]
 fn a_late_physical_compaction_is_refused_and_not_forgotten() {
-    let server = Server::start(QUORATE, &[]);
+    let server = Setup::new(&[]).start();
     for n in 0..5u8 {
         assert_eq!(server.call(PUT, &put(b"k", vec![n])).code, 0);
     }
@@ -355,7 +358,7 @@ fn a_late_physical_compaction_is_refused_and_not_forgotten() {
 const GREAT: usize = 1_400_000;
 
 /// Values of nearly the greatest size: two or three fill a response.
-fn put_great_values(server: &Server, count: usize) {
+fn put_great_values(server: &Daemon, count: usize) {
     for n in 0..count {
         let key = format!("great{n:03}");
         let reply = server.call(PUT, &put(key.as_bytes(), vec![n as u8; GREAT]));
@@ -364,8 +367,8 @@ fn put_great_values(server: &Server, count: usize) {
 }
 
 /// A connection on which only the socket holds the member back.
-fn with_wide_windows(server: &Server) -> Raw {
-    let mut raw = Raw::connect(server.addr);
+fn with_wide_windows(server: &Daemon) -> Raw {
+    let mut raw = Raw::connect(server.client);
     let wide = ((1u32 << 30) - 1).to_be_bytes();
     raw.send(&frame(SETTINGS, 0, 0, &[&[0, 4], &wide[..]].concat()));
     raw.send(&frame(WINDOW_UPDATE, 0, 0, &wide));
@@ -391,7 +394,7 @@ fn unacknowledged(raw: &Raw) -> Option<u32> {
 fn a_full_socket_holds_up_no_other_connection_of_its_thread() {
     needs::require!(Slow);
     const VALUES: usize = 20;
-    let server = Server::start(QUORATE, &["--transport-threads=1"]);
+    let server = Setup::new(&["--transport-threads=1"]).start();
     put_great_values(&server, VALUES);
     // The ranges and the snapshot each have more bytes than sockets hold.
     let mut slow = with_wide_windows(&server);
@@ -427,8 +430,8 @@ fn a_full_socket_holds_up_no_other_connection_of_its_thread() {
 
 #[test]
 fn a_watch_stream_counts_before_its_first_request() {
-    let server = Server::start(QUORATE, &[]);
-    let mut raw = Raw::connect(server.addr);
+    let server = Setup::new(&[]).start();
+    let mut raw = Raw::connect(server.client);
     raw.send(&head(1, WATCH));
     wait_for("the stream in the metrics", || {
         let streams = server.metric("etcd_debugging_mvcc_watch_stream_total");
@@ -440,10 +443,10 @@ fn a_watch_stream_counts_before_its_first_request() {
 fn clients_that_do_not_read_hold_up_nobody() {
     needs::require!(Slow);
     const VALUES: usize = 60;
-    let mut server = Server::start(QUORATE, &[]);
+    let mut server = Setup::new(&[]).start();
     put_great_values(&server, VALUES);
     // The windows of these clients are the least there are, and are never opened.
-    let mut raw = Raw::connect(server.addr);
+    let mut raw = Raw::connect(server.client);
     let all = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
     raw.send(&head(1, RANGE));
     raw.send(&message(1, &all, true));
@@ -490,15 +493,15 @@ fn clients_that_do_not_read_hold_up_nobody() {
 
 #[test]
 fn streams_are_told_when_the_member_stops() {
-    let mut server = Server::start(QUORATE, &[]);
+    let mut server = Setup::new(&[]).start();
     // Accepted before the others, which are answered.
-    let mut silent = TcpStream::connect(server.addr).expect("it listens");
-    let mut raw = Raw::connect(server.addr);
+    let mut silent = TcpStream::connect(server.client).expect("it listens");
+    let mut raw = Raw::connect(server.client);
     raw.open_watch(1);
     raw.send(&head(3, "/etcdserverpb.Lease/LeaseKeepAlive"));
     raw.ping();
     raw.wait_pong();
-    let mut idle = Raw::connect(server.addr);
+    let mut idle = Raw::connect(server.client);
     idle.ping();
     idle.wait_pong();
     server.child.signal(nix::sys::signal::Signal::SIGTERM);

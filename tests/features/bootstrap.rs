@@ -18,8 +18,8 @@ use quorate_proto::{raftpb, walpb};
 use quorate_storage::disk::OsDisk;
 use quorate_storage::wal::{self, RecoveredWal};
 
-use crate::kit::process::wait_for;
-use crate::kit::{Process, member_flags, ports};
+use crate::kit::process::{Setup, wait_for};
+use crate::kit::{Process, ports};
 
 /// Free ports of the loopback device, all different.
 fn free<const N: usize>() -> [SocketAddr; N] {
@@ -61,44 +61,27 @@ impl Ending for Process {
     }
 }
 
-/// A member named `m`.
-struct Setup {
-    temp: tempfile::TempDir,
-    client: SocketAddr,
-    peer: SocketAddr,
+/// What these tests do with a member whose flags differ from start to start.
+trait Starting {
+    /// Starts `program` without an `--initial-cluster`, unless `args` have one.
+    fn run(&self, program: &Path, args: &[&str]) -> Process;
+    fn quorate(&self, args: &[&str]) -> Process;
+    fn wal(&self) -> Option<RecoveredWal>;
 }
 
-impl Setup {
-    fn new() -> Self {
-        let [client, peer] = free();
-        Setup { temp: tempfile::tempdir().unwrap(), client, peer }
-    }
-
-    fn peer_url(&self) -> String {
-        format!("http://{}", self.peer)
-    }
-
-    fn data(&self) -> PathBuf {
-        self.temp.path().join("data")
-    }
-
-    fn command(&self, program: &str, args: &[&str]) -> Command {
-        let (client, peer) = (format!("http://{}", self.client), self.peer_url());
-        let mut command = Command::new(program);
-        command
-            .env_clear()
-            .current_dir(self.temp.path())
-            .args(member_flags("m", &self.data(), &client, &peer))
-            .args(args);
-        command
+impl Starting for Setup {
+    fn run(&self, program: &Path, args: &[&str]) -> Process {
+        let initial_cluster = Some(String::new());
+        let setup = Setup { program: program.to_owned(), initial_cluster, ..self.clone() };
+        Process::capture(setup.command().args(args))
     }
 
     fn quorate(&self, args: &[&str]) -> Process {
-        Process::capture(&mut self.command(env!("CARGO_BIN_EXE_quorate"), args))
+        self.run(&self.program, args)
     }
 
     fn wal(&self) -> Option<RecoveredWal> {
-        read_wal(&self.data())
+        read_wal(&self.data)
     }
 }
 
@@ -193,9 +176,9 @@ fn version_page(cluster: &str) -> (u16, String, String) {
 #[test]
 fn a_founders_log_begins_as_that_of_etcd() {
     needs::require!(Etcd34);
-    let [client, second, other, third] = free();
-    let ours = Setup::new();
-    let theirs = Setup { temp: tempfile::tempdir().unwrap(), client, peer: ours.peer };
+    let [second, other, third] = free();
+    let ours = Setup::new(&[]);
+    let theirs = Setup { peer: ours.peer, ..Setup::new(&[]) };
     let cluster = format!(
         "--initial-cluster=a=http://{other},m={},c=http://{third},m=http://{second}",
         ours.peer_url()
@@ -210,7 +193,7 @@ fn a_founders_log_begins_as_that_of_etcd() {
         })
     };
     // One after the other: they are given the same peer port.
-    let etcd = Process::capture(&mut theirs.command(needs::path("etcd").to_str().unwrap(), &args));
+    let etcd = theirs.run(&needs::path("etcd"), &args);
     let expected = wait(&theirs, &etcd);
     drop(etcd);
     let quorate = ours.quorate(&args);
@@ -232,7 +215,7 @@ fn a_founders_log_begins_as_that_of_etcd() {
 
 #[test]
 fn a_founder_whose_data_is_lost_is_refused() {
-    let setup = Setup::new();
+    let setup = Setup::new(&[]);
     let own = id_of(&[&setup.peer_url()]);
     let page = |clients: &str| {
         let url = setup.peer_url();
@@ -267,7 +250,7 @@ fn a_founder_whose_data_is_lost_is_refused() {
 
 #[test]
 fn a_configuration_that_names_no_cluster_is_refused() {
-    let setup = Setup::new();
+    let setup = Setup::new(&[]);
     let url = setup.peer_url();
     let no_name =
         "couldn't find local name \"m\" in the initial cluster configuration, which has \"x\"";
@@ -358,7 +341,7 @@ fn who_cannot_join_is_told_why() {
         ),
     ];
     for (pages, text) in cases {
-        let setup = Setup::new();
+        let setup = Setup::new(&[]);
         let (fake, cluster) = joining(&setup, pages);
         let refusal = setup.quorate(&[&cluster, "--initial-cluster-state=existing"]).refusal();
         assert_eq!(refusal, text);
@@ -367,7 +350,7 @@ fn who_cannot_join_is_told_why() {
     }
 
     // A member of the right count at an address that nobody here has.
-    let setup = Setup::new();
+    let setup = Setup::new(&[]);
     let (_fake, cluster) = joining(&setup, |peer| Pages::from([("/members", two(peer))]));
     let refusal = setup.quorate(&[&cluster, "--initial-cluster-state=existing"]).refusal();
     let part = "no match found for existing member (a, [http://127.0.0.1:1]), last resolver error \
@@ -420,7 +403,7 @@ fn versions_and_learners_are_checked_before_joining() {
         ("3.8.0", Some("true"), false, None, None),
         ("3.6.0", Some("false"), true, None, None),
     ] {
-        let setup = Setup::new();
+        let setup = Setup::new(&[]);
         let (fake, initial) = full_fake(&setup, cluster, downgrade, learner);
         let mut args = vec![initial.as_str(), "--initial-cluster-state=existing"];
         args.extend(more);
@@ -448,7 +431,7 @@ fn versions_and_learners_are_checked_before_joining() {
 #[test]
 fn who_waits_for_the_log_of_its_cluster_says_so() {
     needs::require!(Slow);
-    let setup = Setup::new();
+    let setup = Setup::new(&[]);
     let (_fake, initial) = full_fake(&setup, "3.7.0", None, false);
     let process = setup.quorate(&[&initial, "--initial-cluster-state=existing"]);
     process.wait_line(&[
@@ -460,12 +443,12 @@ fn who_waits_for_the_log_of_its_cluster_says_so() {
 #[test]
 fn a_real_etcd_tells_who_joins() {
     needs::require!(Etcd34);
-    let etcd_setup = Setup::new();
+    let etcd_setup = Setup::new(&[]);
     let alone = format!("--initial-cluster=m={}", etcd_setup.peer_url());
     let etcd =
-        Process::capture(&mut etcd_setup.command(needs::path("etcd").to_str().unwrap(), &[&alone]));
+        etcd_setup.run(&needs::path("etcd"), &[&alone]);
     etcd.wait_ready();
-    let setup = Setup::new();
+    let setup = Setup::new(&[]);
     let initial = format!("--initial-cluster=m={},e={}", setup.peer_url(), etcd_setup.peer_url());
     let args = [initial.as_str(), "--initial-cluster-state=existing"];
     let refusal = setup.quorate(&args).refusal();
@@ -498,7 +481,7 @@ fn a_real_etcd_tells_who_joins() {
 
 #[test]
 fn a_restart_looks_at_nothing_but_its_directory() {
-    let setup = Setup::new();
+    let setup = Setup::new(&[]);
     let alone = format!("--initial-cluster=m={}", setup.peer_url());
     let process = setup.quorate(&[&alone]);
     process.wait_ready();
@@ -521,7 +504,7 @@ fn a_restart_looks_at_nothing_but_its_directory() {
 
 #[test]
 fn names_without_a_directory_lie_where_the_process_runs() {
-    let setup = Setup::new();
+    let setup = Setup::new(&[]);
     let alone = format!("--initial-cluster=m={}", setup.peer_url());
     let args =
         [&*alone, "--data-dir=data-here", "--wal-dir=log-here", "--log-outputs=stderr,lines"];
@@ -537,7 +520,7 @@ fn names_without_a_directory_lie_where_the_process_runs() {
 
 #[test]
 fn force_makes_a_member_the_whole_cluster() {
-    let setup = Setup::new();
+    let setup = Setup::new(&[]);
     let [dead] = free();
     let initial = format!("--initial-cluster=m={},dead=http://{dead}", setup.peer_url());
     let process = setup.quorate(&[&initial]);
@@ -671,12 +654,12 @@ fn a_local_cluster_serves_and_goes_on_with_its_data() {
 #[test]
 fn a_member_that_joins_a_running_cluster_serves_its_data() {
     needs::require!(Slow);
-    let first = Setup::new();
+    let first = Setup::new(&[]);
     let alone = format!("--initial-cluster=m={}", first.peer_url());
     let leader = first.quorate(&[&alone]);
     leader.wait_ready();
     assert_eq!(etcdctl(first.client, &["put", "k", "v"]).unwrap(), "OK");
-    let second = Setup::new();
+    let second = Setup::new(&[]);
     let peer = format!("--peer-urls={}", second.peer_url());
     wait_for("the member to be added", || etcdctl(first.client, &["member", "add", "n", &peer]));
     let initial = format!("--initial-cluster=m={},n={}", first.peer_url(), second.peer_url());

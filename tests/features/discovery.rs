@@ -7,24 +7,14 @@ use std::process::{Command, Stdio};
 use serde_json::{Value, json};
 
 use crate::kit::manual::command;
-use crate::kit::member_flags;
 use crate::kit::peers;
 use crate::kit::process::{BINARY, Client, Daemon, Setup, http, runtime, wait_for};
 
 /// An etcd of Debian or of `scripts/peers`, with `args`.
 pub fn etcd(program: &str, dir: &Setup, name: &str, args: &[String]) -> Daemon {
-    let url = |address: SocketAddr| format!("http://{address}");
-    let mut command = Command::new(program);
-    command
-        .env_clear()
-        .current_dir(dir.temp.path())
-        .args(member_flags(name, &dir.data, &url(dir.client), &url(dir.peer)))
-        .args(["--logger=zap", "--log-outputs=stderr"])
-        .args(args)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped());
-    Daemon::of(command, dir.client)
+    let args = [&["--logger=zap".to_owned(), "--log-outputs=stderr".to_owned()], args].concat();
+    let (name, initial_cluster) = (name.to_owned(), Some(String::new()));
+    Setup { program: program.into(), name, initial_cluster, args, ..dir.clone() }.spawn()
 }
 
 /// A member that `discovery` leads to its cluster.

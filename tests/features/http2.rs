@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use quorate_proto::etcdserverpb as pb;
 
 use crate::kit::process::Setup;
+use crate::kit::process::{Daemon, Setup};
 use crate::kit::raw::*;
 
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
@@ -14,9 +15,9 @@ const INITIAL_WINDOW_SIZE: u8 = 4;
 const WIDE: u32 = 1 << 30;
 const CANCEL: [u8; 4] = [0, 0, 0, 8];
 
-fn connect() -> (Server, Raw) {
-    let server = Server::start(QUORATE, &[]);
-    let mut raw = Raw::connect(server.addr);
+fn connect() -> (Daemon, Raw) {
+    let server = Setup::new(&[]).start();
+    let mut raw = Raw::connect(server.client);
     wait(&mut raw, is_settings_ack);
     raw.send(&frame(SETTINGS, ACK, 0, &[]));
     (server, raw)
@@ -76,7 +77,7 @@ fn read_messages(raw: &mut Raw, mut count: usize) {
 }
 
 /// Begins a response on stream 1 that takes the whole window of the connection.
-fn fill_window(server: &Server, raw: &mut Raw) {
+fn fill_window(server: &Daemon, raw: &mut Raw) {
     assert_eq!(server.call(PUT, &put(b"large", vec![7; 200_000])).code, 0);
     raw.send(&get(1, "large"));
     let mut window = 65_535;
@@ -87,14 +88,14 @@ fn fill_window(server: &Server, raw: &mut Raw) {
 
 #[test]
 fn settings_come_first_although_a_large_put_came_with_the_preface() {
-    let server = Server::start(QUORATE, &[]);
+    let server = Setup::new(&[]).start();
     let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     bytes.extend([frame(SETTINGS, 0, 0, &[]), head(1, PUT)].concat());
     for part in message(1, &put(b"k", vec![7; 40_000]), false)[9..].chunks(1 << 14) {
         bytes.extend(frame(DATA, if part.len() < 1 << 14 { END_STREAM } else { 0 }, 1, part));
     }
     for _ in 0..20 {
-        let mut raw = Raw { stream: TcpStream::connect(server.addr).unwrap() };
+        let mut raw = Raw { stream: TcpStream::connect(server.client).unwrap() };
         raw.stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         raw.send(&bytes);
         let first = raw.next().unwrap();
@@ -119,7 +120,7 @@ fn a_smaller_window_holds_for_responses_that_already_wait() {
     fill_window(&server, &mut raw);
     raw.send(&[head(3, WATCH), message(3, &watch_all(1), false)].concat());
     // Another client's watch gets the same event later.
-    let mut other = Raw::connect(server.addr);
+    let mut other = Raw::connect(server.client);
     other.send(&[head(1, WATCH), message(1, &watch_all(1), false)].concat());
     wait(&mut other, |frame| frame.payload.len() > 1000);
     set(&mut raw, INITIAL_WINDOW_SIZE, 100);
@@ -238,8 +239,8 @@ fn a_connection_that_h2_ends_is_logged_with_the_reason() {
 
 #[test]
 fn calls_that_have_begun_are_answered_after_goaway() {
-    let server = Server::start(QUORATE, &["--max-connection-age=1s"]);
-    let mut raw = Raw::connect(server.addr);
+    let server = Setup::new(&["--max-connection-age=1s"]).start();
+    let mut raw = Raw::connect(server.client);
     raw.send(&head(1, RANGE));
     raw.wait("the last GOAWAY", |frame| frame.kind == GOAWAY && frame.payload[..4] == [0, 0, 0, 1]);
     raw.ping();

@@ -970,19 +970,15 @@ fn snapshots_that_are_not_in_order_are_refused_and_leave_nothing() {
 
 /// A cluster of one real etcd, which ends with this value.
 struct Etcd {
-    _server: crate::kit::etcd::Etcd,
-    _dir: TempDir,
+    _server: Daemon,
     client_url: String,
     peer_url: String,
 }
 
 impl Etcd {
     fn start() -> Etcd {
-        let dir = TempDir::new().unwrap();
-        let server =
-            crate::kit::etcd::Etcd::start(&dir.path().join("data"), &["--snapshot-count=100"]);
-        let [client_url, peer_url] = [server.client, server.peer].map(|at| format!("http://{at}"));
-        Etcd { _server: server, _dir: dir, client_url, peer_url }
+        let setup = Setup::of(crate::kit::tools::etcd(), &["--snapshot-count=100"]);
+        Etcd { _server: setup.start(), client_url: setup.client_url(), peer_url: setup.peer_url() }
     }
 
     fn channel(&self) -> Channel {

@@ -7,7 +7,7 @@ pub mod browser;
 pub mod check;
 pub mod ctl;
 pub mod deck;
-pub mod etcd;
+pub mod etcdctl;
 pub mod login;
 pub mod manual;
 pub mod page;
@@ -22,4 +22,4 @@ pub mod server;
 pub mod tmpfs;
 pub mod tools;
 
-pub use launcher::{Process, member_flags, ports, sole_member_flags};
+pub use launcher::{Process, ports};

@@ -1,22 +1,16 @@
-//! Provides a member process, and low-level clients that may violate the protocol: raw HTTP/2, and
-//! single calls.
+//! Low-level clients of a member that may violate the protocol: raw HTTP/2, and single calls.
 
-#![allow(dead_code, reason = "each of the tests that share this uses a part")]
-
-use crate::kit::ports::free_port;
-use crate::kit::{Process, sole_member_flags};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::process::Command;
 
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 
-pub use launcher::TIMEOUT;
+use crate::kit::process::Daemon;
 
-pub const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
+pub use launcher::TIMEOUT;
 
 pub const PUT: &str = "/etcdserverpb.KV/Put";
 pub const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -24,59 +18,9 @@ pub const TXN: &str = "/etcdserverpb.KV/Txn";
 pub const WATCH: &str = "/etcdserverpb.Watch/Watch";
 pub const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 
-/// A member of its own cluster; killed at the end.
-pub struct Server {
-    pub child: Process,
-    pub addr: SocketAddr,
-    pub dir: tempfile::TempDir,
-    pub ports: (u16, u16),
-}
-
-impl Server {
-    pub fn start(program: &str, flags: &[&str]) -> Server {
-        Self::start_by(&|| Command::new(program), flags)
-    }
-
-    /// Starts a server that may have `files` open files.
-    pub fn start_with_files(files: u32, flags: &[&str]) -> Server {
-        let limited = || {
-            let mut shell = Command::new("sh");
-            let script = format!("ulimit -n {files} && exec \"$0\" \"$@\"");
-            shell.args(["-c", &script, QUORATE]);
-            shell
-        };
-        Self::start_by(&limited, flags)
-    }
-
-    fn start_by(program: &dyn Fn() -> Command, flags: &[&str]) -> Server {
-        let dir = tempfile::tempdir().expect("there is room for a directory");
-        let ports = (free_port(), free_port());
-        let child = Self::spawn(program(), dir.path(), ports, flags);
-        Server { child, addr: ([127, 0, 0, 1], ports.0).into(), dir, ports }
-    }
-
-    /// Starts a member. Returns once it says that it serves.
-    pub fn spawn(
-        mut command: Command,
-        dir: &std::path::Path,
-        ports: (u16, u16),
-        flags: &[&str],
-    ) -> Process {
-        let (client, peer) =
-            (format!("http://127.0.0.1:{}", ports.0), format!("http://127.0.0.1:{}", ports.1));
-        command.env_clear().args(sole_member_flags("m", &dir.join("data"), &client, &peer));
-        let child = Process::capture(command.args(flags));
-        child.wait_ready();
-        child
-    }
-
-    pub fn restart(&mut self) {
-        self.child.kill();
-        self.child = Self::spawn(Command::new(QUORATE), self.dir.path(), self.ports, &[]);
-    }
-
+impl Daemon {
     pub fn resident_bytes(&self) -> usize {
-        let statm = std::fs::read_to_string(format!("/proc/{}/statm", self.child.id()));
+        let statm = std::fs::read_to_string(format!("/proc/{}/statm", self.pid()));
         let pages = statm.expect("the member runs");
         let pages: usize =
             pages.split(' ').nth(1).expect("a second field").parse().expect("a number");
@@ -88,7 +32,7 @@ impl Server {
     }
 
     pub fn call_raw(&self, path: &str, message: &[u8]) -> Reply {
-        call(self.addr, path, None, message)
+        call(self.client, path, None, message)
     }
 
     /// Checks that the member still serves other clients.
@@ -102,13 +46,7 @@ impl Server {
     }
 
     pub fn metric(&self, name: &str) -> f64 {
-        let mut stream = TcpStream::connect(self.addr).expect("it listens");
-        stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
-        stream
-            .write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
-            .expect("it reads");
-        let mut page = String::new();
-        stream.read_to_string(&mut page).expect("a page");
+        let page = self.http("/metrics").body;
         let line = page.lines().find(|line| line.split(' ').next() == Some(name));
         let value = line.unwrap_or_else(|| panic!("no {name}")).rsplit(' ').next();
         value.expect("a value").parse().expect("a number")

@@ -1,9 +1,7 @@
-//! Runs a Quorate or etcd member, with clients for every service.
+//! A single member of Quorate or etcd for asynchronous tests, with clients for every service.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
@@ -13,8 +11,8 @@ use tempfile::TempDir;
 
 use crate::kit::login::CHEAP;
 use crate::kit::peers;
-use crate::kit::ports::free_port;
-use crate::kit::{Process, sole_member_flags};
+use crate::kit::process::{BINARY, Daemon, Setup};
+use crate::kit::rig::wait_for;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
@@ -22,8 +20,7 @@ use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status, Streaming};
 
-/// Within this long a member must answer, an event arrive, a process end.
-pub const TIMEOUT: Duration = Duration::from_secs(30);
+pub use launcher::TIMEOUT;
 
 /// The program that a member runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,7 +56,7 @@ impl Kind {
     /// The program that a member of this kind runs.
     pub fn program(self) -> PathBuf {
         match self {
-            Kind::Redb | Kind::Memory => env!("CARGO_BIN_EXE_quorate").into(),
+            Kind::Redb | Kind::Memory => BINARY.into(),
             Kind::Etcd => {
                 peers::followed().expect("`judge` answers it only if it is built").join("etcd")
             }
@@ -89,13 +86,10 @@ pub type Dial = Arc<dyn Fn(Endpoint) -> Channel + Send + Sync>;
 pub struct Member {
     pub kind: Kind,
     pub client_port: u16,
-    peer_port: u16,
-    dir: TempDir,
-    data_dir: PathBuf,
-    flags: Vec<String>,
+    setup: Setup,
     /// The dialler for a client port with TLS; `None` without TLS.
     dial: Option<Dial>,
-    child: Option<Process>,
+    daemon: Daemon,
 }
 
 impl Member {
@@ -106,144 +100,92 @@ impl Member {
 
     /// A member with an empty data directory and `flags`, ready to serve.
     pub async fn with_flags(kind: Kind, flags: &[&str]) -> Member {
-        let dir = TempDir::new().unwrap();
-        let data_dir = dir.path().join("data");
-        Self::over(kind, dir, data_dir, flags).await
+        Self::serving(kind, Setup::new(flags), None).await
     }
 
     /// A member whose client port speaks TLS, with what `flags` say; with an empty data directory,
     /// ready to serve.
     pub async fn with_tls(kind: Kind, flags: &[&str], dial: Dial) -> Member {
-        let dir = TempDir::new().unwrap();
-        let data_dir = dir.path().join("data");
-        Self::serving(kind, dir, data_dir, flags, Some(dial)).await
+        Self::serving(kind, Setup { client_scheme: "https", ..Setup::new(flags) }, Some(dial)).await
     }
 
-    /// Starts a member on the files in `data_dir`, which lies in `dir`.
-    pub async fn over(kind: Kind, dir: TempDir, data_dir: PathBuf, flags: &[&str]) -> Member {
-        Self::serving(kind, dir, data_dir, flags, None).await
+    /// Starts a member on the files in `data`, which lies in `dir`.
+    pub async fn over(kind: Kind, dir: TempDir, data: PathBuf, flags: &[&str]) -> Member {
+        Self::serving(kind, Setup { data, ..Setup::in_dir(dir, flags) }, None).await
     }
 
-    async fn serving(
-        kind: Kind,
-        dir: TempDir,
-        data_dir: PathBuf,
-        flags: &[&str],
-        dial: Option<Dial>,
-    ) -> Member {
-        let mut member = Member {
-            kind,
-            client_port: free_port(),
-            peer_port: free_port(),
-            dir,
-            data_dir,
-            flags: flags.iter().map(|flag| flag.to_string()).collect(),
-            dial,
-            child: None,
-        };
-        if let Err(log) = member.run().await {
-            panic!("{kind:?} did not start:\n{log}");
+    async fn serving(kind: Kind, mut setup: Setup, dial: Option<Dial>) -> Member {
+        setup.program = kind.program();
+        setup.name = "default".to_owned();
+        let mut usual = [&["--logger=zap"][..], &CHEAP].concat();
+        if kind == Kind::Memory {
+            // On a small machine, a member would choose a single thread.
+            usual.extend(["--engine", "memory", "--transport-threads", "3"]);
         }
+        setup.args.splice(..0, usual.into_iter().map(String::from));
+        let daemon = setup.spawn_to(&setup.temp.path().join("log"));
+        let mut member = Member { kind, client_port: setup.client.port(), setup, dial, daemon };
+        member.wait_ready().await;
         member
     }
 
-    /// Starts the process and waits until it answers; else its log.
-    async fn run(&mut self) -> Result<(), String> {
-        let log = self.dir.path().join("log");
-        // Tests read the log of the latest start only.
-        std::fs::write(&log, "").unwrap();
-        let mut command = Command::new(self.kind.program());
-        command.args(sole_member_flags(
-            "default",
-            &self.data_dir,
-            &self.client_url(),
-            &self.peer_url(),
-        ));
-        command.args(["--logger=zap", "--log-level=warn"]).args(CHEAP);
-        if self.kind == Kind::Memory {
-            // On a small machine, a member would choose a single thread.
-            command.args(["--engine", "memory", "--transport-threads", "3"]);
+    async fn wait_ready(&mut self) {
+        wait_for("a member that serves", || std::future::ready(self.daemon.readiness())).await;
+        if self.kind == Kind::Etcd34 {
+            return;
         }
-        command.args(&self.flags);
-        let mut child = Process::spawn(command, &log);
-
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            let mut api = self.api();
-            let ready =
-                api.kv.range(pb::RangeRequest { key: "ready".into(), ..Default::default() });
-            // A member that asks for a user is up.
-            let asks = |status: &Status| status.message() == "etcdserver: user name is empty";
-            let (ready, secured) = match tokio::time::timeout(TIMEOUT, ready).await {
-                Ok(Ok(_)) => (true, false),
-                Ok(Err(status)) if asks(&status) => (true, true),
-                _ => (false, false),
-            };
-            // A new cluster decides its version just after it begins to serve, and that is a change
-            // too. etcd reports 3.5.0 until it has migrated its storage.
-            let decided = |status: &pb::StatusResponse| match &*status.storage_version {
-                "" => false,
-                version => self.kind != Kind::Etcd || version != "3.5.0",
-            };
-            let status = api.maintenance.status(pb::StatusRequest {});
-            let whole = self.kind == Kind::Etcd34
-                || secured
-                || matches!(
-                    tokio::time::timeout(TIMEOUT, status).await,
-                    Ok(Ok(status)) if decided(status.get_ref())
-                );
-            if ready && whole {
-                self.child = Some(child);
-                return Ok(());
+        // A new cluster decides its version just after it begins to serve, and that is a change
+        // too. etcd reports 3.5.0 until it has migrated its storage.
+        let is_decided =
+            |version: &str| !version.is_empty() && (self.kind != Kind::Etcd || version != "3.5.0");
+        wait_for("the cluster's version", || async {
+            match self.api().maintenance.status(pb::StatusRequest {}).await {
+                Ok(status) if is_decided(&status.get_ref().storage_version) => Ok(()),
+                // A cluster with authentication is not new.
+                Err(status) if status.message() == "etcdserver: user name is empty" => Ok(()),
+                other => Err(format!("{other:?}: {}", self.daemon.log_text())),
             }
-            if child.ended().is_some() || Instant::now() > deadline {
-                return Err(child.log());
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        })
+        .await;
     }
 
     /// Stops the process as an operator does and starts it again.
     pub async fn restart(&mut self) {
-        self.terminate().await;
-        if let Err(log) = self.run().await {
-            panic!("{:?} did not start again:\n{log}", self.kind);
-        }
+        self.daemon.signal(nix::sys::signal::Signal::SIGTERM);
+        // The test's clients have to run meanwhile, because the member waits for them to close
+        // their connections.
+        self.daemon.child.wait().await;
+        self.start_again().await;
     }
 
     /// Kills the process and starts it again.
     pub async fn crash(&mut self) {
-        self.child = None;
-        if let Err(log) = self.run().await {
-            panic!("{:?} did not start again:\n{log}", self.kind);
-        }
+        self.daemon.child.kill();
+        self.start_again().await;
     }
 
-    /// The test's clients run on while this waits. A server that stops waits for them to close
-    /// their connections, and gives up only after seven seconds.
-    async fn terminate(&mut self) {
-        let Some(mut child) = self.child.take() else { return };
-        child.signal(nix::sys::signal::Signal::SIGTERM);
-        child.wait().await;
+    async fn start_again(&mut self) {
+        self.daemon = self.setup.spawn_to(&self.scratch().join("log"));
+        self.wait_ready().await;
     }
 
     /// `host:port` of the client listener.
     pub fn endpoint(&self) -> String {
-        format!("127.0.0.1:{}", self.client_port)
+        self.setup.client.to_string()
     }
 
     pub fn client_url(&self) -> String {
-        let scheme = if self.dial.is_some() { "https" } else { "http" };
-        format!("{scheme}://{}", self.endpoint())
+        self.setup.client_url()
     }
 
     pub fn peer_url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.peer_port)
+        self.setup.peer_url()
     }
 
-    /// A directory for the test's own files, gone with the member.
+    /// A directory for the test's own files, gone with the member. Its file `log` has the output of
+    /// the latest start.
     pub fn scratch(&self) -> &Path {
-        self.dir.path()
+        self.setup.temp.path()
     }
 
     /// A connection of its own.
@@ -271,8 +213,6 @@ impl Drop for Member {
         if std::thread::panicking() {
             eprintln!("the test failed with a member of {:?}", self.kind);
         }
-        // The process has to end before its directory is removed.
-        self.child = None;
     }
 }
 

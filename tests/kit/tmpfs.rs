@@ -1,9 +1,15 @@
 //! A disk that a test can fill.
 
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use needs::Need;
+
+thread_local! {
+    /// The mounts of the test that runs on this thread.
+    static MOUNTS: Cell<usize> = const { Cell::new(0) };
+}
 
 /// A file system in memory, for as long as this lives.
 pub struct Tmpfs(PathBuf);
@@ -24,7 +30,13 @@ impl Tmpfs {
             needs::forbidden("this user may not mount a tmpfs");
             return None;
         }
+        MOUNTS.set(MOUNTS.get() + 1);
         Some(Tmpfs(at.to_path_buf()))
+    }
+
+    /// Whether the calling test has one mounted.
+    pub fn is_in_use() -> bool {
+        MOUNTS.get() > 0
     }
 
     pub fn resize(&self, megabytes: u64) {
@@ -36,6 +48,7 @@ impl Tmpfs {
 
 impl Drop for Tmpfs {
     fn drop(&mut self) {
+        MOUNTS.set(MOUNTS.get() - 1);
         // Lazily, should a process still have files there; a failure cannot be helped.
         Command::new("umount").arg("-l").arg(&self.0).status().ok();
     }

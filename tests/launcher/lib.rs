@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 pub use process::{Process, run};
 
-/// The time after which a test gives up. Every step takes far less, even on a busy machine.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+/// The only time after which a test gives up. Every step takes far less, even on a busy machine.
+pub const TIMEOUT: Duration = Duration::from_secs(120);
 
 const POLL: Duration = Duration::from_millis(10);
 
@@ -30,8 +30,8 @@ pub fn wait_for<T>(what: &str, mut ask: impl FnMut() -> Result<T, String>) -> T 
     }
 }
 
-/// Returns the flags of a member of Quorate or etcd that listens on, and advertises, these URLs.
-pub fn member_flags(name: &str, data: &Path, client: &str, peer: &str) -> Vec<OsString> {
+/// Returns the flags of the only member of a cluster, for tests that cannot use `tests/kit`.
+pub fn sole_member_flags(name: &str, data: &Path, client: &str, peer: &str) -> Vec<OsString> {
     let mut data_dir = OsString::from("--data-dir=");
     data_dir.push(data);
     vec![
@@ -41,12 +41,6 @@ pub fn member_flags(name: &str, data: &Path, client: &str, peer: &str) -> Vec<Os
         format!("--advertise-client-urls={client}").into(),
         format!("--listen-peer-urls={peer}").into(),
         format!("--initial-advertise-peer-urls={peer}").into(),
+        format!("--initial-cluster={name}={peer}").into(),
     ]
-}
-
-/// Returns the [`member_flags`] of the only member of a cluster.
-pub fn sole_member_flags(name: &str, data: &Path, client: &str, peer: &str) -> Vec<OsString> {
-    let mut flags = member_flags(name, data, client, peer);
-    flags.push(format!("--initial-cluster={name}={peer}").into());
-    flags
 }

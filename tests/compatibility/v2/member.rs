@@ -4,13 +4,10 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use serde_json::Value as Json;
 
-use crate::kit::ports::free_address;
-use crate::kit::process::{BINARY, TIMEOUT, wait_for};
-use crate::kit::{Process, member_flags};
+use crate::kit::process::{BINARY, Daemon, Setup, TIMEOUT, wait_for};
 
 /// A request.
 #[derive(Clone, PartialEq, Debug)]
@@ -164,7 +161,8 @@ pub struct Member {
     pub name: String,
     pub dir: PathBuf,
     pub flags: Vec<String>,
-    child: Option<Process>,
+    setup: Setup,
+    daemon: Option<Daemon>,
 }
 
 impl Member {
@@ -179,49 +177,42 @@ impl Member {
 
     /// A member that does not run yet.
     pub fn new(program: Program, name: &str, dir: &Path, flags: &[&str]) -> Self {
+        let mut setup = Setup::on(dir.join("data"), &[]);
+        setup.name = name.to_owned();
+        setup.initial_cluster = Some(String::new());
+        setup.env.insert("TZ".to_owned(), "UTC".into());
         Member {
             program,
-            client: free_address(),
-            peer: free_address(),
+            client: setup.client,
+            peer: setup.peer,
             name: name.to_owned(),
             dir: dir.to_owned(),
             flags: [&["--enable-v2=true"], flags].concat().into_iter().map(Into::into).collect(),
-            child: None,
+            setup,
+            daemon: None,
         }
     }
 
     pub fn run(&mut self) {
-        let (client, peer) = (format!("http://{}", self.client), format!("http://{}", self.peer));
-        let mut command = match &self.program {
-            Program::Quorate => Command::new(BINARY),
-            Program::Etcd(path) => Command::new(path),
+        self.setup.program = match &self.program {
+            Program::Quorate => BINARY.into(),
+            Program::Etcd(path) => path.clone(),
         };
+        self.setup.args = [&["--logger=zap".to_owned()], &self.flags[..]].concat();
         std::fs::create_dir_all(&self.dir).unwrap();
-        let log = self.dir.join("log");
-        // Tests read the log of the latest start only.
-        std::fs::write(&log, "").unwrap();
-        command
-            .env("TZ", "UTC")
-            .args(member_flags(&self.name, &self.dir.join("data"), &client, &peer))
-            .args(["--logger=zap", "--log-level=warn"])
-            .args(&self.flags);
-        self.child = Some(Process::spawn(command, &log));
+        self.daemon = Some(self.setup.spawn_to(&self.dir.join("log")));
     }
 
     /// Waits until the member serves and the version of its cluster is decided: what members write
     /// of themselves counts in the tree's index.
     pub fn wait_ready(&mut self) {
-        let log = self.dir.join("log");
+        self.daemon.as_mut().unwrap().wait_ready();
         wait_for("the v2 API", || {
-            let ended = self.child.as_mut().unwrap().ended();
-            let told = || std::fs::read_to_string(&log).unwrap();
-            assert!(ended.is_none(), "{:?} has ended: {}", self.program, told());
-            TcpStream::connect(self.client).map_err(|error| error.to_string())?;
             let version = self.get("/version").json();
             let decided = version["etcdcluster"].as_str().is_some_and(|v| v > "3.0.0" && v < "4");
             let reply = self.get("/v2/keys?quorum=true");
             let serves = decided && reply.status == 200;
-            if serves { Ok(()) } else { Err(format!("{version} {reply:?} {}", told())) }
+            if serves { Ok(()) } else { Err(format!("{version} {reply:?}")) }
         });
     }
 
@@ -264,17 +255,17 @@ impl Member {
 
     /// Whether the process has not ended.
     pub fn is_running(&mut self) -> bool {
-        self.child.as_mut().is_some_and(|child| child.ended().is_none())
+        self.daemon.as_mut().is_some_and(|daemon| daemon.child.ended().is_none())
     }
 
     /// Stops the member as an operator does.
     pub fn stop(&mut self) {
-        let Some(mut child) = self.child.take() else { return };
-        child.terminate();
+        let Some(mut daemon) = self.daemon.take() else { return };
+        daemon.child.terminate();
     }
 
     /// Ends the member at once.
     pub fn kill(&mut self) {
-        self.child = None;
+        self.daemon = None;
     }
 }

@@ -10,6 +10,7 @@ use h2::client::{ResponseFuture, SendRequest};
 use prost::Message;
 use quorate_proto::etcdserverpb as pb;
 
+use crate::kit::process::{Daemon, Setup};
 use crate::kit::raw::*;
 
 /// The least budget. Connections have 12 MiB of it.
@@ -20,8 +21,8 @@ const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const WIDE: u32 = 1 << 30;
 
 /// A connection whose streams have wide windows. Its own window is still the initial one.
-fn connect(server: &Server) -> Raw {
-    let mut raw = Raw::connect(server.addr);
+fn connect(server: &Daemon) -> Raw {
+    let mut raw = Raw::connect(server.client);
     raw.send(&frame(SETTINGS, 0, 0, &[&[0, 4], &WIDE.to_be_bytes()[..]].concat()));
     raw
 }
@@ -35,12 +36,12 @@ fn get(raw: &mut Raw, stream: u32, key: &'static str) {
     raw.send(&[head(stream, RANGE), message(stream, &range, true)].concat());
 }
 
-fn put_long(server: &Server) {
+fn put_long(server: &Daemon) {
     assert_eq!(server.call(PUT, &put(b"long", vec![7; 1_400_000])).code, 0);
 }
 
-async fn h2_client(server: &Server) -> SendRequest<Bytes> {
-    let socket = tokio::net::TcpStream::connect(server.addr).await.unwrap();
+async fn h2_client(server: &Daemon) -> SendRequest<Bytes> {
+    let socket = tokio::net::TcpStream::connect(server.client).await.unwrap();
     socket.set_nodelay(true).unwrap();
     let (sender, connection) = h2::client::handshake(socket).await.unwrap();
     tokio::spawn(connection);
@@ -67,7 +68,7 @@ async fn assert_answered(response: ResponseFuture) {
     body.data().await.expect("a message").unwrap();
 }
 
-async fn wait_until_used(server: &Server, bytes: usize) {
+async fn wait_until_used(server: &Daemon, bytes: usize) {
     let used = async {
         while (server.metric(USED) as usize) < bytes {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -84,7 +85,7 @@ fn encoded(message: &impl Message) -> Bytes {
 async fn interleaved_long_puts_wait_unread_while_small_calls_pass() {
     needs::require!(Slow);
     const PUTS: usize = 200;
-    let server = Server::start(QUORATE, &[BUDGET]);
+    let server = Setup::new(&[BUDGET]).start();
     let sender = h2_client(&server).await;
     let mut most = encoded(&put(b"long", vec![7; 400_000]));
     let end = most.split_off(399_000);
@@ -118,7 +119,7 @@ async fn interleaved_long_puts_wait_unread_while_small_calls_pass() {
 #[tokio::test]
 async fn slow_uploads_that_fill_the_share_hold_up_no_put_and_are_served() {
     needs::require!(Slow);
-    let server = Server::start(QUORATE, &[BUDGET]);
+    let server = Setup::new(&[BUDGET]).start();
     let mut rest = encoded(&put(b"long", vec![7; 1_400_000]));
     let (first, mut slow) = (rest.split_to(2000), Vec::new());
     for _ in 0..5 {
@@ -144,8 +145,8 @@ async fn slow_uploads_that_fill_the_share_hold_up_no_put_and_are_served() {
 #[test]
 fn the_rest_of_a_long_put_needs_no_further_round_trip() {
     needs::require!(Slow);
-    let server = Server::start(QUORATE, &[BUDGET]);
-    let mut raw = Raw::connect(server.addr);
+    let server = Setup::new(&[BUDGET]).start();
+    let mut raw = Raw::connect(server.client);
     let next_settings = |raw: &mut Raw| {
         let settings = raw.wait("SETTINGS", |frame| frame.kind == SETTINGS && frame.flags == 0);
         raw.send(&frame(SETTINGS, ACK, 0, &[]));
@@ -163,7 +164,7 @@ fn the_rest_of_a_long_put_needs_no_further_round_trip() {
 #[test]
 fn long_json_and_v2_requests_beyond_the_share_are_all_served() {
     needs::require!(Slow);
-    let server = Server::start(QUORATE, &[BUDGET, "--enable-v2"]);
+    let server = Setup::new(&[BUDGET, "--enable-v2"]).start();
     let value = "QUFB".repeat(150_000);
     let requests = [
         ("POST /v3/kv/put", format!(r#"{{"key":"aw==","value":"{value}"}}"#)),
@@ -171,7 +172,7 @@ fn long_json_and_v2_requests_beyond_the_share_are_all_served() {
     ];
     std::thread::scope(|scope| {
         for (line, body) in requests.iter().cycle().take(24) {
-            let mut socket = TcpStream::connect(server.addr).unwrap();
+            let mut socket = TcpStream::connect(server.client).unwrap();
             socket.set_read_timeout(Some(TIMEOUT)).unwrap();
             scope.spawn(move || {
                 let request = format!(
@@ -190,7 +191,7 @@ fn long_json_and_v2_requests_beyond_the_share_are_all_served() {
 #[test]
 fn a_small_reply_overtakes_the_long_ones_of_its_connection() {
     needs::require!(Slow);
-    let server = Server::start(QUORATE, &["--memory-budget-bytes=4294967296"]);
+    let server = Setup::new(&["--memory-budget-bytes=4294967296"]).start();
     put_long(&server);
     let mut raw = connect(&server);
     for (stream, key) in (1..).step_by(2).zip(["long"; 30]).chain([(99, "none")]) {
@@ -215,7 +216,7 @@ fn a_small_reply_overtakes_the_long_ones_of_its_connection() {
 fn stalled_readers_make_room_and_a_slow_reader_stays() {
     needs::require!(Slow);
     const GETS: usize = 4;
-    let server = Server::start(QUORATE, &[BUDGET]);
+    let server = Setup::new(&[BUDGET]).start();
     put_long(&server);
     let reader = |gets| {
         let mut raw = connect(&server);

@@ -10,16 +10,17 @@ use prost::Message;
 use quorate_proto::etcdserverpb as pb;
 use tokio::runtime::Runtime;
 
-use crate::kit::raw::{PUT, QUORATE, RANGE, Server, TIMEOUT, TXN, framed, put};
+use crate::kit::process::{Daemon, Setup};
+use crate::kit::raw::{PUT, RANGE, TIMEOUT, TXN, framed, put};
 
 const BUDGET: usize = 64 << 20;
 const KEYS: usize = 200;
 const VALUE_BYTES: usize = 100_000;
 
 /// A member whose keys take more than its share for replies.
-fn filled() -> Server {
+fn filled() -> Daemon {
     let budget = format!("--memory-budget-bytes={BUDGET}");
-    let server = Server::start(QUORATE, &[&budget, "--unsafe-no-fsync"]);
+    let server = Setup::new(&[&budget, "--unsafe-no-fsync"]).start();
     for n in 0..KEYS {
         let put = put(format!("k{n:03}").as_bytes(), vec![n as u8; VALUE_BYTES]);
         assert_eq!(server.call(PUT, &put).code, 0);
@@ -33,14 +34,14 @@ fn all() -> pb::RangeRequest {
     pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() }
 }
 
-fn compact(server: &Server, revision: i64, physical: bool) {
+fn compact(server: &Daemon, revision: i64, physical: bool) {
     let request = pb::CompactionRequest { revision, physical };
     let reply = server.call("/etcdserverpb.KV/Compact", &request);
     assert_eq!(reply.code, 0, "{}", reply.message);
 }
 
 /// Deletes all keys, and puts two. Returns the last revision.
-fn replace_keys(server: &Server) -> i64 {
+fn replace_keys(server: &Daemon) -> i64 {
     let delete = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
     assert_eq!(server.call("/etcdserverpb.KV/DeleteRange", &delete).code, 0);
     assert_eq!(server.call(PUT, &put(b"k150", b"changed".into())).code, 0);
@@ -55,14 +56,14 @@ struct Call {
 }
 
 impl Call {
-    fn begin(server: &Server, path: &str, message: &impl Message) -> Call {
+    fn begin(server: &Daemon, path: &str, message: &impl Message) -> Call {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let body = runtime.block_on(async {
-            let stream = tokio::net::TcpStream::connect(server.addr).await.unwrap();
+            let stream = tokio::net::TcpStream::connect(server.client).await.unwrap();
             stream.set_nodelay(true).unwrap();
             let (sender, connection) = h2::client::handshake(stream).await.unwrap();
             tokio::spawn(connection);
-            let request = http::Request::post(format!("http://{}{path}", server.addr));
+            let request = http::Request::post(format!("http://{}{path}", server.client));
             let request = request.header("content-type", "application/grpc").body(()).unwrap();
             let mut sender = sender.ready().await.unwrap();
             let (response, mut send) = sender.send_request(request, false).unwrap();
@@ -165,20 +166,20 @@ fn a_reply_above_the_limit_of_grpc_is_refused() {
     assert!(reply.message.contains("larger than max"), "{}", reply.message);
 }
 
-fn anonymous_bytes(server: &Server) -> usize {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", server.child.id())).unwrap();
+fn anonymous_bytes(server: &Daemon) -> usize {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
     let (_, rest) = status.split_once("RssAnon:").unwrap();
     rest.split_whitespace().next().unwrap().parse::<usize>().unwrap() << 10
 }
 
-fn grpc_length(server: &Server, path: &str, message: &impl Message) -> usize {
+fn grpc_length(server: &Daemon, path: &str, message: &impl Message) -> usize {
     let mut length = 0;
     Call::begin(server, path, message).read(|data| length += data.len()).unwrap();
     length
 }
 
-fn json_length(server: &Server) -> usize {
-    let mut stream = TcpStream::connect(server.addr).unwrap();
+fn json_length(server: &Daemon) -> usize {
+    let mut stream = TcpStream::connect(server.client).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let body = r#"{"key":"aw==","range_end":"bA=="}"#;
     let head = "POST /v3/kv/range HTTP/1.1\r\nHost: localhost\r\nConnection: close";

@@ -10,7 +10,7 @@ use quorate_core::auth::ENABLED;
 use quorate_core::cluster::storage_version::STORAGE_VERSION;
 use seeded::Random;
 
-use crate::kit::etcd::{Etcd, etcdctl};
+use crate::kit::etcdctl::etcdctl;
 use crate::kit::process::{Setup, copy_dir, files, runtime};
 
 const SEGMENT: &str = "0000000000000000-0000000000000000.wal";
@@ -277,14 +277,14 @@ fn a_database_that_authentication_protects_is_served_to_its_users_alone() {
 fn the_directory_of_an_etcd_is_left_to_it_where_another_engine_is_named() {
     needs::require!(Etcd34);
     let setup = Setup::new(&["--engine=redb"]);
-    let etcd = Etcd::start(&setup.data, &[]);
+    let etcd = Setup::etcd_on(&setup.data, &[]).start();
     etcd.must(&["put", "of-etcd", "yes"]);
     // While it runs, the directory is in use.
     let said = setup.refused();
     assert!(said.contains("written by etcd") || said.contains("in use"), "{said}");
     drop(etcd);
     refuses(&setup, &["was written by etcd", &setup.data.display().to_string()]);
-    let etcd = Etcd::start(&setup.data, &[]);
+    let etcd = Setup::etcd_on(&setup.data, &[]).start();
     assert_eq!(etcd.must(&["get", "of-etcd", "--print-value-only"]), "yes\n");
 }
 

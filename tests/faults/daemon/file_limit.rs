@@ -4,19 +4,19 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use crate::kit::ports::free_address;
-use crate::kit::raw::{Raw, Server};
+use crate::kit::process::{Daemon, Setup};
+use crate::kit::raw::Raw;
 use crate::kit::rig::TIMEOUT;
 
 /// Leaves room for 44 connections of peers, and 38 of clients.
 const FILES: u32 = 200;
 
 /// Returns the member, and the addresses of its peer and metrics ports.
-fn start() -> (Server, SocketAddr, SocketAddr) {
+fn start() -> (Daemon, SocketAddr, SocketAddr) {
     let metrics = free_address();
-    let server =
-        Server::start_with_files(FILES, &[&format!("--listen-metrics-urls=http://{metrics}")]);
-    let peer = ([127, 0, 0, 1], server.ports.1).into();
-    (server, peer, metrics)
+    let mut setup = Setup::new(&[&format!("--listen-metrics-urls=http://{metrics}")]);
+    setup.open_files_max = Some(FILES.into());
+    (setup.start(), setup.peer, metrics)
 }
 
 fn send(to: SocketAddr, text: &str) -> TcpStream {
@@ -44,7 +44,7 @@ fn silent_connections_neither_use_up_the_files_nor_keep_peers_out() {
     let _silent: Vec<_> = (0..FILES).map(|_| send(peer, "")).collect();
     let asking = std::thread::spawn(move || assert_serves(peer, "/version"));
     while !asking.is_finished() {
-        let open = std::fs::read_dir(format!("/proc/{}/fd", server.child.id())).unwrap().count();
+        let open = std::fs::read_dir(format!("/proc/{}/fd", server.pid())).unwrap().count();
         assert!(open < FILES as usize, "{open} files are open");
         std::thread::sleep(std::time::Duration::from_millis(50));
     }
@@ -66,7 +66,7 @@ fn silent_connections_are_closed_even_below_the_limit() {
 fn busy_clients_keep_neither_peers_nor_probes_out() {
     let (server, peer, metrics) = start();
     let watch = |_| {
-        let mut client = Raw::connect(server.addr);
+        let mut client = Raw::connect(server.client);
         client.open_watch(1);
         client.ping();
         client.wait_pong();

@@ -103,12 +103,7 @@ fn etcd_starts_on_a_locally_repaired_directory() {
     let Some(release) = crate::kit::peers::release(crate::kit::peers::FOLLOWED) else { return };
     let setup = Setup::new(&[OFTEN, "--engine=bbolt"]);
     let keys = survive_each_fault(&setup);
-    let mut etcd = Command::new(release.join("etcd"));
-    let flags = setup.command();
-    etcd.env_clear().args(flags.get_args().take(flags.get_args().len() - setup.args.len()));
-    etcd.stderr(std::process::Stdio::piped());
-    let mut etcd = Daemon::of(etcd, setup.client);
-    etcd.wait_ready();
+    let etcd = Setup { program: release.join("etcd"), args: Vec::new(), ..setup }.start();
     assert_eq!(count(&etcd), keys as i64);
 }
 

@@ -431,17 +431,8 @@ async fn options_that_are_refused() {
 
 /// Starts a member that must refuse `option`; returns its exit code and its output.
 fn refused(kind: Kind, option: &str) -> (Option<i32>, String) {
-    let dir = TempDir::new().unwrap();
-    let mut command = Command::new(kind.program());
-    command
-        .args(["--listen-client-urls", "http://127.0.0.1:0"])
-        .args(["--advertise-client-urls", "http://127.0.0.1:0"])
-        .args(["--listen-peer-urls", "http://127.0.0.1:0"])
-        .args(["--logger", "zap", "--auth-token", option])
-        .arg("--data-dir")
-        .arg(dir.path().join("data"));
-    let mut member = Process::capture(&mut command);
-    (member.join().code(), member.log())
+    let mut member = Setup::of(kind.program(), &["--logger=zap", "--auth-token", option]).spawn();
+    (member.wait().code(), member.log_text())
 }
 
 /// An empty option means no token provider, so no user can log in.

@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::kit::Process;
-use crate::kit::etcd::Etcd;
 
 /// The longest time for any step, on a slow machine.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -373,7 +372,7 @@ fn what_cannot_be_measured_is_refused_before_anything_is_written() {
 fn servers_with_each_engine_and_an_etcd_share_one_report() {
     needs::require!(Slow);
     let data = tempfile::tempdir_in(needs::disk()).unwrap();
-    let etcd = Etcd::start(data.path(), &[]);
+    let etcd = Setup::etcd_on(data.path(), &[]).start();
     let (dir, out) = (
         tempfile::tempdir_in(needs::disk()).unwrap(),
         tempfile::tempdir_in(needs::disk()).unwrap(),

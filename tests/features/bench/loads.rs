@@ -9,19 +9,19 @@ use std::thread;
 use pki::{Authority, Leaf};
 use serde_json::Value;
 
-use crate::kit::etcd;
+use crate::kit::etcdctl::etcdctl;
 use crate::kit::process::Setup;
 
 /// A cluster of one etcd, which is killed when this value is dropped.
 struct Etcd {
-    server: etcd::Etcd,
-    _dir: tempfile::TempDir,
+    server: Daemon,
+    setup: Setup,
 }
 
 impl Etcd {
     fn start() -> Etcd {
-        let dir = tempfile::tempdir().unwrap();
-        Etcd { server: etcd::Etcd::start(&dir.path().join("m"), &[]), _dir: dir }
+        let setup = Setup::of(crate::kit::tools::etcd(), &[]);
+        Etcd { server: setup.start(), setup }
     }
 
     fn endpoint(&self) -> String {
@@ -29,7 +29,7 @@ impl Etcd {
     }
 
     fn etcdctl(&self, args: &[&str]) -> std::process::Output {
-        etcd::etcdctl(self.server.client, args)
+        etcdctl(self.server.client, args)
     }
 
     /// A number in `etcdctl get`'s answer for all keys.
@@ -398,8 +398,8 @@ fn a_server_that_comes_back_is_used_again() {
     let args = format!("{args} {}", etcd.endpoint());
     let bench = thread::spawn(move || run(&args));
     while etcd.count("Count") == 0 && !bench.is_finished() {}
-    etcd.server.kill();
-    etcd.server.restart();
+    etcd.server.child.kill();
+    etcd.server = etcd.setup.start();
     let run = bench.join().unwrap();
     assert_eq!((run.code, &run.err[..]), (0, ""));
     let outcome = &run.json()["servers"][0];
@@ -419,7 +419,7 @@ fn a_server_that_stays_away_ends_the_run() {
     let args = format!("put --duration 1h --clients 4 --dial-timeout 2s --endpoints {endpoint}");
     let bench = thread::spawn(move || run(&args));
     while etcd.count("Count") == 0 && !bench.is_finished() {}
-    etcd.server.kill();
+    etcd.server.child.kill();
     let run = bench.join().unwrap();
     assert_eq!((run.code, &run.out[..]), (1, ""));
     assert!(

@@ -17,7 +17,6 @@ use quorate_server::api::http::pages::{self, PageSource, ReadFuture};
 use quorate_server::api::http::rules::ClientRules;
 use quorate_telemetry::metrics::{Description, GrpcCall, Method, Metrics, RequestKind};
 
-use crate::kit::etcd::Etcd;
 use crate::kit::page::{Prometheus, described, fetch, parse};
 
 fn leaked() -> &'static Metrics {
@@ -167,8 +166,7 @@ fn start_of_this_process() -> f64 {
 
 /// A page of etcd 3.4 with a leader.
 fn page_of_etcd() -> String {
-    let dir = tempfile::tempdir().expect("a directory can be made");
-    let etcd = Etcd::start(&dir.path().join("data"), &[]);
+    let etcd = Setup::of(crate::kit::tools::etcd(), &[]).start();
     wait_for("a leader", || {
         let page = fetch(etcd.client, "/metrics").map_err(|e| e.to_string())?;
         if page.contains("\netcd_server_has_leader 1\n") { Ok(page) } else { Err(page) }

@@ -18,7 +18,8 @@ use tokio_rustls::TlsConnector;
 use crate::kit::deck::Deck;
 use crate::kit::rig::program::Program;
 use crate::kit::rig::{run, wait_for};
-use crate::kit::{Process, peers, ports, sole_member_flags};
+use crate::kit::peers;
+use crate::kit::process::{BINARY, Daemon, Setup};
 
 /// A client that shows `shown`, even if rustls would refuse it. It speaks TLS 1.2, where the
 /// handshake is complete only after the server's verdict.
@@ -48,17 +49,9 @@ async fn connect(port: u16, client: &TlsConnector) -> Result<(), String> {
     client.connect(name, stream).await.map(|_| ()).map_err(|error| error.to_string())
 }
 
-/// A member that trusts all CAs of the cases, and its client port.
-async fn serve(program: &Path, dir: &str, deck: &Deck, client: &TlsConnector) -> (Process, u16) {
-    let [client_port, peer_port] = [ports::free_port(), ports::free_port()];
-    let (listen, peers) =
-        (format!("https://127.0.0.1:{client_port}"), format!("http://127.0.0.1:{peer_port}"));
-    let mut command = Command::new(program);
-    command.args(deck.client_args());
-    command.args(sole_member_flags("default", &deck.path().join(dir), &listen, &peers));
-    let process = Process::spawn(command, &deck.path().join(format!("{dir}.log")));
-    wait_for("the member to serve", || connect(client_port, client)).await;
-    (process, client_port)
+/// A member that trusts all CAs of the cases.
+fn serve(program: &Path, deck: &Deck) -> Daemon {
+    Setup { client_scheme: "https", args: deck.client_args(), ..Setup::of(program, &[]) }.start()
 }
 
 #[test]
@@ -67,10 +60,8 @@ fn certificates_are_judged_as_by_etcd() {
     let (deck, cases) = (Deck::new(), Cases::new());
     pki::replace(&deck.ca, format!("{}{}", deck.root.pem, cases.trusted).as_bytes());
     run(async {
-        let user = client(&deck, &deck.user);
-        let (_ours, our_port) =
-            serve(Path::new(Program::Quorate.path()), "ours", &deck, &user).await;
-        let (_theirs, their_port) = serve(&release.join("etcd"), "theirs", &deck, &user).await;
+        let members = [BINARY.into(), release.join("etcd")].map(|program| serve(&program, &deck));
+        let [our_port, their_port] = members.each_ref().map(|member| member.client.port());
         let mut wrong = Vec::new();
         for Case { what, shown, go, client: as_client, .. } in &cases.all {
             let client = client(&deck, shown);

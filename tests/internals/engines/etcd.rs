@@ -8,12 +8,11 @@ use serde_json::Value;
 
 use super::{persistent, quorate, text, written};
 use crate::kit::Process;
-use crate::kit::etcd::{Etcd, command};
 use crate::kit::ports::free_address;
 use crate::kit::process::{Client, Setup, copy_dir, files, runtime, wait_for};
 
 /// The hash of everything, by etcd itself.
-fn hash(etcd: &Etcd) -> u64 {
+fn hash(etcd: &Daemon) -> u64 {
     let said = etcd.must(&["endpoint", "hashkv", "-w", "json"]);
     let json: Value = serde_json::from_str(said.trim()).unwrap();
     json[0]["HashKV"]["hash"].as_u64().unwrap_or_else(|| panic!("{said}"))
@@ -30,7 +29,7 @@ fn engine() -> Option<&'static BuiltIn> {
 
 /// A directory that etcd has filled, some snapshots of its raft log ago, and its hash.
 fn filled(data: &Path) -> u64 {
-    let etcd = Etcd::start(data, &["--snapshot-count=100"]);
+    let etcd = Setup::etcd_on(data, &["--snapshot-count=100"]).start();
     runtime().block_on(async {
         let client = Client::new(&format!("http://{}", etcd.client));
         for n in 0..150 {
@@ -100,10 +99,9 @@ fn a_directory_of_etcd_is_opened_in_place() {
     assert_eq!(status["revision"], 154, "{status}");
     // The cluster now has the version of its only member. An older etcd refuses it and changes
     // nothing.
-    let mut etcd = command(&data, free_address(), free_address());
-    let mut etcd = Process::capture(etcd.arg("--logger=zap"));
-    let ended = etcd.join();
-    let said = etcd.log();
+    let mut etcd = Setup::etcd_on(&data, &["--logger=zap"]).spawn();
+    let ended = etcd.wait();
+    let said = etcd.log_text();
     assert!(!ended.success() && said.contains("invalid downgrade"), "{said}");
 }
 
@@ -134,7 +132,7 @@ fn a_directory_of_etcd_is_converted_to_each_engine() {
     // While etcd runs, its directory is in use.
     let copy = temp.path().join("running");
     copy_dir(&data, &copy);
-    let _etcd = Etcd::start(&copy, &[]);
+    let _etcd = Setup::etcd_on(&copy, &[]).start();
     let output = quorate(&["utl", "engine", "convert", "--engine", DEFAULT.name()])
         .arg("--from-dir")
         .arg(&copy)

@@ -19,6 +19,7 @@ use super::secure::Secure;
 use super::{Pauses, TIMEOUT, wait_for};
 use crate::kit::Process;
 use crate::kit::ports::free_port;
+use crate::kit::process::Setup;
 
 /// The settings of a cluster.
 #[derive(Clone, Debug)]
@@ -42,6 +43,8 @@ pub struct Options {
     pub is_direct: bool,
     /// Whether the members' files have to be on a real disk.
     pub is_on_disk: bool,
+    /// See [`Setup::has_full_segments`].
+    pub has_full_segments: bool,
 }
 
 /// The election timeout is so long that a busy machine deposes no leader. So a test may expect each
@@ -59,6 +62,7 @@ impl Default for Options {
             secure: None,
             is_direct: false,
             is_on_disk: false,
+            has_full_segments: false,
         }
     }
 }
@@ -154,26 +158,30 @@ pub struct Cluster {
     pub options: Options,
     pub members: Vec<Member>,
     pub net: Net,
-    dir: TempDir,
+    dir: Arc<TempDir>,
 }
 
 const TOKEN: &str = "proof";
+
+/// The time limit of a call that is repeated until it succeeds.
+const ATTEMPT: Duration = Duration::from_secs(10);
+
+fn loopback(port: u16) -> SocketAddr {
+    ([127, 0, 0, 1], port).into()
+}
 
 impl Cluster {
     /// A new cluster of `n` members that all serve.
     pub async fn start(program: Program, n: usize, options: Options) -> Cluster {
         let mut cluster = Cluster::prepare(program, n, options);
-        for node in 0..n {
-            cluster.run(node);
-        }
-        cluster.wait_ready().await;
+        cluster.found().await;
         cluster
     }
 
     /// The members of a new cluster. No member runs yet.
     pub fn prepare(program: Program, n: usize, options: Options) -> Cluster {
         let parent = if options.is_on_disk { needs::disk() } else { std::env::temp_dir() };
-        let dir = tempfile::tempdir_in(parent).unwrap();
+        let dir = Arc::new(tempfile::tempdir_in(parent).unwrap());
         let net = Net::new(options.seed);
         let mut cluster = Cluster { program, options, members: Vec::new(), net, dir };
         for _ in 0..n {
@@ -202,7 +210,7 @@ impl Cluster {
         let dir = self.dir.path().join(&name);
         std::fs::create_dir(&dir).unwrap();
         let peer_port = free_port();
-        let own = SocketAddr::from(([127, 0, 0, 1], peer_port));
+        let own = loopback(peer_port);
         let dialled = if self.options.is_direct { own } else { self.net.proxy(node, own) };
         self.members.push(Member {
             data: dir.join("data"),
@@ -241,37 +249,39 @@ impl Cluster {
     /// The command that starts member `node`.
     pub fn command(&self, node: Node) -> Command {
         let member = &self.members[node];
-        let client = self.client_url(node);
-        let peer_scheme = self.scheme(|secure| secure.peers);
-        let listen_peer = format!("{peer_scheme}://127.0.0.1:{}", member.peer_port);
-        let program = self.options.own_programs.get(node).unwrap_or(&self.program);
-        let mut command =
-            Command::new(member.binary.as_deref().unwrap_or(Path::new(program.path())));
+        let program = *self.options.own_programs.get(node).unwrap_or(&self.program);
+        let mut args = vec![
+            format!("--initial-cluster-token={}", member.token),
+            format!("--initial-cluster-state={}", member.initial.word()),
+            format!("--heartbeat-interval={}", self.options.heartbeat_ms),
+            format!("--election-timeout={}", self.options.election_ms),
+            "--logger=zap".to_owned(),
+            "--log-outputs=stderr".to_owned(),
+        ];
         // On a small machine, all members would choose a single thread.
-        if *program == Program::Quorate && member.binary.is_none() && node != 1 {
-            command.arg("--transport-threads=2");
+        if program == Program::Quorate && member.binary.is_none() && node != 1 {
+            args.push("--transport-threads=2".to_owned());
         }
-        // The environment of this process must not set any option.
-        command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
-        command.env("GOFAIL_HTTP", format!("127.0.0.1:{}", member.failpoint_port));
-        command.env("GOFAIL_FAILPOINTS", &member.failpoints);
-        command.envs(member.env.iter().cloned()).current_dir(&member.dir);
+        let [client, peer] = [member.client_port, member.peer_port].map(loopback);
+        let setup = Setup {
+            program: member.binary.clone().unwrap_or_else(|| program.path().into()),
+            name: member.name.clone(),
+            data: member.data.clone(),
+            client_scheme: self.scheme(|secure| secure.client.is_some()),
+            peer_scheme: self.scheme(|secure| secure.peers),
+            advertised_peer: Some(member.peer_url.clone()),
+            initial_cluster: Some(member.initial_cluster.clone()),
+            args: [&args[..], &self.options.args, &member.args].concat(),
+            has_full_segments: self.options.has_full_segments,
+            ..Setup::at(self.dir.clone(), client, peer)
+        };
+        let mut command = setup.command();
         command
-            .arg(format!("--name={}", member.name))
-            .arg(format!("--data-dir={}", member.data.display()))
-            .arg(format!("--listen-client-urls={client}"))
-            .arg(format!("--advertise-client-urls={client}"))
-            .arg(format!("--listen-peer-urls={listen_peer}"))
-            .arg(format!("--initial-advertise-peer-urls={}", member.peer_url))
-            .arg(format!("--initial-cluster={}", member.initial_cluster))
-            .arg(format!("--initial-cluster-token={}", member.token))
-            .arg(format!("--initial-cluster-state={}", member.initial.word()))
-            .arg(format!("--heartbeat-interval={}", self.options.heartbeat_ms))
-            .arg(format!("--election-timeout={}", self.options.election_ms))
-            .arg("--logger=zap")
-            .arg("--log-outputs=stderr")
-            .args(&self.options.args)
-            .args(&member.args);
+            .env("PATH", std::env::var_os("PATH").unwrap_or_default())
+            .env("GOFAIL_HTTP", loopback(member.failpoint_port).to_string())
+            .env("GOFAIL_FAILPOINTS", &member.failpoints)
+            .envs(member.env.iter().cloned())
+            .current_dir(&member.dir);
         command
     }
 
@@ -364,7 +374,9 @@ impl Cluster {
             if self.members[node].paused {
                 self.resume(node);
             }
-            if self.members[node].process.is_none() {
+            if !self.members[node].log().exists() {
+                self.run_founder(node);
+            } else if self.members[node].process.is_none() {
                 self.run(node);
             }
         }
@@ -377,7 +389,7 @@ impl Cluster {
     }
 
     pub fn client(&self, node: Node) -> Client {
-        self.client_within(node, Duration::from_secs(10))
+        self.client_within(node, TIMEOUT)
     }
 
     pub fn client_within(&self, node: Node, deadline: Duration) -> Client {
@@ -466,7 +478,7 @@ impl Cluster {
             if leader == node {
                 return Ok(());
             }
-            let moved = self.client(leader).move_leader(id).await;
+            let moved = self.client_within(leader, ATTEMPT).move_leader(id).await;
             Err(format!("{leader} leads, and answered {moved:?}"))
         })
         .await;
@@ -498,7 +510,7 @@ impl Cluster {
         wait_for(what, || {
             let node = nodes[turn % nodes.len()];
             turn += 1;
-            let asked = ask(self.client(node));
+            let asked = ask(self.client_within(node, ATTEMPT));
             async move { asked.await.map_err(|error| format!("member {node}: {error}")) }
         })
         .await
@@ -586,7 +598,7 @@ impl Drop for Cluster {
             }
         }
         if std::env::var_os("QUORATE_TEST_KEEP").is_some() {
-            self.dir.disable_cleanup(true);
+            std::mem::forget(self.dir.clone());
             eprintln!("--- kept: {}", self.dir.path().display());
         }
     }

@@ -13,6 +13,7 @@
 pub mod client;
 pub mod cluster;
 pub mod failpoints;
+mod founding;
 pub mod net;
 pub mod program;
 pub mod secure;
