@@ -24,6 +24,7 @@ use quorate_storage::snap_dir::SnapDir;
 use quorate_storage::wal::{self, InspectedWal, RecoveredWal, Wal, WalError, WalOptions};
 use tempfile::TempDir;
 
+use crate::kit::process::{Daemon, Setup};
 
 type Content = BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, Vec<u8>>>;
 

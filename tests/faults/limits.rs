@@ -2,8 +2,7 @@
 //! messages that are too deep or too large. The tests use raw sockets for bytes that a well-behaved
 //! client would not send, and h2 where the response matters.
 
-use crate::kit::process::wait_for;
-use crate::kit::process::{BINARY, Daemon, Setup};
+use crate::kit::process::{BINARY, Daemon, Setup, wait_for};
 use crate::kit::raw;
 use std::collections::HashMap;
 use std::io::{ErrorKind, Read, Write};

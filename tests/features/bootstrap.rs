@@ -445,8 +445,7 @@ fn a_real_etcd_tells_who_joins() {
     needs::require!(Etcd34);
     let etcd_setup = Setup::new(&[]);
     let alone = format!("--initial-cluster=m={}", etcd_setup.peer_url());
-    let etcd =
-        etcd_setup.run(&needs::path("etcd"), &[&alone]);
+    let etcd = etcd_setup.run(&needs::path("etcd"), &[&alone]);
     etcd.wait_ready();
     let setup = Setup::new(&[]);
     let initial = format!("--initial-cluster=m={},e={}", setup.peer_url(), etcd_setup.peer_url());

@@ -44,8 +44,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tonic::transport::{Channel, Endpoint};
 
-/// Within this long whatever a test waits for must have happened.
-const TIMEOUT: Duration = Duration::from_secs(20);
+use crate::kit::process::{Daemon, Setup, TIMEOUT};
+
 const CLUSTER: ClusterId = ClusterId(0xc1);
 /// The node with this ID announces no stamped proposals.
 const WITHOUT_STAMPS: u64 = 0xe7cd;

@@ -21,6 +21,7 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use crate::kit::ctl::Running;
+use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::login::password;
 use crate::kit::process::{BINARY, TIMEOUT};
 use crate::kit::rig::secure::Connector;
@@ -43,10 +44,7 @@ pub fn texts(rows: &Value, field: &str) -> Vec<String> {
 pub fn command(flags: &[String]) -> Command {
     let mut command = Command::new(BINARY);
     // No timing may decide a test.
-    command
-        .env_clear()
-        .args(["console", "--dial-timeout=20s", "--command-timeout=60s"])
-        .args(flags);
+    command.env_clear().arg("console").args(ctl_timeouts()).args(flags);
     command
 }
 

@@ -6,11 +6,11 @@ use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::sync::mpsc::{Receiver, channel};
-use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
 use crate::kit::Process;
+use crate::kit::deadlines::{ATTEMPT, ctl_timeouts};
 use crate::kit::server::{Kind, Member, TIMEOUT};
 
 pub use launcher::run;
@@ -24,7 +24,8 @@ pub fn etcdctl(member: &Member, endpoint: &str, args: &[&str]) -> Command {
             command.env_remove(name);
         }
     }
-    command.env("ETCDCTL_API", "3").args(["--endpoints", endpoint]).args(args);
+    command.env("ETCDCTL_API", "3").args(["--endpoints", endpoint]);
+    command.args(ctl_timeouts()).args(args);
     command.current_dir(member.scratch());
     command
 }
@@ -113,7 +114,7 @@ impl Running {
         if !is_etcd {
             return first;
         }
-        let received = std::iter::from_fn(|| first.lines.recv_timeout(Duration::from_secs(5)).ok());
+        let received = std::iter::from_fn(|| first.lines.recv_timeout(ATTEMPT).ok());
         first.unread = received.take(lines).collect();
         if first.unread.len() == lines { first } else { Running::start(command()) }
     }

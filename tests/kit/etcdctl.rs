@@ -3,7 +3,8 @@
 use std::net::SocketAddr;
 use std::process::{Command, Output};
 
-use crate::kit::process::{Daemon, TIMEOUT};
+use crate::kit::deadlines::ctl_timeouts;
+use crate::kit::process::Daemon;
 
 /// Calls etcdctl for the server at `client`.
 pub fn etcdctl(client: SocketAddr, args: &[&str]) -> Output {
@@ -11,15 +12,10 @@ pub fn etcdctl(client: SocketAddr, args: &[&str]) -> Output {
         .env_clear()
         .env("ETCDCTL_API", "3")
         .arg(format!("--endpoints={client}"))
-        .args(patience())
+        .args(ctl_timeouts())
         .args(args)
         .output()
         .expect("these tests need etcdctl in PATH")
-}
-
-/// The flags with which etcdctl gives up no sooner than the test.
-pub fn patience() -> [String; 2] {
-    ["dial", "command"].map(|step| format!("--{step}-timeout={TIMEOUT:?}"))
 }
 
 impl Daemon {

@@ -15,6 +15,7 @@ use seeded::Random;
 use tempfile::{TempDir, TempPath};
 
 use crate::kit::Process;
+use crate::kit::deadlines::ATTEMPT;
 use crate::kit::ports::{free_address, free_listener, free_port};
 use crate::kit::process::{TIMEOUT, wait_for};
 
@@ -231,7 +232,7 @@ impl S3Proxy {
 impl Drop for S3Proxy {
     /// Wakes the listener's thread, which ends.
     fn drop(&mut self) {
-        TcpStream::connect_timeout(&self.address, Duration::from_secs(1)).ok();
+        TcpStream::connect_timeout(&self.address, ATTEMPT).ok();
     }
 }
 

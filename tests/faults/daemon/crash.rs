@@ -260,7 +260,7 @@ fn crash_again_and_again(crashes: &Crashes) {
     let Crashes { seed, rounds, value_bytes, args, replay } = *crashes;
     println!("CRASH_SEED={seed} CRASH_ROUNDS={rounds}");
     let mut random = Random::new(seed);
-    let setup = Setup::on_disk(args);
+    let setup = Setup { has_full_segments: replay, ..Setup::on_disk(args) };
     let runtime = runtime();
     let mut writers: Vec<Writer> =
         (0..CLIENTS).map(|number| Writer { number, ..Writer::default() }).collect();
@@ -400,10 +400,10 @@ fn a_restart_works_from_a_snapshot_when_the_log_before_it_is_gone() {
     let setup = Setup::new(&["--snapshot-count=50", "--max-wals=1", "--max-snapshots=2"]);
     let runtime = runtime();
     let mut daemon = setup.start();
-    let value = vec![b'v'; 1_000_000];
+    let value = vec![b'v'; 70_000];
     runtime.block_on(async {
         let client = daemon.client();
-        // A segment has 64 MB: this needs the third.
+        // A segment has 4 MB in tests: this needs the third.
         for n in 0..140 {
             client.put(&format!("k{}", n % 10), value.clone()).await.unwrap();
         }

@@ -17,8 +17,8 @@ use tonic::Code;
 use crate::features::auth::access::denied;
 use crate::features::auth::call::Call;
 use crate::features::auth::tokens::{USER, failed, invalid};
-use crate::kit::Process;
 use crate::kit::login::{Session, login, password, secure};
+use crate::kit::process::Setup;
 use crate::kit::server::{GrpcError, Kind, Member, TIMEOUT, error, subjects};
 
 /// Key files of one kind.

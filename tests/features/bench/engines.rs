@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::kit::Process;
+use crate::kit::process::Setup;
 
 /// The longest time for any step, on a slow machine.
 const TIMEOUT: Duration = Duration::from_secs(300);

@@ -10,7 +10,7 @@ use pki::{Authority, Leaf};
 use serde_json::Value;
 
 use crate::kit::etcdctl::etcdctl;
-use crate::kit::process::Setup;
+use crate::kit::process::{Daemon, Setup};
 
 /// A cluster of one etcd, which is killed when this value is dropped.
 struct Etcd {

@@ -18,6 +18,7 @@ use quorate_server::api::http::rules::ClientRules;
 use quorate_telemetry::metrics::{Description, GrpcCall, Method, Metrics, RequestKind};
 
 use crate::kit::page::{Prometheus, described, fetch, parse};
+use crate::kit::process::Setup;
 
 fn leaked() -> &'static Metrics {
     Box::leak(Box::new(Metrics::new()))

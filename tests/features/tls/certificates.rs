@@ -16,10 +16,10 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::kit::deck::Deck;
-use crate::kit::rig::program::Program;
-use crate::kit::rig::{run, wait_for};
 use crate::kit::peers;
 use crate::kit::process::{BINARY, Daemon, Setup};
+use crate::kit::rig::program::Program;
+use crate::kit::rig::{run, wait_for};
 
 /// A client that shows `shown`, even if rustls would refuse it. It speaks TLS 1.2, where the
 /// handshake is complete only after the server's verdict.

@@ -412,7 +412,7 @@ fn a_conversion_needs_space_for_the_live_rows_alone() {
     needs::require!(Slow);
     use std::os::unix::fs::MetadataExt;
 
-    let setup = with_engine(etcds().unwrap());
+    let setup = with_engine(etcds().unwrap()).with_full_segments();
     let daemon = setup.start();
     runtime().block_on(async {
         let client = daemon.client();

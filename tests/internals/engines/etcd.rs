@@ -7,9 +7,7 @@ use engine_built_in::{BuiltIn, DEFAULT, etcds};
 use serde_json::Value;
 
 use super::{persistent, quorate, text, written};
-use crate::kit::Process;
-use crate::kit::ports::free_address;
-use crate::kit::process::{Client, Setup, copy_dir, files, runtime, wait_for};
+use crate::kit::process::{Client, Daemon, Setup, copy_dir, files, runtime, wait_for};
 
 /// The hash of everything, by etcd itself.
 fn hash(etcd: &Daemon) -> u64 {

@@ -155,4 +155,3 @@ impl Client {
 pub fn revision(header: &Option<pb::ResponseHeader>) -> i64 {
     header.as_ref().expect("a response has a header").revision
 }
-

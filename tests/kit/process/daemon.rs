@@ -119,4 +119,3 @@ impl Daemon {
         http(self.client, "GET", path, &[])
     }
 }
-

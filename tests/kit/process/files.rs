@@ -29,4 +29,3 @@ pub fn copy_dir(from: &Path, to: &Path) {
         std::fs::write(path, bytes).unwrap();
     }
 }
-

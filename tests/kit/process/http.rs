@@ -55,4 +55,3 @@ pub fn try_http(
         body: body.to_string(),
     })
 }
-

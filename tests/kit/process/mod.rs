@@ -20,4 +20,3 @@ pub const BINARY: &str = env!("CARGO_BIN_EXE_quorate");
 pub fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }
-

@@ -18,6 +18,7 @@ use super::program::Program;
 use super::secure::Secure;
 use super::{Pauses, TIMEOUT, wait_for};
 use crate::kit::Process;
+use crate::kit::deadlines::ATTEMPT;
 use crate::kit::ports::free_port;
 use crate::kit::process::Setup;
 
@@ -162,9 +163,6 @@ pub struct Cluster {
 }
 
 const TOKEN: &str = "proof";
-
-/// The time limit of a call that is repeated until it succeeds.
-const ATTEMPT: Duration = Duration::from_secs(10);
 
 fn loopback(port: u16) -> SocketAddr {
     ([127, 0, 0, 1], port).into()
@@ -422,7 +420,7 @@ impl Cluster {
     /// If it ends meanwhile.
     pub async fn wait_serving(&mut self, node: Node) {
         let deadline = Instant::now() + TIMEOUT;
-        let client = self.client_within(node, Duration::from_secs(3));
+        let client = self.client_within(node, ATTEMPT);
         loop {
             match client.revision().await {
                 Ok(_) => return,
@@ -446,7 +444,7 @@ impl Cluster {
             let mut named: Vec<(u64, u64)> = Vec::new();
             let mut ids = Vec::new();
             for &node in nodes {
-                let client = self.client_within(node, Duration::from_secs(1));
+                let client = self.client_within(node, ATTEMPT);
                 let Ok(status) = client.status().await else { continue };
                 ids.push((status.header.map_or(0, |header| header.member_id), node));
                 if status.leader != 0 {
@@ -510,7 +508,8 @@ impl Cluster {
         wait_for(what, || {
             let node = nodes[turn % nodes.len()];
             turn += 1;
-            let asked = ask(self.client_within(node, ATTEMPT));
+            // Longer than the member's own limit, because not every call may be repeated.
+            let asked = ask(self.client_within(node, 4 * ATTEMPT));
             async move { asked.await.map_err(|error| format!("member {node}: {error}")) }
         })
         .await
