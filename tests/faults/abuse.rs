@@ -1,7 +1,7 @@
 //! Tests a running member against abusive clients. Whatever a client does, the memory that it costs
 //! stays bounded, and other clients are still served.
 
-use crate::kit::process::{Daemon, Setup};
+use crate::kit::process::{Daemon, Setup, try_http, wait_for};
 use crate::kit::raw;
 use std::io::Write;
 use std::net::TcpStream;
@@ -226,7 +226,8 @@ fn snapshots_that_are_never_read() {
         let names = files.filter_map(|file| std::fs::read_link(file.path()).ok());
         names.filter(|name| name.to_string_lossy().contains("(deleted)")).count()
     };
-    assert!((1..=8).contains(&open()), "{} copies of the data", open());
+    wait_for("a copy of the data", || (open() > 0).then_some(()).ok_or_else(String::new));
+    assert!(open() <= 8, "{} copies of the data", open());
     // A client that does read gets its response, once other connections were closed.
     let reply = call(target.server.client, SNAPSHOT, None, &[]);
     assert!(reply.code == 0 && reply.body.len() > 14_000_000, "{}", reply.message);
@@ -357,7 +358,7 @@ fn headers_that_dribble() {
         let empty = frame(CONTINUATION, 0, 1, &[]);
         ended[1] = ended[1] || continued.stream.write_all(&empty).is_err();
         target.server.assert_serves();
-        assert!(started.elapsed() < 2 * TIMEOUT, "headers dribble for ever: {ended:?}");
+        assert!(started.elapsed() < TIMEOUT, "headers dribble for ever: {ended:?}");
         std::thread::sleep(Duration::from_secs(4));
     }
     target.assert_unharmed(64 << 20, "slow headers");
@@ -448,14 +449,24 @@ fn giant_headers() {
 fn connections_end_at_their_age() {
     needs::require!(Slow);
     let flags = ["--max-connection-age=1s", "--max-connection-age-grace=1s"];
-    let target = Target::start(&flags);
-    let mut idle = Raw::connect(target.server.client);
-    let mut busy = Raw::connect(target.server.client);
-    busy.open_watch(1);
-    for raw in [&mut idle, &mut busy] {
-        let goaway = raw.wait("GOAWAY", |frame| frame.kind == GOAWAY);
-        assert_eq!(goaway.payload[4..8], u32::from(Reason::NO_ERROR).to_be_bytes());
-        while raw.next().is_some() {}
+    let server = Setup::new(&flags).start();
+    let watch = [head(1, WATCH), message(1, &watch_all(0), false)].concat();
+    for call in [Vec::new(), watch] {
+        // On a busy machine, a connection may reach its age before the member has read from it.
+        wait_for("a connection that is in use at its age", || {
+            let mut raw = Raw { stream: TcpStream::connect(server.client).expect("it listens") };
+            raw.stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
+            raw.send(&[PREFACE, &frame(SETTINGS, 0, 0, &[]), &call].concat());
+            let frames = Vec::from_iter(std::iter::from_fn(|| raw.next()));
+            let first = |kind| frames.iter().find(|frame| frame.kind == kind);
+            let goaway = first(GOAWAY).filter(|_| call.is_empty() || first(DATA).is_some());
+            let goaway = goaway.ok_or_else(|| format!("{frames:?}"))?;
+            assert_eq!(goaway.payload[4..8], u32::from(Reason::NO_ERROR).to_be_bytes());
+            Ok(())
+        });
     }
-    target.server.assert_serves();
+    wait_for("a healthy member", || match try_http(server.client, "GET", "/health", &[]) {
+        Ok(health) if health.status == 200 => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
 }

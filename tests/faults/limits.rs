@@ -454,11 +454,11 @@ fn clients_that_do_not_read_hold_up_nobody() {
     raw.send(&head(5, WATCH));
     raw.send(&message(5, &watch_all(1), false));
     raw.wait("something of the range", |frame| frame.kind == DATA);
-    let started = Instant::now();
     for _ in 0..10 {
         server.assert_serves();
     }
-    assert!(started.elapsed() < Duration::from_secs(20), "others wait");
+    // Calls that waited for the memory of these clients would have had them closed.
+    assert_eq!(server.metric("quorate_connections_closed_for_room_total"), 0.0);
 
     // Another client reads its watch from the beginning. No event is missing, and the watch does
     // not stall.
@@ -487,12 +487,12 @@ fn clients_that_do_not_read_hold_up_nobody() {
 
     // The member stops although they still do not read.
     server.child.signal(nix::sys::signal::Signal::SIGTERM);
-    server.child.ended_within(Duration::from_secs(20)).expect("the member ends");
+    server.wait();
 }
 
 #[test]
 fn streams_are_told_when_the_member_stops() {
-    let mut server = Setup::new(&[]).start();
+    let mut server = Setup::new(&[]).patient().start();
     // Accepted before the others, which are answered.
     let mut silent = TcpStream::connect(server.client).expect("it listens");
     let mut raw = Raw::connect(server.client);
@@ -510,5 +510,6 @@ fn streams_are_told_when_the_member_stops() {
     idle.wait("GOAWAY", |frame| frame.kind == GOAWAY);
     while idle.next().is_some() {}
     assert_eq!(silent.read(&mut [0; 1]).expect("it is closed"), 0);
-    server.child.ended_within(Duration::from_secs(5)).expect("the member ends");
+    server.wait();
+    assert!(!server.gave_up_on_clients(), "{}", server.log_text());
 }

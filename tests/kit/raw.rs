@@ -125,6 +125,8 @@ pub struct Raw {
     pub stream: TcpStream,
 }
 
+pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+
 pub const DATA: u8 = 0;
 pub const HEADERS: u8 = 1;
 pub const RST_STREAM: u8 = 3;
@@ -198,7 +200,7 @@ impl Raw {
         stream.set_nodelay(true).expect("a socket");
         stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
         stream.set_write_timeout(Some(TIMEOUT)).expect("a socket");
-        stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").expect("it reads");
+        stream.write_all(PREFACE).expect("it reads");
         stream.write_all(&frame(SETTINGS, 0, 0, &[])).expect("it reads");
         Raw { stream }
     }

@@ -10,6 +10,7 @@ use h2::client::{ResponseFuture, SendRequest};
 use prost::Message;
 use quorate_proto::etcdserverpb as pb;
 
+use crate::kit::deadlines::expiring;
 use crate::kit::process::{Daemon, Setup};
 use crate::kit::raw::*;
 
@@ -85,7 +86,7 @@ fn encoded(message: &impl Message) -> Bytes {
 async fn interleaved_long_puts_wait_unread_while_small_calls_pass() {
     needs::require!(Slow);
     const PUTS: usize = 200;
-    let server = Setup::new(&[BUDGET]).start();
+    let server = Setup::new(&[BUDGET]).patient().start();
     let sender = h2_client(&server).await;
     let mut most = encoded(&put(b"long", vec![7; 400_000]));
     let end = most.split_off(399_000);
@@ -119,7 +120,7 @@ async fn interleaved_long_puts_wait_unread_while_small_calls_pass() {
 #[tokio::test]
 async fn slow_uploads_that_fill_the_share_hold_up_no_put_and_are_served() {
     needs::require!(Slow);
-    let server = Setup::new(&[BUDGET]).start();
+    let server = Setup::new(&[BUDGET]).patient().start();
     let mut rest = encoded(&put(b"long", vec![7; 1_400_000]));
     let (first, mut slow) = (rest.split_to(2000), Vec::new());
     for _ in 0..5 {
@@ -132,7 +133,7 @@ async fn slow_uploads_that_fill_the_share_hold_up_no_put_and_are_served() {
         assert_answered(response).await;
     };
     let mut other = std::pin::pin!(other);
-    while tokio::time::timeout(Duration::from_millis(200), &mut other).await.is_err() {
+    while tokio::time::timeout(expiring(Duration::from_millis(200)), &mut other).await.is_err() {
         let piece = rest.split_to(2000);
         slow.iter_mut().for_each(|(_, stream)| stream.send_data(piece.clone(), false).unwrap());
     }
@@ -145,7 +146,7 @@ async fn slow_uploads_that_fill_the_share_hold_up_no_put_and_are_served() {
 #[test]
 fn the_rest_of_a_long_put_needs_no_further_round_trip() {
     needs::require!(Slow);
-    let server = Setup::new(&[BUDGET]).start();
+    let server = Setup::new(&[BUDGET]).patient().start();
     let mut raw = Raw::connect(server.client);
     let next_settings = |raw: &mut Raw| {
         let settings = raw.wait("SETTINGS", |frame| frame.kind == SETTINGS && frame.flags == 0);
@@ -216,7 +217,7 @@ fn a_small_reply_overtakes_the_long_ones_of_its_connection() {
 fn stalled_readers_make_room_and_a_slow_reader_stays() {
     needs::require!(Slow);
     const GETS: usize = 4;
-    let server = Setup::new(&[BUDGET]).start();
+    let server = Setup::new(&[BUDGET]).patient().start();
     put_long(&server);
     let reader = |gets| {
         let mut raw = connect(&server);

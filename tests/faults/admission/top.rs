@@ -10,9 +10,10 @@ use quorate_proto::etcdserverpb as pb;
 use serde_json::{Value, json};
 
 use crate::features::proxy::Front;
+use crate::kit::deadlines::{ATTEMPT, TIMEOUT, ctl_timeouts};
 use crate::kit::deck::{Deck, shows};
 use crate::kit::ports::free_address;
-use crate::kit::process::BINARY;
+use crate::kit::process::{BINARY, wait_for};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
 use crate::kit::scenario::with_own_cluster;
@@ -33,7 +34,8 @@ impl Ctl {
 
     fn run(&self, line: &str) -> Output {
         let mut command = Command::new(BINARY);
-        command.env_clear().arg("ctl").args(&self.0).args(line.split(' ')).output().unwrap()
+        command.env_clear().arg("ctl").args(ctl_timeouts());
+        command.args(&self.0).args(line.split(' ')).output().unwrap()
     }
 
     fn ok(&self, line: &str) -> String {
@@ -174,7 +176,7 @@ fn v2_counts_its_own_users_and_its_events() {
             let mut command = Command::new(BINARY);
             command.env_clear().env("ETCDCTL_API", "2").arg("ctl");
             // On a busy machine, a password's hash takes longer than the default of 2 s.
-            command.args(["--timeout=30s", "--total-timeout=30s"]);
+            command.args(["timeout", "total-timeout"].map(|flag| format!("--{flag}={TIMEOUT:?}")));
             command.arg(format!("--endpoints=http://127.0.0.1:{port}")).args(line.split(' '));
             let output = command.output().unwrap();
             assert!(output.status.success(), "{output:?}");
@@ -218,7 +220,12 @@ fn each_member_answers_also_through_proxies() {
         // It needs no quorum, and a dead member does not hide the others.
         (1..3).for_each(|node| cluster.kill(node));
         let two = Ctl(vec![format!("--endpoints=127.0.0.1:{},127.0.0.1:{}", ports[1], ports[0])]);
-        let output = two.run("top -w json --command-timeout=2s");
+        let line = format!("top -w json --dial-timeout={ATTEMPT:?} --command-timeout={ATTEMPT:?}");
+        let output = wait_for("the report of the living member", || {
+            let output = two.run(&line);
+            let has_report = String::from_utf8_lossy(&output.stdout).contains("member_id");
+            if has_report { Ok(output) } else { Err(format!("{output:?}")) }
+        });
         assert_eq!((output.status.code(), members(&output.stdout)), (Some(1), vec![first]));
     });
 }

@@ -8,7 +8,7 @@ use crate::kit::process::{Setup, runtime};
 fn a_burst_above_etcds_limit_on_unapplied_entries_is_served_whole() {
     needs::require!(Slow);
     const PUTS: i64 = 7000;
-    let setup = Setup::new(&["--memory-budget-bytes=67108864"]);
+    let setup = Setup::new(&["--memory-budget-bytes=67108864"]).patient();
     let daemon = setup.start();
     runtime().block_on(async {
         let client = &daemon.client();

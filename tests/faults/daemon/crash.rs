@@ -322,6 +322,8 @@ fn crash_again_and_again(crashes: &Crashes) {
     runtime.block_on(async {
         assert_eq!(client.put("after", "all").await.unwrap(), revision + 1);
     });
+    // The stop waits for connections that this would leave open.
+    drop(runtime);
     daemon.stop();
 }
 

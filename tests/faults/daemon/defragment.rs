@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 
+use crate::kit::deadlines::LONG_TTL;
 use crate::kit::process::{Client, Daemon, Setup, TIMEOUT, runtime};
 
 /// The engine copies so slowly that a defragmentation lasts for [`LASTS`]: longer than a busy
@@ -67,7 +68,7 @@ fn all_calls_are_answered_meanwhile() {
         let last = client.put("during", "1").await.unwrap();
         assert_eq!(client.get("during").await.unwrap().unwrap().value, "1");
         assert_eq!(watched.message().await.unwrap().unwrap().events.len(), 1);
-        let lease = client.grant(100).await.unwrap();
+        let lease = client.grant(LONG_TTL).await.unwrap();
         client.put_with("leased", "v", lease).await.unwrap();
         client.lease.clone().lease_revoke(pb::LeaseRevokeRequest { id: lease }).await.unwrap();
         for n in 0..10 {

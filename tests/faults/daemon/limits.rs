@@ -8,7 +8,10 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::event::EventType;
 use tonic::Code;
 
-use crate::kit::process::{Client, Setup, TIMEOUT, runtime};
+use crate::kit::deadlines::LONG_TTL;
+use crate::kit::process::{Client, Setup, TIMEOUT, revision, runtime};
+use crate::kit::rig;
+use crate::kit::server::{kv, op, put_of};
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
@@ -141,7 +144,7 @@ fn at_the_quota_writes_stop_until_space_is_made_and_the_alarm_lifted() {
         client.maintenance.clone().alarm(request).await.unwrap();
         assert_eq!(client.alarms().await.unwrap(), []);
         client.put("again", "yes").await.unwrap();
-        client.grant(100).await.unwrap();
+        client.grant(LONG_TTL).await.unwrap();
     });
     assert_eq!(daemon.http("/health").status, 200);
     daemon.stop();
@@ -156,7 +159,7 @@ fn at_the_quota_writes_stop_until_space_is_made_and_the_alarm_lifted() {
 async fn refuses_what_grows(client: &Client) {
     let put = client.put("more", "x").await.unwrap_err();
     assert_eq!((put.code(), put.message()), (Code::ResourceExhausted, NO_SPACE));
-    let grant = client.grant(100).await.unwrap_err();
+    let grant = client.grant(LONG_TTL).await.unwrap_err();
     assert_eq!((grant.code(), grant.message()), (Code::ResourceExhausted, NO_SPACE));
     let txn = pb::TxnRequest {
         success: vec![pb::RequestOp {
@@ -191,55 +194,80 @@ fn a_request_or_a_message_that_is_too_large_is_refused() {
     daemon.stop();
 }
 
+/// Only lower bounds are checked here. The simulator checks that a lease lives on in time.
 #[test]
 fn a_lease_expires_in_time_and_keepalives_prevent_it() {
     needs::require!(Slow);
+    const TTL: i64 = 4;
+    let ttl = Duration::from_secs(TTL.unsigned_abs());
     let setup = Setup::new(&[]);
     let daemon = setup.start();
     runtime().block_on(async {
         let client = daemon.client();
-        let granted = Instant::now();
-        let (kept, left) = (client.grant(4).await.unwrap(), client.grant(4).await.unwrap());
-        client.put_with("kept", "v", kept).await.unwrap();
-        client.put_with("left-a", "v", left).await.unwrap();
-        let last = client.put_with("left-b", "v", left).await.unwrap();
-        let (_sender, mut responses) = client.watch_all(last + 1).await.unwrap();
-
-        let (beats, receiver) = tokio::sync::mpsc::channel(4);
-        let requests = tokio_stream::wrappers::ReceiverStream::new(receiver);
-        let mut answers =
-            client.lease.clone().lease_keep_alive(requests).await.unwrap().into_inner();
-        let beating = tokio::spawn(async move {
-            while beats.send(pb::LeaseKeepAliveRequest { id: kept }).await.is_ok() {
+        // On a busy machine, a lease may run out before it has its keys.
+        let leased = async |prefix: &str| {
+            rig::wait_for("a lease with keys", || async {
+                let granted = Instant::now();
+                let lease = client.grant(TTL).await.unwrap();
+                let put = |name| {
+                    let put = pb::PutRequest { lease, ..put_of(&format!("{prefix}-{name}")) };
+                    op::any(pb::request_op::Request::RequestPut(put))
+                };
+                let txn =
+                    pb::TxnRequest { success: vec![put("a"), put("b")], ..Default::default() };
+                let reply = client.kv.clone().txn(txn).await.map_err(|error| error.to_string())?;
+                Ok((lease, granted, revision(&reply.into_inner().header)))
+            })
+            .await
+        };
+        // Returns the time at which the keys were seen to be deleted, both in the same revision.
+        let expired = async |prefix: &str, lease: i64, put_at: i64| {
+            let (_sender, mut responses) = client.watch_all(put_at + 1).await.unwrap();
+            let deleted = loop {
+                let next = tokio::time::timeout(TIMEOUT, responses.message()).await;
+                let events = next.expect("the lease expires").unwrap().unwrap().events;
+                let deletes = events.iter().filter(|event| event.r#type() == EventType::Delete);
+                let deleted = deletes.map(|event| kv(event.kv.as_ref().unwrap()));
+                let own =
+                    Vec::from_iter(deleted.filter(|kv| kv.key.starts_with(prefix.as_bytes())));
+                if !own.is_empty() {
+                    break own;
+                }
+            };
+            let seen = Instant::now();
+            let [a, b] = &deleted[..] else { panic!("{deleted:?}") };
+            assert_eq!(a.mod_revision, b.mod_revision);
+            assert!(client.get(&format!("{prefix}-a")).await.unwrap().is_none());
+            assert_eq!(client.time_to_live(lease).await.unwrap().ttl, -1);
+            seen
+        };
+        let (left, left_granted, left_at) = leased("left").await;
+        let (kept, kept_granted, kept_at) = leased("kept").await;
+        // Returns a time before the last renewal.
+        let renewing = async {
+            let (beats, receiver) = tokio::sync::mpsc::channel(4);
+            let requests = tokio_stream::wrappers::ReceiverStream::new(receiver);
+            let mut answers =
+                client.lease.clone().lease_keep_alive(requests).await.unwrap().into_inner();
+            let mut renewed = kept_granted;
+            while renewed < kept_granted + ttl {
+                let sent = Instant::now();
+                beats.send(pb::LeaseKeepAliveRequest { id: kept }).await.unwrap();
                 let answer = answers.message().await.unwrap().unwrap();
-                assert_eq!((answer.id, answer.ttl), (kept, 4));
-                tokio::time::sleep(Duration::from_millis(300)).await;
-                // Longer than the lease lives without them.
-                if granted.elapsed() > Duration::from_secs(6) {
+                if answer.ttl == 0 {
+                    assert!(renewed.elapsed() >= ttl, "{:?}", renewed.elapsed());
                     break;
                 }
+                assert_eq!((answer.id, answer.ttl), (kept, TTL));
+                renewed = sent;
+                tokio::time::sleep(Duration::from_millis(300)).await;
             }
-        });
-        let deleted = |response: pb::WatchResponse| {
-            let names = response.events.iter().map(|event| {
-                assert_eq!(event.r#type(), EventType::Delete);
-                String::from_utf8(event.kv.as_ref().unwrap().parse().unwrap().key.to_vec()).unwrap()
-            });
-            names.collect::<Vec<_>>()
+            renewed
         };
-        let next = tokio::time::timeout(TIMEOUT, responses.message()).await;
-        let response = next.expect("the lease expires").unwrap().unwrap();
-        // Both keys are deleted in the same revision, and not before the lease has run out.
-        assert_eq!(deleted(response), ["left-a", "left-b"]);
-        assert!(granted.elapsed() >= Duration::from_secs(4), "{:?}", granted.elapsed());
-        assert!(client.get("left-a").await.unwrap().is_none());
-        assert_eq!(client.time_to_live(left).await.unwrap().ttl, -1);
-
-        beating.await.unwrap();
-        assert_eq!(client.get("kept").await.unwrap().unwrap().lease, kept);
-        assert!(client.time_to_live(kept).await.unwrap().ttl > 0);
-        let next = tokio::time::timeout(TIMEOUT, responses.message()).await;
-        assert_eq!(deleted(next.expect("the lease expires").unwrap().unwrap()), ["kept"]);
+        let (left_end, kept_end, renewed) =
+            tokio::join!(expired("left", left, left_at), expired("kept", kept, kept_at), renewing);
+        assert!(left_end >= left_granted + ttl, "{:?}", left_end - left_granted);
+        assert!(kept_end >= renewed + ttl, "{:?}", kept_end - renewed);
     });
     daemon.stop();
 }
@@ -263,7 +291,8 @@ fn leases_outlive_the_process() {
         let client = daemon.client();
         let found = client.time_to_live(lease).await.unwrap();
         assert_eq!((found.granted_ttl, &found.keys[..]), (1000, &["leased".into()][..]));
-        assert!((900..=1001).contains(&found.ttl), "{found:?}");
+        let least = 1000 - TIMEOUT.as_secs().cast_signed();
+        assert!((least..=1001).contains(&found.ttl), "{found:?}");
         assert_eq!(client.count().await.unwrap(), 2);
         assert_eq!(client.get("leased").await.unwrap().unwrap().lease, lease);
     });

@@ -6,6 +6,7 @@ use std::process::Command;
 use quorate_proto::etcdserverpb as pb;
 
 use crate::kit::Process;
+use crate::kit::deadlines::{LONG_TTL, TIMEOUT};
 use quorate_telemetry::metrics::Description;
 
 use crate::kit::page::{Prometheus, described, parse};
@@ -199,7 +200,7 @@ fn profiles_are_served_if_asked_for_and_gos_tool_reads_them() {
     let Some(mut tool) = crate::kit::peers::pprof() else { return };
     let url = format!("http://{}/debug/pprof/profile?seconds=2", setup.client);
     // A debug build takes its time to name functions.
-    tool.args(["-top", "-symbolize=none", "-timeout=60", &url]);
+    tool.args(["-top", "-symbolize=none", &format!("-timeout={}", TIMEOUT.as_secs()), &url]);
     let mut tool = Process::capture(tool.env("PPROF_TMPDIR", setup.temp.path()));
     runtime().block_on(async {
         let client = daemon.client();
@@ -331,7 +332,7 @@ fn after_some_traffic_every_metric_is_there_and_a_prometheus_reads_it() {
         }
         let (_sender, mut responses) = client.watch_all(1).await.unwrap();
         assert!(responses.message().await.unwrap().unwrap().events.len() > 1);
-        let lease = client.grant(100).await.unwrap();
+        let lease = client.grant(LONG_TTL).await.unwrap();
         client.put_with("leased", "v", lease).await.unwrap();
         client.lease.clone().lease_revoke(pb::LeaseRevokeRequest { id: lease }).await.unwrap();
         client.compact(10, true).await.unwrap();

@@ -14,9 +14,6 @@ use crate::kit::process::{
     BINARY, Client, Daemon, Setup, TIMEOUT, heed_signals, runtime, wait_for,
 };
 
-/// What a stopping member logs when it has waited for its clients as long as it may.
-const GAVE_UP: &str = "client connections are still busy; closing them";
-
 #[test]
 fn a_signal_drains_and_the_next_start_replays_nothing() {
     let setup = Setup::new(&[]);
@@ -155,13 +152,16 @@ fn a_second_signal_changes_nothing_and_a_client_that_hangs_is_not_waited_for_wit
         let _unread = client.maintenance.clone().snapshot(request).await.unwrap();
         daemon.signal(Signal::SIGTERM);
         daemon.wait_logged("received signal; shutting down");
+        // The member must not end while the other one starts.
+        daemon.child.pause();
         let late = Setup::on(setup.data.clone(), &[]).refused();
         assert!(late.contains("is in use by process"), "it has not ended: {late}");
-        daemon.signal(Signal::SIGINT);
-        daemon.signal(Signal::SIGTERM);
+        for signal in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGCONT] {
+            daemon.signal(signal);
+        }
         let status = daemon.wait();
         assert_eq!(status.signal(), Some(Signal::SIGTERM as i32), "{}", daemon.log_text());
-        assert!(daemon.logged(GAVE_UP).is_some(), "{}", daemon.log_text());
+        assert!(daemon.gave_up_on_clients(), "{}", daemon.log_text());
         assert!(daemon.logged("engine is on disk").is_some(), "{}", daemon.log_text());
     });
     let daemon = setup.start();
@@ -305,7 +305,7 @@ fn a_stop_removes_the_unix_sockets_of_all_ports() {
 
 #[test]
 fn an_idle_connection_does_not_hold_up_the_end() {
-    let setup = Setup::new(&[]);
+    let setup = Setup::new(&[]).patient();
     let mut daemon = setup.start();
     let mut idle = std::net::TcpStream::connect(setup.client).unwrap();
     idle.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -314,6 +314,6 @@ fn an_idle_connection_does_not_hold_up_the_end() {
     idle.read_exact(&mut byte).unwrap();
     let silent = std::net::TcpStream::connect(setup.client).unwrap();
     assert_eq!(daemon.child.terminate().signal(), Some(Signal::SIGTERM as i32));
-    assert_eq!(daemon.logged(GAVE_UP), None);
+    assert!(!daemon.gave_up_on_clients(), "{}", daemon.log_text());
     drop(silent);
 }

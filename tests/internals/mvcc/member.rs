@@ -3,18 +3,14 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use launcher::ports::free_address;
-use launcher::{Process, sole_member_flags};
+use launcher::{Process, TIMEOUT, sole_member_flags};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use tonic::Code;
 use tonic::transport::Channel;
-
-/// Long enough for anything that is not stuck.
-const DEADLINE: Duration = Duration::from_secs(30);
 
 /// A running server, killed when dropped.
 struct Server {
@@ -47,7 +43,7 @@ impl Server {
 
     async fn compact(&self, revision: i64, physical: bool) -> Result<i64, Code> {
         let request = pb::CompactionRequest { revision, physical };
-        let reply = tokio::time::timeout(DEADLINE, self.kv().compact(request)).await;
+        let reply = tokio::time::timeout(TIMEOUT, self.kv().compact(request)).await;
         let reply = reply.unwrap_or_else(|_| panic!("compaction at {revision} is not answered"));
         reply.map(|reply| reply.into_inner().header.unwrap().revision).map_err(|e| e.code())
     }

@@ -84,6 +84,11 @@ impl Daemon {
         wait_for("a member that serves", || self.readiness());
     }
 
+    /// Whether the member, when it stopped, has waited for its clients as long as it may.
+    pub fn gave_up_on_clients(&self) -> bool {
+        self.logged("client connections are still busy; closing them").is_some()
+    }
+
     pub fn signal(&self, signal: Signal) {
         self.child.signal(signal);
     }

@@ -113,6 +113,13 @@ impl Setup {
         Setup { has_full_segments: true, ..self }
     }
 
+    /// Lets Quorate wait 105 s instead of 7 s for a proposal, and for its clients when it stops.
+    /// That is no default, because it also raises the least TTL, and delays the start of etcd.
+    pub fn patient(mut self) -> Self {
+        self.args.push("--election-timeout=50000".to_owned());
+        self
+    }
+
     pub fn member_dir(&self) -> PathBuf {
         self.data.join("member")
     }

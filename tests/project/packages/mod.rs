@@ -323,6 +323,7 @@ fn scheduled_backups_keep_the_newest_ten() {
         let mut backup = Command::new(repository().join("deploy/systemd/backup"));
         backup.arg(&folder).env("ETCDCTL", etcdctl).env("ETCDCTL_API", "3");
         backup.env("ETCDCTL_ENDPOINTS", setup.client.to_string());
+        backup.env("ETCDCTL_DIAL_TIMEOUT", format!("{:?}", launcher::TIMEOUT));
         backup
     };
     assert!(!backup("false").status().unwrap().success());
