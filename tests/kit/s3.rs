@@ -250,7 +250,7 @@ fn serve(mut client: TcpStream, server: SocketAddr, state: &Mutex<State>) -> io:
         let (mut store, mut reply) = (TcpStream::connect(server)?, Vec::new());
         // SeaweedFS sometimes leaves a request unanswered. The client has to retry it while the
         // test still waits.
-        store.set_read_timeout(Some(TIMEOUT / 4))?;
+        store.set_read_timeout(Some(5 * ATTEMPT))?;
         let head = format!("{}\r\nConnection: close\r\n\r\n", head.trim_end());
         store.write_all(&[head.as_bytes(), &body].concat())?;
         store.read_to_end(&mut reply).map(|_| reply)
