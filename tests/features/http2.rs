@@ -5,7 +5,6 @@ use std::net::TcpStream;
 
 use quorate_proto::etcdserverpb as pb;
 
-use crate::kit::process::Setup;
 use crate::kit::process::{Daemon, Setup};
 use crate::kit::raw::*;
 

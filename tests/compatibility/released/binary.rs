@@ -104,7 +104,11 @@ fn routes_and_the_metrics_of_proxies_stay() {
     let (member, client, peer) = (setup.start(), setup.client, setup.peer);
     let start = |address, args: String| {
         let mut command = Command::new(BINARY);
-        command.env_clear().current_dir(&setup.temp).args(args.split(' ')).stderr(Stdio::piped());
+        command
+            .env_clear()
+            .current_dir(setup.temp.path())
+            .args(args.split(' '))
+            .stderr(Stdio::piped());
         Daemon::of(command, address)
     };
     let _grpc_proxy = start(

@@ -1,7 +1,6 @@
 //! Tests that a member accepts and rejects the same kinds of certificate as a real etcd.
 
 use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,8 +17,7 @@ use tokio_rustls::TlsConnector;
 use crate::kit::deck::Deck;
 use crate::kit::peers;
 use crate::kit::process::{BINARY, Daemon, Setup};
-use crate::kit::rig::program::Program;
-use crate::kit::rig::{run, wait_for};
+use crate::kit::rig::run;
 
 /// A client that shows `shown`, even if rustls would refuse it. It speaks TLS 1.2, where the
 /// handshake is complete only after the server's verdict.
